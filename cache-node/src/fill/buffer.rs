@@ -120,7 +120,7 @@ pub(crate) struct BlockWriter {
 }
 
 impl BlockWriter {
-    /// Creates the buffer for a block of `len` bytes. The kernel allocates its pages as they are written.
+    /// Creates the buffer for a block of `len` bytes.
     pub(crate) fn new(len: u32) -> Self {
         let memory = Box::into_raw(vec![0u8; len as usize].into_boxed_slice());
         let memory = NonNull::new(memory.cast::<u8>()).expect("a box is never null");

@@ -8,6 +8,7 @@
     reason = "glibc's allocator is set and asked through C functions"
 )]
 
+use super::huge_pages::{self, HugePages};
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 use super::recycler::MAPPED;
 
@@ -68,6 +69,9 @@ pub fn tune() {
 /// allocations, during which other threads cannot allocate.
 pub fn trim() {
     super::recycler::release();
+    if let Some(pages) = huge_pages::reserved() {
+        pages.release();
+    }
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: malloc_trim takes the allocator's own locks and has no preconditions.
     unsafe {
@@ -90,9 +94,11 @@ pub fn heap() -> Option<Heap> {
         // allocator's own locks and has no preconditions.
         let info = unsafe { std::mem::transmute::<*mut libc::c_void, MallInfo2>(found)() };
         let kept = super::recycler::kept();
+        let (huge_used, huge_kept) =
+            huge_pages::reserved().map_or((0, 0), HugePages::used_and_kept);
         Some(Heap {
-            in_use: ((info.uordblks + info.hblkhd) as u64).saturating_sub(kept),
-            free: info.fordblks as u64 + kept,
+            in_use: ((info.uordblks + info.hblkhd) as u64).saturating_sub(kept) + huge_used,
+            free: info.fordblks as u64 + kept + huge_kept,
         })
     }
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]

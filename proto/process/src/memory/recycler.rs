@@ -1,4 +1,5 @@
 //! The global allocator of all programs: the system's, which aligns large buffers and keeps a few of them for reuse.
+//! Pieces, blocks and parts come from [`huge_pages`].
 #![allow(
     unsafe_code,
     reason = "an allocator is implemented, and its callers keep its rules"
@@ -7,6 +8,8 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
+
+use super::huge_pages;
 
 /// Allocations of at least this many bytes are aligned to [`ALIGNMENT`].
 // glibc may give them a mapping of their own, and place them 16 bytes behind its first page. AMD's processors copy from
@@ -26,7 +29,7 @@ const ALIGNMENT: usize = 64;
 const MAX_ALIGNED_ZEROS: usize = 8 << 20;
 
 /// Freed buffers of [`MAPPED`] to this many bytes are kept for reuse: those with which hyper reads the answers of stores
-/// and whole objects of this size, and those of 1 MiB, a piece of a block, that each transfer needs.
+/// and whole objects of this size, and parts of pieces.
 // A new buffer from the system costs a page fault per 4 KiB. On virtual machines that map pages one by one, this takes
 // ten times as long as copying the data.
 const MAX_KEPT_SIZE: usize = 1 << 20;
@@ -131,7 +134,8 @@ const fn system_layout(layout: Layout) -> Layout {
     }
 }
 
-// SAFETY: all memory is the system allocator's. A buffer that is kept was given back by its user, is in
+// SAFETY: the address of a buffer shows whether it is in huge pages, and those never reach the system's allocator.
+// All other memory is that allocator's. A buffer that is kept was given back by its user, is in
 // one slot, and leaves it in one exchange; so it has one user at a time. Each buffer whose size has a
 // number of steps has room for all of them, however it was allocated, and is only used again for
 // layouts with this number.
@@ -139,6 +143,9 @@ unsafe impl GlobalAlloc for Recycler {
     /// Returns a kept buffer of this size if there is one. Otherwise allocates new memory, which is aligned if it is
     /// large.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if let Some(buffer) = huge_pages::allocate(layout) {
+            return buffer;
+        }
         if let Some(steps) = kept_steps(layout.size())
             && layout.align() <= ALIGNMENT
             && let Some(buffer) = self.take(steps)
@@ -152,6 +159,10 @@ unsafe impl GlobalAlloc for Recycler {
 
     /// Keeps the buffer for reuse if buffers of its size are kept. Otherwise frees it.
     unsafe fn dealloc(&self, buffer: *mut u8, layout: Layout) {
+        if let Some(pages) = huge_pages::owner_of(buffer) {
+            // SAFETY: the caller promises that this is the buffer's layout, and gives the buffer up.
+            return unsafe { pages.free(buffer, layout.size()) };
+        }
         let unneeded = match kept_steps(layout.size()) {
             Some(steps) => self.keep(buffer, steps),
             None => buffer,
@@ -179,7 +190,7 @@ unsafe impl GlobalAlloc for Recycler {
 
     unsafe fn realloc(&self, buffer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // The system keeps the place in its page of a buffer with a mapping of its own, and gives any place to others.
-        if size < LARGE || layout.size() >= MAPPED {
+        if (size < LARGE || layout.size() >= MAPPED) && huge_pages::owner_of(buffer).is_none() {
             // SAFETY: as above.
             return unsafe { System.realloc(buffer, layout, room(size)) };
         }

@@ -1,0 +1,248 @@
+//! Buffers of 1, 2, 4, 8 and 16 MiB in huge pages: the pieces, blocks and parts in which all data move.
+//!
+//! New memory in pages of 4 KiB costs about ten times as much CPU time as copying data into it. A huge page (2 MiB) costs
+//! one fault, and the kernel copies from it faster. Where the kernel has no huge pages, the buffers get small ones.
+#![allow(unsafe_code, reason = "memory is mapped and handed out")]
+
+use std::alloc::Layout;
+use std::ops::Range;
+use std::ptr::{self, null_mut};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
+
+use super::slot_map::{MAX_RUN, SLOT, SLOTS_PER_PAGE, SlotMap};
+
+/// Size of a huge page in bytes.
+const HUGE_PAGE: usize = SLOTS_PER_PAGE * SLOT;
+
+/// A range of addresses for buffers. Only buffers that are in use or kept for reuse take memory.
+// One mapping for all, because Linux allows a process only 65,530.
+pub(super) struct HugePages {
+    addresses: Range<usize>,
+    // Not the mutex of `parking_lot`, which allocates while it waits.
+    slots: Mutex<SlotMap<'static>>,
+}
+
+/// The range of the global allocator; `None` if it could not be reserved.
+static RESERVED: OnceLock<Option<HugePages>> = OnceLock::new();
+
+/// Returns a buffer for `layout`; `None` if it has another size, or no addresses are left.
+pub(super) fn allocate(layout: Layout) -> Option<*mut u8> {
+    let size = layout.size();
+    let fits = (SLOT..=MAX_RUN * SLOT).contains(&size) && size.is_power_of_two();
+    if !fits || layout.align() > SLOT {
+        return None;
+    }
+    let pages = RESERVED.get_or_init(HugePages::reserve).as_ref()?;
+    pages.allocate(size / SLOT)
+}
+
+/// Returns the range of the global allocator, once it has one.
+pub(super) fn reserved() -> Option<&'static HugePages> {
+    RESERVED.get()?.as_ref()
+}
+
+/// Returns the range that `buffer` came from; `None` if it came from the system's allocator.
+pub(super) fn owner_of(buffer: *mut u8) -> Option<&'static HugePages> {
+    reserved().filter(|pages| pages.addresses.contains(&buffer.addr()))
+}
+
+impl HugePages {
+    /// Reserves twice as many addresses as the host has memory, since half of each huge page may be unused.
+    fn reserve() -> Option<Self> {
+        // Unused addresses count against these limits, which schedulers of batch jobs set.
+        for resource in [Resource::RLIMIT_AS, Resource::RLIMIT_DATA] {
+            if getrlimit(resource).ok()?.0 != RLIM_INFINITY {
+                return None;
+            }
+        }
+        let memory = usize::try_from(nix::sys::sysinfo::sysinfo().ok()?.ram_total()).ok()?;
+        let words = (2 * memory).div_ceil(64 * SLOT);
+        let (map_len, len) = (words * size_of::<u64>(), words * 64 * SLOT);
+        // SAFETY: the kernel chooses the place.
+        let start = unsafe { map(None, map_len + HUGE_PAGE + len) }?;
+        // SAFETY: the beginning of the new mapping is aligned and zeroed, is never unmapped, and lies before `first`.
+        let taken = unsafe {
+            // The kernel joins parts of a mapping again only if it was written before it was split.
+            start.write_volatile(0);
+            std::slice::from_raw_parts_mut(start.cast::<u64>(), words)
+        };
+        let first = (start.expose_provenance() + map_len).next_multiple_of(HUGE_PAGE);
+        Some(Self {
+            addresses: first..first + len,
+            slots: Mutex::new(SlotMap::new(taken)),
+        })
+    }
+
+    /// Returns a buffer of `count` slots: the one that was freed last, or else new memory.
+    fn allocate(&self, count: usize) -> Option<*mut u8> {
+        if let Some(kept) = self.slots().reuse(count) {
+            return Some(self.address(kept.start));
+        }
+        let run = self.slots().take(count.max(SLOTS_PER_PAGE))?;
+        // SAFETY: nobody else has these slots.
+        unsafe {
+            self.advise(&run, libc::MADV_HUGEPAGE);
+            for slot in run.clone().step_by(SLOTS_PER_PAGE) {
+                self.address(slot).write_volatile(0);
+            }
+            // The pages stay huge. But the kernel must not later fill a half that was given back.
+            self.advise(&run, libc::MADV_NOHUGEPAGE);
+        }
+        if count < run.len() {
+            self.keep(run.start + count..run.end);
+        }
+        Some(self.address(run.start))
+    }
+
+    /// Takes back a buffer of `size` bytes.
+    ///
+    /// # Safety
+    /// The buffer came from this range with that size, and is not used any more.
+    pub(super) unsafe fn free(&self, buffer: *mut u8, size: usize) {
+        let first = (buffer.addr() - self.addresses.start) / SLOT;
+        self.keep(first..first + size / SLOT);
+    }
+
+    /// Keeps an unused buffer for reuse, and gives older ones back to the system if there are too many.
+    fn keep(&self, run: Range<usize>) {
+        loop {
+            let Err(oldest) = self.slots().keep(run.clone()) else {
+                return;
+            };
+            self.give_back(oldest);
+        }
+    }
+
+    /// Gives all buffers that are kept for reuse back to the system.
+    pub(super) fn release(&self) {
+        // Bounded, because other threads may go on freeing buffers.
+        for _ in 0..MAX_RUN {
+            let Some(oldest) = self.slots().remove_oldest() else {
+                return;
+            };
+            self.give_back(oldest);
+        }
+    }
+
+    /// Gives the memory of an unused buffer back to the system.
+    fn give_back(&self, mut run: Range<usize>) {
+        if run.len() < SLOTS_PER_PAGE {
+            // SAFETY: nobody else has this slot.
+            unsafe {
+                // This splits the huge page. Otherwise all of it would stay until memory is short.
+                self.advise(&run, libc::MADV_FREE);
+                self.advise(&run, libc::MADV_DONTNEED);
+            }
+            match self.slots().vacate_half(run.start) {
+                Some(page) => run = page,
+                None => return,
+            }
+        }
+        // A new mapping also frees the table of small pages, which would keep the next page there from being huge.
+        // SAFETY: nobody else has these slots. If they cannot be mapped, they are never used again.
+        if unsafe { map(Some(self.address(run.start)), run.len() * SLOT) }.is_some() {
+            self.slots().vacate(run);
+        }
+    }
+
+    /// Returns the bytes of the buffers in use, and of those that are kept for reuse.
+    pub(super) fn used_and_kept(&self) -> (u64, u64) {
+        let slots = self.slots();
+        ((slots.used() * SLOT) as u64, (slots.kept() * SLOT) as u64)
+    }
+
+    /// Passes `advice` about the slots `run` to the kernel. A kernel that refuses it only makes buffers slower.
+    ///
+    /// # Safety
+    /// Nobody needs the content of these slots.
+    unsafe fn advise(&self, run: &Range<usize>, advice: libc::c_int) {
+        // SAFETY: the slots are within the mapping.
+        unsafe { libc::madvise(self.address(run.start).cast(), run.len() * SLOT, advice) };
+    }
+
+    const fn address(&self, slot: usize) -> *mut u8 {
+        ptr::with_exposed_provenance_mut(self.addresses.start + slot * SLOT)
+    }
+
+    fn slots(&self) -> MutexGuard<'_, SlotMap<'static>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Maps `len` bytes of zeros, which take no memory until they are written.
+///
+/// # Safety
+/// If `at` is given, nobody uses the memory there.
+unsafe fn map(at: Option<*mut u8>, len: usize) -> Option<*mut u8> {
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let fixed = if at.is_some() { libc::MAP_FIXED } else { 0 };
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | fixed;
+    // SAFETY: only memory that the caller has given up is replaced.
+    unsafe {
+        let start = libc::mmap(
+            at.unwrap_or_else(null_mut).cast(),
+            len,
+            access,
+            flags,
+            -1,
+            0,
+        );
+        if start == libc::MAP_FAILED {
+            return None;
+        }
+        libc::madvise(start, len, libc::MADV_NOHUGEPAGE);
+        Some(start.cast())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of mappings in the range, and the KiB of memory that they take.
+    fn mappings_and_memory(pages: &HugePages) -> (usize, usize) {
+        let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
+        let start = |line: &str| usize::from_str_radix(line.split('-').next()?, 16).ok();
+        let inside = maps.lines().filter_map(start);
+        let splits = inside
+            .filter(|start| pages.addresses.contains(start))
+            .count();
+        let mut present = vec![0_u8; 256 * SLOT / 4096];
+        // SAFETY: the range is mapped, and `present` has a byte for each of its pages.
+        let page = unsafe {
+            let found = libc::mincore(pages.address(0).cast(), 256 * SLOT, present.as_mut_ptr());
+            assert_eq!(found, 0);
+            libc::sysconf(libc::_SC_PAGESIZE) as usize
+        };
+        let present = present.iter().filter(|page| *page & 1 == 1).count();
+        (splits + 1, present * page / 1024)
+    }
+
+    #[test]
+    fn freed_buffers_take_no_memory_and_leave_their_neighbours_intact() {
+        let pages = HugePages::reserve().unwrap();
+        let fill = |number: u8| {
+            let size = [1, 1, 4][usize::from(number) % 3] * SLOT;
+            let buffer = pages.allocate(size / SLOT).unwrap();
+            // SAFETY: the buffer has this size.
+            unsafe { buffer.write_bytes(number, size) };
+            (number, buffer, size)
+        };
+        let (even, odd): (Vec<_>, Vec<_>) = (0..60).map(fill).partition(|it| it.0 % 2 == 0);
+        assert_eq!(mappings_and_memory(&pages), (1, 120 << 10));
+        for (half, left_mib) in [(even, 60), (odd, 0)] {
+            for (number, buffer, size) in half {
+                // SAFETY: the buffer has this size, and is freed once.
+                unsafe {
+                    assert!(std::slice::from_raw_parts(buffer, size) == vec![number; size]);
+                    pages.free(buffer, size);
+                }
+            }
+            pages.release();
+            assert_eq!(mappings_and_memory(&pages), (1, left_mib << 10));
+            assert_eq!(pages.used_and_kept(), ((left_mib << 20) as u64, 0));
+        }
+    }
+}
