@@ -84,7 +84,7 @@ pub fn run(
             member,
             watch,
             routing,
-        }) = startup::first_view(&mut agent, &endpoint, &stop).await?
+        }) = startup::first_view(&mut agent, &endpoint.quinn, &stop).await?
         else {
             info!("shutting down before any coordinator answered");
             shutdown_admin(admin).await;
@@ -114,6 +114,7 @@ pub fn run(
             ..BlockClientConfig::default()
         };
         let peers = BlockClient::new(endpoint.clone(), peer_config, peer_metrics);
+        let endpoint = endpoint.quinn;
         if let Some(grant) = &grant {
             // The endpoint still uses a temporary certificate, or one from an earlier run.
             peers.replace_identity(&grant.identity)?;

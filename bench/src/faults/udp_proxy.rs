@@ -10,7 +10,7 @@ use bytes::Bytes;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -25,6 +25,8 @@ const SOCKET_BUFFER: usize = 4 << 20;
 const WAITING: usize = 8192;
 /// Maximum number of senders. Datagrams of further ones are lost.
 const SENDERS: usize = 1024;
+/// Interval at which a target that has ended is checked for its return.
+const CLOSED_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The connection of one sender to the target.
 #[derive(Debug)]
@@ -45,12 +47,24 @@ pub(super) struct UdpProxy<R> {
 
 /// Returns a socket at a free port of the loopback device.
 pub(super) fn bind() -> io::Result<UdpSocket> {
+    // A socket loses a port that the kernel has chosen when `refuse_while_closed` disconnects it.
+    loop {
+        let free = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        match bind_at(free) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            bound => return bound,
+        }
+    }
+}
+
+/// Returns a socket at `addr`.
+fn bind_at(addr: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     // The kernel limits these sizes. Smaller buffers are slower, but not wrong.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
     socket.set_nonblocking(true)?;
-    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
+    socket.bind(&addr.into())?;
     UdpSocket::from_std(socket.into())
 }
 
@@ -132,11 +146,32 @@ async fn return_answers(
             received = back.recv(&mut buffer) => received,
             () = stop.cancelled() => return,
         };
-        // The error says that nothing listens at the target. A real network does not tell the sender, either.
-        if let Ok(len) = received {
-            forward(&buffer[..len], &path, &late, &front).await;
+        match (received, &front) {
+            (Ok(len), _) => forward(&buffer[..len], &path, &late, &front).await,
+            // The error says that nothing listens at the target.
+            (Err(_), DatagramSink::Sender(front, _)) => {
+                stop.run_until_cancelled(refuse_while_closed(front, &back))
+                    .await;
+            }
+            (Err(_), DatagramSink::Target(_)) => {}
         }
     }
+}
+
+/// Has the kernel report the port of `front` as closed for as long as the target of `back` is, as the target's own host
+/// does in a real network.
+async fn refuse_while_closed(front: &UdpSocket, back: &UdpSocket) -> io::Result<()> {
+    let probe = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    probe.connect(back.peer_addr()?)?;
+    // A socket that is connected to itself keeps its port, and refuses everybody else.
+    front.connect(front.local_addr()?).await?;
+    while probe.send(&[0]).is_ok() {
+        sleep(CLOSED_INTERVAL).await;
+        if !matches!(probe.take_error(), Ok(Some(_))) {
+            break;
+        }
+    }
+    Ok(rustix::net::connect_unspec(front)?)
 }
 
 /// Sends a datagram to `out`, or drops it, or puts it into the queue `late`, as the conditions of `path` say.

@@ -29,7 +29,7 @@ use super::disk_dirs::{self, DiskTierDir};
 pub(super) struct LocalResources {
     pub(super) agent: Agent,
     pub(super) admin: Option<AdminServer>,
-    pub(super) endpoint: quinn::Endpoint,
+    pub(super) endpoint: quic::QuicEndpoint,
     pub(super) tcp: TcpEndpoint,
     pub(super) plan: MemoryPlan,
     pub(super) disks: Vec<DiskTierDir>,
@@ -54,7 +54,7 @@ pub(super) async fn open_local(
 ) -> anyhow::Result<LocalResources> {
     let data_dir = NodeDataDir::open(&config.data_dir)?;
     let (endpoint, tcp) = listen(config.listen, config.encryption, &data_dir)?;
-    let listen = endpoint.local_addr().map_err(|source| {
+    let listen = endpoint.quinn.local_addr().map_err(|source| {
         let addr = config.listen;
         NetError::Bind { addr, source }
     })?;
@@ -205,14 +205,14 @@ fn listen(
     addr: SocketAddr,
     encryption: Encryption,
     data_dir: &NodeDataDir,
-) -> Result<(quinn::Endpoint, TcpEndpoint), NodeError> {
+) -> Result<(quic::QuicEndpoint, TcpEndpoint), NodeError> {
     let identity = match data_dir.identity()? {
         Some(identity) => identity,
         // A node that has never joined has no certificate. Nobody trusts this temporary one, but nobody knows the
         // node's address yet either.
         None => ClusterCa::create(&ClusterId([0; 16]))?.issue(PeerRole::Node(NodeId(0)))?,
     };
-    tcp::listen(addr, &identity, encryption).map_err(|error| match error {
+    tcp::listen_with_reports(addr, &identity, encryption).map_err(|error| match error {
         error @ NetError::Bind { .. } => NodeError::Listen {
             addr,
             source: error,

@@ -145,7 +145,7 @@ pub(crate) async fn start(
         encryption: config.encryption,
         ..BlockClientConfig::default()
     };
-    let endpoint = quic::client_endpoint(identity)?;
+    let endpoint = quic::QuicEndpoint::client(identity)?;
     let client = BlockClient::new(endpoint, settings, Arc::new(peer_metrics));
     client.replace_identity(identity)?;
     let views = watch.subscribe();

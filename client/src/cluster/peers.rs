@@ -14,6 +14,9 @@ use parking_lot::Mutex;
 use crate::cluster::bypass::BypassPolicy;
 use crate::cluster::replicas::HotFiles;
 
+/// A late node is pinged no earlier than this.
+const EARLIEST_PING: Duration = Duration::from_millis(10);
+
 /// A late node is probed no earlier than this.
 // A hedge after a fixed time would read the block from the store again whenever the owner's first fill is merely slow.
 // So the client first asks whether the node responds, which costs the node a look into its index.
@@ -116,10 +119,14 @@ impl Peers {
         silent.get(&node).is_some_and(|at| at.elapsed() < SUSPICION)
     }
 
-    /// Returns the time after which a late `peer` is probed: twice as long as it usually takes.
-    pub(crate) fn probe_after(&self, peer: &PeerAddr) -> Duration {
-        let p95 = self.p95(peer.id);
-        (p95 * 2).clamp(LEAST_PATIENCE, MOST_PATIENCE)
+    /// Returns the times after which a late `peer` is first pinged, and probed. Both are twice as long as it usually
+    /// takes, within their own limits.
+    pub(crate) fn ping_and_probe_after(&self, peer: &PeerAddr) -> (Duration, Duration) {
+        let late = self.p95(peer.id) * 2;
+        (
+            late.max(EARLIEST_PING),
+            late.clamp(LEAST_PATIENCE, MOST_PATIENCE),
+        )
     }
 
     /// Returns how long after its answer to a probe a late `peer` has, before the store is asked as well.

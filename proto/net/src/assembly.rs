@@ -9,6 +9,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::stream::{ReceiveError, ReceiveHalf};
 
+/// The most packets that are taken from a connection at once.
+// Each call locks the connection, and the caller reads the clock for it.
+const CHUNKS_AT_ONCE: usize = 32;
+
 /// Bytes of a block whose checksums were verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedData {
@@ -95,10 +99,14 @@ impl<P: Iterator<Item = PagePiece>> BlockAssembly<P> {
             self.sum_complete_pieces();
             return Ok(Some(received));
         }
-        let Some(chunk) = connection.chunk().await? else {
+        let mut chunks = [const { Bytes::new() }; CHUNKS_AT_ONCE];
+        let Some(count) = connection.chunks(&mut chunks).await? else {
             return Ok(None);
         };
-        let received = self.add(&chunk).map_err(|_| ReceiveError::Long)?;
+        let mut received = 0;
+        for chunk in &chunks[..count] {
+            received += self.add(chunk).map_err(|_| ReceiveError::Long)?;
+        }
         Ok(Some(received))
     }
 

@@ -24,12 +24,13 @@ use millpond_proto::wire::pb;
 use millpond_proto::{BlockId, Epoch, ErrorKind, FileId, NodeId, NodeStats};
 use parking_lot::Mutex;
 use prost::Message;
-use quinn::{ClientConfig, Endpoint, VarInt};
+use quinn::{ClientConfig, VarInt};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
 
 pub use crate::assembly::VerifiedData;
 use crate::metrics::{BlockClientMetrics, CallOutcome};
+use crate::quic::QuicEndpoint;
 use crate::tcp::{Encryption, may_be_clear};
 use crate::tls::TlsIdentity;
 use crate::{NetError, quic, tls};
@@ -117,7 +118,7 @@ pub struct BlockClient {
 }
 
 struct ClientState {
-    endpoint: Endpoint,
+    endpoint: QuicEndpoint,
     identity: ArcSwapOption<ClientConfig>,
     /// The identity in the form that TCP connections need.
     tls: ArcSwapOption<rustls::ClientConfig>,
@@ -131,9 +132,9 @@ struct ClientState {
 
 impl BlockClient {
     /// Returns a client that connects from `endpoint`. The endpoint needs a default client configuration, as
-    /// [`quic::client_endpoint`] and [`quic::server_endpoint`] set it.
+    /// [`QuicEndpoint::client`] and [`QuicEndpoint::server`] set it.
     pub fn new(
-        endpoint: Endpoint,
+        endpoint: impl Into<QuicEndpoint>,
         config: BlockClientConfig,
         metrics: Arc<BlockClientMetrics>,
     ) -> Self {
@@ -141,7 +142,7 @@ impl BlockClient {
             .local
             .then(|| LocalSockets::new(Arc::clone(&metrics)));
         let shared = ClientState {
-            endpoint,
+            endpoint: endpoint.into(),
             local,
             identity: ArcSwapOption::empty(),
             tls: ArcSwapOption::empty(),
@@ -279,6 +280,15 @@ impl BlockClient {
                 }),
             }
         })
+    }
+
+    /// Sends `node` a packet that it ignores. If its process has ended, its host refuses the packet, and all requests to
+    /// it fail. Does nothing over TCP, where the host ends the connections unasked.
+    pub fn ping(&self, node: NodeId) {
+        let state = self.shared.peers.lock().get(&node).map(Arc::clone);
+        if let Some(addr) = state.and_then(|state| state.connected_address()) {
+            self.shared.endpoint.ping(addr);
+        }
     }
 
     /// Reports whether `node` is paused after a failure, so that a request would fail at once.

@@ -2,9 +2,12 @@
 //!
 //! The number of bytes per packet decides throughput and CPU time, so packets may grow up to [`MAX_DATAGRAM`].
 
+pub(crate) mod closed_ports;
+mod socket;
+
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quinn::{
@@ -15,6 +18,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::NetError;
 use crate::tls::{self, TlsIdentity, tls_error};
+use closed_ports::ClosedPorts;
+use socket::EndpointSocket;
 
 /// The largest datagram in bytes.
 // quinn sends up to ten datagrams in one system call, which the kernel limits to 64 KiB. Above 6553 bytes whole batches
@@ -40,34 +45,72 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Size of the kernel's socket buffer in bytes, for each direction.
 const SOCKET_BUFFER: usize = 4 << 20;
 
-/// Creates an endpoint that listens on `addr` and can also connect to others, with the same identity.
-///
-/// # Errors
-/// `Invalid` for an unusable identity; [`NetError::Bind`] if the port is taken.
-pub fn server_endpoint(addr: SocketAddr, identity: &TlsIdentity) -> Result<Endpoint, NetError> {
-    let server = server_settings(identity)?;
-    let client = client_settings(identity)?;
-    let socket = bind(addr).map_err(|source| NetError::Bind { addr, source })?;
-    let mut endpoint = endpoint(socket, Some(server), addr)?;
-    endpoint.set_default_client_config(client);
-    Ok(endpoint)
+/// An endpoint, together with its reports of peers whose process has ended. With them, a
+/// [`BlockClient`](crate::block_client::BlockClient) need not wait for such a peer.
+#[derive(Debug, Clone)]
+pub struct QuicEndpoint {
+    /// The endpoint itself.
+    pub quinn: Endpoint,
+    pub(crate) closed_ports: ClosedPorts,
+    /// The socket, which `quinn` owns.
+    socket: Weak<EndpointSocket>,
 }
 
-/// Creates an endpoint that only connects to others, on any free port.
-///
-/// # Errors
-/// `Invalid` for an unusable identity; [`NetError::Bind`] if no port is free.
+impl QuicEndpoint {
+    /// Creates an endpoint that listens on `addr` and can also connect to others, with the same identity.
+    ///
+    /// # Errors
+    /// `Invalid` for an unusable identity; [`NetError::Bind`] if the port is taken.
+    pub fn server(addr: SocketAddr, identity: &TlsIdentity) -> Result<Self, NetError> {
+        let server = server_settings(identity)?;
+        let client = client_settings(identity)?;
+        let socket = bind(addr).map_err(|source| NetError::Bind { addr, source })?;
+        endpoint(socket, Some(server), client, addr)
+    }
+
+    /// Creates an endpoint that only connects to others, on any free port.
+    ///
+    /// # Errors
+    /// `Invalid` for an unusable identity; [`NetError::Bind`] if no port is free.
+    pub fn client(identity: &TlsIdentity) -> Result<Self, NetError> {
+        let client = client_settings(identity)?;
+        let v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
+        let v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        // One socket serves IPv6 and IPv4. Hosts without IPv6 get a socket for IPv4 alone.
+        let socket = bind(v6)
+            .or_else(|_| bind(v4))
+            .map_err(|source| NetError::Bind { addr: v4, source })?;
+        endpoint(socket, None, client, v4)
+    }
+
+    /// Sends `addr` a packet that has no effect, except for a report if the port is closed.
+    pub(crate) fn ping(&self, addr: SocketAddr) {
+        if let Some(socket) = self.socket.upgrade() {
+            socket.ping(addr);
+        }
+    }
+}
+
+/// Takes an endpoint that reports nothing. Only silence shows that one of its peers is dead.
+impl From<Endpoint> for QuicEndpoint {
+    fn from(quinn: Endpoint) -> Self {
+        let closed_ports = ClosedPorts::new();
+        Self {
+            quinn,
+            closed_ports,
+            socket: Weak::new(),
+        }
+    }
+}
+
+/// Creates an endpoint as [`QuicEndpoint::server`] does, with the same errors, for callers that need no reports.
+pub fn server_endpoint(addr: SocketAddr, identity: &TlsIdentity) -> Result<Endpoint, NetError> {
+    Ok(QuicEndpoint::server(addr, identity)?.quinn)
+}
+
+/// Creates an endpoint as [`QuicEndpoint::client`] does, with the same errors, for callers that need no reports.
 pub fn client_endpoint(identity: &TlsIdentity) -> Result<Endpoint, NetError> {
-    let client = client_settings(identity)?;
-    let v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-    let v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    // One socket serves IPv6 and IPv4. Hosts without IPv6 get a socket for IPv4 alone.
-    let socket = bind(v6)
-        .or_else(|_| bind(v4))
-        .map_err(|source| NetError::Bind { addr: v4, source })?;
-    let mut endpoint = endpoint(socket, None, v4)?;
-    endpoint.set_default_client_config(client);
-    Ok(endpoint)
+    Ok(QuicEndpoint::client(identity)?.quinn)
 }
 
 /// Makes a listening endpoint use `identity` for connections that it accepts from here on.
@@ -142,15 +185,26 @@ fn transport() -> TransportConfig {
 fn endpoint(
     socket: UdpSocket,
     server: Option<ServerConfig>,
+    client: ClientConfig,
     addr: SocketAddr,
-) -> Result<Endpoint, NetError> {
+) -> Result<QuicEndpoint, NetError> {
     let mut config = EndpointConfig::default();
     config
         // Packets of the peer grow only up to the size that this endpoint declares, so both ends have to declare it.
         .max_udp_payload_size(MAX_DATAGRAM)
         .map_err(|e| tls_error("set up QUIC", e))?;
-    Endpoint::new(config, server, socket, Arc::new(TokioRuntime))
-        .map_err(|source| NetError::Bind { addr, source })
+    let failed = |source| NetError::Bind { addr, source };
+    let closed_ports = ClosedPorts::new();
+    let socket = Arc::new(EndpointSocket::new(socket, closed_ports.clone()).map_err(failed)?);
+    let for_pings = Arc::downgrade(&socket);
+    let quinn = Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime));
+    let mut quinn = quinn.map_err(failed)?;
+    quinn.set_default_client_config(client);
+    Ok(QuicEndpoint {
+        quinn,
+        closed_ports,
+        socket: for_pings,
+    })
 }
 
 /// Opens a UDP socket with large buffers. One for IPv6 also serves IPv4.

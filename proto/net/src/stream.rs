@@ -169,6 +169,21 @@ impl ReceiveHalf {
         }
     }
 
+    /// Fills the beginning of `into`, which is not empty, with the chunks that have arrived. Returns their number; `None`
+    /// after the last.
+    pub(crate) async fn chunks(
+        &mut self,
+        into: &mut [Bytes],
+    ) -> Result<Option<usize>, ReceiveError> {
+        match self {
+            Self::Quic(stream) => Ok(stream.read_chunks(into).await?),
+            Self::Tcp(receiving) => Ok(receiving.chunk().await?.map(|chunk| {
+                into[0] = chunk;
+                1
+            })),
+        }
+    }
+
     /// Waits until the caller of a complete request has closed the TCP connection. Over QUIC this never ends, because
     /// [`SendHalf::outcome`] reports it.
     pub(crate) async fn caller_gone(&mut self) {

@@ -91,10 +91,20 @@ pub fn listen(
     identity: &TlsIdentity,
     encryption: Encryption,
 ) -> Result<(Endpoint, TcpEndpoint), NetError> {
+    let (endpoint, tcp) = listen_with_reports(addr, identity, encryption)?;
+    Ok((endpoint.quinn, tcp))
+}
+
+/// Listens as [`listen`] does, with the same errors. The endpoint for QUIC also reports peers whose process has ended.
+pub fn listen_with_reports(
+    addr: SocketAddr,
+    identity: &TlsIdentity,
+    encryption: Encryption,
+) -> Result<(quic::QuicEndpoint, TcpEndpoint), NetError> {
     let mut tries = PORT_TRIES;
     loop {
-        let endpoint = quic::server_endpoint(addr, identity)?;
-        let taken = endpoint.local_addr();
+        let endpoint = quic::QuicEndpoint::server(addr, identity)?;
+        let taken = endpoint.quinn.local_addr();
         let taken = taken.map_err(|source| NetError::Bind { addr, source })?;
         match TcpEndpoint::bind(taken, identity, encryption) {
             Ok(tcp) => return Ok((endpoint, tcp)),

@@ -12,6 +12,7 @@ mod net {
     mod clear;
     mod control;
     mod faults;
+    mod killed;
     mod limits;
     mod local;
     mod support;

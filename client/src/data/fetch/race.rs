@@ -4,7 +4,8 @@
 //! only asked to **peek**: it need not fetch a whole block for a few bytes, and the store is asked for them. If a node
 //! is asked for the same block again and again, by any clients, it fills it after all.
 //!
-//! When a source fails, the next one is asked at once. A late node is first asked whether it responds at all
+//! When a source fails, the next one is asked at once. A late node is first pinged, which makes the request fail if the
+//! node was killed. Later it is asked whether it responds at all
 //! ([`NodeOp::Probe`] is cheap, and must at least be acknowledged). A node that fills a block from a slow store does so
 //! for all clients, and a second request to the store would only slow it down. If a node does not respond, the next
 //! source is asked as well. If it responds but is very late, the store is.
@@ -171,6 +172,15 @@ struct Alarm<'a> {
 
 /// A measure against a late source.
 enum Measure<'a> {
+    /// Send the node a packet, which its host refuses if it was killed.
+    Ping {
+        peers: &'a Peers,
+        peer: PeerAddr,
+        /// Time since the request or the last ping.
+        pause: Duration,
+        /// Time until the node is probed.
+        left: Duration,
+    },
     /// Ask the node whether it responds.
     Probe(&'a Peers, PeerAddr),
     /// Give up the node, unless it answers this probe before. The flag says that the node was already suspected to be
@@ -269,8 +279,8 @@ impl<'a> Race<'a> {
                     // A node that fills the block may take long. So it is judged by its answer to a probe.
                     _ if peers.is_suspect(peer.id) => self.probe(peers, peer.clone(), true),
                     _ => {
-                        let wait = peers.probe_after(&peer);
-                        self.set_alarm(wait, Measure::Probe(peers, peer.clone()));
+                        let (pause, left) = peers.ping_and_probe_after(&peer);
+                        self.ping_or_probe(peers, peer.clone(), pause, left);
                     }
                 }
                 self.running
@@ -291,6 +301,22 @@ impl<'a> Race<'a> {
                 self.running.push(Box::pin(self.read_from_ufs()));
             }
             None => self.alarm = None,
+        }
+    }
+
+    /// Sets the alarm to ping `peer` after `pause`, or to probe it after `left` if that is sooner.
+    fn ping_or_probe(&mut self, peers: &'a Peers, peer: PeerAddr, pause: Duration, left: Duration) {
+        match left.checked_sub(pause) {
+            Some(left) => self.set_alarm(
+                pause,
+                Measure::Ping {
+                    peers,
+                    peer,
+                    pause,
+                    left,
+                },
+            ),
+            None => self.set_alarm(left, Measure::Probe(peers, peer)),
         }
     }
 
@@ -510,12 +536,22 @@ impl<'a> Race<'a> {
             return;
         };
         let late = at.elapsed();
-        if late > STARVED && self.postponed < POSTPONED {
+        let judges = !matches!(measure, Measure::Ping { .. });
+        if judges && late > STARVED && self.postponed < POSTPONED {
             self.postponed += 1;
             self.set_alarm(late.min(PROBE_WAIT), measure);
             return;
         }
         match measure {
+            Measure::Ping {
+                peers,
+                peer,
+                pause,
+                left,
+            } => {
+                peers.client.ping(peer.id);
+                self.ping_or_probe(peers, peer, pause * 2, left);
+            }
             Measure::Probe(peers, peer) => self.probe(peers, peer, false),
             Measure::GiveUp(peers, peer, was_suspect, _) => {
                 self.give_up(peers, peer.id, was_suspect);

@@ -18,6 +18,7 @@ use millpond_proto::{ErrorKind, NodeId};
 use parking_lot::Mutex;
 use quinn::Connection;
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info};
 
 use super::breaker::{PeerBreaker, PeerPaused};
@@ -81,6 +82,8 @@ impl PeerExchange {
 /// The QUIC connection to a peer, and its circuit breaker.
 struct PeerLink {
     connection: Option<Connection>,
+    /// The task that closes `connection` when the peer's process has ended.
+    port_watch: Option<AbortOnDropHandle<()>>,
     /// The connection attempt in progress, shared by all requests that wait for it.
     dial: Option<Dial>,
     breaker: PeerBreaker,
@@ -101,6 +104,7 @@ impl PeerState {
             metrics: Arc::clone(metrics),
             link: Mutex::new(PeerLink {
                 connection: None,
+                port_watch: None,
                 dial: None,
                 breaker: PeerBreaker::new(Backoff::new(config.backoff, config.longest_backoff)),
                 retired: false,
@@ -126,6 +130,11 @@ impl PeerState {
     /// Reports whether a request would fail at once, because the peer is paused after a failure.
     pub(super) fn is_down(&self) -> bool {
         self.link.lock().breaker.pause(StdInstant::now()).is_some()
+    }
+
+    /// Returns the address at the other end of the QUIC connection, if there is one.
+    pub(super) fn connected_address(&self) -> Option<SocketAddr> {
+        Some(self.link.lock().connection.as_ref()?.remote_address())
     }
 
     /// Closes the connection. Requests on it fail.
@@ -402,7 +411,7 @@ impl PeerState {
                 Ok(result) => result,
                 Err(_) => Err(format!("no answer within {}ms", limit.as_millis()).into()),
             };
-            peer.dial_ended(&result);
+            peer.dial_ended(&in_task, &result);
             result
         });
         async move {
@@ -422,14 +431,21 @@ impl PeerState {
         let mut last: Arc<str> = "the name has no address".into();
         let name = self.node.to_string();
         for addr in addrs {
+            let closed = shared.endpoint.closed_ports.listen().wait_for(addr);
             let connecting = match shared.identity.load_full() {
-                Some(config) => shared.endpoint.connect_with((*config).clone(), addr, &name),
-                None => shared.endpoint.connect(addr, &name),
+                Some(config) => shared
+                    .endpoint
+                    .quinn
+                    .connect_with((*config).clone(), addr, &name),
+                None => shared.endpoint.quinn.connect(addr, &name),
             };
             match connecting {
-                Ok(connecting) => match connecting.await {
-                    Ok(connection) => return Ok(connection),
-                    Err(error) => last = error.to_string().into(),
+                Ok(connecting) => tokio::select! {
+                    connected = connecting => match connected {
+                        Ok(connection) => return Ok(connection),
+                        Err(error) => last = error.to_string().into(),
+                    },
+                    () = closed => last = "nothing listens on that UDP port".into(),
                 },
                 Err(error) => last = error.to_string().into(),
             }
@@ -438,7 +454,7 @@ impl PeerState {
     }
 
     /// Records the result of a connection attempt, and keeps the connection for later requests.
-    fn dial_ended(&self, result: &Result<Connection, Arc<str>>) {
+    fn dial_ended(self: &Arc<Self>, shared: &ClientState, result: &Result<Connection, Arc<str>>) {
         self.record_attempt(result.as_ref().err());
         let mut link = self.link.lock();
         link.dial = None;
@@ -447,9 +463,43 @@ impl PeerState {
             // ones.
             if !link.retired {
                 link.connection = Some(connection.clone());
+                link.port_watch = Some(self.watch_port(shared, connection.clone()));
                 self.metrics.connections.inc();
             }
             debug!(node = %self.node, addr = self.addr, "connected");
+        }
+    }
+
+    /// Starts a task that abandons `connection` when the peer's host reports its port as closed.
+    fn watch_port(
+        self: &Arc<Self>,
+        shared: &ClientState,
+        connection: Connection,
+    ) -> AbortOnDropHandle<()> {
+        let (reports, peer) = (shared.endpoint.closed_ports.listen(), Arc::downgrade(self));
+        AbortOnDropHandle::new(shared.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                // A peer that has said goodbye has not failed.
+                _ = connection.closed() => {}
+                () = reports.wait_for(connection.remote_address()) => {
+                    if let Some(peer) = peer.upgrade() {
+                        peer.abandon(&connection, b"port closed");
+                    }
+                }
+            }
+        }))
+    }
+
+    /// Closes the connection to a peer that seems dead, so that all requests on it fail at once, and pauses the peer.
+    fn abandon(&self, connection: &Connection, why: &[u8]) {
+        let mut link = self.link.lock();
+        let present = link.connection.as_ref().map(Connection::stable_id);
+        // Many requests may notice the same death; it counts as one failure.
+        if present == Some(connection.stable_id()) {
+            drop(link.take(&self.metrics));
+            self.open_breaker(&mut link);
+            connection.close(CLOSE_CODE, why);
         }
     }
 
@@ -477,18 +527,7 @@ impl PeerState {
                 doing,
             },
             (WaitFailure::Silent(after), Some(connection)) => {
-                let mut link = self.link.lock();
-                let id = connection.stable_id();
-                // Many requests may notice the silence; it counts as one failure.
-                if link
-                    .connection
-                    .as_ref()
-                    .is_some_and(|c| c.stable_id() == id)
-                {
-                    drop(link.take(&self.metrics));
-                    self.open_breaker(&mut link);
-                    connection.close(CLOSE_CODE, b"silent");
-                }
+                self.abandon(connection, b"silent");
                 NetError::Silent {
                     node: self.node,
                     after,
@@ -571,6 +610,7 @@ impl PeerLink {
     /// Removes the connection, so that the next request opens a new one.
     fn take(&mut self, metrics: &BlockClientMetrics) -> Option<Connection> {
         let connection = self.connection.take()?;
+        self.port_watch = None;
         metrics.connections.dec();
         Some(connection)
     }

@@ -1,0 +1,180 @@
+//! The UDP socket of an endpoint. It differs from quinn's own in two ways:
+//!
+//! - It passes on reports of [closed ports](super::closed_ports).
+//! - It waits for room to send only while its buffer is full. Otherwise the kernel would wake a thread for each batch of
+//!   packets that has left.
+
+use std::fmt;
+use std::io::{self, IoSliceMut};
+use std::net::{SocketAddr, UdpSocket};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use arc_swap::ArcSwapOption;
+use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::closed_ports::{self, ClosedPorts};
+
+/// A socket that all connections of an endpoint share.
+#[derive(Debug)]
+pub(super) struct EndpointSocket {
+    socket: Arc<AsyncFd<UdpSocket>>,
+    state: UdpSocketState,
+    /// While the buffer is full, a second descriptor of the socket, which is watched for room.
+    full: ArcSwapOption<AsyncFd<UdpSocket>>,
+    _reporting: AbortOnDropHandle<()>,
+}
+
+impl EndpointSocket {
+    /// Registers `socket` with the present runtime, and sends its reports of closed ports to `closed`.
+    pub(super) fn new(socket: UdpSocket, closed: ClosedPorts) -> io::Result<Self> {
+        let state = UdpSocketState::new((&socket).into())?;
+        closed_ports::enable(&socket);
+        let interest = Interest::READABLE | Interest::ERROR;
+        let socket = Arc::new(register(socket, interest)?);
+        let reporting = Handle::current().spawn(closed.forward(Arc::clone(&socket)));
+        Ok(Self {
+            socket,
+            state,
+            full: ArcSwapOption::empty(),
+            _reporting: AbortOnDropHandle::new(reporting),
+        })
+    }
+
+    /// Sends `addr` one byte, which QUIC drops as too short. It may get lost like any packet.
+    pub(super) fn ping(&self, addr: SocketAddr) {
+        let _ = self.socket.get_ref().send_to(&[0], addr);
+    }
+
+    /// Makes senders wait until the buffer has room.
+    fn mark_full(&self) -> io::Result<()> {
+        let second = self.socket.get_ref().try_clone()?;
+        let second = register(second, Interest::WRITABLE)?;
+        self.full.store(Some(Arc::new(second)));
+        Ok(())
+    }
+}
+
+impl AsyncUdpSocket for EndpointSocket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(RoomPoller {
+            socket: self,
+            waiting: None,
+        })
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let socket = self.socket.get_ref();
+        let sent = match self.state.try_send(socket.into(), transmit) {
+            // After a report about any peer, the kernel fails the next call, whatever that sends.
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                self.state.send(socket.into(), transmit)
+            }
+            sent => sent,
+        };
+        // Only `WouldBlock` is left. If no descriptor is free to wait with, the packets count as lost on the way.
+        sent.or_else(|full| self.mark_full().map_or(Ok(()), |()| Err(full)))
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            let mut readable = ready!(self.socket.poll_read_ready(context))?;
+            let receive = |socket: &AsyncFd<_>| self.state.recv(socket.into(), buffers, meta);
+            // Errors concern single peers, and quinn would end the whole endpoint for them.
+            if let Ok(Ok(count)) = readable.try_io(receive) {
+                return Poll::Ready(Ok(count));
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.get_ref().local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.state.max_gso_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.state.gro_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.state.may_fragment()
+    }
+}
+
+/// Has the present runtime watch `socket` for the events `interest`.
+#[allow(
+    unsafe_code,
+    reason = "tokio cannot know that the descriptor stays open"
+)]
+fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+    // SAFETY: the result owns the socket, which is never replaced.
+    Ok(unsafe { AsyncFd::register_with_interest(socket, interest) }?)
+}
+
+/// Lets one connection wait for room in the socket's buffer.
+struct RoomPoller {
+    socket: Arc<EndpointSocket>,
+    waiting: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+}
+
+impl UdpPoller for RoomPoller {
+    fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { socket, waiting } = self.get_mut();
+        let Some(full) = socket.full.load_full() else {
+            *waiting = None;
+            return Poll::Ready(Ok(()));
+        };
+        let wait = || -> Pin<Box<dyn Future<Output = _> + Send + Sync>> {
+            Box::pin(async move { full.writable().await.map(drop) })
+        };
+        let room = ready!(waiting.get_or_insert_with(wait).as_mut().poll(context));
+        *waiting = None;
+        // If the buffer is full again by now, the next attempt to send finds that out.
+        socket.full.store(None);
+        Poll::Ready(room)
+    }
+}
+
+impl fmt::Debug for RoomPoller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RoomPoller").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn all_senders_go_on_when_a_full_buffer_has_room() {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let socket = Arc::new(EndpointSocket::new(socket, ClosedPorts::new()).unwrap());
+        let mut pollers = [(); 3].map(|()| Arc::clone(&socket).create_io_poller());
+        for _ in 0..2 {
+            socket.mark_full().unwrap();
+            let waits = pollers
+                .iter_mut()
+                .map(|poller| poll_fn(|context| poller.as_mut().poll_writable(context)));
+            let mut all = futures::future::try_join_all(waits);
+            assert!(futures::poll!(&mut all).is_pending());
+            all.await.unwrap();
+            assert!(socket.full.load().is_none());
+        }
+    }
+}
