@@ -61,7 +61,8 @@ impl FileSystem {
     /// Directories with mounts or files being written in them are never cached, nor those too large for the cache.
     pub fn list_cached(&self, path: &str) -> Option<Arc<Directory>> {
         let cached = self.services.changing.list_cached(path)?;
-        self.services.reading.note_listing(path);
+        cached.set_unrequested(false);
+        self.services.reading.note_visit(path);
         Some(cached)
     }
 
@@ -77,7 +78,7 @@ impl FileSystem {
     /// Does the same as [`list`](Self::list) with pages that all readers of the directory share, and that say for how
     /// long they may be believed. The store is asked for each page once, when the first reader wants it.
     pub fn pages(&self, path: &str) -> BoxStream<'static, Result<ListingPage, ClientError>> {
-        self.services.reading.note_listing(path);
+        self.services.reading.note_visit(path);
         self.services.changing.pages(path)
     }
 

@@ -89,11 +89,33 @@ const PAGE: usize = 1000;
 /// listed file asks the store nothing.
 pub(crate) fn list(service: Arc<MetadataService>, path: String) -> Pages {
     if let Some(directory) = service.cached_directory(&path) {
+        directory.set_unrequested(false);
         return cached_pages(directory);
     }
     stream::once(async move { read_directory(service, path).await })
         .try_flatten()
         .boxed()
+}
+
+/// Pages of a directory that are listed ahead.
+const PAGES_AHEAD: usize = 10;
+
+/// Lists the beginning of the directory at the normalized `path` into the cache, although no program has asked for it.
+/// Returns the names of its files.
+pub(crate) async fn list_ahead(service: &Arc<MetadataService>, path: &str) -> FileNames {
+    let cached = service.cached_directory(path);
+    let is_new = cached.is_none();
+    let pages = cached.map_or_else(|| list(Arc::clone(service), path.to_owned()), cached_pages);
+    let (mut pages, mut names) = (pages.take(PAGES_AHEAD), FileNames::default());
+    // A program finds an error itself if it gets there.
+    while let Some(Ok(page)) = pages.next().await {
+        let files = page.entries().iter().filter(|entry| entry.attr.is_file());
+        files.for_each(|entry| names.push(&entry.name));
+    }
+    if is_new && let Some(directory) = service.cached_directory(path) {
+        directory.set_unrequested(true);
+    }
+    names
 }
 
 /// Returns the pages of a cached directory.

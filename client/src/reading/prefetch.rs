@@ -24,12 +24,10 @@ mod subdirectories;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
-use futures::StreamExt as _;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use crate::attr::FileKind;
 use crate::data::fetch::OpenFile;
 use crate::metadata::listing::{self, FileNames};
 use crate::reading::ReadService;
@@ -110,9 +108,6 @@ const AT_ONCE: usize = 32;
 
 /// Most files that are fetched ahead of a reader of a directory.
 const MOST_SIBLINGS: u64 = 64;
-
-/// Pages of a listing that are read to learn the order of a directory.
-const MOST_PAGES: usize = 10;
 
 impl Default for Prefetch {
     fn default() -> Self {
@@ -213,7 +208,13 @@ impl ReadService {
         let room =
             self.data.memory.capacity() / 8 / file.size.clamp(1, fetch_ahead::MOST_OF_A_SIBLING);
         let limit = room.clamp(1, MOST_SIBLINGS) as u32;
-        let advice = self.prefetch.siblings.lock().opened(dir, name, limit);
+        let (was_entered, advice) = {
+            let mut siblings = self.prefetch.siblings.lock();
+            (siblings.was_entered(dir), siblings.opened(dir, name, limit))
+        };
+        if !was_entered {
+            self.note_visit(dir);
+        }
         match advice {
             Advice::Nothing => {}
             Advice::List => {
@@ -259,24 +260,7 @@ impl Prefetch {
 
 /// Lists a few pages of `dir` to learn the order of its files.
 async fn learn_order(service: &Arc<ReadService>, dir: String) {
-    let path = if dir.is_empty() {
-        "/".to_owned()
-    } else {
-        dir.clone()
-    };
-    let mut pages = listing::list(Arc::clone(&service.metadata), path);
-    let mut names = FileNames::default();
-    for _ in 0..MOST_PAGES {
-        match pages.next().await {
-            Some(Ok(page)) => {
-                let files = page
-                    .entries()
-                    .iter()
-                    .filter(|e| e.attr.kind == FileKind::File);
-                files.for_each(|entry| names.push(&entry.name));
-            }
-            Some(Err(_)) | None => break,
-        }
-    }
+    let path = if dir.is_empty() { "/" } else { &dir };
+    let names = listing::list_ahead(&service.metadata, path).await;
     service.prefetch.learn(&dir, names);
 }

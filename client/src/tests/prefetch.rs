@@ -188,3 +188,24 @@ async fn a_trace_is_a_hint_list_of_the_opened_files() {
     assert_eq!((again.len(), again.bad_lines()), (3, 0));
     fs.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_listing_that_nobody_asked_for_hides_no_new_file() {
+    let (store, uri) = fresh_store();
+    let names = files(&store, 10);
+    let config = ClientConfig {
+        metadata_ttl: Duration::from_secs(3600),
+        ..small()
+    };
+    let fs = standalone(&uri, config).await;
+    for name in &names {
+        read_whole(&fs, name).await;
+    }
+    let metadata = &fs.services.metadata;
+    wait_for("the listing", || metadata.cached_directory("/d").is_some()).await;
+    store.put("d/new", "1");
+    assert_eq!(fs.stat("/d/new").await.unwrap().size, 1);
+    assert!(metadata.cached("/d/absent").is_none());
+    let _: Vec<_> = fs.list("/d").try_collect().await.unwrap();
+    assert!(metadata.cached("/d/absent").is_some());
+}

@@ -29,6 +29,8 @@ pub struct Directory {
     changed_names: Mutex<HashSet<Box<str>>>,
     /// True if any name changed, readable without the lock.
     has_changes: AtomicBool,
+    /// True if the directory was listed ahead, and no program has listed it since.
+    is_unrequested: AtomicBool,
 }
 
 impl Directory {
@@ -54,6 +56,7 @@ impl Directory {
             weight: u32::try_from(weight).ok()?,
             changed_names: Mutex::default(),
             has_changes: AtomicBool::new(false),
+            is_unrequested: AtomicBool::new(false),
         })
     }
 
@@ -77,6 +80,13 @@ impl Directory {
         self.has_changes.load(Ordering::Acquire)
     }
 
+    /// Sets whether no program has asked for this listing. Such a listing does not show that a name is absent.
+    // Otherwise a program that reads files as another tool adds them would miss the next one, although it never looked
+    // for it before.
+    pub(crate) fn set_unrequested(&self, is_unrequested: bool) {
+        self.is_unrequested.store(is_unrequested, Ordering::Relaxed);
+    }
+
     /// Returns the entries in the order of the listing.
     pub fn entries(&self) -> &[DirEntry] {
         &self.entries
@@ -98,6 +108,9 @@ impl Directory {
 
     /// Returns how long it is still valid at `now` that names which are not listed do not exist.
     pub fn absence_valid(&self, now: Instant) -> Duration {
+        if self.is_unrequested.load(Ordering::Relaxed) {
+            return Duration::ZERO;
+        }
         remaining(self.asked_at, self.trust.absence_from_listing(), now)
     }
 

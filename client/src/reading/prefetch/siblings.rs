@@ -2,7 +2,7 @@
 //!
 //! The order is that of the last complete listing that this client saw. If the reader follows another order, files whose
 //! names rise from open to open count as read in the order of their names. A directory that was not listed yet is listed
-//! after some opens.
+//! after some opens. A reader that has gone through one directory in order is expected to do the same in the next.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -20,10 +20,14 @@ const BELIEVED: u32 = 2;
 /// Opens with rising names after which the reader counts as following the order of the names.
 const RISING: u32 = 8;
 
-/// Opens in a directory after which it is listed, if that did not happen before.
+/// Opens in a directory after which it is listed, if that did not happen before. Three with rising names are enough.
 // Each further open costs a look-up, and the listing answers for a thousand of them. Stores charge as much for it as for
 // about twelve look-ups.
 const OPENS_BEFORE_LISTING: u32 = 8;
+
+/// Directories that a reader may begin, and is expected to read in order, after it has finished one in order.
+// More than one, because its threads may be in several small directories at the same time.
+const TRUSTED_DIRECTORIES: u32 = 3;
 
 /// Most names that a reader may skip.
 const SLACK: u32 = 3;
@@ -54,6 +58,16 @@ pub(crate) struct SiblingPredictor {
     directories: HashMap<Arc<str>, FollowedDirectory>,
     weight: usize,
     clock: u64,
+    walk: TreeWalk,
+}
+
+/// A reader that goes through one directory after the other.
+#[derive(Debug, Default)]
+struct TreeWalk {
+    /// Further directories in which it is expected to keep the order.
+    trusted: u32,
+    /// Files that were fetched ahead of it at the end of its last directory.
+    window: u32,
 }
 
 /// A directory in which files are opened.
@@ -88,9 +102,18 @@ impl SiblingPredictor {
         directory.is_some_and(|directory| directory.names.is_some())
     }
 
+    /// Reports whether anything in `dir` was opened lately.
+    pub(crate) fn was_entered(&self, dir: &str) -> bool {
+        let directory = self.directories.get(dir);
+        directory.is_some_and(|directory| !directory.last.is_empty())
+    }
+
     /// Forgets the names in `dir`.
     pub(crate) fn forget(&mut self, dir: &str) {
-        let names = self.directories.remove(dir).and_then(|gone| gone.names);
+        let names = self
+            .directories
+            .get_mut(dir)
+            .and_then(|known| known.names.take());
         self.weight -= names.map_or(0, |names| names.weight());
     }
 
@@ -100,8 +123,17 @@ impl SiblingPredictor {
         self.clock += 1;
         self.weight += names.weight();
         let directory = self.directory(dir);
-        let before = directory.names.replace(names);
         directory.streams = Default::default();
+        // The opens that came before the names count, but the next one still has to confirm the order.
+        if let Some(at) = names.index_of(&directory.last) {
+            directory.streams[0] = OpenSequence {
+                next: at + 1,
+                run: directory.rising.min(BELIEVED - 1),
+                used: directory.used,
+                ..OpenSequence::default()
+            };
+        }
+        let before = directory.names.replace(names);
         let before = before.map_or(0, |names| names.weight());
         self.weight -= before;
         self.make_room(dir);
@@ -112,11 +144,22 @@ impl SiblingPredictor {
     pub(crate) fn opened(&mut self, dir: &str, name: &str, limit: u32) -> Advice {
         self.clock += 1;
         let before = self.weight;
+        let walks_in = self.walk.trusted > 0 && !self.was_entered(dir);
+        self.walk.trusted -= u32::from(walks_in);
+        let window = self.walk.window;
         let directory = self.directory(dir);
         if *directory.last == *name {
             return Advice::Nothing;
         }
         directory.note_rising(name);
+        if walks_in {
+            directory.streams[0] = OpenSequence {
+                run: BELIEVED,
+                window,
+                used: directory.used,
+                ..OpenSequence::default()
+            };
+        }
         let mut change = 0;
         match &directory.names {
             Some(names) if directory.rising == RISING && !names.is_sorted() => {
@@ -127,7 +170,12 @@ impl SiblingPredictor {
             }
             None if directory.opens < OPENS_BEFORE_LISTING => {
                 directory.opens += 1;
-                if directory.opens == OPENS_BEFORE_LISTING {
+                if directory.opens == OPENS_BEFORE_LISTING
+                    || directory.rising == BELIEVED
+                    || walks_in
+                {
+                    directory.opens = OPENS_BEFORE_LISTING;
+                    self.make_room(dir);
                     return Advice::List;
                 }
             }
@@ -140,6 +188,10 @@ impl SiblingPredictor {
             }
             _ => Advice::Nothing,
         };
+        if let Some(window) = directory.window_at_end() {
+            let trusted = TRUSTED_DIRECTORIES;
+            self.walk = TreeWalk { trusted, window };
+        }
         self.weight = before.saturating_add_signed(change);
         self.make_room(dir);
         advice
@@ -183,6 +235,14 @@ impl FollowedDirectory {
         self.last = name.into();
     }
 
+    /// Returns the window of the reader that has just opened the last file, if it came there in order.
+    fn window_at_end(&self) -> Option<u32> {
+        let count = self.names.as_ref()?.len();
+        let has_ended =
+            |s: &&OpenSequence| s.used == self.used && s.next == count && s.run >= BELIEVED;
+        Some(self.streams.iter().find(has_ended)?.window)
+    }
+
     /// Records that `name` was opened, and returns the indexes of the names to fetch; `None` if it follows no order.
     fn advance(&mut self, name: &str, limit: u32) -> Option<Range<u32>> {
         let names = self.names.as_ref()?;
@@ -192,6 +252,12 @@ impl FollowedDirectory {
             s.used > 0 && (s.next..=s.next + slack).contains(&at)
         };
         let Some(stream) = self.streams.iter_mut().find(|s| continues(s)) else {
+            // Threads that share one order overtake each other. The late ones are no further readers.
+            let is_late =
+                |s: &OpenSequence| s.run >= BELIEVED && at < s.next && s.next - at <= SLACK + 1;
+            if self.streams.iter().any(is_late) {
+                return None;
+            }
             let free = self.streams.iter_mut().min_by_key(|s| s.used)?;
             *free = OpenSequence {
                 next: at + 1,
@@ -302,12 +368,40 @@ mod tests {
     #[test]
     fn an_unknown_directory_is_listed_once_whatever_the_order() {
         let files = numbered(50);
-        for step in [1, 7] {
+        for (step, opens) in [(1, 3), (27, OPENS_BEFORE_LISTING as usize)] {
             let mut siblings = SiblingPredictor::default();
             let mut open = |at: usize| siblings.opened("/d", &files[at * step % 50], 64);
             let asked: Vec<_> = (0..50).filter(|at| open(*at) == Advice::List).collect();
-            assert_eq!(asked, [OPENS_BEFORE_LISTING as usize - 1]);
+            assert_eq!(asked, [opens - 1]);
         }
+    }
+
+    #[test]
+    fn a_reader_of_one_directory_after_the_other_is_followed_from_the_first_file() {
+        let files = numbered(10);
+        let mut siblings = SiblingPredictor::default();
+        for dir in ["/a", "/b", "/c", "/e"] {
+            siblings.learn(dir, names(&files));
+        }
+        for name in &files {
+            siblings.opened("/a", name, 64);
+        }
+        assert_eq!(fetched(siblings.opened("/b", &files[0], 64)), files[1..]);
+        assert_eq!(siblings.opened("/c", &files[6], 64), Advice::Nothing);
+        assert_eq!(siblings.opened("/d", &files[0], 64), Advice::List);
+        // It has finished none of the last three.
+        assert_eq!(siblings.opened("/e", &files[0], 64), Advice::Nothing);
+    }
+
+    #[test]
+    fn opens_before_the_listing_count() {
+        let files = numbered(10);
+        let mut siblings = SiblingPredictor::default();
+        for name in &files[..3] {
+            siblings.opened("/d", name, 64);
+        }
+        siblings.learn("/d", names(&files));
+        assert_eq!(fetched(siblings.opened("/d", &files[3], 64)), files[4..8]);
     }
 
     #[test]

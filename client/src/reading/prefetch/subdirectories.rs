@@ -1,9 +1,8 @@
-//! Lists directories ahead of a program that walks through a tree, as `find` and `ls -R` do: such a program waits for one
-//! directory after the other.
+//! Lists directories ahead of a program that walks through a tree, as `find`, `ls -R` and data loaders do: such a
+//! program waits for one directory after the other.
 
 use std::sync::Arc;
 
-use futures::StreamExt as _;
 use millpond_proto::MetadataMode;
 
 use super::siblings::Advice;
@@ -14,13 +13,10 @@ use crate::reading::ReadService;
 /// Most directories that are listed ahead of a program.
 const MOST_AHEAD: u32 = 16;
 
-/// Pages of a directory that are listed ahead.
-const MOST_PAGES: usize = 10;
-
 impl ReadService {
-    /// Records that a program lists the directory at the normalized `path`. If it lists the directories beside it in
-    /// order, lists the next ones into the cache.
-    pub(crate) fn note_listing(self: &Arc<Self>, path: &str) {
+    /// Records that a program lists the directory at the normalized `path`, or opens a first file there. If it visits the
+    /// directories beside it in order, lists the next ones into the cache.
+    pub(crate) fn note_visit(self: &Arc<Self>, path: &str) {
         let Some((parent, name)) = path.rsplit_once('/').filter(|(_, name)| !name.is_empty())
         else {
             return;
@@ -35,11 +31,16 @@ impl ReadService {
             self.learn_subdirectories(parent);
         }
         let advice = predictor.lock().opened(parent, name, MOST_AHEAD);
-        let Advice::Fetch(names) = advice else {
-            return;
+        let paths = match advice {
+            Advice::Nothing => return,
+            Advice::List if parent.is_empty() => vec!["/".to_owned()],
+            Advice::List => vec![parent.to_owned()],
+            Advice::Fetch(names) => names
+                .iter()
+                .map(|name| format!("{parent}/{name}"))
+                .collect(),
         };
-        for name in names {
-            let path = format!("{parent}/{name}");
+        for path in paths {
             if self.metadata.cached_directory(&path).is_some() {
                 continue;
             }
@@ -47,10 +48,9 @@ impl ReadService {
             let Ok(turn) = Arc::clone(&self.prefetch.gate).try_acquire_owned() else {
                 return;
             };
-            let mut pages = listing::list(Arc::clone(&self.metadata), path).take(MOST_PAGES);
+            let metadata = Arc::clone(&self.metadata);
             self.cluster.tasks.start(async move {
-                // The program finds an error itself if it gets there.
-                while let Some(Ok(_)) = pages.next().await {}
+                listing::list_ahead(&metadata, &path).await;
                 drop(turn);
             });
         }
