@@ -46,12 +46,17 @@ struct MaxRate {
 /// Bytes in flight before anything was measured.
 const UNKNOWN: u64 = 64 << 20;
 
+/// Bytes per second that a source is assumed to deliver until its rate is known: 10 Gbit/s.
+// A distant source needs half a second to show its rate, and many files are read by then.
+const ASSUMED_RATE: f64 = 1.25e9;
+
 /// Fewest bytes in flight.
 // A source that answers at once needs no more.
 const LEAST: u64 = 8 << 20;
 
 /// Multiple of the bandwidth-delay product that is requested.
-const GAIN: f64 = 2.0;
+// With less, the source runs out of requests while the reader waits for one late answer.
+const GAIN: f64 = 3.0;
 
 /// Shortest period over which the rate is measured.
 const ROUND: Duration = Duration::from_millis(20);
@@ -65,6 +70,10 @@ const RECENT: usize = 64;
 /// Fewest bytes of a request whose rate is measured.
 // A shorter answer arrives almost whole with its first byte, so its rate would seem far too high.
 const MEASURABLE: u64 = 256 << 10;
+
+/// Most bytes of one request.
+// A reader gets the beginning of a file no faster than one connection delivers it.
+const LONGEST_REQUEST: u64 = 4 * MIB;
 
 const MIB: u64 = 1 << 20;
 
@@ -142,29 +151,31 @@ impl Pace {
 
     /// Returns how many bytes to have in flight or fetched ahead, at most `most`.
     pub(crate) fn window(&self, most: u64) -> u64 {
-        if self.rate.count < ENOUGH {
-            return UNKNOWN.min(most);
-        }
-        let product = self.rate.best() * self.lead_time().as_secs_f64() * GAIN;
-        (product as u64).clamp(LEAST, most.max(LEAST)).min(most)
+        let (rate, least) = match self.rate.count < ENOUGH {
+            true => (ASSUMED_RATE, UNKNOWN),
+            false => (self.rate.best(), LEAST),
+        };
+        let product = rate * self.lead_time().as_secs_f64() * GAIN;
+        (product as u64).max(least).min(most)
     }
 
     /// Returns how many bytes one request should ask for if `window` bytes are to be in flight.
     pub(crate) fn request_len(&self, window: u64) -> u64 {
-        // Half of what arrives during one latency. Longer requests gain little for the same memory, shorter ones cost
-        // more requests.
+        // As much as arrives during one and a half latencies. With shorter requests, a connection mostly waits, and more
+        // of them are late.
         let worth = match (self.first_byte, self.stream.count) {
-            (Some(first_byte), 1..) => self.stream.best() * first_byte.as_secs_f64() / 2.0,
-            _ => 2.0 * MIB as f64,
+            (Some(first_byte), 1..) => self.stream.best() * first_byte.as_secs_f64() * 1.5,
+            _ => LONGEST_REQUEST as f64,
         };
-        let most = (window / 16).clamp(MIB, 8 * MIB);
-        ((worth as u64).div_ceil(MIB) * MIB).clamp(MIB, most / MIB * MIB)
+        let most = (window / 16).clamp(MIB, LONGEST_REQUEST);
+        // A power of two, so that requests still end at the same places when their length changes.
+        (1 << worth.log2().round().clamp(0.0, 63.0) as u32).clamp(MIB, 1 << most.ilog2())
     }
 
     /// Returns the time after which a request without a byte is sent a second time; `None` while too few times are
     /// known.
     pub(crate) fn hedge_after(&self) -> Option<Duration> {
-        (self.answers >= RECENT / 4).then_some(self.overdue)
+        (self.answers >= RECENT / 8).then_some(self.overdue)
     }
 
     /// Returns how far, in time, a stream has to be ahead of its reader.
@@ -256,11 +267,21 @@ mod tests {
     }
 
     #[test]
+    fn the_first_late_answer_widens_the_window() {
+        let window_after = |millis| {
+            let mut pace = Pace::new();
+            pace.record_first_byte(Duration::from_millis(millis));
+            pace.window(256 << 20)
+        };
+        assert_eq!((window_after(1), window_after(30)), (UNKNOWN, 256 << 20));
+    }
+
+    #[test]
     fn requests_are_longer_for_a_source_with_more_latency() {
         let mut pace = Pace::new();
-        assert_eq!(pace.request_len(64 << 20), 2 << 20);
+        assert_eq!(pace.request_len(64 << 20), 4 << 20);
         for _ in 0..20 {
-            pace.record_first_byte(Duration::from_millis(40));
+            pace.record_first_byte(Duration::from_millis(15));
             pace.record_transfer(8 << 20, Duration::from_millis(80));
         }
         assert_eq!(pace.request_len(64 << 20), 2 << 20);
@@ -268,7 +289,7 @@ mod tests {
             pace.record_first_byte(Duration::from_millis(200));
         }
         assert_eq!(pace.request_len(64 << 20), 4 << 20);
-        assert_eq!(pace.request_len(1 << 30), 8 << 20);
+        assert_eq!(pace.request_len(1 << 30), LONGEST_REQUEST);
     }
 
     #[test]
@@ -304,7 +325,7 @@ mod tests {
                 prop_assert!(window <= most);
                 prop_assert!(window >= most.min(8 << 20));
                 let request_len = pace.request_len(window);
-                prop_assert!((1..=8).contains(&(request_len >> 20)) && request_len.is_multiple_of(1 << 20));
+                prop_assert!((1..=4).contains(&(request_len >> 20)) && request_len.is_multiple_of(1 << 20));
             }
         }
     }

@@ -244,7 +244,7 @@ impl DataService {
                 let range = ticket.range();
                 let part = PieceRange { piece, range };
                 if !direct {
-                    let Some(room) = self.memory.reserve(u64::from(part.len())) else {
+                    let Some(mut room) = self.memory.reserve(u64::from(part.len())) else {
                         return self
                             .start_combined(file, run, mode)
                             .err()
@@ -254,6 +254,7 @@ impl DataService {
                         .metrics
                         .readahead_bytes
                         .inc_by(u64::from(part.len()));
+                    room.prepare(room.bytes());
                     self.start(file, piece, ticket, mode, Some(room));
                     continue;
                 }

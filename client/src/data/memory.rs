@@ -49,6 +49,10 @@ pub(crate) struct MemoryLookup {
 pub(crate) struct TierReservation {
     tier: Arc<LocalMemory>,
     left: u64,
+    /// The buffers that were evicted for it, at most `left` bytes.
+    // The allocator keeps few freed buffers. If those for a whole window were freed at once, the data would arrive in
+    // new memory, which costs more than copying it.
+    evicted: Vec<Bytes>,
 }
 
 impl LocalMemory {
@@ -137,11 +141,13 @@ impl LocalMemory {
             tier.make_room(bytes, &mut gone);
             tier.reserved += bytes;
         }
-        drop(gone);
-        Some(TierReservation {
+        let mut room = TierReservation {
             tier: Arc::clone(self),
             left: bytes,
-        })
+            evicted: gone.iter().map(|extent| extent.buffer()).collect(),
+        };
+        room.prepare(0);
+        Some(room)
     }
 
     /// Lends `bytes` of the tier to written data, until the returned value is dropped. Cached data is evicted for it.
@@ -149,6 +155,7 @@ impl LocalMemory {
         let mut room = TierReservation {
             tier: Arc::clone(self),
             left: 0,
+            evicted: Vec::new(),
         };
         room.take(bytes);
         room
@@ -223,6 +230,16 @@ impl TierReservation {
         drop(gone);
     }
 
+    /// Frees evicted buffers until `bytes` of the reservation are free. Call it just before allocating them.
+    pub(crate) fn prepare(&mut self, bytes: u64) {
+        let mut occupied: u64 = self.evicted.iter().map(|buffer| buffer.len() as u64).sum();
+        while occupied + bytes > self.left
+            && let Some(buffer) = self.evicted.pop()
+        {
+            occupied -= buffer.len() as u64;
+        }
+    }
+
     /// Returns the reserved bytes.
     pub(crate) const fn bytes(&self) -> u64 {
         self.left
@@ -231,6 +248,7 @@ impl TierReservation {
     /// Gives `bytes` back, because the data arrived or will not come.
     pub(crate) fn give_back(&mut self, bytes: u64) {
         let bytes = bytes.min(self.left);
+        self.prepare(bytes);
         self.left -= bytes;
         self.tier.tier.lock().reserved -= bytes;
     }

@@ -41,6 +41,7 @@ impl CombinedFetch {
                 );
             }
         }
+        self.room.prepare(self.room.bytes());
         let mode = self.mode;
         let rest = self.parts.into_iter().filter(|(_, t)| !t.is_cancelled());
         let rest =
@@ -83,6 +84,7 @@ impl CombinedFetch {
         self.parts.reverse();
         let delivery = async {
             while let Some((part, _)) = self.parts.last() {
+                self.room.prepare(u64::from(part.len()));
                 let data = reading.take(part.len() as usize, &mut rest).await?;
                 let Some((part, ticket)) = self.parts.pop() else {
                     break;

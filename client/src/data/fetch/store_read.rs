@@ -8,6 +8,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
@@ -15,7 +16,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use millpond_proto::ErrorKind;
 use millpond_ufs::{UfsError, ufs::ByteStream};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{OpenFile, retained};
 use crate::cluster::bypass::RequestSize;
@@ -25,6 +26,10 @@ use crate::error::ClientError;
 /// At most one request in this many is sent a second time.
 // A store that is slow for all requests must not get twice as many of them.
 const SELDOM: u64 = 20;
+
+/// No request is sent a second time before this.
+// Shorter delays mostly come from a busy CPU, which a second request only makes busier.
+const LEAST_OVERDUE: Duration = Duration::from_millis(10);
 
 /// The answer to one request, measured while its bytes arrive.
 pub(super) struct StoreRead<'a> {
@@ -52,14 +57,18 @@ pub(super) async fn begin<'a>(
     let started = Instant::now();
     let ask = || -> BoxFuture<'_, _> { Box::pin(first_bytes(file, range.clone())) };
     let mut asked = FuturesUnordered::from_iter([ask()]);
-    let overdue = file.pace.lock().hedge_after();
     let alarm = async {
-        match overdue {
-            Some(overdue) => {
-                sleep(overdue).await;
-                wanted.await;
+        wanted.await;
+        // The first requests of a stream leave together, before any times are known or any repetition is earned.
+        loop {
+            let overdue = file.pace.lock().hedge_after();
+            if let Some(overdue) = overdue {
+                sleep_until(started + overdue.max(LEAST_OVERDUE)).await;
+                if service.may_ask_twice() {
+                    return;
+                }
             }
-            None => std::future::pending().await,
+            sleep(LEAST_OVERDUE.max(started.elapsed() / 4)).await;
         }
     };
     let mut alarm = std::pin::pin!(alarm);
@@ -68,19 +77,17 @@ pub(super) async fn begin<'a>(
     let mut failed = None;
     let (first, stream) = loop {
         tokio::select! {
-            answer = asked.next() => match (answer, failed.take()) {
-                (Some(Ok(answer)), _) => break answer,
-                (Some(Err(error)), _) => failed = Some(error),
-                (None, Some(error)) => return Err(ClientError::of_ufs(error, &file.path)),
-                (None, None) => return Err(ClientError::ShutDown),
-            },
-            () = &mut alarm, if armed => {
-                armed = false;
-                if service.may_ask_twice() {
-                    asked.push(ask());
+                    answer = asked.next() => match (answer, failed.take()) {
+                        (Some(Ok(answer)), _) => break answer,
+                        (Some(Err(error)), _) => failed = Some(error),
+                        (None, Some(error)) => return Err(ClientError::of_ufs(error, &file.path)),
+                        (None, None) => return Err(ClientError::ShutDown),
+                    },
+                    () = &mut alarm, if armed => {
+                        armed = false;
+        asked.push(ask());
+                    }
                 }
-            }
-        }
     };
     service.ufs_requests.fetch_add(1, Ordering::Relaxed);
     let since = Instant::now();

@@ -44,6 +44,11 @@ impl Extent {
         self.data.len() as u32
     }
 
+    /// Returns all its bytes, without counting them as read.
+    pub(super) fn buffer(&self) -> Bytes {
+        self.data.clone()
+    }
+
     /// Reports whether it covers all of `range`.
     pub(super) fn holds(&self, range: &Range<u32>) -> bool {
         self.start <= range.start && range.end <= self.start + self.len()

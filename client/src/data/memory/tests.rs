@@ -249,3 +249,20 @@ proptest! {
         prop_assert_eq!(memory.tier.lock().bytes(), 0);
     }
 }
+
+#[test]
+fn evicted_buffers_are_freed_as_their_reservation_is_used() {
+    let memory = LocalMemory::new(8 << 20);
+    let buffers: Vec<_> = (0..7).map(|_| zeros(MIB)).collect();
+    for (n, buffer) in (0..).zip(&buffers) {
+        memory.insert(id(n), 0, buffer.clone(), Origin::Ufs, None);
+    }
+    let freed = || buffers.iter().filter(|buffer| buffer.is_unique()).count();
+    let mut room = memory.reserve(4 << 20).unwrap();
+    assert_eq!(freed(), 0);
+    room.prepare(1 << 20);
+    room.give_back(1 << 20);
+    assert_eq!(freed(), 1);
+    drop(room);
+    assert_eq!(freed(), 4);
+}
