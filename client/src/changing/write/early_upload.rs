@@ -18,7 +18,8 @@ use super::parts::PartLayout;
 use super::staged::Staged;
 
 /// Parts of one file that are uploaded at a time.
-pub const AT_ONCE: usize = 8;
+// One connection to S3 carries about 85 MB/s, so these fill a link of 10 Gbit/s.
+pub const AT_ONCE: usize = 16;
 
 /// An upload of a file that is still being written. Dropping it aborts the upload, unless it has
 /// [ended](Self::mark_ended).
