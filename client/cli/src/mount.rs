@@ -100,6 +100,11 @@ pub(crate) struct MountArgs {
     /// and later with `Y` in /sys/module/fuse/parameters/enable_uring, and not with --locks cluster.
     #[arg(long, value_name = "auto|off")]
     io_uring: Option<String>,
+    /// Offer extended attributes: auto or off [default: auto]
+    ///
+    /// With off, the kernel sends one request less for each written file.
+    #[arg(long, value_name = "auto|off")]
+    xattr: Option<String>,
     /// Read from cache nodes on this host through Unix sockets: auto or off [default: auto]
     ///
     /// With auto, a node that does not let this user in is asked over the network.

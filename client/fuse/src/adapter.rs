@@ -235,6 +235,9 @@ impl Adapter {
         if control::is_control(ino) {
             return reply.error(Errno::NO_XATTR);
         }
+        if !self.mount.has_xattr {
+            return reply.error(Errno::ENOSYS);
+        }
         xattr::getxattr(&self.mount, ino, name, size, reply);
     }
 
@@ -242,6 +245,9 @@ impl Adapter {
     pub(crate) fn listxattr(&self, ino: INodeNo, size: u32, reply: ReplyXattr) {
         if control::is_control(ino) {
             return reply.error(Errno::EOPNOTSUPP);
+        }
+        if !self.mount.has_xattr {
+            return reply.error(Errno::ENOSYS);
         }
         xattr::listxattr(&self.mount, ino, size, reply);
     }
@@ -391,6 +397,9 @@ impl Adapter {
         mode: XattrMode,
         reply: ReplyEmpty,
     ) {
+        if !self.mount.has_xattr {
+            return reply.error(Errno::ENOSYS);
+        }
         xattr::change_xattr(&self.mount, ino, name, value, mode, reply);
     }
 

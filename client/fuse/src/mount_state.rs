@@ -46,6 +46,9 @@ pub(crate) struct MountState {
     pub(crate) kernel_opens: bool,
     /// True if every change is refused with EROFS.
     pub(crate) read_only: bool,
+    /// False if calls for extended attributes are answered with ENOSYS, after which the kernel
+    /// refuses them itself.
+    pub(crate) has_xattr: bool,
     /// The inodes that the kernel knows.
     pub(crate) inodes: Mutex<InodeTable>,
     /// Open files.
@@ -156,6 +159,7 @@ impl MountState {
             attr_defaults: AttrDefaults::new(options, SystemTime::now()),
             kernel_opens: options.kernel_opens,
             read_only: options.read_only,
+            has_xattr: options.xattr,
             inodes: Mutex::new(InodeTable::new(binding).with_root(&options.subtree)),
             files: Handles::new(),
             process_ids: ProcessIds::default(),

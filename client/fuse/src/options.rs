@@ -33,7 +33,8 @@ pub struct MountOptions {
     /// Default: the number of CPUs, but 2 to 4.
     pub threads: usize,
     /// The kernel's readahead for one sequential reader in KiB, set after mounting if this process
-    /// may. 0 keeps the kernel's default of 128 KiB. Default: 4096.
+    /// may. 0 keeps the kernel's default of 128 KiB. Default: 2048.
+    // With 4096, a first read of 128 KiB waits for 512 KiB instead of 256, and long reads are no faster.
     pub read_ahead_kb: u32,
     /// The kernel opens and closes files without a request, so that opening costs what it costs on
     /// a local file system. A replaced file then has a new inode, also if it was not open, and an
@@ -60,6 +61,9 @@ pub struct MountOptions {
     /// that answers, and the [`threads`](Self::threads) have little to do. Ignored with
     /// [`locks`](Self::locks). Default: off.
     pub io_uring: bool,
+    /// Offers extended attributes. Without them, the kernel sends one request less for each written
+    /// file. Default: on.
+    pub xattr: bool,
     /// Keeps `flock` and `fcntl` locks for all mounts of the cluster. The kernel then sends a
     /// request for each open and look-up, so [`kernel_opens`](Self::kernel_opens) and
     /// [`passthrough`](Self::passthrough) must be off. Default: `None`, the kernel keeps locks for
@@ -81,7 +85,7 @@ impl Default for MountOptions {
             allow_other: false,
             fs_name: String::new(),
             threads: cpus.clamp(2, 4),
-            read_ahead_kb: 4096,
+            read_ahead_kb: 2048,
             kernel_opens: false,
             read_only: true,
             flags: MountFlags::default(),
@@ -90,6 +94,7 @@ impl Default for MountOptions {
             allocated: None,
             passthrough: true,
             io_uring: false,
+            xattr: true,
             locks: None,
             metrics: None,
         }

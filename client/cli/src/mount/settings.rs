@@ -40,6 +40,7 @@ struct MountSection {
     cache_size: Size,
     passthrough: String,
     io_uring: String,
+    xattr: String,
     local_socket: String,
     transport: String,
     encryption: String,
@@ -79,6 +80,7 @@ impl Default for MountSection {
             cache_size: Size::gib(10),
             passthrough: "auto".to_owned(),
             io_uring: "off".to_owned(),
+            xattr: "auto".to_owned(),
             local_socket: "auto".to_owned(),
             transport: "quic".to_owned(),
             encryption: "on".to_owned(),
@@ -101,7 +103,7 @@ impl Default for MountSection {
             rename_limit: ClientConfig::default().rename_limit,
             metadata: MetadataMode::Ttl,
             metadata_ttl: Duration::from_secs(1),
-            read_ahead: Size::mib(4),
+            read_ahead: Size::mib(2),
             admin: "none".to_owned(),
             insecure_plaintext: false,
             options: BTreeMap::new(),
@@ -126,6 +128,7 @@ struct MountSectionOverrides {
     cache_size: Option<String>,
     passthrough: Option<String>,
     io_uring: Option<String>,
+    xattr: Option<String>,
     local_socket: Option<String>,
     transport: Option<String>,
     encryption: Option<String>,
@@ -258,6 +261,7 @@ impl MountSettings {
             kernel_opens: mount.read_only && opens_if_read_only,
             passthrough,
             io_uring: parse_auto("io-uring", &mount.io_uring)?,
+            xattr: parse_auto("xattr", &mount.xattr)?,
             ..defaults
         };
         Ok(MountSetup {
@@ -342,6 +346,7 @@ impl MountOverrides {
                 cache_size: args.cache_size.clone(),
                 passthrough: args.passthrough.clone(),
                 io_uring: args.io_uring.clone(),
+                xattr: args.xattr.clone(),
                 local_socket: args.local_socket.clone(),
                 transport: args.transport.clone(),
                 encryption: args.encryption.clone(),

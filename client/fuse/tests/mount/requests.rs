@@ -17,9 +17,23 @@ fn requests(rig: &Rig) -> BTreeMap<String, u64> {
 
 #[test]
 fn a_small_new_file_takes_seven_requests() {
+    count_requests_of_new_files(true);
+}
+
+#[test]
+fn without_extended_attributes_it_takes_six() {
+    count_requests_of_new_files(false);
+}
+
+/// Writes small files on a mount with or without extended attributes, and checks the number of requests.
+fn count_requests_of_new_files(xattr: bool) {
     const FILES: u64 = 100;
     let (_dir, uri) = local();
-    let Some(rig) = Rig::writable(&uri) else {
+    let rig = Rig::with(&uri, BTreeMap::new(), |options| {
+        options.read_only = false;
+        options.xattr = xattr;
+    });
+    let Some(rig) = rig else {
         return;
     };
     let content = pattern(1, 64 << 10);
@@ -39,7 +53,7 @@ fn a_small_new_file_takes_seven_requests() {
         ("lookup", FILES),
         ("open", FILES),
         // Before the first write, whether the file has capabilities.
-        ("xattr", FILES),
+        ("xattr", if xattr { FILES } else { 0 }),
         // The directory, whose attributes the kernel forgets with each new file. If this process has
         // to wait for a processor, some are of the new file.
         ("getattr", FILES + FILES / 2),
