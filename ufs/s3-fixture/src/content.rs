@@ -110,6 +110,9 @@ impl Content {
     /// Returns the bytes of `[offset, offset + len)` in one piece, or fewer if the content ends
     /// before.
     pub fn read(&self, offset: u64, len: usize) -> Bytes {
+        if let Self::Bytes(_) = self {
+            return self.chunk(offset, len);
+        }
         // Tests may ask for far more than there is, so not all of `len` is reserved.
         let mut out = Vec::with_capacity(len.min(1 << 24));
         while out.len() < len {

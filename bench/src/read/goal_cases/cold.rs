@@ -16,9 +16,10 @@ use millpond_ufs::{Ufs, UfsContext};
 use super::{FILE, GoalFixture, LONG_TTL, one_file, usage_proof};
 use crate::cluster::{UfsUsage, standalone_mount};
 use crate::measure::{Arm, CpuMeter, Sample, Spread, interleave};
-use crate::process_cluster::{MountProcess, wait_for};
+use crate::process_cluster::{MountProcess, option_flags, wait_for};
 use crate::read::SCENARIO;
 use crate::read::order::ShuffledOrder;
+use crate::read::page_cache;
 use crate::read::shape::ReadShape;
 use crate::read::source::DataSource;
 use crate::read::verify::{self, VerifyResult};
@@ -29,6 +30,9 @@ use crate::ufs_reads::{UfsFile, parallel_reads};
 // A local directory answers in microseconds. Figures of first reads mean something only with the
 // latency and bandwidth of an object store.
 const PRESET: (&str, &str) = ("shape", "s3-same-region");
+/// Gives every request the median latency of the preset.
+// Otherwise the ratio of two medians of 180 latencies scatters by a tenth, which is all that the goal allows.
+const STEADY: (&str, &str) = ("shape.latency_p99", "30ms");
 /// Number of parallel GETs that the reader is compared with.
 const PARALLEL: usize = 16;
 /// Maximum size of one of these GETs in bytes.
@@ -48,13 +52,13 @@ struct ColdStore<'a> {
 
 /// Measures the wanted cases on a new mount, and returns their rows.
 pub(super) fn run(fixture: &GoalFixture<'_>, wanted: &[&str]) -> Result<Vec<Row>> {
-    let store = ColdStore::open(fixture)?;
+    let store = ColdStore::open(fixture, &[PRESET])?;
     let mut rows = Vec::new();
     if wanted.contains(&"fuse/cold/seq-1m-1job") {
         rows.push(store.measure_sequential_reads()?);
     }
     if wanted.contains(&"fuse/cold/first-byte") {
-        rows.push(store.measure_first_reads()?);
+        rows.push(ColdStore::open(fixture, &[PRESET, STEADY])?.measure_first_reads()?);
     }
     if wanted.contains(&"fuse/cold/rand-4k-bytes") {
         rows.push(store.measure_random_reads()?);
@@ -63,15 +67,16 @@ pub(super) fn run(fixture: &GoalFixture<'_>, wanted: &[&str]) -> Result<Vec<Row>
 }
 
 impl<'a> ColdStore<'a> {
-    /// Creates an empty directory as the store, and opens it directly and through a mount.
-    fn open(fixture: &'a GoalFixture<'a>) -> Result<Self> {
+    /// Creates an empty directory as a store with the options `shape`, and opens it directly and through a mount.
+    fn open(fixture: &'a GoalFixture<'a>, shape: &[(&str, &str)]) -> Result<Self> {
         let context = fixture.context;
-        let dir = context.new_dir("cold")?;
+        let dir = tempfile::tempdir_in(context.dir())?.keep();
         let uri = format!("file://{}", dir.display());
-        let option = format!("{}={}", PRESET.0, PRESET.1);
-        let flags = [&LONG_TTL[..], &["--option", &option]].concat();
+        let owned = |&(key, value): &(&str, &str)| (key.to_owned(), value.to_owned());
+        let options: BTreeMap<_, _> = shape.iter().map(owned).collect();
+        let flags = option_flags(&options);
+        let flags: Vec<_> = flags.iter().map(String::as_str).chain(LONG_TTL).collect();
         let mount = standalone_mount(context, &uri, &flags)?;
-        let options = BTreeMap::from([(PRESET.0.to_owned(), PRESET.1.to_owned())]);
         let opening = millpond_ufs::open(&uri, &options, UfsContext::detached());
         let ufs = context.runtime.block_on(opening)?;
         Ok(Self {
@@ -151,6 +156,8 @@ impl<'a> ColdStore<'a> {
                         used = UfsUsage::of_mounts(&[&self.mount])? - before;
                         self.verify(&name, &mut verified)?;
                     }
+                    // Otherwise each run would need more of the machine's memory than the one before.
+                    page_cache::drop_pages(self.mount.path(), &one_file(&name, size))?;
                     self.remove(&name)?;
                     Ok(sample)
                 }),
@@ -181,8 +188,7 @@ impl<'a> ColdStore<'a> {
         const CASE: &str = "fuse/cold/first-byte";
         const LIMIT: &str = "one GET of 128 KiB of the same store";
         let context = self.fixture.context;
-        // Latencies scatter by a factor of two, so a median needs many of them.
-        let files = context.pick(60, 40);
+        let files = context.pick(30, 15);
         let first = ROUNDED.min(self.fixture.size());
         let mut mismatches = 0;
         let mut bytes = 0;
@@ -229,7 +235,7 @@ impl<'a> ColdStore<'a> {
             .with_limit(LIMIT, Figure::P50, &samples[1])
             .with_note(format!(
                 "open and first 128 KiB of files whose attributes are known; store in the shape \
-                 {}",
+                 {}, always with its median latency",
                 PRESET.1
             ));
         Ok(row.with_proof(FigureProof {
@@ -277,7 +283,7 @@ impl<'a> ColdStore<'a> {
             self.create_copy(&name)?;
             let path = self.mount.path().join(&name);
             let file = File::open(&path).with_context(|| format!("opening {}", path.display()))?;
-            dropped = Some(super::super::page_cache::drop_pages(
+            dropped = Some(page_cache::drop_pages(
                 self.mount.path(),
                 &one_file(&name, size),
             )?);
