@@ -4,7 +4,7 @@
 //! only asked to **peek**: it need not fetch a whole block for a few bytes, and the store is asked for them. If a node
 //! is asked for the same block again and again, by any clients, it fills it after all.
 //!
-//! When a source fails, the next one is asked at once. A late node is first pinged, which makes the request fail if the
+//! The next source is asked as soon as one has failed. A late node is first pinged, which makes the request fail if the
 //! node was killed. Later it is asked whether it responds at all
 //! ([`NodeOp::Probe`] is cheap, and must at least be acknowledged). A node that fills a block from a slow store does so
 //! for all clients, and a second request to the store would only slow it down. If a node does not respond, the next
