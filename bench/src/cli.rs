@@ -11,8 +11,8 @@ use millpond_bench::record::{GoalRow, Row, RunRecord, RunRecorder, Status};
 use millpond_bench::scenario::{CommonArgs, Context, OutputArgs};
 use millpond_bench::verdict::Missed;
 use millpond_bench::{
-    accelerators, checkpoint, compare, control, epochs, faults, field, herd, limits, memory, peer,
-    read, report, ring, scale, small_files, soak, store, summary,
+    accelerators, checkpoint, compare, control, epochs, faults, field, gateway, herd, limits,
+    memory, peer, read, report, ring, scale, small_files, soak, store, summary,
 };
 use millpond_process::shutdown;
 
@@ -48,6 +48,7 @@ enum Command {
     Read(read::ReadArgs),
     SmallFiles(small_files::SmallFilesArgs),
     Peer(peer::PeerArgs),
+    Gateway(gateway::GatewayBenchArgs),
     Herd(herd::HerdArgs),
     Epochs(epochs::EpochsArgs),
     Accelerators(accelerators::AcceleratorsArgs),
@@ -101,6 +102,9 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
         }
         Command::Peer(args) => {
             run_scenario(args.common.clone(), move |c| peer::run(c, &args)).await
+        }
+        Command::Gateway(args) => {
+            run_scenario(args.common.clone(), move |c| gateway::run(c, &args)).await
         }
         Command::Herd(args) => {
             run_scenario(args.common.clone(), move |c| herd::run(c, &args)).await

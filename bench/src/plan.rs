@@ -9,8 +9,8 @@ use crate::measure::interrupt;
 use crate::record::{GoalRow, Row, Status};
 use crate::scenario::{CaseFilter, CommonArgs, Context};
 use crate::{
-    accelerators, checkpoint, control, epochs, faults, field, herd, limits, memory, peer, read,
-    ring, scale, small_files, store,
+    accelerators, checkpoint, control, epochs, faults, field, gateway, herd, limits, memory, peer,
+    read, ring, scale, small_files, store,
 };
 
 /// Runs a scenario with its default flags.
@@ -18,12 +18,21 @@ type ScenarioFn = fn(&Context, CommonArgs) -> Result<Vec<Row>>;
 
 /// All scenarios in the order in which they run. The most important figures come first, so that an interrupted run has
 /// them.
-const SCENARIOS: [(&str, ScenarioFn); 15] = [
+const SCENARIOS: [(&str, ScenarioFn); 16] = [
     ("read", |c, a| read::run(c, &read::ReadArgs::standard(a))),
     ("small-files", |c, a| {
         small_files::run(c, &small_files::SmallFilesArgs::standard(a))
     }),
     ("peer", |c, a| peer::run(c, &peer::PeerArgs::standard(a))),
+    ("gateway", |c, common| {
+        gateway::run(
+            c,
+            &gateway::GatewayBenchArgs {
+                common,
+                peers: false,
+            },
+        )
+    }),
     ("herd", |c, a| herd::run(c, &herd::HerdArgs::standard(a))),
     ("epochs", |c, a| {
         epochs::run(c, &epochs::EpochsArgs::standard(a))

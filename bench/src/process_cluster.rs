@@ -29,7 +29,7 @@ pub use memory::{memory_limit_for, peak_rss, rss};
 pub use metrics::{ScrapedMetrics, http_get};
 pub use parent_watch::exit_with_parent;
 pub use process::ManagedProcess;
-pub(crate) use process::{log_tail, run_to_end};
+pub(crate) use process::{foreign_command, log_tail, run_to_end};
 pub(crate) use wait::sleep_until;
 pub use wait::{wait_for, wait_until};
 

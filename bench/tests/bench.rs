@@ -27,6 +27,7 @@ mod bench {
     mod epochs;
     mod faults;
     mod field;
+    mod gateway;
     mod herd;
     mod limits;
     mod memory;

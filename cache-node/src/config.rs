@@ -86,7 +86,24 @@ pub struct NodeArgs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin: Option<String>,
 
-    /// Let --admin listen where other hosts reach it, without encryption
+    /// Address at which to serve S3, as `millpond gateway` does [default: none]
+    ///
+    /// The gateway takes up to 384MiB beside --memory. `millpond token create --role s3` makes its access keys.
+    #[arg(long, value_name = "IP:PORT")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_listen: Option<SocketAddr>,
+
+    /// File with the certificate for --s3-listen in PEM, for HTTPS
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_tls_certificate: Option<PathBuf>,
+
+    /// File with the private key of --s3-tls-certificate
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_tls_key: Option<PathBuf>,
+
+    /// Let --admin and --s3-listen listen where other hosts reach them, without encryption
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub insecure_plaintext: Option<bool>,
@@ -108,6 +125,13 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_capacity: Option<Size>,
+
+    /// Encrypt the disk cache with a key that only the coordinators store
+    ///
+    /// The node then needs a coordinator to start, and has no Unix socket. A change of this flag empties the disk cache.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encrypt_disks: Option<bool>,
 
     /// Most bytes per second that are read to verify cached blocks; 0 for none [default: 16MiB]
     ///
@@ -198,7 +222,13 @@ pub struct NodeSettings {
     pub advertise: Option<String>,
     /// Address of metrics and health, or `none`.
     pub admin: String,
-    /// `true` if `admin` may be an address that other machines reach.
+    /// Address of the node's S3 gateway. No gateway if absent.
+    pub s3_listen: Option<SocketAddr>,
+    /// File with the gateway's certificate.
+    pub s3_tls_certificate: Option<PathBuf>,
+    /// File with the private key of that certificate.
+    pub s3_tls_key: Option<PathBuf>,
+    /// `true` if `admin` and `s3_listen` may use plain HTTP at an address that other machines reach.
     pub insecure_plaintext: bool,
     /// Limit of the memory for block data. Derived if absent.
     pub memory: Option<Size>,
@@ -207,6 +237,8 @@ pub struct NodeSettings {
     pub disk: Vec<PathBuf>,
     /// Limit of the disk tier in each directory. 0 for no disk tier. Derived if absent.
     pub disk_capacity: Option<Size>,
+    /// `true` if the blocks on disk are encrypted.
+    pub encrypt_disks: bool,
     /// Largest rate of the scrub in bytes per second. 0 for no scrub.
     pub scrub_rate: Size,
     /// `auto` or `off`: whether clients on this host may use a Unix socket.
@@ -239,6 +271,10 @@ impl Default for NodeSettings {
             listen: SocketAddr::from(([0, 0, 0, 0], 7100)),
             advertise: None,
             admin: "127.0.0.1:7101".to_owned(),
+            s3_listen: None,
+            s3_tls_certificate: None,
+            s3_tls_key: None,
+            encrypt_disks: false,
             insecure_plaintext: false,
             memory: None,
             disk: Vec::new(),
@@ -278,6 +314,8 @@ pub struct NodeConfig {
     pub disks: Vec<PathBuf>,
     /// Limit of the disk tier in each directory. `None` for half of the free space, at most 20 GiB.
     pub disk_capacity: Option<Size>,
+    /// `true` if the blocks on disk are encrypted.
+    pub encrypt_disks: bool,
     /// Largest rate of the scrub in bytes per second. 0 for no scrub.
     pub scrub_rate: Size,
     /// User ids that the Unix socket admits besides root and the node's own user. `None` for no socket.
@@ -357,6 +395,8 @@ impl NodeSettings {
             _ => self.disk,
         };
         let local_users = match self.local_socket.as_str() {
+            // Clients of the socket read the files of blocks themselves.
+            "auto" if self.encrypt_disks => None,
             "auto" => Some(self.local_users),
             "off" => None,
             text => {
@@ -387,6 +427,7 @@ impl NodeSettings {
             memory,
             disks,
             disk_capacity: self.disk_capacity,
+            encrypt_disks: self.encrypt_disks,
             scrub_rate: self.scrub_rate,
             zone: self.zone,
             weight: self.weight,

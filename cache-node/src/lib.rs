@@ -15,6 +15,7 @@
 //! | [`ufs_table`] | the open UFS of each mount |
 //! | [`data_dir`] | the node's identity across restarts |
 //! | [`drain`] | hands blocks over before the node leaves |
+//! | `gateway` | the S3 gateway of `--s3-listen` |
 //! | [`memory`] | divides `--memory` among its uses |
 //! | [`metrics`] | the node's counters |
 
@@ -24,6 +25,7 @@ pub mod data_dir;
 pub mod drain;
 mod error;
 pub mod fill;
+mod gateway;
 pub mod memory;
 pub mod metadata;
 pub mod metrics;
@@ -38,6 +40,7 @@ pub use config::{NodeArgs, NodeConfig, NodeSettings};
 pub use error::NodeError;
 
 use std::io::Write;
+use std::net::SocketAddr;
 
 use futures::future::BoxFuture;
 
@@ -54,19 +57,28 @@ pub fn run_with_args(args: NodeArgs) -> BoxFuture<'static, anyhow::Result<()>> {
             return Ok(());
         }
         millpond_process::logging::init(&settings.log)?;
-        let config = settings.validate()?;
-        node::run(config, millpond_process::shutdown::token(), announce).await
+        let s3 = gateway::options(&settings)?;
+        let (config, stop) = (settings.validate()?, millpond_process::shutdown::token());
+        match s3 {
+            Some(s3) => {
+                gateway::run_with_node(config, s3, stop, |ready, s3| announce(ready, Some(s3)))
+                    .await
+            }
+            None => node::run(config, stop, |ready| announce(ready, None)).await,
+        }
     })
 }
 
 /// Prints that the node is ready, with its addresses and number.
-fn announce(ready: node::Ready) {
+fn announce(ready: node::Ready, s3: Option<SocketAddr>) {
     let admin = ready
         .admin
         .map_or_else(|| "none".to_owned(), |addr| addr.to_string());
-    millpond_process::announce_ready(&[
+    let mut fields = vec![
         ("listen", ready.listen.to_string()),
         ("admin", admin),
         ("node", ready.node.to_string()),
-    ]);
+    ];
+    fields.extend(s3.map(|addr| ("s3", addr.to_string())));
+    millpond_process::announce_ready(&fields);
 }

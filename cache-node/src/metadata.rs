@@ -18,6 +18,7 @@ use millpond_proto::wire::query::{
     MaxAge, PathAttr, StatAnswer, WatchAnswer, WatchPosition, encode_page,
 };
 use millpond_proto::{ErrorKind, FileVersion, PathChange};
+use millpond_ufs::info_cache::InfoCache;
 use millpond_ufs::{Ufs, UfsError};
 
 use crate::metrics::{AnswerSource, NodeMetrics};
@@ -53,6 +54,8 @@ pub struct NodeMetadata {
     /// Running requests for attributes, by path and by the number of changes before the request.
     running_stats: Arc<RequestCoalescer<(String, u64), Result<CachedStat, UfsError>>>,
     listings: PagedListings,
+    /// Headers of objects, which gateways ask for.
+    pub(crate) infos: InfoCache,
     changes: ChangeBroadcast,
     metrics: Arc<NodeMetrics>,
 }
@@ -65,7 +68,7 @@ struct CachedStat {
 }
 
 impl NodeMetadata {
-    /// Creates a cache of about `capacity` bytes.
+    /// Creates a cache of about `capacity` bytes. Gateways can add half as much for the headers of objects.
     pub fn new(capacity: u64, metrics: Arc<NodeMetrics>) -> Arc<Self> {
         let weigh = |path: &Arc<str>, stat: &CachedStat| {
             let version = stat.found.as_ref().map_or(0, |attr| match &attr.version {
@@ -83,6 +86,7 @@ impl NodeMetadata {
                 .build(),
             running_stats: RequestCoalescer::new(),
             listings: PagedListings::new(capacity / 2),
+            infos: InfoCache::new(capacity / 2),
             changes: ChangeBroadcast::new(),
             metrics,
         })
@@ -193,6 +197,7 @@ impl NodeMetadata {
             self.changes.record(change.clone());
         }
         self.listings.forget(change);
+        self.infos.forget(change);
         self.attrs.invalidate(&*change.path);
         if change.recursive {
             let below = change.clone();

@@ -93,7 +93,15 @@ pub fn run(
         // Not checked with the other settings, because only the cluster knows the block size.
         MemoryPlan::check_block_size(config.memory, routing.view.block_size)?;
         let cluster = routing.view.cluster;
-        let store = startup::open_store(&plan, disks, config.scrub_rate, cluster).await?;
+        let Some(key) = stop
+            .run_until_cancelled(startup::disk_key(&config, &agent, member))
+            .await
+        else {
+            watch.shutdown().await;
+            shutdown_admin(admin).await;
+            return Ok(());
+        };
+        let store = startup::open_store(&plan, disks, key?, config.scrub_rate, cluster).await?;
 
         let view = Arc::new(CurrentView::new(
             Arc::clone(&routing.view),

@@ -6,11 +6,13 @@
 //! | `reading` | look-ups, listings, opening files, fetching them ahead |
 //! | `names` | directories, links, renames, removals and attributes |
 //! | `writing` | file contents, and what an earlier client left unfinished |
+//! | `objects` | headers, tags, versions, uploads in parts and access keys, for gateways |
 //! | `changes` | what is forgotten when files change, and who is told |
 //! | `stats` | counters, memory, and where the blocks of a file are |
 
 mod changes;
 mod names;
+mod objects;
 mod reading;
 mod stats;
 mod writing;

@@ -45,7 +45,9 @@ mod tests;
 
 pub use attr::{Attr, DirEntry, FileKind, StatFs};
 pub use changing::names::Removal;
-pub use changing::write::{Draft, FIRST_PART, PARTS_AT_ONCE, Unsent, UploadSource, Writer};
+pub use changing::write::{
+    Draft, FIRST_PART, PARTS_AT_ONCE, PartUpload, Unsent, UploadSource, Writer,
+};
 pub use cluster::locks::{ClusterLocks, LockError, LockGrant};
 pub use config::ClientConfig;
 pub use data::disk::Backing;
@@ -60,7 +62,7 @@ pub use metadata::owner::Refreshed;
 pub use metadata::remote_changes::Changes;
 pub use metrics::disk::DiskStats;
 pub use millpond_disk::DiskError;
-pub use millpond_ufs::{Abilities, AttributeChange, Attributes, RenameMode, Space};
+pub use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, RenameMode, Space};
 pub use reading::file::FileHandle;
 pub use reading::prefetch::{HintList, PrefetchProgress, Trace};
 pub use sources::SourceBytes;

@@ -5,6 +5,7 @@
 //! | `cache` | attributes and whole directories, for a limited time |
 //! | `lookup`, `listing` | questions to the stores, each asked once for all waiting callers |
 //! | `owner` | the same questions to the cache node that owns a path |
+//! | `object_info` | headers and user metadata of objects |
 //! | `name_search` | look-ups of new names, many of which one request answers |
 //! | `own_changes`, `change_batches` | changes of this client: forgotten here, and reported to the nodes in batches |
 //! | `remote_changes` | changes of other clients, as a node reports them |
@@ -14,6 +15,7 @@ pub(crate) mod change_batches;
 pub(crate) mod listing;
 pub(crate) mod lookup;
 pub(crate) mod name_search;
+pub(crate) mod object_info;
 pub(crate) mod own_changes;
 pub(crate) mod owner;
 pub(crate) mod remote_changes;

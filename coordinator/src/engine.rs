@@ -39,8 +39,8 @@ pub mod weights;
 
 pub use audit::{AuditTrail, CommandOrigin};
 pub use command::{
-    ClusterCommand, ClusterOp, MountChange, NewMount, NewToken, NodeJoin, OperatorChange,
-    SecretText, TokenRole,
+    AccessKeyRecord, ClusterCommand, ClusterOp, MountChange, NewMount, NewToken, NodeJoin,
+    OperatorChange, SecretText, TokenRole,
 };
 pub use locks::LockRegistry;
 pub use members::is_live;

@@ -29,6 +29,7 @@ mod failure;
 mod forwarding;
 mod group_admin;
 mod group_service;
+mod keys;
 mod locks;
 mod mounts;
 mod nodes;

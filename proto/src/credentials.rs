@@ -16,6 +16,17 @@ pub fn is_nodes_only(options: &BTreeMap<String, String>) -> Result<bool, MountTa
     flag(options, NODES_ONLY_OPTION)
 }
 
+/// Mount option: if true, gateways let requests without an access key read and list the mount.
+pub const ANONYMOUS_READ_OPTION: &str = "anonymous_read";
+
+/// Reads [`ANONYMOUS_READ_OPTION`]; false if it is not set.
+///
+/// # Errors
+/// [`MountTableError::BadOption`] for a value that is neither true nor false.
+pub fn allows_anonymous_read(options: &BTreeMap<String, String>) -> Result<bool, MountTableError> {
+    flag(options, ANONYMOUS_READ_OPTION)
+}
+
 /// The set of stores whose credentials a process may receive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CredentialScope {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::credentials::NODES_ONLY_OPTION;
+use crate::credentials::{ANONYMOUS_READ_OPTION, NODES_ONLY_OPTION};
 use crate::mount::MountTableError;
 use crate::profile::{
     CACHE_QUOTA_OPTION, CACHE_TTL_OPTION, CACHE_WRITES_OPTION, PROFILE_OPTION, Profile,
@@ -120,6 +120,7 @@ impl MetadataOptions {
             CACHE_WRITES_OPTION,
             CACHE_QUOTA_OPTION,
             NODES_ONLY_OPTION,
+            ANONYMOUS_READ_OPTION,
         ];
         options
             .iter()

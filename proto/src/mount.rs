@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::credentials::{CredentialScope, is_nodes_only, is_secret_option};
+use crate::credentials::{CredentialScope, allows_anonymous_read, is_nodes_only, is_secret_option};
 use crate::error::ErrorKind;
 use crate::id::MountId;
 use crate::metadata::MetadataOptions;
@@ -149,6 +149,7 @@ pub fn check_options(options: &BTreeMap<String, String>) -> Result<(), MountTabl
     cache_quota(options)?;
     caches_writes(options)?;
     is_nodes_only(options)?;
+    allows_anonymous_read(options)?;
     Ok(())
 }
 

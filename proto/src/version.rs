@@ -29,6 +29,25 @@ pub enum FileVersion {
 }
 
 impl FileVersion {
+    /// Returns the version with the store's version id `id` and the ETag `etag`.
+    // S3 gives the id `null` to every version that is written while versioning is off, so that id alone does not identify
+    // the content.
+    pub fn of_id(id: &str, etag: Option<&Self>) -> Self {
+        match (id, etag) {
+            ("null", Some(Self::ETag(etag))) => Self::Id(format!("null {etag}").into()),
+            _ => Self::Id(id.into()),
+        }
+    }
+
+    /// Returns the version id to send to the store; `None` for other kinds of version.
+    pub fn store_id(&self) -> Option<&str> {
+        match self {
+            Self::Id(id) if id.starts_with("null ") => Some("null"),
+            Self::Id(id) => Some(id),
+            _ => None,
+        }
+    }
+
     /// Adds an unambiguous encoding of the version to `hasher`.
     pub(crate) fn hash_into(&self, hasher: &mut blake3::Hasher) {
         // The tags keep a version id and an ETag with the same text apart.

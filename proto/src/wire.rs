@@ -33,6 +33,14 @@ pub mod view_delta;
 // writes it again when `control.proto` changes.
 pub mod pb {
     include!("wire/control.generated.rs");
+
+    /// The object API of gateways, generated from `objects.proto`.
+    pub mod objects {
+        include!("wire/objects.generated.rs");
+
+        /// The encoded `FileDescriptorSet` of the API, for gRPC reflection.
+        pub const DESCRIPTORS: &[u8] = include_bytes!("wire/objects.descriptors");
+    }
 }
 
 pub use convert::BadMessage;

@@ -36,6 +36,7 @@ pub(crate) use shape::{Shaped, StoreShape};
 
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{Metadata, NamePage};
+use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
@@ -309,6 +310,12 @@ impl<L: UfsLayer> Ufs for L {
     async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
         let info = CallInfo::new(UfsOp::GetAttributes, path, CallCost::Light);
         self.wrap_call(info, self.inner().attributes(path)).await
+    }
+
+    async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
+        let info = CallInfo::new(call.op(), path, CallCost::Light);
+        self.wrap_call(info, self.inner().object_call(path, call))
+            .await
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {

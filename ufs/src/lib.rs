@@ -19,6 +19,9 @@
 //! | [`memory`], `local`, `object`, `http` | the drivers |
 //! | [`remote`] | a store that another process accesses, for those without credentials |
 //! | [`mod@trial`] | tests of a store before it is mounted |
+//! | [`object_call`], [`info_cache`] | headers, tags and versions of objects; a cache of headers |
+//! | [`shared_upload`] | uploads whose parts come from several processes |
+//! | `encoded`, [`keyset`] | encryption and compression over any store; the file of keys |
 //! | `checksum` | the checksums that stores send with whole objects |
 //! | `layer` | decorators: metrics, limits, deadlines, read-only mounts, simulated stores |
 //!
@@ -60,9 +63,12 @@
 
 mod checksum;
 pub mod context;
+mod encoded;
 pub mod environment;
 pub mod error;
 mod http;
+pub mod info_cache;
+pub mod keyset;
 mod layer;
 mod local;
 pub mod memory;
@@ -70,10 +76,12 @@ pub mod metadata;
 pub mod metrics;
 pub mod name;
 mod object;
+pub mod object_call;
 pub mod open;
 pub mod options;
 mod redact;
 pub mod remote;
+pub mod shared_upload;
 pub mod trial;
 pub mod ufs;
 pub mod uri;

@@ -42,6 +42,7 @@
 mod attributes;
 mod failure;
 mod fsync;
+mod headers;
 mod inode;
 mod listing;
 mod name_in_dir;
@@ -66,6 +67,7 @@ use crate::local::root::Root;
 use crate::local::upload::LocalUpload;
 use crate::metadata::Metadata;
 use crate::name::{self, UNFINISHED};
+use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, Ufs};
 use crate::uri::{UfsUri, encode_path};
 use crate::write::{
@@ -365,6 +367,10 @@ impl Ufs for LocalUfs {
     async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
         self.run_checked(UfsOp::GetAttributes, path, attributes::read)
             .await
+    }
+
+    async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
+        headers::answer(self, path, call).await
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {

@@ -17,7 +17,9 @@ use crate::error::{UfsError, UfsOp};
 use crate::memory::upload::{MemoryUpload, PendingUpload};
 use crate::object::{
     ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter, RawPage, RawUploads,
+    TagBackend, tags_from_header, tags_to_header,
 };
+use crate::object_call::ObjectTags;
 use crate::ufs::ByteStream;
 use crate::write::{Abilities, Condition, PartRules, Upload};
 
@@ -284,6 +286,10 @@ impl ObjectWriter for Arc<MemoryStore> {
         }
     }
 
+    fn tagging(&self) -> Option<&dyn TagBackend> {
+        Some(self)
+    }
+
     async fn describe(&self, key: &str) -> Result<Option<(ObjectMeta, ExtraHeaders)>, UfsError> {
         let object = self.object(key);
         Ok(object.map(|object| (object.meta(key), object.extra)))
@@ -356,6 +362,42 @@ impl ObjectWriter for Arc<MemoryStore> {
         }
         Ok(())
     }
+}
+
+#[async_trait]
+impl TagBackend for Arc<MemoryStore> {
+    fn tags_header(&self) -> &'static str {
+        "tags"
+    }
+
+    async fn tags(&self, key: &str, _: Option<&str>) -> Result<ObjectTags, UfsError> {
+        let object = self
+            .object(key)
+            .ok_or_else(|| no_object(UfsOp::GetAttributes, self.uri_of(key)))?;
+        let header = object.extra.system.get(self.tags_header());
+        Ok(tags_from_header(header.map_or("", String::as_str)))
+    }
+
+    async fn set_tags(
+        &self,
+        key: &str,
+        _: Option<&str>,
+        tags: &ObjectTags,
+    ) -> Result<(), UfsError> {
+        let mut objects = self.objects.write();
+        let object = objects.by_key.get_mut(key);
+        let object = object.ok_or_else(|| no_object(UfsOp::SetAttributes, self.uri_of(key)))?;
+        object
+            .extra
+            .system
+            .insert(self.tags_header(), tags_to_header(tags));
+        Ok(())
+    }
+}
+
+/// Returns the error for a key without an object.
+fn no_object(op: UfsOp, uri: String) -> UfsError {
+    UfsError::new(ErrorKind::NotFound, op, uri, "there is no such object")
 }
 
 /// All memory stores of this process, by name.

@@ -22,6 +22,7 @@ mod listing_xml;
 mod lookup;
 mod network;
 mod notices;
+mod object_calls;
 mod open;
 mod pager;
 mod parts;
@@ -48,10 +49,12 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 
 pub(crate) use backend::{
     ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter, RawPage, RawUploads,
+    TagBackend,
 };
 pub(crate) use call_log::is_throttled;
 pub(crate) use exact_length::check_length;
 pub(crate) use open::{TreeRules, install_crypto, open};
+pub(crate) use tags::{tags_from_header, tags_to_header};
 
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{Metadata, NamePage};
@@ -62,6 +65,7 @@ use crate::object::changes::DirectoryMode;
 use crate::object::headers::ContentTypes;
 use crate::object::pager::EntryPager;
 use crate::object::posix::PosixAttributes;
+use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, Ufs};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, UnfinishedStream, Upload,
@@ -264,6 +268,10 @@ impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
 
     async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
         self.0.all_attributes(path).await
+    }
+
+    async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
+        self.0.object_call(path, call).await
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use millpond_proto::ErrorKind;
 
 use crate::context::UfsContext;
+use crate::encoded::EncodedUfs;
 use crate::error::{UfsError, UfsOp};
 use crate::http::HttpUfs;
 use crate::layer::{
@@ -89,9 +90,10 @@ pub fn open<'a>(
             policy.timeout,
             counted,
         ));
-        // The outermost layer: durations include the wait for a slot.
+        // Outside of the limits, so that durations include the wait for a slot.
         let metered: Arc<dyn Ufs> = Arc::new(Metered::new(driver, metrics));
-        Ok(metered)
+        // Outermost, so that each request that decoding needs is limited and counted.
+        EncodedUfs::wrap(metered, &options).await
     })
 }
 

@@ -13,6 +13,7 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{Metadata, NamePage, UfsEntry};
+use crate::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
 };
@@ -393,6 +394,14 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     ) -> Result<Metadata, UfsError> {
         let _ = change;
         Err(read_only(UfsOp::SetAttributes, self.object_uri(path)))
+    }
+
+    /// Reads or changes the headers, tags or versions of the object at `path`.
+    ///
+    /// # Errors
+    /// `NotFound`; `Unsupported` for what the store does not keep; the kinds of [`put`](Self::put).
+    async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
+        answer_for_plain_files(self, path, call).await
     }
 }
 

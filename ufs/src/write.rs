@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::UfsError;
 use crate::metadata::Metadata;
+use crate::object_call::ObjectHeaders;
 use crate::remote::packed_time;
 
 /// The operations that a store supports. Without [`write`](Self::write), as on a read-only mount,
@@ -135,6 +136,10 @@ pub struct Attributes {
     // attributes.
     #[serde(skip)]
     pub replaces: bool,
+    /// Headers, user metadata and tags of a new file, which replace all old ones. Stores without
+    /// [`Abilities::attributes`] keep these, too.
+    #[serde(skip)]
+    pub headers: Option<Box<ObjectHeaders>>,
 }
 
 /// A change of attributes. Those that are `None` stay as they are.

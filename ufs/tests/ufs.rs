@@ -13,6 +13,7 @@ mod ufs {
     mod conformance;
     mod credentials;
     mod documented;
+    mod encoded;
     mod gcs;
     mod http;
     mod local;

@@ -165,6 +165,7 @@ impl InProcessCluster {
             admin: Some(ANY_PORT),
             memory: parse_size(&self.spec.node_memory)?,
             // Background scrubbing would add disk reads to the measured ones.
+            encrypt_disks: false,
             scrub_rate: Size(0),
             zone: String::new(),
             weight: None,

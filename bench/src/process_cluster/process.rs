@@ -272,6 +272,23 @@ fn panic_missing_field(name: &str, field: &str, ready_line: &str) -> ! {
     panic!("the ready line of {name} has no {field}: {ready_line:?}")
 }
 
+/// Returns a command that runs the `program` of another product, without credentials and proxies of the user.
+pub(crate) fn foreign_command(program: &str) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy().to_uppercase();
+        let is_setting = ["AWS", "RCLONE_", "JFS_"]
+            .iter()
+            .any(|begin| text.starts_with(begin));
+        if is_setting || text.ends_with("_PROXY") {
+            command.env_remove(&name);
+        }
+    }
+    // All keys are given, so no program has a reason to ask the metadata service of a cloud.
+    command.env("AWS_EC2_METADATA_DISABLED", "true");
+    command
+}
+
 /// Runs `command` to its end, and returns its output and its exit status, whatever that is.
 ///
 /// # Errors

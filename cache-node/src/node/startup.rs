@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio_util::sync::CancellationToken;
-use tracing::info;
+use tracing::{info, warn};
 
 use millpond_net::ca::ClusterCa;
 use millpond_net::control::{Routing, ViewWatch, WatchConfig};
@@ -13,8 +13,8 @@ use millpond_net::tcp::{self, Encryption, TcpEndpoint};
 use millpond_net::tls::PeerRole;
 use millpond_net::{NetError, quic};
 use millpond_process::{AdminServer, Readiness, SharedRegistry, Size};
-use millpond_proto::{ClusterId, NodeId};
-use millpond_store::{BlockStore, DiskConfig, ScrubConfig, StoreConfig};
+use millpond_proto::{ClusterId, ErrorKind, NodeId};
+use millpond_store::{BlockStore, DiskConfig, DiskKey, ScrubConfig, StoreConfig};
 
 use crate::agent::{Agent, JoinGrant, NodeDescription};
 use crate::config::NodeConfig;
@@ -24,6 +24,9 @@ use crate::memory::MemoryPlan;
 use crate::metrics::NodeMetrics;
 
 use super::disk_dirs::{self, DiskTierDir};
+
+/// Pause between attempts to get the key of the disks.
+const KEY_RETRY: Duration = Duration::from_secs(2);
 
 /// The parts of a node that do not depend on its cluster.
 pub(super) struct LocalResources {
@@ -174,14 +177,43 @@ async fn start_joined(
     })
 }
 
+/// Returns the key of the node's disks, and waits for a coordinator if necessary. `None` if they are not encrypted.
+pub(super) async fn disk_key(
+    config: &NodeConfig,
+    agent: &Agent,
+    node: NodeId,
+) -> Result<Option<DiskKey>, NetError> {
+    if !config.encrypt_disks {
+        return Ok(None);
+    }
+    loop {
+        match agent.control().disk_key(node).await {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Busy
+                ) =>
+            {
+                warn!(%error, "waiting for a coordinator, because only they have the key of the disk cache");
+                tokio::time::sleep(KEY_RETRY).await;
+            }
+            key => return Ok(Some(DiskKey::new(&key?))),
+        }
+    }
+}
+
 /// Opens the block store for the blocks of `cluster`.
 pub(super) async fn open_store(
     plan: &MemoryPlan,
     disks: Vec<DiskTierDir>,
+    key: Option<DiskKey>,
     scrub_rate: Size,
     cluster: ClusterId,
 ) -> Result<BlockStore, NodeError> {
-    let disk = |(dir, capacity)| DiskConfig::new(dir, capacity, Some(cluster));
+    let disk = |(dir, capacity)| DiskConfig {
+        key: key.clone(),
+        ..DiskConfig::new(dir, capacity, Some(cluster))
+    };
     let config = StoreConfig {
         disks: disks.into_iter().map(disk).collect(),
         write_buffer: plan.writes,

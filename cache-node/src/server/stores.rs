@@ -1,4 +1,4 @@
-//! Carries out calls on stores for clients that have no credentials for them.
+//! Carries out calls on stores for clients that have no credentials for them, or want the cached headers of an object.
 
 use std::time::Duration;
 
@@ -7,11 +7,14 @@ use bytes::{Bytes, BytesMut};
 use millpond_net::NetError;
 use millpond_net::block_server::{DataOffer, Reply};
 use millpond_net::tls::{PeerIdentity, PeerRole};
-use millpond_proto::ErrorKind;
 use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::NodeRequest;
 use millpond_proto::wire::query::{PathQuery, decode, encode};
-use millpond_ufs::remote::{MAX_DATA, RemoteCall};
+use millpond_proto::{ErrorKind, MountPath};
+use millpond_ufs::Ufs;
+use millpond_ufs::info_cache::ObjectStamp;
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
+use millpond_ufs::remote::{MAX_DATA, RemoteAnswer, RemoteCall};
 
 use super::access::check_path_access;
 use super::{NodeService, RequestRefusal, send_answer};
@@ -80,7 +83,13 @@ impl NodeService {
         // The client learns the real error, because it cannot reach the store itself.
         let ufs = self.ufs.get(&mount).await;
         let ufs = ufs.map_err(|error| RequestRefusal::new(error.kind(), error_chain(&error)))?;
-        let (answer, data) = self.stores.carry_out(ufs, call, data).await;
+        let (answer, data) = match call {
+            RemoteCall::DescribeCached { path, stamp } => (
+                self.describe(&mount.path, &*ufs, &path, stamp).await,
+                Bytes::new(),
+            ),
+            call => self.stores.carry_out(ufs, call, data).await,
+        };
         let answer = encode(&answer);
         let answer = answer.map_err(|e| RequestRefusal::new(ErrorKind::Internal, e.to_string()))?;
         // An answer is sent as one piece, so both parts are copied into one buffer.
@@ -88,5 +97,23 @@ impl NodeService {
         all.extend_from_slice(&answer);
         all.extend_from_slice(&data);
         Ok(all.freeze())
+    }
+
+    /// Describes the object at `below` in the store `ufs` of `mount`, from the cache if possible.
+    async fn describe(
+        &self,
+        mount: &MountPath,
+        ufs: &dyn Ufs,
+        below: &str,
+        stamp: ObjectStamp,
+    ) -> RemoteAnswer {
+        let path = format!("{}/{below}", mount.as_str().trim_end_matches('/'));
+        let fetch = async {
+            ObjectInfo::try_from(ufs.object_call(below, &ObjectCall::Describe(None)).await?)
+        };
+        match self.metadata.infos.get_or_fetch(&path, stamp, fetch).await {
+            Ok(info) => RemoteAnswer::Object(ObjectAnswer::Info(Box::new((*info).clone()))),
+            Err(error) => RemoteAnswer::Failed((&error).into()),
+        }
     }
 }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A file holds the block's bytes from offset 0, followed by the footer that `format.rs` describes. So the file can be
-//! read, mapped or passed to another process without decoding it.
+//! read, mapped or passed to another process without decoding it. With a [`DiskKey`], files have the format of
+//! `encrypted.rs`, and are not passed on.
 //!
 //! - A file is written under `tmp/` and then renamed, so it is complete or absent.
 //! - Every page is verified when it is read. A damaged page drops the block.
@@ -23,6 +24,8 @@
 //! - Every insert is stored, refused for a counted reason, or evicted by others.
 
 mod block_dir;
+mod codec;
+mod encrypted;
 mod files;
 mod format;
 mod index;
@@ -49,6 +52,7 @@ use crate::admission::{Admission, RefusalReason};
 use crate::block::{Block, Hit};
 use crate::stats::{DiskCounters, DiskHealth, StoreStats};
 
+pub use encrypted::DiskKey;
 pub use files::{DiskFaults, FileOp};
 pub use monitor::DiskAccess;
 pub use scrub::ScrubConfig;
@@ -74,6 +78,8 @@ pub struct DiskConfig {
     pub read_limit: Duration,
     /// Longest time for a write before the disk counts as failing.
     pub write_limit: Duration,
+    /// The key that encrypts the blocks; `None` for plain files. Blocks that were written otherwise are removed.
+    pub key: Option<DiskKey>,
     /// Faults that tests inject into file operations.
     pub faults: Option<Arc<dyn DiskFaults>>,
 }
@@ -90,6 +96,7 @@ impl DiskConfig {
             writers: 4,
             read_limit: Duration::from_secs(2),
             write_limit: Duration::from_secs(5),
+            key: None,
             faults: None,
         }
     }

@@ -28,7 +28,7 @@ pub mod tier;
 
 pub use admission::{Admission, InsertOutcome, RefusalReason};
 pub use block::{Block, Hit};
-pub use disk::{DiskAccess, DiskConfig, DiskTier, FileRange, ScrubConfig, SharedFile};
+pub use disk::{DiskAccess, DiskConfig, DiskKey, DiskTier, FileRange, ScrubConfig, SharedFile};
 pub use memory::MemoryTier;
 pub use millpond_disk::{BreakerState, DiskError};
 pub use policy::Policy;

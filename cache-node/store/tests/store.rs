@@ -10,6 +10,7 @@ mod store {
     mod conformance;
     mod crash;
     mod directory;
+    mod encryption;
     mod faults;
     mod faulty_disk;
     mod losses;

@@ -7,7 +7,7 @@ use millpond_process::logging::{self, LogArgs, LogConfig};
 use millpond_process::shutdown;
 
 use crate::{
-    audit, cert, coordinators, dev, dev_process, fs, gateway, gc, info, locks, mount, mounts,
+    audit, cert, coordinators, dev, dev_process, fs, gateway, gc, info, keys, locks, mount, mounts,
     nodes, reference, ring, stats, status, token,
 };
 
@@ -37,6 +37,7 @@ enum MillpondCommand {
     Node(nodes::NodesArgs),
     Coordinators(coordinators::CoordinatorsArgs),
     Token(token::TokenArgs),
+    Keys(keys::KeysArgs),
     Cert(cert::CertArgs),
     Audit(audit::AuditArgs),
     Fs(fs::FsArgs),
@@ -94,6 +95,7 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         MillpondCommand::Mounts(args) => mounts::run(args).await,
         MillpondCommand::Node(args) => nodes::run(args).await,
         MillpondCommand::Coordinators(args) => coordinators::run(args).await,
+        MillpondCommand::Keys(args) => keys::run(args),
         MillpondCommand::Token(args) => token::run(args).await,
         MillpondCommand::Cert(args) => cert::run(args).await,
         MillpondCommand::Audit(args) => audit::run(args).await,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use millpond_client::{ClientConfig, FileSystem};
 use millpond_gateway::{
-    AccessKeys, Bucket, Buckets, CertificateFiles, GatewayOptions, GatewayServer,
+    AccessKeys, Bucket, Buckets, CertificateFiles, GatewayOptions, GatewayServer, WebOptions,
 };
 use millpond_process::logging::{self, LogArgs};
 use millpond_process::{
@@ -19,16 +19,17 @@ use tokio_util::sync::CancellationToken;
 use crate::connect::ClusterArgs;
 use crate::mount::{self, client_error};
 
-/// Serve the files of a cluster to programs that speak S3
+/// Serve the files of a cluster over S3, gRPC and HTTP
 ///
 /// Such programs read through the cache when their endpoint is this address. Each mount of the cluster is a bucket: the
-/// mount at /data/train is called data-train.
+/// mount at /data/train is called data-train. The same address serves the gRPC object API and /v1/files/PATH.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   For programs on this host:
     millpond gateway
   One directory as a bucket, for other hosts:
-    millpond gateway --listen 10.0.0.3:9000 --bucket models=/data/models --keys s3.keys \\
+    millpond token create --role s3 --mount /data/models --read-only
+    millpond gateway --listen 10.0.0.3:9000 --bucket models=/data/models \\
         --tls-certificate gateway.pem --tls-key gateway.key
   Then, with the AWS CLI:
     aws --endpoint-url http://127.0.0.1:9000 --no-sign-request s3 ls")]
@@ -39,9 +40,9 @@ pub(crate) struct GatewayArgs {
     /// Directory of the namespace to serve as the bucket NAME; may be repeated [default: all mounts]
     #[arg(long = "bucket", value_name = "NAME=/PATH")]
     buckets: Vec<Bucket>,
-    /// File with the access keys that programs may use, one ACCESS_KEY:SECRET_KEY a line
+    /// File with further access keys, which may do everything, one ACCESS_KEY:SECRET_KEY a line
     ///
-    /// It is read again when it changes. Without keys, the gateway serves everybody, and only on this host. The
+    /// It is read again when it changes. Keys from `millpond token create --role s3` need no file. The
     /// variable MILLPOND_GATEWAY_KEYS can have the same lines.
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
@@ -62,6 +63,12 @@ pub(crate) struct GatewayArgs {
     /// Let --listen and --admin use plain HTTP where other hosts reach it
     #[arg(long)]
     insecure_plaintext: bool,
+    /// Host name whose subdomains are buckets, as in data.s3.example.com; may be repeated [default: localhost]
+    #[arg(long = "domain", value_name = "NAME")]
+    domains: Vec<String>,
+    /// Origin whose web pages may send requests, as SCHEME://HOST, or *; may be repeated [default: none]
+    #[arg(long = "cors-origin", value_name = "ORIGIN")]
+    cors_origins: Vec<String>,
     /// Refuse every change
     #[arg(long)]
     read_only: bool,
@@ -101,6 +108,7 @@ pub(crate) struct GatewayArgs {
 pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> {
     logging::init(&log.config())?;
     let options = args.options()?;
+    let web = WebOptions::new(&args.domains, &args.cors_origins).map_err(usage_error)?;
     let client = args.client()?;
     let admin = admin_address(&args.admin, args.insecure_plaintext)
         .map_err(|why| UsageError(format!("--admin {why}")))?;
@@ -124,7 +132,7 @@ pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> 
     let collector = mount::MemoryCollector(fs.clone());
     registry.lock().register_collector(Box::new(collector));
     let admin_addr = admin.as_ref().map(AdminServer::addr);
-    let served = serve(&fs, options, &readiness, admin_addr, &stop).await;
+    let served = serve(&fs, options, web, &readiness, admin_addr, &stop).await;
     fs.shutdown().await;
     if let Some(admin) = admin {
         admin.shutdown().await;
@@ -136,6 +144,7 @@ pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> 
 async fn serve(
     fs: &FileSystem,
     options: GatewayOptions,
+    web: WebOptions,
     readiness: &Readiness,
     admin: Option<SocketAddr>,
     stop: &CancellationToken,
@@ -147,7 +156,7 @@ async fn serve(
             return Err(UsageError(format!("bucket {name}: {path} is not a directory")).into());
         }
     }
-    let server = GatewayServer::start(fs.clone(), options).await?;
+    let server = GatewayServer::start_with(fs.clone(), options, web).await?;
     readiness.set_ready();
     let admin = admin.map_or_else(|| "none".to_owned(), |admin| admin.to_string());
     announce_ready(&[("listen", server.addr().to_string()), ("admin", admin)]);

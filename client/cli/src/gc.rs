@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
 use millpond_ufs::UnfinishedUpload;
+use millpond_ufs::shared_upload::{SharedUpload, UPLOADS_DIR};
 use serde::Serialize;
 
 use crate::connect::{classify_ufs_error, ufs_context};
@@ -12,7 +13,8 @@ use crate::output::{self, JsonArray, PrintArgs};
 
 /// List or remove unfinished uploads in a store
 ///
-/// Programs that crash leave uploads behind. They are invisible as files, but the store charges for them.
+/// Programs that crash leave uploads behind. They are invisible as files, but the store charges for them. For uploads
+/// through gateways, give the URI and the options of the mount.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond gc s3://bucket/prefix
@@ -54,31 +56,42 @@ pub(crate) async fn run(args: GcArgs) -> anyhow::Result<()> {
     let until = SystemTime::now() - args.older_than;
     let mut found = 0_u64;
     let mut array = args.output.is_json().then(JsonArray::default);
+    let mut report = |upload: UnfinishedUpload| {
+        found += 1;
+        let row = UploadRow {
+            path: format!("/{}", upload.path),
+            upload: upload.id,
+            started: upload
+                .started
+                .map(|time| humantime::format_rfc3339_seconds(time).to_string()),
+            removed: args.remove,
+        };
+        let started = row.started.as_deref().unwrap_or("-");
+        match &mut array {
+            Some(array) => array.push(&row)?,
+            None => output::line(format!("{started}  {}  {}", row.path, row.upload))?,
+        }
+        anyhow::Ok(())
+    };
     let mut pages = ufs.unfinished_uploads("");
     while let Some(page) = pages.try_next().await? {
         for upload in page.into_iter().filter(|upload| is_old(upload, until)) {
-            found += 1;
             if args.remove {
                 ufs.abort_upload(&upload.path, &upload.id).await?;
             }
-            let row = UploadRow {
-                path: format!("/{}", upload.path),
-                upload: upload.id,
-                started: upload
-                    .started
-                    .map(|time| humantime::format_rfc3339_seconds(time).to_string()),
-                removed: args.remove,
-            };
-            match &mut array {
-                Some(array) => array.push(&row)?,
-                None => output::line(format!(
-                    "{}  {}  {}",
-                    row.started.as_deref().unwrap_or("-"),
-                    row.path,
-                    row.upload
-                ))?,
-            }
+            report(upload)?;
         }
+    }
+    let of_gateways = SharedUpload::all(&ufs).await?.into_iter();
+    for (upload, plan) in of_gateways.filter(|(upload, _)| upload.started() < until) {
+        if args.remove {
+            upload.remove().await?;
+        }
+        report(UnfinishedUpload {
+            path: plan.map_or_else(|| UPLOADS_DIR.to_owned(), |plan| plan.path),
+            id: upload.id().to_owned(),
+            started: Some(upload.started()),
+        })?;
     }
     if let Some(array) = array {
         return Ok(array.finish()?);

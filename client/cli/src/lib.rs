@@ -30,6 +30,7 @@ mod fs;
 mod gateway;
 mod gc;
 mod info;
+mod keys;
 mod local_mount;
 mod locks;
 mod mount;

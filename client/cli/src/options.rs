@@ -40,6 +40,12 @@ impl StoreLimitArgs {
 /// Parses `key=value`. The value may contain further `=`.
 pub(crate) fn parse_option(text: &str) -> Result<(String, String), UsageError> {
     match text.split_once('=') {
+        // Nodes and other clients open the file, and have other working directories.
+        Some((key @ "encryption", file)) if !matches!(file, "" | "none") => {
+            let file = std::path::absolute(file)
+                .map_err(|error| UsageError(format!("option {key}: {error}")))?;
+            Ok((key.to_owned(), file.display().to_string()))
+        }
         Some((key, value)) if !key.trim().is_empty() => {
             Ok((key.trim().to_owned(), value.to_owned()))
         }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::connect::ClusterArgs;
 use crate::output::{self, PrintArgs};
 
-/// Create, list and revoke tokens, which admit processes on other hosts
+/// Create, list and revoke tokens, which admit processes on other hosts and programs at gateways
 ///
 /// A process gets its first certificate with a token. Run the command on a coordinator's host, or with an operator
 /// token.
@@ -38,23 +38,27 @@ enum TokenCommand {
   millpond token create --role client --ttl 1h --uses 10 >client.token
   millpond token create --role client --mount /team-a >team-a.token
   millpond token create --role client --nodes-only >guest.token
+  millpond token create --role s3 --mount /data --read-only >s3.key
   cache-node --join coord:7000 --token-file node.token")]
 pub(crate) struct TokenCreateArgs {
     /// Role of the processes that use the token
     #[arg(long, value_enum)]
     role: TokenRoleArg,
-    /// Lifetime of the token
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
+    /// Lifetime of the token; for the role s3, the default is 365days
+    #[arg(long, value_name = "DURATION", default_value = "1h", default_value_if("role", "s3", "365days"), value_parser = humantime::parse_duration)]
     ttl: Duration,
     /// Number of processes that may use the token [default: unlimited]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     uses: Option<u32>,
-    /// Path whose mount-table entries clients may use, with those below; may be repeated [default: all]
+    /// Path whose mount-table entries clients or access keys may use, with those below; may be repeated [default: all]
     #[arg(long = "mount", value_name = "PATH")]
     mounts: Vec<String>,
     /// Give clients no store credentials: cache nodes access the stores for them
     #[arg(long)]
     nodes_only: bool,
+    /// Let an access key (role s3) read and list, but change nothing
+    #[arg(long)]
+    read_only: bool,
     #[command(flatten)]
     output: PrintArgs,
 }
@@ -71,6 +75,8 @@ enum TokenRoleArg {
     Operator,
     /// A viewer, who sees the same as an operator and changes nothing; any number of uses
     Viewer,
+    /// A program that uses a gateway; the token is ACCESS_KEY:SECRET_KEY
+    S3,
 }
 
 /// List the valid tokens
@@ -91,14 +97,14 @@ pub(crate) struct TokenLsArgs {
 pub(crate) struct TokenRevokeArgs {
     /// ID of the token, as `millpond token ls` shows it
     ///
-    /// It is also the second part of the token.
+    /// It is also the second part of the token, or the ACCESS_KEY of one for the role s3.
     id: String,
 }
 
 /// A token, as it is printed.
 #[derive(Debug, Serialize)]
 struct TokenRow {
-    /// The secret token itself. `None` except right after its creation: coordinators keep only a hash.
+    /// The secret token itself. `None` except right after its creation.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
     id: String,
@@ -110,6 +116,13 @@ struct TokenRow {
     mounts: Vec<String>,
     /// True if its clients get no store credentials.
     nodes_only: bool,
+    /// True if an access key cannot change anything.
+    read_only: bool,
+    /// The two halves of a new token for the role s3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    access_key_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret_access_key: Option<String>,
 }
 
 /// Runs `millpond token`.
@@ -122,11 +135,13 @@ pub(crate) async fn run(args: TokenArgs) -> anyhow::Result<()> {
                 TokenRoleArg::Client => "client",
                 TokenRoleArg::Operator => "operator",
                 TokenRoleArg::Viewer => "viewer",
+                TokenRoleArg::S3 => "s3",
             };
             let order = TokenRequest {
                 uses: args.uses,
                 mounts: args.mounts,
                 nodes_only: args.nodes_only,
+                read_only: args.read_only,
                 ..TokenRequest::new(role, args.ttl)
             };
             let (token, info) = control.create_token(order).await?;
@@ -153,6 +168,7 @@ pub(crate) async fn run(args: TokenArgs) -> anyhow::Result<()> {
                 };
                 let mounts = match row.nodes_only {
                     true => format!("{mounts}, through nodes only"),
+                    false if row.read_only => format!("{mounts}, read-only"),
                     false => mounts,
                 };
                 [row.id, row.role, mounts, row.expires, uses]
@@ -169,7 +185,11 @@ pub(crate) async fn run(args: TokenArgs) -> anyhow::Result<()> {
 impl TokenRow {
     /// Converts a token. `token` is its secret text, which only the creation returns.
     fn new(info: TokenInfo, token: Option<String>) -> Self {
+        let halves = token.as_deref().and_then(|token| token.split_once(':'));
         Self {
+            access_key_id: halves.map(|(id, _)| id.to_owned()),
+            secret_access_key: halves.map(|(_, secret)| secret.to_owned()),
+            read_only: info.read_only,
             token,
             id: info.id,
             role: info.role,

@@ -1,7 +1,7 @@
 //! One live mount.
 
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -245,7 +245,18 @@ impl MountedFs {
         let connection = Arc::new(connection);
         mount.passthrough.set_connection(&connection);
         let own = OwnMount::new(&dir, &session).map_err(failed)?;
-        let queues = has_queues.then(|| start_queues(&adapter, &connection));
+        let queues = match has_queues
+            .then(|| Queues::start(&adapter, &connection))
+            .transpose()
+        {
+            Ok(queues) => queues,
+            Err(error) => {
+                // Closed first, so that nothing waits for an answer.
+                drop((session, connection));
+                let _ = own.as_ref().map(OwnMount::detach);
+                return Err(failed(error));
+            }
+        };
         let (ending, ended) = watch::channel(false);
         let thread = std::thread::Builder::new()
             .name("fuse-session".to_owned())
@@ -405,21 +416,6 @@ async fn watch_lost_locks(mount: Arc<MountState>, mut ended: watch::Receiver<boo
         tokio::select! {
             _ = ended.wait_for(|ended| *ended) => {}
             () = locks.log_lost_locks() => {}
-        }
-    }
-}
-
-/// Serves the queues that the mount of `connection` was made with, if possible.
-fn start_queues(adapter: &Adapter, connection: &Arc<OwnedFd>) -> Option<Queues> {
-    match Queues::start(adapter, connection) {
-        Ok(queues) => {
-            adapter.mount.has_queues.store(true, Ordering::Relaxed);
-            tracing::info!("requests come through io_uring");
-            Some(queues)
-        }
-        Err(error) => {
-            tracing::warn!(%error, "requests come through /dev/fuse instead of io_uring");
-            None
         }
     }
 }

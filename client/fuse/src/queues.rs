@@ -15,6 +15,7 @@ mod thread;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
@@ -62,17 +63,29 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
-    /// Serves the queues of the mount of `connection`.
+    /// Serves the queues of the mount of `connection`. Returns `None` if that fails, and the
+    /// requests come through `/dev/fuse`.
     ///
     /// # Errors
-    /// If a queue cannot be served. The requests then come through `/dev/fuse`.
-    pub(crate) fn start(adapter: &Adapter, connection: &Arc<OwnedFd>) -> io::Result<Self> {
-        let started = Self::start_threads(adapter, connection);
-        if started.is_err() {
-            // The kernel waits for the queues until it has refused one.
-            thread::decline(connection)?;
+    /// If the kernel cannot be told so. The mount would never get a request.
+    pub(crate) fn start(adapter: &Adapter, connection: &Arc<OwnedFd>) -> io::Result<Option<Self>> {
+        match Self::start_threads(adapter, connection) {
+            Ok(queues) => {
+                adapter.mount.has_queues.store(true, Ordering::Relaxed);
+                tracing::info!("requests come through io_uring");
+                Ok(Some(queues))
+            }
+            Err(error) => {
+                // The kernel waits for the queues until it has refused one.
+                thread::decline(connection).map_err(|error| {
+                    io::Error::other(format!(
+                        "io_uring fails ({error}); mount with --io-uring off"
+                    ))
+                })?;
+                tracing::warn!(%error, "requests come through /dev/fuse instead of io_uring");
+                Ok(None)
+            }
         }
-        started
     }
 
     fn start_threads(adapter: &Adapter, connection: &Arc<OwnedFd>) -> io::Result<Self> {

@@ -1,22 +1,15 @@
-//! Access keys: who may send requests to a gateway.
+//! Access keys from a file or the environment.
 
 use std::collections::HashMap;
 use std::fmt;
 use std::io::{self, Read as _};
-use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use async_trait::async_trait;
-use hyper::HeaderMap;
-use hyper::header::{HOST, ORIGIN};
-use hyper::http::uri::Authority;
 use millpond_proto::text;
-use s3s::access::{S3Access, S3AccessContext};
-use s3s::auth::{S3Auth, SecretKey};
-use s3s::{S3Error, S3ErrorCode, S3Result};
+use s3s::auth::SecretKey;
 
 use crate::file_watch::{FileWatch, INTERVAL};
 
@@ -96,6 +89,11 @@ impl AccessKeys {
             keys: Arc::new(ArcSwap::from_pointee(read(path)?)),
             file: Some(path.to_owned()),
         })
+    }
+
+    /// Returns the secret of the access key `id`.
+    pub(crate) fn secret(&self, id: &str) -> Option<SecretKey> {
+        self.keys.load().get(id).cloned()
     }
 
     /// Follows changes of the file, if there is one. Never returns.
@@ -195,67 +193,6 @@ fn parse(text: &str) -> Result<KeyTable, KeysError> {
     }
 }
 
-/// The rule by which requests are admitted.
-#[derive(Debug, Clone)]
-pub(crate) enum AccessRule {
-    /// Requests must be signed with one of these keys.
-    Signed(AccessKeys),
-    /// There are no keys, so requests must not be signed: nobody could verify them.
-    Unsigned,
-}
-
-#[async_trait]
-impl S3Auth for AccessRule {
-    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        let message = match self {
-            Self::Signed(keys) => match keys.keys.load().get(access_key) {
-                Some(secret) => return Ok(secret.clone()),
-                None => "The access key is not one of this gateway.",
-            },
-            Self::Unsigned => {
-                "This gateway has no access keys. Send requests without a signature, or start it with --keys FILE."
-            }
-        };
-        Err(S3Error::with_message(
-            S3ErrorCode::InvalidAccessKeyId,
-            message,
-        ))
-    }
-}
-
-#[async_trait]
-impl S3Access for AccessRule {
-    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
-        match self {
-            Self::Signed(_) if request.credentials().is_none() => Err(S3Error::with_message(
-                S3ErrorCode::AccessDenied,
-                "Requests to this gateway must be signed with an access key.",
-            )),
-            Self::Unsigned if !is_of_local_program(request.headers()) => {
-                Err(S3Error::with_message(
-                    S3ErrorCode::AccessDenied,
-                    "Without access keys, this gateway serves only requests to localhost, and none of web pages.",
-                ))
-            }
-            Self::Signed(_) | Self::Unsigned => Ok(()),
-        }
-    }
-}
-
-/// Reports whether a request with `headers`, which came through the loopback device, is not that of a web page.
-// Browsers send requests of any web page to local addresses, and also to names that lead there. They add `Origin` to
-// those that could change something, and the name is in `Host`.
-fn is_of_local_program(headers: &HeaderMap) -> bool {
-    let host = headers.get(HOST).and_then(|host| host.to_str().ok());
-    let Some(authority) = host.and_then(|host| host.parse::<Authority>().ok()) else {
-        return false;
-    };
-    let name = authority.host().trim_matches(['[', ']']);
-    let is_local = name.eq_ignore_ascii_case("localhost")
-        || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    is_local && !headers.contains_key(ORIGIN)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -303,39 +240,18 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "A:1").unwrap();
         let keys = AccessKeys::read(file.path()).unwrap();
-        let rule = AccessRule::Signed(keys.clone());
         for (text, accepted) in [("no key", "A"), ("A:1\nB:2", "AB"), ("B:3", "B")] {
             std::fs::write(file.path(), text).unwrap();
             keys.read_again(file.path()).await;
             for access in ["A", "B"] {
-                let found = rule.get_secret_key(access).await;
-                assert_eq!(found.is_ok(), accepted.contains(access), "{text}: {access}");
+                let found = keys.secret(access);
+                assert_eq!(
+                    found.is_some(),
+                    accepted.contains(access),
+                    "{text}: {access}"
+                );
             }
         }
-        assert_eq!(rule.get_secret_key("B").await.unwrap().expose(), "3");
-    }
-
-    #[test]
-    fn web_pages_cannot_use_a_gateway_without_keys() {
-        let is_served = |host: &'static str, origin: Option<&'static str>| {
-            let mut headers = HeaderMap::new();
-            headers.insert(HOST, host.parse().unwrap());
-            if let Some(origin) = origin {
-                headers.insert(ORIGIN, origin.parse().unwrap());
-            }
-            is_of_local_program(&headers)
-        };
-        for host in [
-            "127.0.0.1:9000",
-            "localhost",
-            "LOCALHOST:9000",
-            "[::1]:9000",
-        ] {
-            assert!(is_served(host, None), "{host}");
-            assert!(!is_served(host, Some("https://page.example")), "{host}");
-        }
-        assert!(!is_served("page.example:9000", None));
-        assert!(!is_served("192.0.2.1", None));
-        assert!(!is_of_local_program(&HeaderMap::new()));
+        assert_eq!(keys.secret("B").unwrap().expose(), "3");
     }
 }

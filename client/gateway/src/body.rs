@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures::Stream;
 use futures::future::BoxFuture;
 use hyper::body::{Body, Frame, SizeHint};
 use millpond_client::{ClientError, FileHandle};
@@ -47,7 +48,7 @@ impl ObjectBody {
             let len = body.next_len();
             let first = match body.file.try_read(body.rest.start, len) {
                 Some(first) => first,
-                None => body.file.read(body.rest.start, len).await?,
+                None => Box::pin(body.file.read(body.rest.start, len)).await?,
             };
             body.rest.start += first.len() as u64;
             body.ready = Some(first);
@@ -80,16 +81,12 @@ impl ObjectBody {
     }
 }
 
-impl Body for ObjectBody {
-    type Data = Bytes;
-    type Error = ClientError;
+impl Stream for ObjectBody {
+    type Item = Result<Bytes, ClientError>;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, ClientError>>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Some(data) = self.ready.take() {
-            return Poll::Ready(Some(Ok(Frame::data(data))));
+            return Poll::Ready(Some(Ok(data)));
         }
         if self.rest.is_empty() {
             return Poll::Ready(None);
@@ -107,7 +104,19 @@ impl Body for ObjectBody {
             }
         };
         self.rest.start += data.len() as u64;
-        Poll::Ready(Some(Ok(Frame::data(data))))
+        Poll::Ready(Some(Ok(data)))
+    }
+}
+
+impl Body for ObjectBody {
+    type Data = Bytes;
+    type Error = ClientError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ClientError>>> {
+        self.poll_next(cx).map_ok(Frame::data)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -130,6 +130,11 @@ impl Buckets {
         }
     }
 
+    /// Reports whether `path` is served: it lies in a bucket that was named, or none was.
+    pub(crate) fn contain(&self, path: &str) -> bool {
+        self.named.is_empty() || self.named.values().any(|dir| dir.strip(path).is_some())
+    }
+
     /// Returns the names of all buckets in a namespace with `mounts`, in order.
     pub(crate) fn names(&self, mounts: &MountTable) -> Vec<String> {
         if !self.named.is_empty() {

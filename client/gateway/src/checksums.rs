@@ -8,6 +8,8 @@ use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Md5, Sha1, Sha256};
 use s3s::dto::{Checksum, ChecksumAlgorithm};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
+use crate::error::not_implemented;
+
 /// Computes the checksums of a body, and compares them with those that the client sent.
 #[derive(Default)]
 pub(crate) struct BodyChecksums {
@@ -22,21 +24,30 @@ pub(crate) struct BodyChecksums {
 macro_rules! checksums_of {
     ($input:expr) => {
         $crate::checksums::BodyChecksums::new(
-            s3s::dto::Checksum {
-                checksum_crc32: $input.checksum_crc32.clone(),
-                checksum_crc32c: $input.checksum_crc32c.clone(),
-                checksum_crc64nvme: $input.checksum_crc64nvme.clone(),
-                checksum_sha1: $input.checksum_sha1.clone(),
-                checksum_sha256: $input.checksum_sha256.clone(),
-                ..s3s::dto::Checksum::default()
-            },
+            $crate::checksums::copy_checksums!($input, s3s::dto::Checksum::default()),
             $input.checksum_algorithm.as_ref(),
             $input.content_md5.as_deref(),
         )
     };
 }
 
-pub(crate) use checksums_of;
+/// Returns `$to` with the checksums of `$from`. Many of the S3 library's types have these five fields.
+macro_rules! copy_checksums {
+    ($from:expr, $to:expr) => {{
+        let (from, mut to) = (&$from, $to);
+        to.checksum_crc32.clone_from(&from.checksum_crc32);
+        to.checksum_crc32c.clone_from(&from.checksum_crc32c);
+        to.checksum_crc64nvme.clone_from(&from.checksum_crc64nvme);
+        to.checksum_sha1.clone_from(&from.checksum_sha1);
+        to.checksum_sha256.clone_from(&from.checksum_sha256);
+        to
+    }};
+}
+
+pub(crate) use {checksums_of, copy_checksums};
+
+/// The algorithms that are supported.
+pub(crate) const ALGORITHMS: [&str; 5] = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"];
 
 /// The checksums of a body that arrived completely.
 #[derive(Debug, Clone)]
@@ -57,7 +68,11 @@ impl BodyChecksums {
         algorithm: Option<&ChecksumAlgorithm>,
         content_md5: Option<&str>,
     ) -> S3Result<Self> {
-        let algorithm = algorithm.map(ChecksumAlgorithm::as_str);
+        let algorithm = algorithm.map(|name| name.as_str().to_ascii_uppercase());
+        let algorithm = algorithm.as_deref();
+        if algorithm.is_some_and(|name| !ALGORITHMS.contains(&name)) {
+            return Err(not_implemented("this checksum algorithm"));
+        }
         let needs = |value: &Option<String>, name| value.is_some() || algorithm == Some(name);
         let hasher = ChecksumHasher {
             crc32: needs(&expected.checksum_crc32, ChecksumAlgorithm::CRC32).then(Crc32::new),

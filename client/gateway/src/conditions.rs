@@ -1,10 +1,14 @@
-//! The conditions under which S3 answers a read: `If-Match` and its kin.
+//! The conditions under which S3 answers a request: `If-Match` and its kin.
 
 use hyper::HeaderMap;
-use hyper::header::{ETAG, HeaderValue, LAST_MODIFIED};
-use s3s::dto::{ETag, ETagCondition, Timestamp, TimestampFormat};
+use hyper::header::{IF_MATCH, IF_NONE_MATCH};
+use millpond_client::{ClientError, Condition, FileSystem};
+use millpond_proto::{ErrorKind, Refusal};
+use s3s::dto::{ETagCondition, Timestamp};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
+use crate::error::{not_implemented, read_error, s3_error};
+use crate::headers::validators;
 use crate::object::ObjectFacts;
 
 /// The conditions of a read. Those that are `None` were not sent.
@@ -45,6 +49,9 @@ impl ReadConditions {
     /// # Errors
     /// `PreconditionFailed` (412), `NotModified` (304).
     pub(crate) fn check(&self, object: &ObjectFacts) -> S3Result<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
         let (etag, modified) = (object.etag(), object.modified());
         let is_same = |condition: &ETagCondition| match condition {
             ETagCondition::Any => true,
@@ -58,7 +65,7 @@ impl ReadConditions {
             (None, None) => true,
         };
         if !is_expected {
-            return Err(S3Error::new(S3ErrorCode::PreconditionFailed));
+            return Err(precondition_failed());
         }
         let is_known = match (&self.if_none_match, &self.if_modified_since) {
             (Some(condition), _) => is_same(condition),
@@ -66,32 +73,89 @@ impl ReadConditions {
             (None, None) => false,
         };
         match is_known {
-            true => Err(not_modified(etag.as_ref(), modified.as_ref())),
+            true => Err(not_modified(object)),
             false => Ok(()),
         }
     }
 }
 
 /// Returns the answer 304, which tells caches the version that they have.
-fn not_modified(etag: Option<&ETag>, modified: Option<&Timestamp>) -> S3Error {
-    let mut headers = HeaderMap::new();
-    if let Some(value) = etag.and_then(|etag| etag.to_http_header().ok()) {
-        headers.insert(ETAG, value);
-    }
-    let mut text = Vec::new();
-    if let Some(time) = modified
-        && time.format(TimestampFormat::HttpDate, &mut text).is_ok()
-        && let Ok(value) = HeaderValue::from_bytes(&text)
-    {
-        headers.insert(LAST_MODIFIED, value);
-    }
+fn not_modified(object: &ObjectFacts) -> S3Error {
     let mut error = S3Error::new(S3ErrorCode::NotModified);
-    error.set_headers(headers);
+    error.set_headers(validators(object));
     error
+}
+
+/// The condition of a write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum WriteCondition {
+    None,
+    /// There must be no object.
+    Absent,
+    /// The object must have this ETag, which has no quotes. `*` stands for any.
+    Matches(String),
+}
+
+impl WriteCondition {
+    /// Reads `If-Match` and `If-None-Match`.
+    pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<Self> {
+        let text = |name| {
+            headers
+                .get(name)
+                .map(|value| String::from_utf8_lossy(value.as_bytes()))
+        };
+        match (text(IF_MATCH), text(IF_NONE_MATCH)) {
+            (None, None) => Ok(Self::None),
+            (None, Some(any)) if any == "*" => Ok(Self::Absent),
+            (Some(etag), None) => Ok(Self::Matches(etag.trim_matches('"').to_owned())),
+            _ => Err(not_implemented(
+                "other conditions of writes than If-Match or If-None-Match: *",
+            )),
+        }
+    }
+
+    /// Returns the condition that the store checks when it writes the file at `path`.
+    ///
+    /// # Errors
+    /// `PreconditionFailed` or `NoSuchKey` if the file has another ETag now.
+    pub(crate) async fn for_store(&self, fs: &FileSystem, path: &str) -> S3Result<Condition> {
+        let etag = match self {
+            Self::None => return Ok(Condition::Any),
+            Self::Absent => return Ok(Condition::Absent),
+            Self::Matches(etag) => etag,
+        };
+        // The client may know of a later version than the caches do.
+        fs.refresh(path, false).await.map_err(read_error)?;
+        let attr = fs.stat(path).await.map_err(read_error)?;
+        let is_same = etag == "*" || *etag == ObjectFacts::of_file(&attr).etag_text();
+        attr.version
+            .filter(|_| is_same)
+            .map(Condition::Version)
+            .ok_or_else(precondition_failed)
+    }
+
+    /// Returns the answer for a write under this condition that failed with `error`.
+    pub(crate) fn explain(&self, error: ClientError) -> S3Error {
+        match self {
+            Self::Absent if error.refusal() == Some(Refusal::Exists) => precondition_failed(),
+            Self::Matches(_) if error.kind() == ErrorKind::Stale => precondition_failed(),
+            _ => s3_error(error),
+        }
+    }
+}
+
+/// Returns the answer 412.
+pub(crate) fn precondition_failed() -> S3Error {
+    S3Error::with_message(
+        S3ErrorCode::PreconditionFailed,
+        "A condition of the request does not hold.",
+    )
 }
 
 #[cfg(test)]
 mod tests {
+    use s3s::dto::ETag;
+
     use super::*;
 
     /// Returns the status with which a read of an empty object, whose store keeps no time, is refused; 200 if not.

@@ -1,269 +1,410 @@
 //! The operations of S3 that a gateway supports. All others are refused by the S3 library with `NotImplemented`.
 
-use async_trait::async_trait;
-use millpond_client::FileSystem;
-use s3s::dto::{
-    AbortMultipartUploadInput, AbortMultipartUploadOutput, Bucket, CompleteMultipartUploadInput,
-    CompleteMultipartUploadOutput, CopyObjectInput, CopyObjectOutput, CreateMultipartUploadInput,
-    CreateMultipartUploadOutput, DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput,
-    DeleteObjectsOutput, GetBucketLocationInput, GetBucketLocationOutput, GetObjectInput,
-    GetObjectOutput, HeadBucketInput, HeadBucketOutput, HeadObjectInput, HeadObjectOutput,
-    ListBucketsInput, ListBucketsOutput, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input,
-    ListObjectsV2Output, PutObjectInput, PutObjectOutput, Timestamp, UploadPartCopyInput,
-    UploadPartCopyOutput, UploadPartInput, UploadPartOutput,
-};
-use s3s::{S3, S3Request, S3Response, S3Result};
+use std::sync::Arc;
 
-use crate::buckets::Buckets;
+use async_trait::async_trait;
+use hyper::{HeaderMap, StatusCode};
+use millpond_ufs::object_call::{ObjectCall, ObjectTags, STANDARD_HEADERS, Versioning};
+use s3s::dto::{self, BucketVersioningStatus};
+use s3s::{S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
+
+use crate::body::ObjectBody;
 use crate::conditions::ReadConditions;
-use crate::error::{no_such_key, not_implemented};
-use crate::key_path::KeyPath;
-use crate::listing::KeyListings;
-use crate::unsupported::check_version;
-use crate::write_requests::WriteRequests;
-use crate::{list_requests, read_requests};
+use crate::error::{invalid, not_implemented, read_error, s3_error};
+use crate::file_changes::object_call;
+use crate::headers::{checked_tags, http_date};
+use crate::part_requests::upload_of;
+use crate::read_requests::ObjectRead;
+use crate::rights::PathUse;
+use crate::served::ServedFiles;
+use crate::unsupported::refuse;
+use crate::web::WebOptions;
+use crate::{
+    delete_requests, list_requests, part_listings, part_requests, versions, write_requests,
+};
 
 /// The region of all buckets. S3 calls it by no name in `GetBucketLocation`.
 const REGION: &str = "us-east-1";
 
+type Answer<T> = S3Result<S3Response<T>>;
+
 /// Answers the requests of S3 with the files of a namespace.
 #[derive(Debug)]
 pub(crate) struct Gateway {
-    fs: FileSystem,
-    buckets: Buckets,
-    listings: KeyListings,
-    writing: WriteRequests,
+    pub(crate) served: Arc<ServedFiles>,
+    pub(crate) web: WebOptions,
+}
+
+/// Answers a GET or HEAD, whose inputs have the same fields. Returns the headers and the body.
+macro_rules! read {
+    ($gateway:ident, $request:ident, $wants_body:expr) => {{
+        let (scope, input) = ($gateway.served.scope(&$request), $request.input);
+        let mut read = scope.read(&input.bucket, &input.key, input.version_id.as_deref())?;
+        refuse(&[(
+            input.sse_customer_key.is_some(),
+            "keys for encrypted objects",
+        )])?;
+        (read.range, read.wants_body) = (input.range, $wants_body);
+        read.conditions = ReadConditions {
+            if_match: input.if_match,
+            if_none_match: input.if_none_match,
+            if_modified_since: input.if_modified_since,
+            if_unmodified_since: input.if_unmodified_since,
+        };
+        let overrides = [
+            input.response_cache_control,
+            input.response_content_disposition,
+            input.response_content_encoding,
+            input.response_content_language,
+            input.response_content_type,
+            input.response_expires.as_ref().and_then(http_date),
+        ];
+        if overrides.iter().any(Option::is_some) {
+            // A link could otherwise make a browser run any public file as a web page.
+            scope.require_key()?;
+        }
+        $gateway.read(read, input.part_number, overrides).await?
+    }};
 }
 
 impl Gateway {
-    /// Returns a gateway to the directories of `fs` that `buckets` names. `writing` makes the changes.
-    pub(crate) fn new(fs: FileSystem, buckets: Buckets, writing: WriteRequests) -> Self {
-        Self {
-            listings: KeyListings::new(fs.clone()),
-            fs,
-            buckets,
-            writing,
+    /// Runs `read`, or reads its `part`. `overrides` has the values of [`STANDARD_HEADERS`] that the request wants.
+    async fn read(
+        &self,
+        mut read: ObjectRead,
+        part: Option<i32>,
+        overrides: [Option<String>; 6],
+    ) -> S3Result<(HeaderMap, Option<ObjectBody>)> {
+        if part.is_some_and(|number| number != 1 || read.range.is_some()) {
+            let message = "Every object has one part here, which cannot be combined with a range.";
+            let mut error =
+                S3Error::with_message(S3ErrorCode::Custom("InvalidPartNumber".into()), message);
+            error.set_status_code(StatusCode::RANGE_NOT_SATISFIABLE);
+            return Err(error);
         }
+        let found = read.run(&self.served.fs).await?;
+        if part.is_some() && found.facts.size > 0 {
+            read.range = Some(dto::Range::Int {
+                first: 0,
+                last: None,
+            });
+        }
+        let (_, mut headers) = read.response_head(&found);
+        for (name, value) in STANDARD_HEADERS.into_iter().zip(overrides) {
+            if let Some(value) = value {
+                headers.insert(
+                    name,
+                    value
+                        .try_into()
+                        .map_err(|_| invalid("A header of the response cannot have this value."))?,
+                );
+            }
+        }
+        Ok((headers, found.body))
     }
 
-    /// Returns the directory that the bucket `name` shows.
-    ///
-    /// # Errors
-    /// `NoSuchBucket`.
-    fn directory(&self, name: &str) -> S3Result<String> {
-        let directory = self.buckets.directory(&self.fs.view().mounts, name)?;
-        Ok(directory.into())
+    /// Replaces the tags of the version `id` of the file at `path`, or of its latest.
+    async fn set_tags(&self, path: &str, id: Option<&str>, tags: ObjectTags) -> S3Result<()> {
+        let call = ObjectCall::SetTags(versions::stored_id(&self.served.fs, path, id).await?, tags);
+        object_call(&self.served.fs, path, call)
+            .await
+            .map_err(read_error)
     }
-
-    /// Returns the place of an existing object, if any can have this `key`.
-    ///
-    /// # Errors
-    /// `NoSuchBucket`, `NoSuchKey`.
-    fn place(&self, bucket: &str, key: &str) -> S3Result<KeyPath> {
-        KeyPath::new(&self.directory(bucket)?, key).ok_or_else(no_such_key)
-    }
-}
-
-/// Returns the conditions in the input of a read.
-macro_rules! conditions {
-    ($input:ident) => {
-        ReadConditions {
-            if_match: $input.if_match,
-            if_none_match: $input.if_none_match,
-            if_modified_since: $input.if_modified_since,
-            if_unmodified_since: $input.if_unmodified_since,
-        }
-    };
-}
-
-/// Refuses a read with parameters that have no meaning for a file.
-macro_rules! check_read {
-    ($input:ident) => {
-        if $input.part_number.is_some() {
-            return Err(not_implemented("reading an object by the number of a part"));
-        }
-        check_version($input.version_id.as_deref())?;
-        if $input.sse_customer_algorithm.is_some() || $input.sse_customer_key.is_some() {
-            return Err(not_implemented("keys for encrypted objects"));
-        }
-    };
 }
 
 #[async_trait]
 impl S3 for Gateway {
     async fn list_buckets(
         &self,
-        request: S3Request<ListBucketsInput>,
-    ) -> S3Result<S3Response<ListBucketsOutput>> {
-        let input = request.input;
+        request: S3Request<dto::ListBucketsInput>,
+    ) -> Answer<dto::ListBucketsOutput> {
+        let (scope, input) = (self.served.scope(&request), request.input);
+        scope.require_key()?;
         let prefix = input.prefix.as_deref().unwrap_or_default();
         let after = input.continuation_token.as_deref().unwrap_or_default();
-        let mut names = self.buckets.names(&self.fs.view().mounts);
-        names.retain(|name| name.starts_with(prefix) && name.as_str() > after);
+        let mut names = self.served.buckets.names(&self.served.fs.view().mounts);
+        names.retain(|name| {
+            name.starts_with(prefix) && name.as_str() > after && scope.bucket(name).is_ok()
+        });
         let most = input.max_buckets.map(|most| most.max(1) as usize);
         let mut next = None;
         if let Some(most) = most.filter(|most| names.len() > *most) {
             names.truncate(most);
             next = names.last().cloned();
         }
-        let bucket = |name| Bucket {
+        let bucket = |name| dto::Bucket {
             name: Some(name),
             bucket_region: Some(REGION.to_owned()),
             // The mount table has no times, and programs expect one.
-            creation_date: Some(Timestamp::default()),
+            creation_date: Some(dto::Timestamp::default()),
         };
-        Ok(S3Response::new(ListBucketsOutput {
+        Ok(S3Response::new(dto::ListBucketsOutput {
             buckets: Some(names.into_iter().map(bucket).collect()),
             continuation_token: next,
             prefix: input.prefix,
-            ..ListBucketsOutput::default()
+            owner: Some(list_requests::owner()),
         }))
+    }
+
+    // rclone and others try to create the bucket before they write to it.
+    async fn create_bucket(
+        &self,
+        request: S3Request<dto::CreateBucketInput>,
+    ) -> Answer<dto::CreateBucketOutput> {
+        Err(
+            match self.served.scope(&request).bucket(&request.input.bucket) {
+                Ok(_) => S3ErrorCode::BucketAlreadyOwnedByYou.into(),
+                Err(error) if *error.code() == S3ErrorCode::NoSuchBucket => {
+                    not_implemented("new buckets; `millpond mounts add` makes one")
+                }
+                Err(error) => error,
+            },
+        )
     }
 
     async fn head_bucket(
         &self,
-        request: S3Request<HeadBucketInput>,
-    ) -> S3Result<S3Response<HeadBucketOutput>> {
-        self.directory(&request.input.bucket)?;
-        Ok(S3Response::new(HeadBucketOutput {
+        request: S3Request<dto::HeadBucketInput>,
+    ) -> Answer<dto::HeadBucketOutput> {
+        self.served.scope(&request).bucket(&request.input.bucket)?;
+        Ok(S3Response::new(dto::HeadBucketOutput {
             bucket_region: Some(REGION.to_owned()),
-            ..HeadBucketOutput::default()
+            ..Default::default()
         }))
     }
 
     async fn get_bucket_location(
         &self,
-        request: S3Request<GetBucketLocationInput>,
-    ) -> S3Result<S3Response<GetBucketLocationOutput>> {
-        self.directory(&request.input.bucket)?;
-        Ok(S3Response::new(GetBucketLocationOutput::default()))
+        request: S3Request<dto::GetBucketLocationInput>,
+    ) -> Answer<dto::GetBucketLocationOutput> {
+        self.served.scope(&request).bucket(&request.input.bucket)?;
+        Ok(S3Response::new(Default::default()))
+    }
+
+    async fn get_bucket_cors(
+        &self,
+        request: S3Request<dto::GetBucketCorsInput>,
+    ) -> Answer<dto::GetBucketCorsOutput> {
+        self.served.scope(&request).bucket(&request.input.bucket)?;
+        let rule = self
+            .web
+            .cors_rule()
+            .ok_or(S3ErrorCode::NoSuchCORSConfiguration)?;
+        Ok(S3Response::new(dto::GetBucketCorsOutput {
+            cors_rules: Some(vec![rule]),
+        }))
+    }
+
+    async fn get_bucket_versioning(
+        &self,
+        request: S3Request<dto::GetBucketVersioningInput>,
+    ) -> Answer<dto::GetBucketVersioningOutput> {
+        let (scope, input) = (self.served.scope(&request).by_key_alone(), request.input);
+        let status = match versions::state(&self.served.fs, &scope.bucket(&input.bucket)?).await? {
+            Versioning::Off => None,
+            Versioning::Enabled => Some(BucketVersioningStatus::ENABLED),
+            Versioning::Suspended => Some(BucketVersioningStatus::SUSPENDED),
+        };
+        Ok(S3Response::new(dto::GetBucketVersioningOutput {
+            status: status.map(BucketVersioningStatus::from_static),
+            mfa_delete: None,
+        }))
     }
 
     async fn head_object(
         &self,
-        request: S3Request<HeadObjectInput>,
-    ) -> S3Result<S3Response<HeadObjectOutput>> {
-        let input = request.input;
-        check_read!(input);
-        let place = self.place(&input.bucket, &input.key)?;
-        let conditions = conditions!(input);
-        let head = read_requests::head_object(&self.fs, &input.key, place, &conditions);
-        Ok(S3Response::new(head.await?))
+        request: S3Request<dto::HeadObjectInput>,
+    ) -> Answer<dto::HeadObjectOutput> {
+        let (headers, _) = read!(self, request, false);
+        Ok(S3Response::with_headers(Default::default(), headers))
     }
 
     async fn get_object(
         &self,
-        request: S3Request<GetObjectInput>,
-    ) -> S3Result<S3Response<GetObjectOutput>> {
-        let input = request.input;
-        check_read!(input);
-        let place = self.place(&input.bucket, &input.key)?;
-        let conditions = conditions!(input);
-        let object =
-            read_requests::get_object(&self.fs, &input.key, place, input.range, &conditions);
-        Ok(S3Response::new(object.await?))
+        request: S3Request<dto::GetObjectInput>,
+    ) -> Answer<dto::GetObjectOutput> {
+        let (headers, body) = read!(self, request, true);
+        let output = dto::GetObjectOutput {
+            body: body.map(Into::into),
+            ..Default::default()
+        };
+        Ok(S3Response::with_headers(output, headers))
+    }
+
+    async fn get_object_tagging(
+        &self,
+        request: S3Request<dto::GetObjectTaggingInput>,
+    ) -> Answer<dto::GetObjectTaggingOutput> {
+        let (scope, input) = (self.served.scope(&request).by_key_alone(), request.input);
+        let (fs, path) = (
+            &self.served.fs,
+            scope.file(&input.bucket, &input.key, PathUse::Read)?,
+        );
+        let call =
+            ObjectCall::Tags(versions::stored_id(fs, &path, input.version_id.as_deref()).await?);
+        let tags: ObjectTags = object_call(fs, &path, call).await.map_err(read_error)?;
+        let tag = |(key, value)| dto::Tag {
+            key: Some(key),
+            value: Some(value),
+        };
+        Ok(S3Response::new(dto::GetObjectTaggingOutput {
+            tag_set: tags.into_iter().map(tag).collect(),
+            version_id: input.version_id,
+        }))
+    }
+
+    async fn put_object_tagging(
+        &self,
+        request: S3Request<dto::PutObjectTaggingInput>,
+    ) -> Answer<dto::PutObjectTaggingOutput> {
+        let (scope, input) = (self.served.scope(&request), request.input);
+        let path = scope.file(&input.bucket, &input.key, PathUse::Change)?;
+        let pair = |tag: dto::Tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default());
+        let tags = checked_tags(input.tagging.tag_set.into_iter().map(pair))?;
+        self.set_tags(&path, input.version_id.as_deref(), tags)
+            .await?;
+        Ok(S3Response::new(Default::default()))
+    }
+
+    async fn delete_object_tagging(
+        &self,
+        request: S3Request<dto::DeleteObjectTaggingInput>,
+    ) -> Answer<dto::DeleteObjectTaggingOutput> {
+        let (scope, input) = (self.served.scope(&request), request.input);
+        let path = scope.file(&input.bucket, &input.key, PathUse::Change)?;
+        self.set_tags(&path, input.version_id.as_deref(), ObjectTags::new())
+            .await?;
+        Ok(S3Response::new(Default::default()))
     }
 
     async fn list_objects(
         &self,
-        request: S3Request<ListObjectsInput>,
-    ) -> S3Result<S3Response<ListObjectsOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        let listed = list_requests::version_1(&self.listings, directory, request.input);
-        Ok(S3Response::new(listed.await?))
+        request: S3Request<dto::ListObjectsInput>,
+    ) -> Answer<dto::ListObjectsOutput> {
+        let (scope, input) = (self.served.scope(&request), request.input);
+        let directory = scope.listed(&input.bucket, input.prefix.as_deref())?;
+        let listed = list_requests::version_1(&self.served.listings, directory, input);
+        listed.await.map(S3Response::new)
     }
 
     async fn list_objects_v2(
         &self,
-        request: S3Request<ListObjectsV2Input>,
-    ) -> S3Result<S3Response<ListObjectsV2Output>> {
-        let directory = self.directory(&request.input.bucket)?;
-        let listed = list_requests::version_2(&self.listings, directory, request.input);
-        Ok(S3Response::new(listed.await?))
+        request: S3Request<dto::ListObjectsV2Input>,
+    ) -> Answer<dto::ListObjectsV2Output> {
+        let (scope, input) = (self.served.scope(&request), request.input);
+        let directory = scope.listed(&input.bucket, input.prefix.as_deref())?;
+        let listed = list_requests::version_2(&self.served.listings, directory, input);
+        listed.await.map(S3Response::new)
+    }
+
+    async fn list_object_versions(
+        &self,
+        request: S3Request<dto::ListObjectVersionsInput>,
+    ) -> Answer<dto::ListObjectVersionsOutput> {
+        let (scope, input) = (self.served.scope(&request).by_key_alone(), request.input);
+        let directory = scope.listed(&input.bucket, input.prefix.as_deref())?;
+        let listed = versions::list(&self.served.fs, &self.served.listings, directory, input);
+        listed.await.map(S3Response::new)
     }
 
     async fn put_object(
         &self,
-        request: S3Request<PutObjectInput>,
-    ) -> S3Result<S3Response<PutObjectOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        let put = self.writing.put_object(directory, request);
-        Ok(S3Response::new(put.await?))
+        request: S3Request<dto::PutObjectInput>,
+    ) -> Answer<dto::PutObjectOutput> {
+        write_requests::put_object(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
     async fn copy_object(
         &self,
-        request: S3Request<CopyObjectInput>,
-    ) -> S3Result<S3Response<CopyObjectOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        let from = |bucket: &str, key: &str| self.place(bucket, key);
-        let copy = self.writing.copy_object(directory, request.input, from);
-        Ok(S3Response::new(copy.await?))
+        request: S3Request<dto::CopyObjectInput>,
+    ) -> Answer<dto::CopyObjectOutput> {
+        write_requests::copy_object(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
     async fn delete_object(
         &self,
-        request: S3Request<DeleteObjectInput>,
-    ) -> S3Result<S3Response<DeleteObjectOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        self.writing
-            .delete_object(&directory, &request.input)
-            .await?;
-        Ok(S3Response::new(DeleteObjectOutput::default()))
+        request: S3Request<dto::DeleteObjectInput>,
+    ) -> Answer<dto::DeleteObjectOutput> {
+        delete_requests::delete_object(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
     async fn delete_objects(
         &self,
-        request: S3Request<DeleteObjectsInput>,
-    ) -> S3Result<S3Response<DeleteObjectsOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        let delete = self.writing.delete_objects(directory, request.input.delete);
-        Ok(S3Response::new(delete.await?))
+        request: S3Request<dto::DeleteObjectsInput>,
+    ) -> Answer<dto::DeleteObjectsOutput> {
+        delete_requests::delete_objects(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
     async fn create_multipart_upload(
         &self,
-        request: S3Request<CreateMultipartUploadInput>,
-    ) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        let begun = self.writing.begin_upload(&directory, request.input);
-        Ok(S3Response::new(begun.await?))
+        request: S3Request<dto::CreateMultipartUploadInput>,
+    ) -> Answer<dto::CreateMultipartUploadOutput> {
+        part_requests::begin(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
     async fn upload_part(
         &self,
-        request: S3Request<UploadPartInput>,
-    ) -> S3Result<S3Response<UploadPartOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        let uploaded = self.writing.upload_part(&directory, request);
-        Ok(S3Response::new(uploaded.await?))
+        request: S3Request<dto::UploadPartInput>,
+    ) -> Answer<dto::UploadPartOutput> {
+        part_requests::upload_part(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
     async fn upload_part_copy(
         &self,
-        request: S3Request<UploadPartCopyInput>,
-    ) -> S3Result<S3Response<UploadPartCopyOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        let from = |bucket: &str, key: &str| self.place(bucket, key);
-        let copied = self.writing.copy_part(&directory, request.input, from);
-        Ok(S3Response::new(copied.await?))
+        request: S3Request<dto::UploadPartCopyInput>,
+    ) -> Answer<dto::UploadPartCopyOutput> {
+        part_requests::copy_part(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
     async fn complete_multipart_upload(
         &self,
-        request: S3Request<CompleteMultipartUploadInput>,
-    ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        let completed = self.writing.complete_upload(directory, request.input);
-        Ok(S3Response::new(completed.await?))
+        request: S3Request<dto::CompleteMultipartUploadInput>,
+    ) -> Answer<dto::CompleteMultipartUploadOutput> {
+        part_requests::complete(&self.served, request)
+            .await
+            .map(S3Response::new)
+    }
+
+    async fn list_parts(
+        &self,
+        request: S3Request<dto::ListPartsInput>,
+    ) -> Answer<dto::ListPartsOutput> {
+        part_listings::list_parts(&self.served, request)
+            .await
+            .map(S3Response::new)
+    }
+
+    async fn list_multipart_uploads(
+        &self,
+        request: S3Request<dto::ListMultipartUploadsInput>,
+    ) -> Answer<dto::ListMultipartUploadsOutput> {
+        part_listings::list_uploads(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
     async fn abort_multipart_upload(
         &self,
-        request: S3Request<AbortMultipartUploadInput>,
-    ) -> S3Result<S3Response<AbortMultipartUploadOutput>> {
-        let directory = self.directory(&request.input.bucket)?;
-        self.writing.abort_upload(&directory, &request.input)?;
-        Ok(S3Response::new(AbortMultipartUploadOutput::default()))
+        request: S3Request<dto::AbortMultipartUploadInput>,
+    ) -> Answer<dto::AbortMultipartUploadOutput> {
+        let upload = upload_of!(&self.served, request);
+        self.served
+            .finish(async move { upload.abort().await.map_err(s3_error) })
+            .await?;
+        Ok(S3Response::new(Default::default()))
     }
 }

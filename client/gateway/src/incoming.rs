@@ -10,12 +10,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _};
+use hyper::HeaderMap;
+use parking_lot::Mutex;
 use s3s::dto::StreamingBlob;
-use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders};
+use s3s::stream::ByteStream as _;
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, StdError, TrailingHeaders};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::checksums::{BodyChecksums, VerifiedChecksums};
+use crate::headers::header_text;
+use crate::unsigned_chunks;
 
 /// Most bytes of an object that waits in memory. Longer ones wait in a file.
 const MOST_IN_MEMORY: u64 = 256 << 10;
@@ -79,6 +84,10 @@ impl ByteBudget {
 
     /// Takes `bytes`; `None` if there are not as many left.
     fn take(&self, bytes: u64) -> Option<ReservedBytes> {
+        // A larger number could make the counter wrap around.
+        if bytes > self.limit {
+            return None;
+        }
         let before = self.used.fetch_add(bytes, Ordering::Relaxed);
         let taken = ReservedBytes {
             used: Arc::clone(&self.used),
@@ -113,6 +122,44 @@ impl UploadSpace {
         })
     }
 
+    /// Receives the `body` of an S3 request that announces `length` bytes.
+    ///
+    /// # Errors
+    /// `MissingContentLength`, and the errors of [`receive`](Self::receive).
+    pub(crate) async fn receive_body<T: Sync>(
+        &self,
+        request: &S3Request<T>,
+        body: Option<StreamingBlob>,
+        length: Option<i64>,
+        checksums: BodyChecksums,
+    ) -> S3Result<(IncomingObject, VerifiedChecksums)> {
+        let body = body.ok_or(S3ErrorCode::IncompleteBody)?;
+        // The S3 library has trailers only for the bodies that it decodes itself.
+        if let (Some(size), None) = (
+            header_text(&request.headers, "x-amz-decoded-content-length"),
+            &request.trailing_headers,
+        ) {
+            let size = size
+                .parse()
+                .map_err(|_| S3ErrorCode::MissingContentLength)?;
+            let trailers = Arc::<Mutex<HeaderMap>>::default();
+            let body = unsigned_chunks::decode(body, Arc::clone(&trailers));
+            return self
+                .receive(body, size, checksums, || Some(trailers.lock().clone()))
+                .await;
+        }
+        let length = length.and_then(|len| u64::try_from(len).ok());
+        let known = body.remaining_length().exact().map(|len| len as u64);
+        let size = length.or(known).ok_or(S3ErrorCode::MissingContentLength)?;
+        let trailers = || {
+            request
+                .trailing_headers
+                .as_ref()
+                .and_then(TrailingHeaders::take)
+        };
+        self.receive(body, size, checksums, trailers).await
+    }
+
     /// Receives an object of `size` bytes, and verifies its checksums with those in `trailers`. Returns them, too.
     ///
     /// # Errors
@@ -120,10 +167,10 @@ impl UploadSpace {
     /// there is no space.
     pub(crate) async fn receive(
         &self,
-        mut body: StreamingBlob,
+        mut body: impl Stream<Item = Result<Bytes, StdError>> + Unpin,
         size: u64,
         mut checksums: BodyChecksums,
-        trailers: Option<&TrailingHeaders>,
+        trailers: impl FnOnce() -> Option<HeaderMap>,
     ) -> S3Result<(IncomingObject, VerifiedChecksums)> {
         let space = self.reserve(size)?;
         let is_short = size <= MOST_IN_MEMORY;
@@ -148,10 +195,10 @@ impl UploadSpace {
             received.write(&data).await.map_err(disk_error)?;
         }
         if len != size {
-            return Err(S3ErrorCode::IncompleteBody.into());
+            let message = format!("The request announces {size} bytes, and has another number.");
+            return Err(S3Error::with_message(S3ErrorCode::IncompleteBody, message));
         }
-        let trailers = trailers.and_then(TrailingHeaders::take);
-        let checksums = checksums.verify(trailers.as_ref())?;
+        let checksums = checksums.verify(trailers().as_ref())?;
         let object = IncomingObject {
             content: received.finish().await.map_err(disk_error)?,
             size,
@@ -242,9 +289,9 @@ mod tests {
 
     /// Receives an object of `size` bytes in `space`.
     async fn receive(space: &UploadSpace, size: usize) -> S3Result<IncomingObject> {
-        let body = s3s::Body::from(vec![7; size]).into();
+        let body = s3s::Body::from(vec![7; size]);
         let checksums = BodyChecksums::new(Checksum::default(), None, None).unwrap();
-        let received = space.receive(body, size as u64, checksums, None).await;
+        let received = space.receive(body, size as u64, checksums, || None).await;
         received.map(|(object, _)| object)
     }
 

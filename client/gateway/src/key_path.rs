@@ -1,12 +1,14 @@
 //! The paths that the keys of objects have in the namespace.
 
+use millpond_ufs::shared_upload::UPLOADS_DIR;
+
 /// The place in the namespace that a key names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum KeyPath {
     /// The key is that of the file at this path.
     File(String),
     /// The key ends in `/`. It is that of an empty object, by which S3 programs mark an empty directory, and which
-    /// exists as long as the directory at this path is empty.
+    /// exists if the store has it, or the directory at this path is empty.
     Marker(String),
 }
 
@@ -45,9 +47,10 @@ pub(crate) fn join(directory: &str, names: &str) -> String {
 }
 
 /// Reports whether `name`, a part of a key between two slashes, can be a name in a path.
-// Millpond hides objects with other names, since a path cannot lead to them.
+// Millpond hides objects with other names, since a path cannot lead to them. The parts of uploads belong to
+// the holders of other keys.
 pub(crate) fn is_name(name: &str) -> bool {
-    !matches!(name, "" | "." | "..")
+    !matches!(name, "" | "." | ".." | UPLOADS_DIR)
         && name.len() <= 255
         && !name.bytes().any(|byte| byte.is_ascii_control())
 }

@@ -1,4 +1,4 @@
-//! An S3 endpoint for the files of a Millpond namespace.
+//! An endpoint for the files of a Millpond namespace that speaks S3, gRPC and plain HTTP.
 //!
 //! Programs that speak S3 read through the cache by changing their endpoint. [`GatewayServer`] answers their requests
 //! through the client library, so a gateway shares its planning, caches, invalidation and limits.
@@ -6,48 +6,65 @@
 //! | module | holds |
 //! |---|---|
 //! | `server`, `tls` | [`GatewayServer`]: the socket, its certificate, its connections and their orderly end |
-//! | `access` | [`AccessKeys`]: who may send requests |
-//! | `file_watch` | changes of keys and certificates |
+//! | `router`, `web` | the choice of the API for a request; [`WebOptions`]: virtual hosts and CORS |
+//! | `access`, `cluster_keys`, `file_watch` | [`AccessKeys`] of a file; those of the cluster; changes of files |
+//! | `admission`, `rights` | the identity of a request's sender; the paths that it may use |
+//! | `served`, `buckets`, `key_path` | the state that all APIs share; [`Buckets`]; the paths of keys |
 //! | `gateway` | the operations of S3, each in a few lines |
-//! | `buckets`, `key_path` | [`Buckets`], and the paths of keys |
-//! | `read_requests`, `body`, `conditions` | reads of objects, their bytes, and the conditions of reads |
-//! | `list_requests`, `listing` | the two requests for listings; the keys of a bucket, page by page |
-//! | `write_requests`, `file_changes` | the requests that change objects; the changes of files that follow |
-//! | `part_requests`, `part_uploads` | the requests that upload an object in parts; the parts until it is complete |
-//! | `incoming`, `checksums`, `source` | objects on their way from the client to the store |
-//! | `unsupported` | parameters that are refused |
+//! | `files_api`, `grpc_api` | `/v1/files`; the gRPC object API |
+//! | `read_requests`, `body`, `conditions` | reads of objects, their bytes, and the conditions of requests |
+//! | `list_requests`, `listing`, `versions` | the requests for listings; the keys of a bucket, page by page; old versions |
+//! | `write_requests`, `delete_requests`, `file_changes` | the requests that change objects; the changes of files that follow |
+//! | `part_requests`, `part_listings`, `part_checksums` | uploads in parts |
+//! | `incoming`, `unsigned_chunks`, `checksums`, `source` | objects on their way from the client to the store |
+//! | `headers`, `unsupported` | metadata and tags; parameters that are refused |
 //! | `object`, `error` | facts about objects and failures, in the form of S3's responses |
 //!
 //! # Invariants
 //! - A response contains bytes of one version of the object, or its connection breaks.
-//! - No object is held in memory as a whole, except for small ones.
-//! - An operation or parameter without an effect here is refused, never ignored. Only `Content-Type` is.
+//! - No object is held in memory as a whole, except for small ones and those of POST forms.
+//! - An operation or parameter without an effect here is refused, never ignored.
 //! - An object is stored when it is complete and its checksums match.
+//! - No request depends on an earlier one having reached the same gateway.
 
 mod access;
+mod admission;
 mod body;
 mod buckets;
 mod checksums;
+mod cluster_keys;
 mod conditions;
+mod delete_requests;
 mod error;
 mod file_changes;
 mod file_watch;
+mod files_api;
 mod gateway;
+mod grpc_api;
+mod headers;
 mod incoming;
 mod key_path;
 mod list_requests;
 mod listing;
 mod object;
+mod part_checksums;
+mod part_listings;
 mod part_requests;
-mod part_uploads;
 mod read_requests;
+mod rights;
+mod router;
+mod served;
 mod server;
 mod source;
 mod tls;
+mod unsigned_chunks;
 mod unsupported;
+mod versions;
+mod web;
 mod write_requests;
 
 pub use access::{AccessKeys, KeysError};
 pub use buckets::{Bucket, BucketError, Buckets};
 pub use server::{GatewayError, GatewayOptions, GatewayServer};
 pub use tls::{CertificateFiles, TlsError};
+pub use web::{WebError, WebOptions};

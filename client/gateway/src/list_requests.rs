@@ -4,7 +4,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::S3Result;
 use s3s::dto::{
     CommonPrefix, EncodingType, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input,
-    ListObjectsV2Output, Object, ObjectStorageClass,
+    ListObjectsV2Output, Object, ObjectStorageClass, Owner,
 };
 
 use crate::error::{invalid, s3_error};
@@ -23,7 +23,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// The form of names in a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum NameEncoding {
+pub(crate) enum NameEncoding {
     /// As they are. XML cannot contain every name.
     Plain,
     /// Percent-encoded.
@@ -32,7 +32,7 @@ enum NameEncoding {
 
 impl NameEncoding {
     /// Reads the parameter `encoding-type`.
-    fn new(requested: Option<&EncodingType>) -> S3Result<Self> {
+    pub(crate) fn new(requested: Option<&EncodingType>) -> S3Result<Self> {
         match requested.map(EncodingType::as_str) {
             None => Ok(Self::Plain),
             Some(EncodingType::URL) => Ok(Self::Url),
@@ -41,7 +41,7 @@ impl NameEncoding {
     }
 
     /// Returns `name` in this form.
-    fn encode(self, name: String) -> String {
+    pub(crate) fn encode(self, name: String) -> String {
         match self {
             Self::Plain => name,
             Self::Url => utf8_percent_encode(&name, ENCODED).to_string(),
@@ -49,7 +49,7 @@ impl NameEncoding {
     }
 
     /// Returns the objects and the common prefixes of `page`.
-    fn split(self, page: KeyPage) -> (Vec<Object>, Vec<CommonPrefix>) {
+    fn split(self, page: KeyPage, with_owner: bool) -> (Vec<Object>, Vec<CommonPrefix>) {
         let (mut objects, mut prefixes) = (Vec::new(), Vec::new());
         for item in page.items {
             match item {
@@ -57,6 +57,7 @@ impl NameEncoding {
                     key: Some(self.encode(key)),
                     size: Some(facts.length()),
                     e_tag: facts.etag(),
+                    owner: with_owner.then(owner),
                     // Programs expect a time for each object.
                     last_modified: Some(facts.modified().unwrap_or_default()),
                     storage_class: Some(ObjectStorageClass::from_static(
@@ -99,7 +100,7 @@ pub(crate) async fn version_1(
         .last()
         .filter(|_| is_truncated && has_groups)
         .map(|last| encoding.encode(last.text().to_owned()));
-    let (contents, common_prefixes) = encoding.split(page);
+    let (contents, common_prefixes) = encoding.split(page, true);
     Ok(ListObjectsOutput {
         name: Some(input.bucket),
         prefix: Some(encoding.encode(input.prefix.unwrap_or_default())),
@@ -141,7 +142,7 @@ pub(crate) async fn version_2(
     let last = page.items.last().filter(|_| is_truncated);
     let next_continuation_token = last.map(|last| hex::encode(last.text()));
     let key_count = i32::try_from(page.items.len()).ok();
-    let (contents, common_prefixes) = encoding.split(page);
+    let (contents, common_prefixes) = encoding.split(page, input.fetch_owner == Some(true));
     Ok(ListObjectsV2Output {
         name: Some(input.bucket),
         prefix: Some(encoding.encode(input.prefix.unwrap_or_default())),
@@ -159,8 +160,17 @@ pub(crate) async fn version_2(
     })
 }
 
+/// Returns the owner of all buckets and objects. Millpond has no accounts.
+pub(crate) fn owner() -> Owner {
+    let name = Some("millpond".to_owned());
+    Owner {
+        id: name.clone(),
+        display_name: name,
+    }
+}
+
 /// Returns the number of keys in a page for which `requested` were asked.
-fn page_size(requested: Option<i32>) -> S3Result<i32> {
+pub(crate) fn page_size(requested: Option<i32>) -> S3Result<i32> {
     match requested {
         Some(count) if count < 0 => Err(invalid("max-keys must not be negative")),
         requested => Ok(requested.unwrap_or(MOST_KEYS).min(MOST_KEYS)),

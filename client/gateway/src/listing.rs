@@ -1,4 +1,4 @@
-//! KeyListings of the keys in a bucket, page by page, in the order of S3: that of their UTF-8 bytes.
+//! Listings of the keys in a bucket, page by page, in the order of S3: that of their UTF-8 bytes.
 //!
 //! | module | holds |
 //! |---|---|
@@ -16,11 +16,13 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use millpond_client::{Attr, ClientError, FileSystem};
+use millpond_client::{ClientError, DirEntry, FileSystem};
+use millpond_ufs::shared_upload::UPLOADS_DIR;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
+use crate::object::ObjectFacts;
 use key_walk::KeyWalk;
 pub(crate) use key_walk::ListedItem;
 
@@ -172,10 +174,10 @@ async fn remove_expired(waiting: Weak<Mutex<VecDeque<WaitingWalk>>>) {
     drop(expired);
 }
 
-/// Reports whether listings show a directory entry with the attributes `attr`: files, and directories because of the
+/// Reports whether listings show `entry`: files, and directories because of the
 /// keys in them. Links, pipes and devices are no objects.
-pub(crate) fn is_listed(attr: &Attr) -> bool {
-    attr.is_file() || attr.is_dir()
+pub(crate) fn is_listed(entry: &DirEntry) -> bool {
+    entry.attr.is_file() || (entry.attr.is_dir() && &*entry.name != UPLOADS_DIR)
 }
 
 impl fmt::Debug for KeyListings {
@@ -183,5 +185,27 @@ impl fmt::Debug for KeyListings {
         f.debug_struct("KeyListings")
             .field("waiting", &self.waiting.lock().len())
             .finish_non_exhaustive()
+    }
+}
+
+impl ListQuery {
+    /// Returns the query for the entries of `directory`, or with `recursive` for all keys below it.
+    pub(crate) fn of_directory(directory: String, recursive: bool) -> Self {
+        Self {
+            directory,
+            prefix: String::new(),
+            delimiter: (!recursive).then(|| "/".to_owned()),
+            after: String::new(),
+        }
+    }
+}
+
+impl ListedItem {
+    /// Returns the path below the listed directory, and the facts about the file; `None` for a directory.
+    pub(crate) fn as_entry(&self) -> (&str, Option<&ObjectFacts>) {
+        match self {
+            Self::Object { key, facts } if !key.ends_with('/') => (key, Some(facts)),
+            _ => (self.text().trim_end_matches('/'), None),
+        }
     }
 }

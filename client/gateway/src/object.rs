@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use millpond_client::Attr;
 use millpond_proto::{FileId, FileVersion};
+use millpond_ufs::Metadata;
 use s3s::dto::{ETag, Timestamp};
 
 /// Size, ETag and time of an object. Small, since listings hold one for each key.
@@ -15,7 +16,7 @@ pub(crate) struct ObjectFacts {
     /// `None` if the store's listing does not tell the version of the object.
     tag: Option<ObjectTag>,
     /// `None` if the store keeps no time.
-    modified: Option<SystemTime>,
+    pub(crate) modified: Option<SystemTime>,
 }
 
 /// The source of an ETag.
@@ -53,6 +54,26 @@ impl ObjectFacts {
         }
     }
 
+    /// Returns the facts about an object as its store describes it.
+    pub(crate) fn of_stored(metadata: &Metadata) -> Self {
+        let tag = match &metadata.version {
+            Some(FileVersion::ETag(tag)) => Some(ObjectTag::Store(Arc::clone(tag))),
+            _ => metadata.is_directory().then_some(ObjectTag::Marker),
+        };
+        Self {
+            size: metadata.size,
+            tag,
+            modified: metadata.mtime,
+        }
+    }
+
+    /// Returns the ETag without quotes; empty if there is none.
+    pub(crate) fn etag_text(&self) -> String {
+        self.etag()
+            .map(|etag| etag.value().to_owned())
+            .unwrap_or_default()
+    }
+
     /// Returns the facts about the empty object that marks an empty directory. Stores keep no time for it.
     pub(crate) const fn of_marker() -> Self {
         Self {
@@ -78,9 +99,14 @@ impl ObjectFacts {
 
     /// Returns the time of the last change in whole seconds, as S3 has it.
     pub(crate) fn modified(&self) -> Option<Timestamp> {
+        self.modified_second().map(Into::into)
+    }
+
+    /// Returns the second of the last change, within the years that HTTP can express.
+    pub(crate) fn modified_second(&self) -> Option<SystemTime> {
         let since = self.modified?.duration_since(SystemTime::UNIX_EPOCH);
         let seconds = since.map_or(0, |since| since.as_secs()).min(LATEST);
-        Some((SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)).into())
+        Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
     }
 
     /// Returns the size in the signed type of S3's responses.
@@ -95,7 +121,7 @@ pub(crate) fn length(bytes: u64) -> i64 {
 }
 
 /// Returns the `Content-Type` of the object `key`, by the extension of its name.
-// The client library does not tell the type that the store keeps. New objects get theirs by the same rule.
+// For objects whose store keeps no type. New objects get theirs by the same rule.
 pub(crate) fn content_type(key: &str) -> &'static str {
     mime_guess::from_path(key)
         .first_raw()

@@ -1,177 +1,296 @@
-//! The requests of S3 that upload an object in parts.
+//! The requests of S3 that upload an object in parts. Each may reach another gateway.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
+use millpond_client::PartUpload;
+use millpond_proto::ErrorKind;
+use millpond_ufs::shared_upload::StoredPart;
 use s3s::dto::{
-    AbortMultipartUploadInput, Checksum, CompleteMultipartUploadInput,
-    CompleteMultipartUploadOutput, CopyPartResult, CreateMultipartUploadInput,
-    CreateMultipartUploadOutput, ETag, Range, UploadPartCopyInput, UploadPartCopyOutput,
-    UploadPartInput, UploadPartOutput,
+    Checksum, CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart,
+    CopyPartResult, CreateMultipartUploadInput, CreateMultipartUploadOutput, ETag, Range,
+    UploadPartCopyInput, UploadPartCopyOutput, UploadPartInput, UploadPartOutput,
 };
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
 
-use crate::checksums::checksums_of;
-use crate::conditions::copy_conditions;
-use crate::error::{not_implemented, s3_error};
-use crate::file_changes;
-use crate::key_path::KeyPath;
-use crate::object::ObjectFacts;
-use crate::part_uploads::UploadedPart;
-use crate::read_requests::{open_version, selected};
-use crate::source::ObjectPart;
+use crate::checksums::{BodyChecksums, checksums_of, copy_checksums};
+use crate::conditions::{WriteCondition, copy_conditions};
+use crate::error::{invalid, s3_error};
+use crate::file_changes::MissingParents;
+use crate::headers::headers_of;
+use crate::object::{ObjectFacts, length};
+use crate::part_checksums::{PartSums, UploadChecksum, confirms};
+use crate::rights::PathUse;
+use crate::served::{ServedFiles, is_marker};
+use crate::source::{ObjectSource, UploadError};
 use crate::unsupported::check_upload;
-use crate::write_requests::{WriteRequests, for_copy, new_place, source_path};
+use crate::write_requests::copy_source;
 
 /// Time after which the response to a completion begins before the store has the object. Clients wait for a minute for
 /// its first byte, and read the outcome from its body.
 const SILENCE: Duration = Duration::from_secs(10);
 
-impl WriteRequests {
-    /// Begins to upload an object of a bucket that shows `directory`.
-    pub(crate) async fn begin_upload(
-        &self,
-        directory: &str,
-        input: CreateMultipartUploadInput,
-    ) -> S3Result<CreateMultipartUploadOutput> {
-        check_upload(&input)?;
-        let path = file_path(directory, &input.key)?;
-        self.fs.check_writable(&path).await.map_err(s3_error)?;
-        Ok(CreateMultipartUploadOutput {
-            upload_id: Some(self.uploads.begin(path)),
-            bucket: Some(input.bucket),
-            key: Some(input.key),
-            checksum_algorithm: input.checksum_algorithm,
-            checksum_type: input.checksum_type,
-            ..CreateMultipartUploadOutput::default()
-        })
-    }
+/// Fewest bytes of a part that is not the last, as in S3.
+const LEAST_PART: u64 = 5 << 20;
 
-    /// Receives a part.
-    pub(crate) async fn upload_part(
-        &self,
-        directory: &str,
-        mut request: S3Request<UploadPartInput>,
-    ) -> S3Result<UploadPartOutput> {
-        let path = file_path(directory, &request.input.key)?;
-        let (id, number) = (request.input.upload_id.clone(), request.input.part_number);
-        self.uploads.check(&id, &path, number)?;
-        let checksums = checksums_of!(request.input)?.with_md5();
-        let (body, length) = (request.input.body.take(), request.input.content_length);
-        let received = self.receive(&request, body, length, checksums);
-        let (object, checksums) = received.await?;
-        let part = UploadedPart {
-            etag: hex::encode(checksums.md5.unwrap_or_default()),
-            checksums: checksums.sent.clone(),
-            content: Arc::new(ObjectPart::Received(object)),
-        };
-        let etag = ETag::Strong(part.etag.clone());
-        self.uploads.add(&id, &path, number, part)?;
-        Ok(UploadPartOutput {
-            e_tag: Some(etag),
-            checksum_crc32: checksums.sent.checksum_crc32,
-            checksum_crc32c: checksums.sent.checksum_crc32c,
-            checksum_crc64nvme: checksums.sent.checksum_crc64nvme,
-            checksum_sha1: checksums.sent.checksum_sha1,
-            checksum_sha256: checksums.sent.checksum_sha256,
-            ..UploadPartOutput::default()
-        })
-    }
+/// Returns the upload that a request names, if the request may change its object.
+macro_rules! upload_of {
+    ($served:expr, $request:ident) => {{
+        let (scope, input) = ($served.scope(&$request), &$request.input);
+        let path = scope.file(&input.bucket, &input.key, $crate::rights::PathUse::Change)?;
+        $crate::part_requests::find_upload($served, &path, &input.upload_id).await?
+    }};
+}
 
-    /// Takes a range of a stored object as a part. Its bytes are read when the upload is completed. `find` returns the
-    /// place of the source.
-    pub(crate) async fn copy_part(
-        &self,
-        directory: &str,
-        input: UploadPartCopyInput,
-        find: impl Fn(&str, &str) -> S3Result<KeyPath>,
-    ) -> S3Result<UploadPartCopyOutput> {
-        let path = file_path(directory, &input.key)?;
-        self.uploads
-            .check(&input.upload_id, &path, input.part_number)?;
-        let from = source_path(&input.copy_source, find)?;
-        let conditions = copy_conditions!(input);
-        let file = open_version(&self.fs, &from, &conditions)
-            .await
-            .map_err(for_copy)?;
-        let range = input.copy_source_range.as_deref().map(Range::parse);
-        let range = range
-            .transpose()
-            .map_err(|_| S3ErrorCode::InvalidArgument)?;
-        let object = ObjectFacts::of_file(file.attr());
-        let selection = selected(range, object.size)?;
-        let part = UploadedPart {
-            etag: format!("{}-{}-{}", file.file_id(), selection.start, selection.end),
-            checksums: Checksum::default(),
-            content: Arc::new(ObjectPart::Stored(file, selection)),
-        };
-        let etag = ETag::Strong(part.etag.clone());
-        self.uploads
-            .add(&input.upload_id, &path, input.part_number, part)?;
-        Ok(UploadPartCopyOutput {
-            copy_part_result: Some(CopyPartResult {
-                e_tag: Some(etag),
-                last_modified: object.modified(),
-                ..CopyPartResult::default()
-            }),
-            ..UploadPartCopyOutput::default()
-        })
-    }
+pub(crate) use upload_of;
 
-    /// Stores the object that consists of the listed parts.
-    pub(crate) async fn complete_upload(
-        &self,
-        directory: String,
-        input: CompleteMultipartUploadInput,
-    ) -> S3Result<CompleteMultipartUploadOutput> {
-        if input.if_match.is_some() || input.if_none_match.is_some() {
-            return Err(not_implemented(
-                "conditional writes (If-Match, If-None-Match)",
-            ));
-        }
-        let path = file_path(&directory, &input.key)?;
-        let parts = input.multipart_upload.and_then(|upload| upload.parts);
-        let id = input.upload_id;
-        let object = self.uploads.join(&id, &path, &parts.unwrap_or_default())?;
-        let (fs, uploads) = (self.fs.clone(), self.uploads.clone());
-        let mut change = self.finish(async move {
-            let stored = file_changes::put(&fs, &directory, &path, &object).await?;
-            // It may have been aborted meanwhile.
-            let _ = uploads.remove(&id, &path);
-            Ok(CompleteMultipartUploadOutput {
-                bucket: Some(input.bucket),
-                key: Some(input.key),
-                e_tag: stored.etag(),
-                ..CompleteMultipartUploadOutput::default()
-            })
-        });
-        match tokio::time::timeout(SILENCE, &mut change).await {
-            Ok(completed) => completed,
-            Err(_) => Ok(CompleteMultipartUploadOutput {
-                future: Some(change),
-                ..CompleteMultipartUploadOutput::default()
-            }),
-        }
-    }
+/// Returns the upload `id` of the file at `path`, or `NoSuchUpload`.
+pub(crate) async fn find_upload(
+    served: &ServedFiles,
+    path: &str,
+    id: &str,
+) -> S3Result<PartUpload> {
+    served
+        .fs
+        .find_upload(path, id)
+        .await
+        .map_err(s3_error)?
+        .ok_or_else(no_such_upload)
+}
 
-    /// Gives up an upload.
-    pub(crate) fn abort_upload(
-        &self,
-        directory: &str,
-        input: &AbortMultipartUploadInput,
-    ) -> S3Result<()> {
-        let path = file_path(directory, &input.key)?;
-        self.uploads.remove(&input.upload_id, &path)
+/// Begins an upload.
+pub(crate) async fn begin(
+    served: &ServedFiles,
+    request: S3Request<CreateMultipartUploadInput>,
+) -> S3Result<CreateMultipartUploadOutput> {
+    let (scope, input) = (served.scope(&request), request.input);
+    let path = scope.file(&input.bucket, &input.key, PathUse::Change)?;
+    check_upload(&input)?;
+    MissingParents::of_file(&served.fs, &path).await?;
+    let checksum = UploadChecksum::new(
+        input.checksum_algorithm.as_ref(),
+        input.checksum_type.as_ref(),
+    )?;
+    let upload = served
+        .fs
+        .begin_upload(&path, headers_of!(input)?, checksum.to_note());
+    Ok(CreateMultipartUploadOutput {
+        upload_id: Some(upload.await.map_err(s3_error)?.id().to_owned()),
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        checksum_type: checksum.kind(),
+        checksum_algorithm: checksum.algorithm,
+        ..CreateMultipartUploadOutput::default()
+    })
+}
+
+/// Receives a part.
+pub(crate) async fn upload_part(
+    served: &ServedFiles,
+    mut request: S3Request<UploadPartInput>,
+) -> S3Result<UploadPartOutput> {
+    let upload = upload_of!(served, request);
+    let input = &mut request.input;
+    let number = part_number(input.part_number)?;
+    if input.checksum_algorithm.is_none() {
+        input.checksum_algorithm = UploadChecksum::from_note(upload.note()).algorithm;
+    }
+    let checksums = checksums_of!(input)?.with_md5();
+    let (body, length) = (input.body.take(), input.content_length);
+    let (object, verified) = served
+        .space
+        .receive_body(&request, body, length, checksums)
+        .await?;
+    let sums = PartSums::new(verified);
+    served
+        .finish(add_part(
+            upload,
+            number,
+            sums.to_label(),
+            ObjectSource::Received(object),
+        ))
+        .await?;
+    let output = UploadPartOutput {
+        e_tag: Some(ETag::Strong(sums.etag.clone())),
+        ..UploadPartOutput::default()
+    };
+    Ok(copy_checksums!(sums.checksum(), output))
+}
+
+/// Takes a range of a stored object as a part.
+pub(crate) async fn copy_part(
+    served: &ServedFiles,
+    request: S3Request<UploadPartCopyInput>,
+) -> S3Result<UploadPartCopyOutput> {
+    let upload = upload_of!(served, request);
+    let (scope, input) = (served.scope(&request), request.input);
+    let number = part_number(input.part_number)?;
+    let mut read = copy_source(&scope, &input.copy_source, copy_conditions!(input))?;
+    let range = input
+        .copy_source_range
+        .as_deref()
+        .map(Range::parse)
+        .transpose();
+    read.range = range.map_err(|_| invalid("The range of a copy is written bytes=FIRST-LAST."))?;
+    read.wants_body = true;
+    let found = read.run_for_copy(&served.fs).await?;
+    if matches!(read.range, Some(Range::Int { last: Some(last), .. }) if last >= found.facts.size) {
+        return Err(invalid("The range of the copy ends beyond its source."));
+    }
+    let (file, mut body) = found.file.zip(found.body).ok_or_else(is_marker)?;
+
+    // The checksums are part of the part's name, so the bytes are read twice. The second time they are cached.
+    let algorithm = UploadChecksum::from_note(upload.note()).algorithm;
+    let mut checksums =
+        BodyChecksums::new(Checksum::default(), algorithm.as_ref(), None)?.with_md5();
+    while let Some(data) = body.try_next().await.map_err(s3_error)? {
+        checksums.update(&data);
+    }
+    let sums = PartSums::new(checksums.verify(None)?);
+    served
+        .finish(add_part(
+            upload,
+            number,
+            sums.to_label(),
+            ObjectSource::Stored(file, found.selection),
+        ))
+        .await?;
+    let result = CopyPartResult {
+        e_tag: Some(ETag::Strong(sums.etag.clone())),
+        last_modified: found.facts.modified(),
+        ..CopyPartResult::default()
+    };
+    Ok(UploadPartCopyOutput {
+        copy_part_result: Some(copy_checksums!(sums.checksum(), result)),
+        copy_source_version_id: read.version_id,
+        ..UploadPartCopyOutput::default()
+    })
+}
+
+/// Stores the object that consists of the listed parts.
+pub(crate) async fn complete(
+    served: &Arc<ServedFiles>,
+    request: S3Request<CompleteMultipartUploadInput>,
+) -> S3Result<CompleteMultipartUploadOutput> {
+    let upload = upload_of!(served, request);
+    let (condition, mut input) = (
+        WriteCondition::from_headers(&request.headers)?,
+        request.input,
+    );
+    let listed = input
+        .multipart_upload
+        .take()
+        .and_then(|upload| upload.parts)
+        .unwrap_or_default();
+    let parts = select_parts(upload.parts().await.map_err(s3_error)?, &listed)?;
+    let mut output = check_whole(&UploadChecksum::from_note(upload.note()), &parts, input)?;
+    let shared = Arc::clone(served);
+    let mut change = served.finish(async move {
+        let (fs, path) = (&shared.fs, upload.path());
+        let for_store = condition.for_store(fs, path).await?;
+        let parents = MissingParents::of_file(fs, path).await?;
+        let attr = parents
+            .write(fs, &condition, || upload.complete(&parts, &for_store))
+            .await?;
+        output.e_tag = ObjectFacts::of_file(&attr).etag();
+        output.version_id = shared.versioned.id_of_new(path, &attr).await;
+        Ok(output)
+    });
+    match tokio::time::timeout(SILENCE, &mut change).await {
+        Ok(completed) => completed,
+        Err(_) => Ok(CompleteMultipartUploadOutput {
+            future: Some(change),
+            ..CompleteMultipartUploadOutput::default()
+        }),
     }
 }
 
-/// Returns the path of an object that is uploaded in parts.
-fn file_path(directory: &str, key: &str) -> S3Result<String> {
-    match new_place(directory, key)? {
-        KeyPath::File(path) => Ok(path),
-        KeyPath::Marker(_) => Err(S3Error::with_message(
-            S3ErrorCode::InvalidRequest,
-            "An object whose key ends in a slash stands for a directory, and must be empty.",
-        )),
+/// Returns the parts that the request to complete an upload has `listed`.
+///
+/// # Errors
+/// `MalformedXML` without a part, `InvalidPartOrder`, `InvalidPart`, `EntityTooSmall`.
+fn select_parts(
+    mut stored: BTreeMap<u32, StoredPart>,
+    listed: &[CompletedPart],
+) -> S3Result<Vec<StoredPart>> {
+    if !listed.is_sorted_by(|a, b| a.part_number < b.part_number) {
+        return Err(S3ErrorCode::InvalidPartOrder.into());
     }
+    let find = |listed: &CompletedPart| {
+        let part = stored.remove(&u32::try_from(listed.part_number?).ok()?)?;
+        let (sums, claimed) = (
+            PartSums::from_label(&part.label),
+            copy_checksums!(listed, Checksum::default()),
+        );
+        (listed.e_tag.as_ref()?.value() == sums.etag && confirms(sums.checksum(), claimed))
+            .then_some(part)
+    };
+    let parts: Vec<_> = listed
+        .iter()
+        .map(find)
+        .collect::<Option<_>>()
+        .ok_or(S3ErrorCode::InvalidPart)?;
+    let (_, but_last) = parts.split_last().ok_or(S3ErrorCode::MalformedXML)?;
+    match but_last.iter().any(|part| part.size < LEAST_PART) {
+        true => Err(S3ErrorCode::EntityTooSmall.into()),
+        false => Ok(parts),
+    }
+}
+
+/// Compares the size and checksum of the whole object with those in the request. Returns the response without its ETag.
+fn check_whole(
+    checksum: &UploadChecksum,
+    parts: &[StoredPart],
+    input: CompleteMultipartUploadInput,
+) -> S3Result<CompleteMultipartUploadOutput> {
+    let size = length(parts.iter().map(|part| part.size).sum());
+    if input.mpu_object_size.is_some_and(|claimed| claimed != size) {
+        return Err(S3Error::with_message(
+            S3ErrorCode::InvalidRequest,
+            format!("The parts have {size} bytes."),
+        ));
+    }
+    let actual = checksum.of_object(parts).unwrap_or_default();
+    if !confirms(actual.clone(), copy_checksums!(input, Checksum::default())) {
+        let message = "The checksum does not match the parts, or the upload was not begun with its algorithm and type.";
+        return Err(S3Error::with_message(S3ErrorCode::BadDigest, message));
+    }
+    let output = CompleteMultipartUploadOutput {
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        checksum_type: checksum.kind(),
+        ..CompleteMultipartUploadOutput::default()
+    };
+    Ok(copy_checksums!(actual, output))
+}
+
+/// Sends a part to the store.
+async fn add_part(
+    upload: PartUpload,
+    number: u32,
+    label: String,
+    source: ObjectSource,
+) -> S3Result<()> {
+    match Box::pin(upload.add_part(number, &label, &source)).await {
+        Err(UploadError::Client(error)) if error.kind() == ErrorKind::NotFound => {
+            Err(no_such_upload())
+        }
+        added => Ok(added?),
+    }
+}
+
+fn part_number(number: i32) -> S3Result<u32> {
+    match number {
+        1..=10_000 => Ok(number as u32),
+        _ => Err(invalid("A part has a number from 1 to 10000.")),
+    }
+}
+
+fn no_such_upload() -> S3Error {
+    S3Error::with_message(
+        S3ErrorCode::NoSuchUpload,
+        "This key has no such upload. It may have been completed or aborted.",
+    )
 }

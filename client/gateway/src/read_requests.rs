@@ -2,111 +2,255 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt as _;
+use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE};
+use hyper::{HeaderMap, StatusCode};
 use millpond_client::{ClientError, FileHandle, FileSystem};
 use millpond_proto::ErrorKind;
-use s3s::dto::{self, GetObjectOutput, HeadObjectOutput};
-use s3s::{S3Error, S3ErrorCode, S3Result};
+use millpond_ufs::Metadata;
+use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
+use s3s::{S3Error, S3ErrorCode, S3Result, dto};
 
 use crate::body::ObjectBody;
-use crate::conditions::ReadConditions;
+use crate::conditions::{ReadConditions, precondition_failed};
 use crate::error::{no_such_key, read_error};
+use crate::file_changes::object_call;
 use crate::key_path::KeyPath;
 use crate::listing::is_listed;
-use crate::object::{ObjectFacts, content_type, length};
+use crate::object::ObjectFacts;
+use crate::rights::{NEEDS_KEY, denied};
+use crate::served::is_marker;
+use crate::{headers, versions};
 
 /// Attempts to open an object whose version is replaced meanwhile.
 const ATTEMPTS: usize = 3;
 
-/// Returns the response to a HEAD of the object `key` at `place`.
-pub(crate) async fn head_object(
-    fs: &FileSystem,
-    key: &str,
-    place: KeyPath,
-    conditions: &ReadConditions,
-) -> S3Result<HeadObjectOutput> {
-    let object = match place {
-        KeyPath::File(path) => {
-            let attr = fs.stat(&path).await.map_err(read_error)?;
-            if !attr.is_file() {
-                return Err(no_such_key());
+/// Longest time that the first bytes of an object wait for its headers.
+// Cached data must stay readable while the store is down.
+const HEADERS_PATIENCE: Duration = Duration::from_secs(3);
+
+/// A request for an object or its description.
+#[derive(Debug)]
+pub(crate) struct ObjectRead {
+    pub(crate) place: KeyPath,
+    /// `None` for the latest version.
+    pub(crate) version_id: Option<String>,
+    /// False if the request has no access key, and so must not see versions that were replaced or deleted.
+    pub(crate) may_read_old: bool,
+    pub(crate) range: Option<dto::Range>,
+    pub(crate) conditions: ReadConditions,
+    pub(crate) wants_body: bool,
+}
+
+/// The answer to an [`ObjectRead`].
+#[derive(Debug)]
+pub(crate) struct FoundObject {
+    pub(crate) facts: ObjectFacts,
+    /// `None` if the store did not describe this version in time.
+    pub(crate) info: Option<Arc<ObjectInfo>>,
+    /// `None` for a directory marker.
+    pub(crate) file: Option<Arc<FileHandle>>,
+    pub(crate) selection: Range<u64>,
+    pub(crate) body: Option<ObjectBody>,
+}
+
+impl ObjectRead {
+    /// Returns a request for the description of the latest version at `place`.
+    pub(crate) fn of(place: KeyPath) -> Self {
+        Self {
+            place,
+            version_id: None,
+            may_read_old: false,
+            range: None,
+            conditions: ReadConditions::default(),
+            wants_body: false,
+        }
+    }
+
+    /// Finds the object, checks the conditions, and reads the first bytes.
+    pub(crate) async fn run(&self, fs: &FileSystem) -> S3Result<FoundObject> {
+        let mut attempt = 1;
+        loop {
+            let mut found = self.find(fs).await?;
+            self.conditions.check(&found.facts)?;
+            found.selection = selected(self.range, found.facts.size)?;
+            match self.fetch(fs, &mut found).await {
+                Ok(()) => return Ok(found),
+                // The next attempt finds the new version, since the failed read has made the client forget the old one.
+                Err(error) if error.kind() == ErrorKind::Stale && attempt < ATTEMPTS => {
+                    attempt += 1
+                }
+                Err(error) => return Err(read_error(error)),
             }
-            ObjectFacts::of_file(&attr)
         }
-        KeyPath::Marker(path) => marker(fs, &path).await?,
+    }
+
+    /// Does the same as [`run`](Self::run) for the source of a copy, which has no answer 304.
+    pub(crate) async fn run_for_copy(&self, fs: &FileSystem) -> S3Result<FoundObject> {
+        self.run(fs).await.map_err(|error| match error.code() {
+            S3ErrorCode::NotModified => precondition_failed(),
+            _ => error,
+        })
+    }
+
+    /// Returns the status and the headers of the response with `found`.
+    pub(crate) fn response_head(&self, found: &FoundObject) -> (StatusCode, HeaderMap) {
+        let mut headers =
+            headers::for_response(self.place.path(), &found.facts, found.info.as_deref());
+        let Range { start, end } = found.selection;
+        headers.insert(CONTENT_LENGTH, (end - start).into());
+        if self.range.is_none() {
+            return (StatusCode::OK, headers);
+        }
+        let range = format!("bytes {start}-{}/{}", end - 1, found.facts.size);
+        headers.insert(
+            CONTENT_RANGE,
+            range.try_into().expect("digits are valid in a header"),
+        );
+        (StatusCode::PARTIAL_CONTENT, headers)
+    }
+
+    /// Finds the requested version, with its description if that is cached.
+    async fn find(&self, fs: &FileSystem) -> S3Result<FoundObject> {
+        let path = match (&self.place, self.version_id.as_deref()) {
+            (KeyPath::File(path), _) => path,
+            (KeyPath::Marker(path), None | Some("null")) => {
+                return Box::pin(marker(fs, path)).await;
+            }
+            (KeyPath::Marker(_), Some(_)) => return Err(is_marker()),
+        };
+        let latest = fs.open(path).await.map_err(read_error).map(|file| {
+            let info = fs
+                .object_info_cached(path, file.attr())
+                .filter(|info| describes(info, &file));
+            FoundObject::new(ObjectFacts::of_file(file.attr()), info, Some(file))
+        });
+        match &self.version_id {
+            Some(id) => Box::pin(self.find_version(fs, id, latest)).await,
+            None => latest,
+        }
+    }
+
+    /// Returns the version `id`, which may be the `latest`.
+    async fn find_version(
+        &self,
+        fs: &FileSystem,
+        id: &str,
+        latest: S3Result<FoundObject>,
+    ) -> S3Result<FoundObject> {
+        let path = self.place.path();
+        // Programs pin the version of their first read. Its blocks are cached as those of the latest one.
+        if let Ok(mut latest) = latest
+            && let Some(file) = &latest.file
+            && let Some(info) = describe(fs, path, file).await
+            && info.version_id.as_deref().unwrap_or("null") == id
+        {
+            latest.info = Some(info);
+            return Ok(latest);
+        }
+        if !self.may_read_old {
+            return Err(denied(NEEDS_KEY));
+        }
+        versions::stored_id(fs, path, Some(id))
+            .await?
+            .ok_or_else(no_such_key)?;
+        let (file, info) = fs
+            .open_version(path, id)
+            .await
+            .map_err(|error| match error.kind() {
+                ErrorKind::NotFound => S3ErrorCode::NoSuchVersion.into(),
+                _ => read_error(error),
+            })?;
+        Ok(FoundObject::new(
+            ObjectFacts::of_stored(&info.metadata),
+            Some(Arc::new(info)),
+            Some(file),
+        ))
+    }
+
+    /// Adds the first bytes and the description to `found`. A cold read requests both at the same time.
+    async fn fetch(&self, fs: &FileSystem, found: &mut FoundObject) -> Result<(), ClientError> {
+        let Some(file) = &found.file else {
+            return Ok(());
+        };
+        let body = async {
+            match self.wants_body {
+                true => ObjectBody::open(Arc::clone(file), found.selection.clone())
+                    .await
+                    .map(Some),
+                false => Ok(None),
+            }
+        };
+        if found.info.is_some() {
+            found.body = body.await?;
+            return Ok(());
+        }
+        let (body, info) = futures::join!(body, describe(fs, self.place.path(), file));
+        (found.body, found.info) = (body?, info);
+        Ok(())
+    }
+}
+
+impl FoundObject {
+    const fn new(
+        facts: ObjectFacts,
+        info: Option<Arc<ObjectInfo>>,
+        file: Option<Arc<FileHandle>>,
+    ) -> Self {
+        Self {
+            selection: 0..facts.size,
+            facts,
+            info,
+            file,
+            body: None,
+        }
+    }
+}
+
+/// Returns the description of the version that `file` reads; `None` if the store does not tell it.
+async fn describe(fs: &FileSystem, path: &str, file: &FileHandle) -> Option<Arc<ObjectInfo>> {
+    let described = tokio::time::timeout(HEADERS_PATIENCE, fs.object_info(path, file.attr()))
+        .await
+        .ok()?;
+    let described = described.inspect_err(
+        |error| tracing::debug!(path, %error, "an object is sent without its headers"),
+    );
+    described.ok().filter(|info| describes(info, file))
+}
+
+/// Reports whether `info` belongs to the version that `file` reads, and not to a later one.
+fn describes(info: &ObjectInfo, file: &FileHandle) -> bool {
+    info.metadata.version == file.attr().version
+}
+
+/// Returns the object that marks the directory at `path`: the store's, or a made-up one if the directory is empty.
+async fn marker(fs: &FileSystem, path: &str) -> S3Result<FoundObject> {
+    if !fs.stat(path).await.map_err(read_error)?.is_dir() {
+        return Err(no_such_key());
+    }
+    let headers = match object_call::<ObjectInfo>(fs, path, ObjectCall::DescribeMarker).await {
+        Ok(stored) => stored.headers,
+        Err(_) if is_empty(fs, path).await.map_err(read_error)? => Default::default(),
+        Err(_) => return Err(no_such_key()),
     };
-    conditions.check(&object)?;
-    Ok(HeadObjectOutput {
-        accept_ranges: Some("bytes".to_owned()),
-        content_length: Some(object.length()),
-        content_type: Some(content_type(key).to_owned()),
-        e_tag: object.etag(),
-        last_modified: object.modified(),
-        ..HeadObjectOutput::default()
-    })
-}
-
-/// Returns the response to a GET of the object `key` at `place`, or of a range of it.
-pub(crate) async fn get_object(
-    fs: &FileSystem,
-    key: &str,
-    place: KeyPath,
-    range: Option<dto::Range>,
-    conditions: &ReadConditions,
-) -> S3Result<GetObjectOutput> {
-    let path = match place {
-        KeyPath::File(path) => path,
-        KeyPath::Marker(path) => {
-            let object = marker(fs, &path).await?;
-            conditions.check(&object)?;
-            selected(range, 0)?;
-            return Ok(response(key, &object, 0..0, None, None));
-        }
+    let info = ObjectInfo {
+        metadata: Metadata::directory(),
+        headers,
+        version_id: None,
     };
-    let mut attempt = 1;
-    loop {
-        let file = fs.open(&path).await.map_err(read_error)?;
-        let object = ObjectFacts::of_file(file.attr());
-        conditions.check(&object)?;
-        let selection = selected(range, object.size)?;
-        match ObjectBody::open(Arc::clone(&file), selection.clone()).await {
-            Ok(body) => return Ok(response(key, &object, selection, range, Some(body))),
-            // The next attempt finds the new version, since the failed read has made the client forget the old one.
-            Err(error) if error.kind() == ErrorKind::Stale && attempt < ATTEMPTS => attempt += 1,
-            Err(error) => return Err(read_error(error)),
-        }
-    }
+    let mut facts = ObjectFacts::of_marker();
+    // As in listings. Programs expect a time for each object.
+    facts.modified = Some(SystemTime::UNIX_EPOCH);
+    Ok(FoundObject::new(facts, Some(Arc::new(info)), None))
 }
 
-/// Opens the version of the file at `path` that fulfils `conditions`.
-pub(crate) async fn open_version(
-    fs: &FileSystem,
-    path: &str,
-    conditions: &ReadConditions,
-) -> S3Result<Arc<FileHandle>> {
-    let file = fs.open(path).await.map_err(read_error)?;
-    conditions.check(&ObjectFacts::of_file(file.attr()))?;
-    Ok(file)
-}
-
-/// Returns the facts about the object that marks the directory at `path`, if that is empty.
-async fn marker(fs: &FileSystem, path: &str) -> S3Result<ObjectFacts> {
-    match is_empty_directory(fs, path).await {
-        Ok(true) => Ok(ObjectFacts::of_marker()),
-        Ok(false) => Err(no_such_key()),
-        Err(error) => Err(read_error(error)),
-    }
-}
-
-/// Reports whether `path` is a directory without any objects.
-pub(crate) async fn is_empty_directory(fs: &FileSystem, path: &str) -> Result<bool, ClientError> {
-    if !fs.stat(path).await?.is_dir() {
-        return Ok(false);
-    }
+/// Reports whether the directory at `path` has no objects.
+async fn is_empty(fs: &FileSystem, path: &str) -> Result<bool, ClientError> {
     let mut pages = fs.pages(path);
     while let Some(page) = pages.try_next().await? {
-        if page.entries().iter().any(|entry| is_listed(&entry.attr)) {
+        if page.entries().iter().any(is_listed) {
             return Ok(false);
         }
     }
@@ -117,7 +261,7 @@ pub(crate) async fn is_empty_directory(fs: &FileSystem, path: &str) -> Result<bo
 ///
 /// # Errors
 /// `InvalidRange` (416).
-pub(crate) fn selected(range: Option<dto::Range>, size: u64) -> S3Result<Range<u64>> {
+fn selected(range: Option<dto::Range>, size: u64) -> S3Result<Range<u64>> {
     let Some(range) = range else {
         return Ok(0..size);
     };
@@ -127,28 +271,6 @@ pub(crate) fn selected(range: Option<dto::Range>, size: u64) -> S3Result<Range<u
             S3ErrorCode::InvalidRange,
             "The requested range is not satisfiable.",
         )),
-    }
-}
-
-/// Returns the response to a GET that `range` limits to the bytes `selection`.
-fn response(
-    key: &str,
-    object: &ObjectFacts,
-    selection: Range<u64>,
-    range: Option<dto::Range>,
-    body: Option<ObjectBody>,
-) -> GetObjectOutput {
-    let Range { start, end } = selection;
-    GetObjectOutput {
-        accept_ranges: Some("bytes".to_owned()),
-        body: body.map(Into::into),
-        content_length: Some(length(end - start)),
-        // Its presence makes the status 206.
-        content_range: range.map(|_| format!("bytes {start}-{}/{}", end - 1, object.size)),
-        content_type: Some(content_type(key).to_owned()),
-        e_tag: object.etag(),
-        last_modified: object.modified(),
-        ..GetObjectOutput::default()
     }
 }
 

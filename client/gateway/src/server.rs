@@ -3,25 +3,30 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use millpond_client::FileSystem;
 use millpond_proto::ErrorKind;
-use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::validation::NameValidation;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::access::{AccessKeys, AccessRule};
+use crate::access::AccessKeys;
+use crate::admission::Admission;
 use crate::buckets::Buckets;
-use crate::gateway::Gateway;
+use crate::cluster_keys::ClusterKeys;
 use crate::incoming::UploadSpace;
+use crate::listing::KeyListings;
+use crate::router::ApiRouter;
+use crate::served::ServedFiles;
 use crate::tls::{CertificateFiles, ServerCertificate, TlsError};
-use crate::write_requests::WriteRequests;
+use crate::versions::VersionedMounts;
+use crate::web::WebOptions;
 
 /// Longest time for which requests in progress may delay the end of the server.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -42,8 +47,8 @@ pub struct GatewayOptions {
     pub listen: SocketAddr,
     /// The buckets.
     pub buckets: Buckets,
-    /// Keys with which requests must be signed. With `None`, everybody who reaches the address may do everything, so it
-    /// must be on the loopback device.
+    /// Keys that may do everything, beside those of the cluster. If there are none of either, a gateway on the loopback
+    /// device serves all programs of its host.
     pub keys: Option<AccessKeys>,
     /// The certificate of the server; `None` for plain HTTP.
     pub certificate: Option<CertificateFiles>,
@@ -57,7 +62,8 @@ pub struct GatewayOptions {
 /// The error for a gateway that cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
-    /// Other hosts reach the address, and there are no access keys.
+    /// Kept for programs that name it. A gateway without keys starts, and refuses the requests of other hosts.
+    #[doc(hidden)]
     #[error(
         "{addr} can be reached from other hosts, and without access keys everybody could use the gateway: name a file of keys with --keys, or listen on 127.0.0.1:{}",
         addr.port()
@@ -117,13 +123,8 @@ impl GatewayOptions {
     /// Checks the settings, and returns the certificate if there is one.
     fn certificate(&self) -> Result<Option<ServerCertificate>, GatewayError> {
         let addr = self.listen;
-        if !addr.ip().is_loopback() {
-            if self.keys.is_none() {
-                return Err(GatewayError::Open { addr });
-            }
-            if self.certificate.is_none() && !self.insecure_plaintext {
-                return Err(GatewayError::Plaintext { addr });
-            }
+        if !addr.ip().is_loopback() && self.certificate.is_none() && !self.insecure_plaintext {
+            return Err(GatewayError::Plaintext { addr });
         }
         let files = self.certificate.as_ref();
         Ok(files.map(ServerCertificate::read).transpose()?)
@@ -147,6 +148,18 @@ impl GatewayServer {
     /// # Errors
     /// [`GatewayError`], which says what to change.
     pub async fn start(fs: FileSystem, options: GatewayOptions) -> Result<Self, GatewayError> {
+        Self::start_with(fs, options, WebOptions::default()).await
+    }
+
+    /// Does the same as [`start`](Self::start), with virtual hosts and CORS.
+    ///
+    /// # Errors
+    /// [`GatewayError`], which says what to change.
+    pub async fn start_with(
+        fs: FileSystem,
+        options: GatewayOptions,
+        web: WebOptions,
+    ) -> Result<Self, GatewayError> {
         let certificate = options.certificate()?;
         let dir = options.staging_dir.clone();
         let created = tokio::fs::create_dir_all(&dir).await;
@@ -165,15 +178,28 @@ impl GatewayServer {
             stop: CancellationToken::new(),
             abort: CancellationToken::new(),
         };
-        let keys = options.keys;
-        let rule = match keys.clone() {
-            Some(keys) => AccessRule::Signed(keys),
-            None => AccessRule::Unsigned,
+        let (keys, cluster_keys) = (options.keys, Arc::new(ClusterKeys::load(fs.clone()).await));
+        let admission = Admission {
+            own: keys.clone(),
+            cluster: Arc::clone(&cluster_keys),
+            is_loopback: addr.ip().is_loopback(),
         };
-        let space = UploadSpace::new(options.staging_dir, fs.config().staging_size);
-        let writing = WriteRequests::new(fs.clone(), space, server.connections.clone());
+        if !admission.is_loopback && !admission.has_keys() {
+            tracing::warn!(
+                "requests need an access key, and there is none yet: run `millpond token create --role s3`"
+            );
+        }
+        let served = ServedFiles {
+            buckets: options.buckets,
+            admission,
+            listings: KeyListings::new(fs.clone()),
+            space: UploadSpace::new(options.staging_dir, fs.config().staging_size),
+            versioned: VersionedMounts::new(fs.clone()),
+            changes: server.connections.clone(),
+            fs,
+        };
         let acceptor = ConnectionAcceptor {
-            service: service(Gateway::new(fs, options.buckets, writing), rule),
+            router: Arc::new(ApiRouter::new(Arc::new(served), web).await),
             certificate: certificate.clone(),
             connections: server.connections.clone(),
             stop: server.stop.clone(),
@@ -185,6 +211,7 @@ impl GatewayServer {
             tokio::select! {
                 () = stopped => {}
                 () = follow_keys(keys) => {}
+                () = cluster_keys.follow() => {}
                 () = follow_certificate(certificate) => {}
             }
         });
@@ -221,26 +248,6 @@ impl Drop for GatewayServer {
     }
 }
 
-/// Returns the service that answers the requests of all connections.
-fn service(gateway: Gateway, rule: AccessRule) -> S3Service {
-    let mut builder = S3ServiceBuilder::new(gateway);
-    builder.set_auth(rule.clone());
-    builder.set_access(rule);
-    builder.set_validation(AnyName);
-    builder.build()
-}
-
-/// Accepts every name of a bucket. Names that lead to none are then answered as such.
-// Paths of mounts may be shorter than the names that S3 allows.
-#[derive(Debug)]
-struct AnyName;
-
-impl NameValidation for AnyName {
-    fn validate_bucket_name(&self, name: &str) -> bool {
-        !name.is_empty()
-    }
-}
-
 /// Follows changes of the keys, if there are any.
 async fn follow_keys(keys: Option<AccessKeys>) {
     match keys {
@@ -260,7 +267,7 @@ async fn follow_certificate(certificate: Option<ServerCertificate>) {
 /// Accepts connections, and serves each in a task of its own.
 #[derive(Debug, Clone)]
 struct ConnectionAcceptor {
-    service: S3Service,
+    router: Arc<ApiRouter>,
     certificate: Option<ServerCertificate>,
     connections: TaskTracker,
     stop: CancellationToken,
@@ -316,7 +323,9 @@ impl ConnectionAcceptor {
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_TIMEOUT);
         server.http2().timer(TokioTimer::new());
-        let connection = server.serve_connection(TokioIo::new(stream), self.service.clone());
+        let router = Arc::clone(&self.router);
+        let service = service_fn(move |request| Arc::clone(&router).answer(request));
+        let connection = server.serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = &mut connection => ended,

@@ -1,261 +1,123 @@
-//! The requests of S3 that change objects.
+//! The requests of S3 that write and copy whole objects.
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
-use futures::{StreamExt as _, stream};
-use millpond_client::FileSystem;
 use s3s::dto::{
-    CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, Delete, DeleteObjectInput,
-    DeleteObjectsOutput, DeletedObject, ObjectIdentifier, PutObjectInput, PutObjectOutput,
-    StreamingBlob,
+    CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, PutObjectInput,
+    PutObjectOutput,
 };
-use s3s::stream::ByteStream as _;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
-use tokio_util::task::TaskTracker;
 
-use crate::checksums::{BodyChecksums, VerifiedChecksums, checksums_of};
-use crate::conditions::copy_conditions;
-use crate::error::{not_implemented, s3_error};
-use crate::file_changes;
-use crate::incoming::{IncomingObject, UploadSpace};
+use crate::checksums::{checksums_of, copy_checksums};
+use crate::conditions::{ReadConditions, WriteCondition, copy_conditions};
+use crate::error::{invalid, not_implemented, s3_error};
+use crate::file_changes::{self, ObjectCopy};
+use crate::headers::headers_of;
 use crate::key_path::KeyPath;
 use crate::object::ObjectFacts;
-use crate::part_uploads::PartUploads;
-use crate::read_requests::open_version;
-use crate::source::ObjectPart;
-use crate::unsupported::{check_copy, check_delete, check_put, check_version};
+use crate::read_requests::ObjectRead;
+use crate::rights::PathUse;
+use crate::served::{RequestScope, ServedFiles, is_marker};
+use crate::source::ObjectSource;
+use crate::unsupported::{check_copy, check_put};
 
-/// Most objects in one request to delete them, as in S3.
-const MOST_DELETED: usize = 1000;
-
-/// Objects that one request deletes at a time.
-const DELETED_AT_ONCE: usize = 16;
-
-/// Makes changes of objects. Each is carried out to its end, even if its client goes away: an upload that stops in the
-/// middle would leave parts in the store.
-#[derive(Debug)]
-pub(crate) struct WriteRequests {
-    pub(crate) fs: FileSystem,
-    pub(crate) uploads: PartUploads,
-    space: UploadSpace,
-    changes: TaskTracker,
-}
-
-impl WriteRequests {
-    /// Returns the changes of files in `fs`. Objects arrive in `space`, and the changes are tasks of `changes`.
-    pub(crate) fn new(fs: FileSystem, space: UploadSpace, changes: TaskTracker) -> Self {
-        Self {
-            fs,
-            uploads: PartUploads::default(),
-            space,
-            changes,
-        }
-    }
-
-    /// Stores an object in a bucket that shows `directory`.
-    pub(crate) async fn put_object(
-        &self,
-        directory: String,
-        mut request: S3Request<PutObjectInput>,
-    ) -> S3Result<PutObjectOutput> {
-        check_put(&request.input)?;
-        let place = new_place(&directory, &request.input.key)?;
-        let path = place.path();
-        self.fs.check_writable(path).await.map_err(s3_error)?;
-        let checksums = checksums_of!(request.input)?;
-        let (body, length) = (request.input.body.take(), request.input.content_length);
-        let received = self.receive(&request, body, length, checksums);
-        let (object, checksums) = received.await?;
-        let size = object.size();
-
-        let fs = self.fs.clone();
-        let stored = self.finish(async move {
-            match place {
-                KeyPath::File(path) => {
-                    let source = ObjectPart::Received(object).into();
-                    file_changes::put(&fs, &directory, &path, &source).await
-                }
-                KeyPath::Marker(path) if size == 0 => {
-                    file_changes::make_directory(&fs, &directory, &path).await?;
-                    Ok(ObjectFacts::of_marker())
-                }
-                KeyPath::Marker(_) => Err(S3Error::with_message(
-                    S3ErrorCode::InvalidRequest,
-                    "An object whose key ends in a slash stands for a directory, and must be empty.",
-                )),
-            }
-        });
-        Ok(PutObjectOutput {
-            e_tag: stored.await?.etag(),
-            checksum_crc32: checksums.sent.checksum_crc32,
-            checksum_crc32c: checksums.sent.checksum_crc32c,
-            checksum_crc64nvme: checksums.sent.checksum_crc64nvme,
-            checksum_sha1: checksums.sent.checksum_sha1,
-            checksum_sha256: checksums.sent.checksum_sha256,
-            ..PutObjectOutput::default()
-        })
-    }
-
-    /// Copies an object into a bucket that shows `directory`. `find` returns the place of the source.
-    pub(crate) async fn copy_object(
-        &self,
-        directory: String,
-        input: CopyObjectInput,
-        find: impl Fn(&str, &str) -> S3Result<KeyPath>,
-    ) -> S3Result<CopyObjectOutput> {
-        check_copy(&input)?;
-        let from = source_path(&input.copy_source, find)?;
-        let KeyPath::File(to) = new_place(&directory, &input.key)? else {
-            return Err(not_implemented("copies to the markers of directories"));
-        };
-        if from == to {
-            return Err(S3Error::with_message(
-                S3ErrorCode::InvalidRequest,
-                "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata.",
-            ));
-        }
-        let conditions = copy_conditions!(input);
-        let fs = self.fs.clone();
-        let copied = self.finish(async move {
-            if conditions.is_empty() {
-                return file_changes::copy(&fs, &from, &directory, &to).await;
-            }
-            // A copy within the store could be of a later version than the one that fulfils the conditions.
-            let file = open_version(&fs, &from, &conditions)
-                .await
-                .map_err(for_copy)?;
-            let source = ObjectPart::of_file(file).into();
-            file_changes::put(&fs, &directory, &to, &source).await
-        });
-        let object = copied.await?;
-        Ok(CopyObjectOutput {
-            copy_object_result: Some(CopyObjectResult {
-                e_tag: object.etag(),
-                last_modified: object.modified(),
-                ..CopyObjectResult::default()
-            }),
-            ..CopyObjectOutput::default()
-        })
-    }
-
-    /// Deletes an object of a bucket that shows `directory`.
-    pub(crate) async fn delete_object(
-        &self,
-        directory: &str,
-        input: &DeleteObjectInput,
-    ) -> S3Result<()> {
-        check_delete(input)?;
-        let place = new_place(directory, &input.key)?;
-        let fs = self.fs.clone();
-        self.finish(async move { delete(&fs, place).await }).await
-    }
-
-    /// Deletes objects of a bucket that shows `directory`. The response names those that could not be deleted.
-    pub(crate) async fn delete_objects(
-        &self,
-        directory: String,
-        request: Delete,
-    ) -> S3Result<DeleteObjectsOutput> {
-        if request.objects.len() > MOST_DELETED {
-            return Err(S3ErrorCode::MalformedXML.into());
-        }
-        let is_quiet = request.quiet.unwrap_or_default();
-        let (fs, directory) = (self.fs.clone(), Arc::<str>::from(directory));
-        self.finish(async move {
-            let delete_one = |object: ObjectIdentifier| {
-                let (fs, directory) = (fs.clone(), Arc::clone(&directory));
-                async move {
-                    let deleted = async {
-                        check_identifier(&object)?;
-                        delete(&fs, new_place(&directory, &object.key)?).await
-                    };
-                    let deleted = deleted.await;
-                    (object.key, deleted)
-                }
-            };
-            let mut output = DeleteObjectsOutput::default();
-            let objects = stream::iter(request.objects).map(delete_one);
-            let mut outcomes = objects.buffered(DELETED_AT_ONCE);
-            while let Some((key, outcome)) = outcomes.next().await {
-                match outcome {
-                    Ok(()) if is_quiet => {}
-                    Ok(()) => output.deleted.get_or_insert_default().push(DeletedObject {
-                        key: Some(key),
-                        ..DeletedObject::default()
-                    }),
-                    Err(error) => output.errors.get_or_insert_default().push(s3s::dto::Error {
-                        key: Some(key),
-                        code: Some(error.code().as_str().to_owned()),
-                        message: error.message().map(str::to_owned),
-                        version_id: None,
-                    }),
-                }
-            }
-            Ok(output)
-        })
+/// Stores an object.
+pub(crate) async fn put_object(
+    served: &Arc<ServedFiles>,
+    mut request: S3Request<PutObjectInput>,
+) -> S3Result<PutObjectOutput> {
+    let body = request.input.body.take();
+    let input = &request.input;
+    let place = served
+        .scope(&request)
+        .object(&input.bucket, &input.key, PathUse::Change)?;
+    check_put(input)?;
+    served
+        .fs
+        .check_writable(place.path())
         .await
-    }
+        .map_err(s3_error)?;
+    let (headers, condition) = (headers_of!(input)?, write_condition(&request, &place)?);
+    let received =
+        served
+            .space
+            .receive_body(&request, body, input.content_length, checksums_of!(input)?);
+    let (object, checksums) = received.await?;
 
-    /// Receives the `body` of `request`, which has `length` bytes, and verifies its checksums.
-    ///
-    /// # Errors
-    /// `MissingContentLength`, and the errors of [`UploadSpace::receive`].
-    pub(crate) async fn receive<T: Sync>(
-        &self,
-        request: &S3Request<T>,
-        body: Option<StreamingBlob>,
-        length: Option<i64>,
-        checksums: BodyChecksums,
-    ) -> S3Result<(IncomingObject, VerifiedChecksums)> {
-        if request.credentials.is_none() && request.headers.contains_key(DECODED_LENGTH) {
-            // The S3 library decodes them only together with their signatures.
-            return Err(not_implemented(
-                "bodies in chunks without a signature: use an access key (--keys)",
-            ));
+    let shared = Arc::clone(served);
+    let stored = served.finish(async move {
+        match place {
+            KeyPath::File(path) => {
+                let source = ObjectSource::Received(object);
+                let attr =
+                    file_changes::put(&shared.fs, &path, &source, headers, &condition).await?;
+                Ok((
+                    ObjectFacts::of_file(&attr),
+                    shared.versioned.id_of_new(&path, &attr).await,
+                ))
+            }
+            KeyPath::Marker(path) if object.size() == 0 => {
+                file_changes::put_marker(&shared.fs, &path, headers).await?;
+                Ok((ObjectFacts::of_marker(), None))
+            }
+            KeyPath::Marker(_) => Err(is_marker()),
         }
-        let body = body.ok_or(S3ErrorCode::IncompleteBody)?;
-        let length = length.and_then(|len| u64::try_from(len).ok());
-        let known = body.remaining_length().exact().map(|len| len as u64);
-        let size = length.or(known).ok_or(S3ErrorCode::MissingContentLength)?;
-        let trailers = request.trailing_headers.as_ref();
-        self.space.receive(body, size, checksums, trailers).await
-    }
-
-    /// Carries out `change` in a task, which starts at once and goes on if the request is cancelled.
-    pub(crate) fn finish<T: Send + 'static>(
-        &self,
-        change: impl Future<Output = S3Result<T>> + Send + 'static,
-    ) -> BoxFuture<'static, S3Result<T>> {
-        let changed = self.changes.spawn(change);
-        Box::pin(async {
-            let changed = changed.await;
-            changed.unwrap_or_else(|error| Err(S3Error::internal_error(error)))
-        })
-    }
+    });
+    let (facts, version_id) = stored.await?;
+    let output = PutObjectOutput {
+        e_tag: facts.etag(),
+        version_id,
+        ..PutObjectOutput::default()
+    };
+    Ok(copy_checksums!(checksums.sent, output))
 }
 
-/// The header with the length of a body that comes in chunks, without their signatures.
-const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
-
-/// Returns the place of an object that is changed.
-///
-/// # Errors
-/// `InvalidArgument` if no path can have this `key`.
-pub(crate) fn new_place(directory: &str, key: &str) -> S3Result<KeyPath> {
-    KeyPath::new(directory, key).ok_or_else(|| {
-        S3Error::with_message(
-            S3ErrorCode::InvalidArgument,
-            "Millpond cannot use this key: each part between two slashes needs 1 to 255 bytes, no control characters, and another name than . and ..",
-        )
+/// Copies an object, also between buckets.
+pub(crate) async fn copy_object(
+    served: &Arc<ServedFiles>,
+    request: S3Request<CopyObjectInput>,
+) -> S3Result<CopyObjectOutput> {
+    let scope = served.scope(&request);
+    let to = scope.object(&request.input.bucket, &request.input.key, PathUse::Change)?;
+    let (condition, input) = (write_condition(&request, &to)?, request.input);
+    check_copy(&input)?;
+    let mut given = headers_of!(input)?;
+    let tags = std::mem::take(&mut given.tags);
+    let copy = ObjectCopy {
+        tags: is_replaced(input.tagging_directive.as_ref().map(|how| how.as_str()))?
+            .then_some(tags),
+        headers: is_replaced(input.metadata_directive.as_ref().map(|how| how.as_str()))?
+            .then_some(given),
+        source: copy_source(&scope, &input.copy_source, copy_conditions!(input))?,
+        condition,
+    };
+    let copy_source_version_id = copy.source.version_id.clone();
+    if copy.source.place == to && copy.headers.is_none() && copy_source_version_id.is_none() {
+        let message = "An object is copied to itself only with new metadata: set the metadata directive to REPLACE.";
+        return Err(S3Error::with_message(S3ErrorCode::InvalidRequest, message));
+    }
+    let (facts, version_id) = served
+        .finish(run_copy(Arc::clone(served), copy, to))
+        .await?;
+    let result = CopyObjectResult {
+        e_tag: facts.etag(),
+        last_modified: facts.modified(),
+        ..CopyObjectResult::default()
+    };
+    Ok(CopyObjectOutput {
+        copy_object_result: Some(result),
+        copy_source_version_id,
+        version_id,
+        ..CopyObjectOutput::default()
     })
 }
 
-/// Returns the path of the object that a request copies. `find` returns the place of an object in a bucket.
-pub(crate) fn source_path(
+/// Returns the read of the object that a request copies, if the request may read it.
+pub(crate) fn copy_source(
+    scope: &RequestScope<'_>,
     source: &CopySource,
-    find: impl Fn(&str, &str) -> S3Result<KeyPath>,
-) -> S3Result<String> {
+    conditions: ReadConditions,
+) -> S3Result<ObjectRead> {
     let CopySource::Bucket {
         bucket,
         key,
@@ -264,34 +126,48 @@ pub(crate) fn source_path(
     else {
         return Err(not_implemented("access points"));
     };
-    check_version(version_id.as_deref())?;
-    match find(bucket, key)? {
-        KeyPath::File(path) => Ok(path),
-        KeyPath::Marker(_) => Err(not_implemented("copies of the markers of directories")),
+    Ok(ObjectRead {
+        conditions,
+        ..scope.read(bucket, key, version_id.as_deref())?
+    })
+}
+
+/// Makes `copy` at `to`. Returns the facts about the new object, and its version id.
+async fn run_copy(
+    served: Arc<ServedFiles>,
+    copy: ObjectCopy,
+    to: KeyPath,
+) -> S3Result<(ObjectFacts, Option<String>)> {
+    let fs = &served.fs;
+    if let KeyPath::File(path) = &to {
+        let attr = copy.run(fs, path).await?;
+        return Ok((
+            ObjectFacts::of_file(&attr),
+            served.versioned.id_of_new(path, &attr).await,
+        ));
+    }
+    let found = copy.source.run_for_copy(fs).await?;
+    if found.facts.size > 0 {
+        return Err(is_marker());
+    }
+    let headers = copy.headers.or_else(|| Some(found.info?.headers.clone()));
+    file_changes::put_marker(fs, to.path(), headers.unwrap_or_default()).await?;
+    Ok((ObjectFacts::of_marker(), None))
+}
+
+/// Returns the condition of `request`, which writes to `place`.
+fn write_condition<T>(request: &S3Request<T>, place: &KeyPath) -> S3Result<WriteCondition> {
+    match (WriteCondition::from_headers(&request.headers)?, place) {
+        (condition @ WriteCondition::None, _) | (condition, KeyPath::File(_)) => Ok(condition),
+        (_, KeyPath::Marker(_)) => Err(not_implemented("conditional writes of directory markers")),
     }
 }
 
-/// Deletes the object at `place`.
-async fn delete(fs: &FileSystem, place: KeyPath) -> S3Result<()> {
-    match place {
-        KeyPath::File(path) => file_changes::delete(fs, &path).await,
-        KeyPath::Marker(path) => file_changes::delete_marker(fs, &path).await,
-    }
-}
-
-/// Refuses to delete an object under a condition.
-fn check_identifier(object: &ObjectIdentifier) -> S3Result<()> {
-    check_version(object.version_id.as_deref())?;
-    match object.e_tag.is_some() || object.last_modified_time.is_some() || object.size.is_some() {
-        true => Err(not_implemented("conditional deletes")),
-        false => Ok(()),
-    }
-}
-
-/// Converts the answer to a read whose conditions do not hold to that for a copy.
-pub(crate) fn for_copy(error: S3Error) -> S3Error {
-    match error.code() {
-        S3ErrorCode::NotModified => S3ErrorCode::PreconditionFailed.into(),
-        _ => error,
+/// Reports whether the directive of a copy replaces the metadata or tags of the source.
+fn is_replaced(directive: Option<&str>) -> S3Result<bool> {
+    match directive {
+        None | Some("COPY") => Ok(false),
+        Some("REPLACE") => Ok(true),
+        Some(_) => Err(invalid("A directive is COPY or REPLACE.")),
     }
 }

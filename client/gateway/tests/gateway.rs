@@ -9,7 +9,9 @@
 mod gateway {
     mod access;
     mod cluster;
+    mod grpc;
     mod listings;
+    mod object_store_client;
     mod reads;
     mod writes;
 }

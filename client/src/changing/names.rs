@@ -6,6 +6,7 @@
 //! | `make`, `copy` | directories, links and special files; copies within a store |
 //! | `remove`, `remove_all` | the removal of one entry, and of a directory with everything in it |
 //! | `rename`, `move_tree`, `journal` | renames; those of directories in object stores, and notes of them |
+//! | `objects` | tags, versions and removals as S3 has them |
 //! | `markers` | directories that remain when they become empty |
 //! | `drafts` | the consequences for files that are being written |
 //! | `attributes` | modes, owners, times, extended attributes |
@@ -22,6 +23,7 @@ pub(crate) mod journal;
 mod make;
 pub(crate) mod markers;
 mod move_tree;
+mod objects;
 mod remove;
 mod remove_all;
 mod rename;

@@ -118,7 +118,7 @@ impl ClusterService {
     }
 
     /// Sends one call on a store to `node`, and returns its answer.
-    async fn call_store(
+    pub(crate) async fn call_store(
         self: &Arc<Self>,
         node: &PeerAddr,
         query: PathQuery,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use millpond_ufs::Attributes;
+use millpond_ufs::{Attributes, Condition};
 
 use super::FileSystem;
 use crate::attr::Attr;
@@ -79,7 +79,25 @@ impl FileSystem {
         attributes: &Attributes,
         source: &S,
     ) -> Result<Attr, S::Error> {
-        self.services.changing.send(path, attributes, source).await
+        self.send_if(path, attributes, &Condition::Any, source)
+            .await
+    }
+
+    /// Does the same as [`send`](Self::send) if `condition` holds for the present file.
+    ///
+    /// # Errors
+    /// The errors of [`send`](Self::send); refused as `Exists`, or `Stale`, if the condition does not hold.
+    pub async fn send_if<S: UploadSource>(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+        condition: &Condition,
+        source: &S,
+    ) -> Result<Attr, S::Error> {
+        self.services
+            .changing
+            .send(path, attributes, condition, source)
+            .await
     }
 
     /// Makes the stored content of `path` survive a power failure: a file, or the names in a directory. Does not send

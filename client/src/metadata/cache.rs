@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use millpond_proto::change::{self, ChangeLog, PathChange};
 use millpond_proto::{MetadataMode, MetadataTrust};
 use millpond_ufs::NamePage;
+use millpond_ufs::info_cache::InfoCache;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 use parking_lot::Mutex;
@@ -105,6 +106,8 @@ pub(crate) struct MetadataCache {
     seq: AtomicU64,
     /// Absent names in directories where many files are being created.
     pub(crate) bursts: CreateBursts,
+    /// Headers of objects. Only gateways fill this, with up to as many bytes again.
+    pub(crate) infos: InfoCache,
 }
 
 /// A cached value, and the question that it answers.
@@ -144,6 +147,7 @@ impl MetadataCache {
             changes: Mutex::new(ChangeLog::new(REMEMBERED_CHANGES)),
             seq: AtomicU64::new(0),
             bursts: CreateBursts::default(),
+            infos: InfoCache::new(capacity),
         }
     }
 
@@ -431,6 +435,7 @@ impl MetadataCache {
             self.seq.store(seq, Ordering::Release);
         }
         self.bursts.forget(change);
+        self.infos.forget(change);
     }
 
     /// Removes the entries for the path of `change`, and those below it if it is recursive.

@@ -45,7 +45,7 @@ pub(crate) struct OwnerQuery {
     pub(crate) at: PathInMount,
     pub(crate) oldest: MaxAge,
     /// The nodes, the best first.
-    peers: Vec<PeerAddr>,
+    pub(super) peers: Vec<PeerAddr>,
 }
 
 /// A page of a listing, and when its store was asked.

@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use millpond_proto::{FileId, MountId};
+use millpond_proto::{FileId, FileVersion, MountId};
 use millpond_ufs::Ufs;
+use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
 use tokio::time::timeout;
 
 use crate::attr::{Attr, FileKind};
@@ -33,6 +34,26 @@ impl ReadService {
         let (file, attr) = self.open_file(namespace::normalize(path)?).await?;
         self.note_open(&file);
         Ok(Arc::new(self.handle(file, attr)))
+    }
+
+    /// Opens the version `id` of the file `path`, and returns its description too.
+    pub(crate) async fn open_version(
+        self: &Arc<Self>,
+        path: &str,
+        id: &str,
+    ) -> Result<(Arc<FileHandle>, ObjectInfo), ClientError> {
+        let target = self
+            .cluster
+            .find_target(namespace::normalize(path)?)
+            .await?;
+        let target = target.ok_or_else(|| not_a_file(path))?;
+        let call = ObjectCall::Describe(Some(id.to_owned()));
+        let info = ObjectInfo::try_from(target.ufs.object_call(&target.below, &call).await?)?;
+        let mut metadata = info.metadata.clone();
+        metadata.version = Some(FileVersion::of_id(id, metadata.version.as_ref()));
+        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
+        let file = self.file_at_target(&target, &attr)?;
+        Ok((Arc::new(self.handle(file, Arc::new(attr))), info))
     }
 
     /// Returns a handle on `file`, whose attributes are `attr`.

@@ -122,6 +122,17 @@ impl Control for Coordinator {
         none()
     }
 
+    async fn list_access_keys(
+        &self,
+        _: Request<pb::ListAccessKeysRequest>,
+    ) -> Answer<pb::ListAccessKeysResponse> {
+        none()
+    }
+
+    async fn disk_key(&self, _: Request<pb::DiskKeyRequest>) -> Answer<pb::DiskKeyResponse> {
+        none()
+    }
+
     async fn list_tokens(
         &self,
         _: Request<pb::ListTokensRequest>,

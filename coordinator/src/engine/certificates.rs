@@ -80,6 +80,7 @@ mod tests {
         };
         state.apply(&ClusterCommand::new(bootstrap)).result.unwrap();
         let token = TokenRecord {
+            access_key: None,
             secret_sha256: String::new(),
             role: TokenRole::Client,
             expires_ms: u64::MAX,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::audit::CommandOrigin;
 
 /// Latest format of commands and snapshots that this release reads and writes.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 /// Environment variable that makes a debug build behave like the next release: its format is one higher, and
 /// `UpdateMount` needs that format. A test upgrades a running group with it (`bench/tests/bench/upgrade.rs`). Release
@@ -118,6 +118,8 @@ pub enum ClusterOp {
         /// The new key as PEM.
         key_pem: SecretText,
     },
+    /// Records the secret from which the keys of the nodes' disks are derived. Only the first one has an effect.
+    DiskSecret(SecretText),
     /// Adds a cache node, or records that a known one is back.
     Join(NodeJoin),
     /// Makes a joined node the owner of blocks, because its first heartbeat showed that it serves.
@@ -233,6 +235,8 @@ impl ClusterOp {
             Self::Batch(all) => all.iter().map(Self::first_format).max().unwrap_or(1),
             // The upgrade test takes this command for one that the next release adds.
             Self::UpdateMount(_) if simulates_next_release() => FORMAT + 1,
+            Self::DiskSecret(_) => 2,
+            Self::CreateToken(token) if token.role == TokenRole::S3 => 2,
             _ => 1,
         }
     }
@@ -277,7 +281,7 @@ impl fmt::Display for OperatorChange {
     }
 }
 
-/// A token to be added. It has only the hash of its secret.
+/// A token to be added. Except for an access key, it has only the hash of its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewToken {
     /// The token's id, drawn by the proposer.
@@ -299,6 +303,19 @@ pub struct NewToken {
     /// `true`: its clients get no credentials of stores, and reach the stores through cache nodes.
     #[serde(default)]
     pub nodes_only: bool,
+    /// The secret and the limit of a token for the role `s3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_key: Option<AccessKeyRecord>,
+}
+
+/// The data that only tokens for the role `s3` have.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessKeyRecord {
+    /// The secret key.
+    // A hash would not do: gateways need the secret itself to verify a signature.
+    pub secret: SecretText,
+    /// `true`: the key cannot change anything.
+    pub read_only: bool,
 }
 
 /// The role that a token gives to a process.
@@ -313,6 +330,8 @@ pub enum TokenRole {
     Operator,
     /// A viewer, who sees everything except credentials, and changes nothing.
     Viewer,
+    /// A program that sends requests to gateways. Coordinators grant it nothing.
+    S3,
 }
 
 impl fmt::Display for TokenRole {
@@ -322,6 +341,7 @@ impl fmt::Display for TokenRole {
             Self::Client => "client",
             Self::Operator => "operator",
             Self::Viewer => "viewer",
+            Self::S3 => "s3",
         })
     }
 }
@@ -330,10 +350,16 @@ impl std::str::FromStr for TokenRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        [Self::Node, Self::Client, Self::Operator, Self::Viewer]
-            .into_iter()
-            .find(|role| role.to_string() == text)
-            .ok_or_else(|| format!("{text:?} is not node, client, operator or viewer"))
+        [
+            Self::Node,
+            Self::Client,
+            Self::Operator,
+            Self::Viewer,
+            Self::S3,
+        ]
+        .into_iter()
+        .find(|role| role.to_string() == text)
+        .ok_or_else(|| format!("{text:?} is not node, client, operator, viewer or s3"))
     }
 }
 

@@ -44,6 +44,10 @@ pub struct ClusterState {
     pub(super) locks: LockRegistry,
     #[serde(default)]
     pub(super) audit: AuditTrail,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) had_access_key: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    disk_secret: Option<SecretText>,
 }
 
 /// The properties of a cluster that are fixed at its first start.
@@ -85,6 +89,8 @@ impl Default for ClusterState {
             revoked: Vec::new(),
             locks: LockRegistry::default(),
             audit: AuditTrail::new(),
+            had_access_key: false,
+            disk_secret: None,
         }
     }
 }
@@ -160,6 +166,13 @@ impl ClusterState {
                 self.replace_authority(ca_pem, key_pem, effects);
                 Ok(CommandAnswer::Done)
             }
+            ClusterOp::DiskSecret(secret) => {
+                if self.disk_secret.is_none() {
+                    self.disk_secret = Some(secret.clone());
+                    effects.push(Effect::OutsideView);
+                }
+                Ok(CommandAnswer::Done)
+            }
             ClusterOp::Join(join) => self.join(join, effects),
             ClusterOp::Activate { node, incarnation } => {
                 self.activate(*node, *incarnation, effects)
@@ -230,6 +243,11 @@ impl ClusterState {
     /// Returns the key of the cluster's authority. `None` before it is recorded.
     pub fn ca_key_pem(&self) -> Option<&str> {
         self.ca_key_pem.as_ref().map(|key| key.0.as_str())
+    }
+
+    /// Returns the secret behind the keys of the nodes' disks. `None` before a node has asked for its key.
+    pub const fn disk_secret(&self) -> Option<&SecretText> {
+        self.disk_secret.as_ref()
     }
 
     /// Returns the view of the cluster for nodes and clients. `None` before the cluster has an id.

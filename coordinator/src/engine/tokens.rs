@@ -6,7 +6,7 @@ use std::time::Duration;
 use millpond_proto::MountPath;
 use serde::{Deserialize, Serialize};
 
-use super::command::{NewToken, TokenRole};
+use super::command::{AccessKeyRecord, NewToken, TokenRole};
 use super::outcome::{CommandAnswer, CommandRefused, Effect};
 use super::state::ClusterState;
 
@@ -16,7 +16,7 @@ pub const MAX_TOKENS: usize = 1000;
 /// Tokens by id.
 pub(super) type TokenTable = BTreeMap<String, TokenRecord>;
 
-/// A token without its secret.
+/// A token. Only an access key has its secret here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
     /// The SHA-256 of its secret, in hexadecimal.
@@ -34,6 +34,9 @@ pub struct TokenRecord {
     /// `true`: its clients get no credentials of stores.
     #[serde(default)]
     pub nodes_only: bool,
+    /// The secret and the limit of a token for the role `s3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_key: Option<AccessKeyRecord>,
     /// Ids of the processes that have used it. Empty if `uses` is `None`.
     #[serde(default)]
     pub used_by: BTreeSet<String>,
@@ -106,8 +109,10 @@ impl ClusterState {
             uses: new.uses,
             mounts: new.mounts.clone(),
             nodes_only: new.nodes_only,
+            access_key: new.access_key.clone(),
             used_by: BTreeSet::new(),
         };
+        self.had_access_key |= token.access_key.is_some();
         self.tokens.insert(new.id.clone(), token);
         effects.push(Effect::Tokens);
         Ok(CommandAnswer::Done)
@@ -153,6 +158,11 @@ impl ClusterState {
         Ok(CommandAnswer::Done)
     }
 
+    /// Reports whether the cluster has ever had a token for the role `s3`.
+    pub const fn had_access_key(&self) -> bool {
+        self.had_access_key
+    }
+
     /// Returns the tokens by id, including expired ones.
     pub fn tokens(&self) -> &BTreeMap<String, TokenRecord> {
         &self.tokens
@@ -175,6 +185,7 @@ mod tests {
             now_ms,
             mounts: Vec::new(),
             nodes_only: false,
+            access_key: None,
         })
     }
 

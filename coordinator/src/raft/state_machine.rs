@@ -41,6 +41,10 @@ pub struct PublishedState {
     pub ca_pem: Option<Arc<str>>,
     /// The key of the authority. `None` before it is recorded.
     pub ca_key: Option<Arc<SecretText>>,
+    /// True if the cluster has ever had an access key.
+    pub had_access_key: bool,
+    /// The secret behind the keys of the nodes' disks.
+    pub disk_secret: Option<SecretText>,
     /// The tokens by id, including expired ones.
     pub tokens: Arc<BTreeMap<String, TokenRecord>>,
     /// The latest changes, oldest first.
@@ -65,6 +69,8 @@ impl PublishedState {
             coordinators: coordinators.collect(),
             view: state.view().map(Arc::new),
             ca_pem: state.ca_pem().map(Arc::from),
+            had_access_key: state.had_access_key(),
+            disk_secret: state.disk_secret().cloned(),
             tokens: Arc::new(state.tokens().clone()),
             audit: Arc::new(state.audit().clone()),
             draining: Arc::new(state.draining()),

@@ -59,6 +59,20 @@ impl CallerLimits {
         }
     }
 
+    /// Removes the access keys that allow more than the caller may do itself.
+    pub(super) fn filter_access_keys(
+        &self,
+        mut all: pb::ListAccessKeysResponse,
+    ) -> pb::ListAccessKeysResponse {
+        let is_within = |token: &pb::Token| match token.mounts.as_slice() {
+            [] => self.may_use("/"),
+            paths => paths.iter().all(|path| self.may_use(path)),
+        };
+        all.keys
+            .retain(|key| key.token.as_ref().is_some_and(is_within));
+        all
+    }
+
     /// Removes the locks of files that the caller may not use.
     pub(super) fn filter_locks(&self, locks: &mut Vec<pb::ListedLock>) {
         locks.retain(|listed| {

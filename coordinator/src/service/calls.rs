@@ -347,6 +347,39 @@ impl Control for ControlService {
         self.answer_call(ControlRpc::ListTokens, call).await
     }
 
+    /// Lists the access keys for a gateway.
+    #[instrument(level = "debug", skip_all)]
+    async fn list_access_keys(
+        &self,
+        request: Request<pb::ListAccessKeysRequest>,
+    ) -> Result<Response<pb::ListAccessKeysResponse>, Status> {
+        let limits = CallerLimits::for_request(&request);
+        let all = async {
+            self.authorize(&request, Right::WatchView)?;
+            // A coordinator that is cut off would bring revoked keys back.
+            leave_to_leader!(self, request, list_access_keys);
+            self.context.consensus.catch_up().await?;
+            Ok(self.valid_access_keys())
+        };
+        let call = async { all.await.map(|all| limits.filter_access_keys(all)) };
+        self.answer_call(ControlRpc::ListAccessKeys, call).await
+    }
+
+    /// Returns the key of the calling node's disks.
+    #[instrument(skip_all, fields(node = request.get_ref().node_id))]
+    async fn disk_key(
+        &self,
+        request: Request<pb::DiskKeyRequest>,
+    ) -> Result<Response<pb::DiskKeyResponse>, Status> {
+        let call = async {
+            let node = NodeId(request.get_ref().node_id);
+            self.authorize(&request, Right::ActAsNode(node))?;
+            leave_to_leader!(self, request, disk_key);
+            self.derive_disk_key(node).await
+        };
+        self.answer_call(ControlRpc::DiskKey, call).await
+    }
+
     /// Revokes a token.
     #[instrument(skip_all, fields(token = request.get_ref().id))]
     async fn revoke_token(

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | in plain text, from this host | everything; where `--listen` leaves loopback out, only root and the coordinator's own user |
 //! | in plain text, from another host | see the status without secrets; everything with `--open-join` |
-//! | over TLS, as `node-N` | act as `node-N`, watch the view, see the status |
+//! | over TLS, as `node-N` | act as `node-N`, get a client certificate for its gateway, watch the view, see the status |
 //! | over TLS, as `client` | renew its certificate, watch the view, lock files, see the status |
 //! | over TLS, with a token | get the certificate that the token is for; operators: everything; viewers: see everything but credentials |
 //! | another coordinator | forward calls that it has checked |
@@ -34,7 +34,7 @@ pub(super) enum Right {
     ActAsNode(NodeId),
     /// To get a client's certificate.
     Certify,
-    /// To watch the view, with the secrets of mounts.
+    /// To watch the view, with the secrets of mounts, and to get the access keys of gateways.
     WatchView,
     /// To lock files.
     Lock,
@@ -82,7 +82,7 @@ impl ControlService {
             {
                 return Ok(Grant::Unconditional);
             }
-            (Some(PeerRole::Node(_)), Right::WatchView)
+            (Some(PeerRole::Node(_)), Right::WatchView | Right::Certify)
             | (
                 Some(PeerRole::Client),
                 Right::WatchView | Right::Certify | Right::Lock | Right::SeeLocks,
@@ -160,10 +160,12 @@ impl ControlService {
     ) -> Result<PeerIdentity, CallFailure> {
         let new = PeerIdentity::new(PeerRole::Client);
         if grant == Grant::Unconditional {
-            // A renewal keeps the name and the limits of the old certificate.
+            // A renewal keeps the name and the limits of the old certificate. The gateway of a node gets the node's
+            // name, so that both are revoked together.
             let own = self.certified_holder(request);
-            return Ok(match own.filter(|own| own.role == PeerRole::Client) {
+            return Ok(match own.filter(|own| own.role != PeerRole::Coordinator) {
                 Some(own) => PeerIdentity {
+                    role: PeerRole::Client,
                     since: new.since,
                     ..own.clone()
                 },

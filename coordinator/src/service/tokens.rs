@@ -13,7 +13,7 @@ use super::failure::CallFailure;
 use super::rights::{now_ms, sha256};
 use super::{ControlService, validation};
 use crate::engine::tokens::TokenRecord;
-use crate::engine::{ClusterOp, NewToken, SecretText, TokenRole};
+use crate::engine::{AccessKeyRecord, ClusterOp, NewToken, SecretText, TokenRole};
 
 /// Largest number of mounts of one token. Its clients' certificates carry their names.
 const MAX_TOKEN_MOUNTS: usize = 64;
@@ -41,7 +41,7 @@ impl ControlService {
         Ok(pb::RevokeCertificatesResponse {})
     }
 
-    /// Creates a token. Only the answer has its secret; the replicated state keeps a hash.
+    /// Creates a token. The replicated state keeps a hash of its secret, or for an access key the secret itself.
     pub(super) async fn issue_token(
         &self,
         request: pb::CreateTokenRequest,
@@ -56,12 +56,7 @@ impl ControlService {
             .iter()
             .map(|path| validation::mount_path(path));
         let mounts = mounts.collect::<Result<Vec<_>, _>>()?;
-        if (!mounts.is_empty() || request.nodes_only) && role != TokenRole::Client {
-            let message = format!(
-                "mounts and nodes_only are only for tokens of clients, not for the role {role}"
-            );
-            return Err(CallFailure::invalid(message));
-        }
+        check_limits(&request, role)?;
         if mounts.len() > MAX_TOKEN_MOUNTS {
             let message = format!("a certificate can name at most {MAX_TOKEN_MOUNTS} mounts");
             return Err(CallFailure::invalid(message));
@@ -75,10 +70,10 @@ impl ControlService {
             );
             return Err(CallFailure::invalid(message));
         }
+        let (id, secret) = draw_id_and_secret(role);
         let token = JoinToken {
-            // The id is short, because people type it to revoke the token. Only the secret has to be hard to guess.
-            id: hex::encode(rand::random::<[u8; 4]>()),
-            secret: hex::encode(rand::random::<[u8; 16]>()),
+            id,
+            secret,
             fingerprint: tls::fingerprint(self.authority()?.cert_pem())?,
         };
         let now_ms = now_ms();
@@ -91,6 +86,10 @@ impl ControlService {
             now_ms,
             mounts,
             nodes_only: request.nodes_only,
+            access_key: (role == TokenRole::S3).then(|| AccessKeyRecord {
+                secret: SecretText(token.secret.clone()),
+                read_only: request.read_only,
+            }),
         };
         let info = pb::Token {
             id: new.id.clone(),
@@ -98,6 +97,7 @@ impl ControlService {
             expires_ms: new.expires_ms,
             uses_left: new.uses,
             mounts: request.mounts,
+            read_only: request.read_only,
             nodes_only: request.nodes_only,
         };
         let uses = match new.uses {
@@ -110,6 +110,7 @@ impl ControlService {
         };
         let limited = match info.nodes_only {
             true => format!("{limited} without credentials"),
+            false if info.read_only => format!("{limited}, read-only"),
             false => limited,
         };
         let what = format!(
@@ -119,7 +120,10 @@ impl ControlService {
         let create = audited(ClusterOp::CreateToken(new), by, what);
         self.context.propose(create).await?;
         Ok(pb::CreateTokenResponse {
-            token: token.text(),
+            token: match role {
+                TokenRole::S3 => format!("{}:{}", token.id, token.secret),
+                _ => token.text(),
+            },
             info: Some(info),
         })
     }
@@ -150,8 +154,38 @@ impl ControlService {
     }
 }
 
+/// Refuses limits that tokens for `role` cannot have.
+fn check_limits(request: &pb::CreateTokenRequest, role: TokenRole) -> Result<(), CallFailure> {
+    let (is_client, is_key) = (role == TokenRole::Client, role == TokenRole::S3);
+    let rule = if !request.mounts.is_empty() && !is_client && !is_key {
+        "mounts are only for tokens of clients and for the role s3"
+    } else if request.nodes_only && !is_client {
+        "nodes_only is only for tokens of clients"
+    } else if request.read_only && !is_key {
+        "read_only is only for the role s3"
+    } else if request.uses > 0 && is_key {
+        "a number of uses is only for tokens that admit processes"
+    } else {
+        return Ok(());
+    };
+    Err(CallFailure::invalid(format!(
+        "{rule}, not for the role {role}"
+    )))
+}
+
+/// Draws the id and the secret of a new token.
+fn draw_id_and_secret(role: TokenRole) -> (String, String) {
+    let (id, secret): ([u8; 9], [u8; 20]) = rand::random();
+    match role {
+        // The lengths of AWS, 20 and 40 characters, which some programs check.
+        TokenRole::S3 => (format!("MP{}", hex::encode_upper(id)), hex::encode(secret)),
+        // The id is short, because people type it to revoke the token. Only the secret has to be hard to guess.
+        _ => (hex::encode(&id[..4]), hex::encode(&secret[..16])),
+    }
+}
+
 /// Returns a token as it is listed.
-fn token_info(id: &str, token: &TokenRecord) -> pb::Token {
+pub(super) fn token_info(id: &str, token: &TokenRecord) -> pb::Token {
     pb::Token {
         id: id.to_owned(),
         role: token.role.to_string(),
@@ -159,5 +193,6 @@ fn token_info(id: &str, token: &TokenRecord) -> pb::Token {
         uses_left: token.uses_left(),
         mounts: token.mounts.iter().map(ToString::to_string).collect(),
         nodes_only: token.nodes_only,
+        read_only: token.access_key.as_ref().is_some_and(|key| key.read_only),
     }
 }

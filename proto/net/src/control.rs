@@ -3,6 +3,7 @@
 //! [`ControlClient`] makes single calls and tries every known coordinator. [`ViewWatch`] follows the cluster view for
 //! the life of a process; if no coordinator answers, it starts from the last view on disk.
 
+mod access_keys;
 mod addresses;
 mod channel;
 mod client;
@@ -12,6 +13,7 @@ mod types;
 mod view_file;
 mod watch;
 
+pub use access_keys::{AccessKeyList, ClusterAccessKey};
 pub use channel::ControlAccess;
 pub use client::{ControlClient, ControlConfig};
 pub use routing::Routing;

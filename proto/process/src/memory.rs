@@ -6,11 +6,13 @@
 //! | [`system`] | memory limits of the host and of control groups |
 //! | `recycler` | the global allocator: the system's, with a few large buffers kept for reuse |
 //! | `huge_pages`, `slot_map` | its buffers for pieces, blocks and parts, in huge pages |
+//! | `holes` | decides when the heap is trimmed for such buffers |
 //! | `metrics` | metrics of the process's memory |
 //! | [`relief`] | decides how much a cache may hold while memory is short; pure |
 //! | [`watch()`] | the task that shrinks a cache when memory is short |
 
 pub mod allocator;
+mod holes;
 mod huge_pages;
 pub(crate) mod metrics;
 mod recycler;

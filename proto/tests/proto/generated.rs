@@ -1,29 +1,50 @@
-//! Checks that the generated gRPC code matches `control.proto`.
+//! Checks that the generated gRPC code matches the `.proto` files.
 
 use std::path::Path;
 
-const CODE: &str = "src/wire/control.generated.rs";
+use prost::Message as _;
+use tonic_prost_build::{Builder, configure};
+
+const PACKAGE: &str = env!("CARGO_MANIFEST_DIR");
 
 #[test]
 fn the_generated_code_matches_control_proto() {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let (code, _) = generate(configure(), "control.proto", "millpond.v1.rs");
+    compare("control.generated.rs", &code);
+}
+
+#[test]
+fn the_generated_code_matches_objects_proto() {
+    let (code, descriptors) = generate(
+        configure().bytes("."),
+        "objects.proto",
+        "millpond.objects.v1.rs",
+    );
+    compare("objects.generated.rs", &code);
+    compare("objects.descriptors", &descriptors);
+}
+
+/// Compiles `source`. Returns the generated file `output`, and the encoded descriptors.
+fn generate(builder: Builder, source: &str, output: &str) -> (Vec<u8>, Vec<u8>) {
     let out = tempfile::tempdir().unwrap();
-    let descriptors = protox::compile([package.join("control.proto")], [package]).unwrap();
-    tonic_prost_build::configure()
-        .btree_map(".")
-        .emit_rerun_if_changed(false)
+    let descriptors = protox::compile([Path::new(PACKAGE).join(source)], [PACKAGE]).unwrap();
+    let encoded = descriptors.encode_to_vec();
+    let builder = builder.btree_map(".").emit_rerun_if_changed(false);
+    builder
         .out_dir(out.path())
         .compile_fds(descriptors)
         .unwrap();
-    let expected = std::fs::read_to_string(out.path().join("millpond.v1.rs")).unwrap();
+    (std::fs::read(out.path().join(output)).unwrap(), encoded)
+}
 
-    let path = package.join(CODE);
+/// Compares the file `name` in `src/wire` with `expected`.
+fn compare(name: &str, expected: &[u8]) {
+    let path = Path::new(PACKAGE).join("src/wire").join(name);
     if std::env::var_os("MILLPOND_TEST_WRITE").is_some() {
-        std::fs::write(&path, &expected).unwrap();
+        std::fs::write(&path, expected).unwrap();
     }
-    let actual = std::fs::read_to_string(&path).unwrap();
     assert!(
-        actual == expected,
-        "control.proto was changed: run MILLPOND_TEST_WRITE=1 cargo test -p millpond-proto --test proto generated"
+        std::fs::read(&path).unwrap() == expected,
+        "{name} is outdated: run MILLPOND_TEST_WRITE=1 cargo test -p millpond-proto --test proto generated"
     );
 }

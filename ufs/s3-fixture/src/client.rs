@@ -119,7 +119,7 @@ impl S3Client {
 
     /// Returns the headers of AWS Signature Version 4. The signature covers neither other headers
     /// nor the body.
-    fn sign(&self, method: &str, path: &str, query: &str) -> [(&'static str, String); 3] {
+    pub fn sign(&self, method: &str, path: &str, query: &str) -> [(&'static str, String); 3] {
         const PAYLOAD: &str = "UNSIGNED-PAYLOAD";
         let now = amz_date();
         let day = &now[..8];

@@ -14,9 +14,9 @@ use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
 use crate::local::failure::change_failure;
-use crate::local::inode;
 use crate::local::name_in_dir::{NameInDir, proc_path};
 use crate::local::root::Root;
+use crate::local::{headers, inode};
 use crate::metadata::Metadata;
 use crate::write::{AttributeChange, Attributes};
 
@@ -39,7 +39,7 @@ pub(super) fn read(root: &Root, path: &str) -> Result<Attributes, UfsError> {
         mtime: metadata.mtime,
         atime: metadata.atime,
         xattrs,
-        replaces: false,
+        ..Attributes::default()
     })
 }
 
@@ -121,6 +121,9 @@ pub(super) fn apply_to_new_file(
     }
     for (name, value) in &attributes.xattrs {
         rustix::fs::fsetxattr(fd, name.as_str(), value, XattrFlags::empty())?;
+    }
+    if let Some(headers) = &attributes.headers {
+        headers::apply_to_new_file(fd, headers)?;
     }
     let kept = old.map(|(old, _)| match owner_kept {
         true => old.st_mode & 0o7777,

@@ -29,7 +29,10 @@ impl<B: ObjectBackend> ObjectTree<B> {
         attributes: &Attributes,
     ) -> Result<ExtraHeaders, UfsError> {
         let mut extra = self.new_headers(EntryKind::File, attributes);
-        let old = match attributes.replaces {
+        if let Some(headers) = &attributes.headers {
+            self.add_object_headers(op, key, &mut extra, headers)?;
+        }
+        let old = match attributes.replaces && attributes.headers.is_none() {
             true => match self.writer().headers(op, key).await {
                 // Credentials that may write but not read lose the old headers, and can still
                 // write.

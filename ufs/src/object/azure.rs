@@ -2,6 +2,7 @@
 
 mod codes;
 mod keys;
+mod metadata_names;
 mod upload;
 mod writer;
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use millpond_proto::FileVersion;
 
 use crate::error::{UfsError, UfsOp};
+use crate::object_call::{ObjectTags, VersionPage, VersionQuery, Versioning};
 use crate::ufs::ByteStream;
 use crate::write::{Abilities, Condition, UnfinishedUpload, Upload};
 
@@ -81,6 +82,16 @@ pub(crate) trait ObjectWriter: Debug + Send + Sync + 'static {
         Ok(self.describe(key).await?.map(|(_, extra)| extra))
     }
 
+    /// Returns the part of the client for tags; `None` if the store keeps none.
+    fn tagging(&self) -> Option<&dyn TagBackend> {
+        None
+    }
+
+    /// Returns the part of the client for old versions; `None` if they are not supported.
+    fn versions(&self) -> Option<&dyn VersionBackend> {
+        None
+    }
+
     /// Writes `data` as the object at `key`. Errors name the operation `op`.
     async fn put_object(
         &self,
@@ -113,6 +124,49 @@ pub(crate) trait ObjectWriter: Debug + Send + Sync + 'static {
 
     /// Ends an upload and removes its data. An unknown upload is no error.
     async fn abort(&self, key: &str, id: &str) -> Result<(), UfsError>;
+}
+
+/// Reads and changes the tags of objects. `id` names a version; `None` is the latest.
+#[async_trait]
+pub(crate) trait TagBackend: Send + Sync {
+    /// Returns the name of the header that gives a new object its tags.
+    fn tags_header(&self) -> &'static str;
+
+    /// Returns the tags of the object at `key`.
+    async fn tags(&self, key: &str, id: Option<&str>) -> Result<ObjectTags, UfsError>;
+
+    /// Replaces the tags of the object at `key`.
+    async fn set_tags(
+        &self,
+        key: &str,
+        id: Option<&str>,
+        tags: &ObjectTags,
+    ) -> Result<(), UfsError>;
+}
+
+/// Lists, describes and removes the versions of objects.
+#[async_trait]
+pub(crate) trait VersionBackend: Send + Sync {
+    /// Returns the state of the bucket's versioning.
+    async fn versioning(&self) -> Result<Versioning, UfsError>;
+
+    /// Returns the version `id` of the object at `key`, or its latest, with its headers and its id.
+    /// Returns `None` if there is no such version.
+    async fn describe_version(
+        &self,
+        key: &str,
+        id: Option<&str>,
+    ) -> Result<Option<(ObjectMeta, ExtraHeaders, Option<String>)>, UfsError>;
+
+    /// Lists versions of the keys that begin with `below`. Paths are keys without that prefix.
+    async fn list_versions(
+        &self,
+        below: &str,
+        query: &VersionQuery,
+    ) -> Result<VersionPage, UfsError>;
+
+    /// Removes the version `id` of the object at `key`. A missing version is no error.
+    async fn remove_version(&self, key: &str, id: &str) -> Result<(), UfsError>;
 }
 
 /// The result of looking up a key.

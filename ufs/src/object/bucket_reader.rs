@@ -57,7 +57,7 @@ impl<S: ObjectStore> BucketReader<S> {
         };
         match version {
             FileVersion::ETag(e_tag) => options.if_match = Some(e_tag.to_string()),
-            FileVersion::Id(id) => options.version = Some(id.to_string()),
+            FileVersion::Id(_) => options.version = version.store_id().map(str::to_owned),
             FileVersion::Modified(mtime_ns) => {
                 options.if_unmodified_since = Some(time_from_nanos(*mtime_ns).into());
             }
@@ -87,7 +87,10 @@ impl<S: ObjectStore> BucketReader<S> {
             FileVersion::Modified(_) => {
                 answered.mtime.map(modified_version).as_ref() == Some(version)
             }
-            FileVersion::Id(id) => result.meta.version.as_deref() == Some(id),
+            FileVersion::Id(_) => {
+                let id = result.meta.version.as_deref().unwrap_or("null");
+                FileVersion::of_id(id, answered.version.as_ref()) == *version
+            }
             _ => answered.version.as_ref() == Some(version),
         };
         if !is_requested_version {

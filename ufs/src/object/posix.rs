@@ -179,7 +179,7 @@ pub(super) fn attributes(metadata: &Metadata, extra: &ExtraHeaders) -> Attribute
             .user
             .get(XATTR)
             .map_or_else(BTreeMap::new, |text| parse_xattrs(text)),
-        replaces: false,
+        ..Attributes::default()
     }
 }
 
@@ -418,7 +418,7 @@ mod tests {
                 mtime: Some(mtime),
                 atime: Some(mtime),
                 xattrs: names.into_iter().map(|(name, value)| (name, value.into())).collect(),
-                replaces: false,
+                ..Attributes::default()
             };
             let now = SystemTime::now();
             let extra = PosixAttributes::Full.new_headers(EntryKind::File, &given, now);

@@ -10,6 +10,7 @@ mod profile;
 mod resend_signed;
 mod signer;
 mod upload;
+mod versions;
 mod writer;
 
 use std::sync::Arc;

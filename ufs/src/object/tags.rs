@@ -1,36 +1,83 @@
-//! Tags of objects. Stores return them as a document, and accept them as a header.
+//! Tags of objects. Stores exchange them as a document, and accept those of a new object as a header.
 
-use reqwest::Method;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use md5::{Digest as _, Md5};
+use url::form_urlencoded;
 
-use crate::error::{UfsError, UfsOp};
+use crate::error::UfsError;
 use crate::object::client::{SignedClient, StoreRequest};
 use crate::object::listing_xml::{element_text, unescape};
+use crate::object_call::ObjectTags;
 
 impl SignedClient {
-    /// Returns the tags of the object at `key` in the form of a header. `query` is the parameter
-    /// that asks for them.
-    pub(super) async fn tags(
+    /// Sends `request`, which asks for the tags of an object, and returns them.
+    pub(super) async fn read_tags(
         &self,
-        op: UfsOp,
-        key: &str,
-        query: (&'static str, &'static str),
-    ) -> Result<String, UfsError> {
-        let request = StoreRequest::new(Method::GET, op, key).query(query.0, query.1);
+        request: StoreRequest<'_>,
+    ) -> Result<ObjectTags, UfsError> {
         let answer = self.send(&request).await.map_err(|refused| refused.error)?;
-        Ok(header_of(&String::from_utf8_lossy(&answer.body)))
+        Ok(from_document(&String::from_utf8_lossy(&answer.body)))
+    }
+
+    /// Sends `request` with `tags` as its body, a document with the outermost element `root`.
+    pub(super) async fn write_tags(
+        &self,
+        request: StoreRequest<'_>,
+        root: &str,
+        tags: &ObjectTags,
+    ) -> Result<(), UfsError> {
+        let document = to_document(root, tags);
+        let request = request
+            .header("content-type", "application/xml")
+            .header(
+                "content-md5",
+                &BASE64_STANDARD.encode(Md5::digest(&document)),
+            )
+            .body(document.into());
+        self.send(&request)
+            .await
+            .map(drop)
+            .map_err(|refused| refused.error)
     }
 }
 
-/// Converts the document with an object's tags to a header.
-fn header_of(document: &str) -> String {
-    let mut header = url::form_urlencoded::Serializer::new(String::new());
-    for tag in document.split("<Tag>").skip(1) {
+/// Formats tags as the value of a header.
+pub(crate) fn tags_to_header(tags: &ObjectTags) -> String {
+    let header = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(tags)
+        .finish();
+    // Not every store reads a plus sign as a space.
+    header.replace('+', "%20")
+}
+
+/// Parses the value of a header with tags.
+pub(crate) fn tags_from_header(header: &str) -> ObjectTags {
+    form_urlencoded::parse(header.as_bytes())
+        .into_owned()
+        .collect()
+}
+
+fn from_document(document: &str) -> ObjectTags {
+    let parse = |tag| {
         let text = |name| element_text(tag, name).and_then(unescape);
-        if let Some(key) = text("Key") {
-            header.append_pair(&key, &text("Value").unwrap_or_default());
-        }
+        Some((text("Key")?, text("Value").unwrap_or_default()))
+    };
+    document.split("<Tag>").skip(1).filter_map(parse).collect()
+}
+
+fn to_document(root: &str, tags: &ObjectTags) -> String {
+    let escape = |text: &str| {
+        text.replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;")
+    };
+    let mut document = format!("<{root}><TagSet>");
+    for (name, value) in tags {
+        let (name, value) = (escape(name), escape(value));
+        document += &format!("<Tag><Key>{name}</Key><Value>{value}</Value></Tag>");
     }
-    header.finish()
+    document + &format!("</TagSet></{root}>")
 }
 
 #[cfg(test)]
@@ -38,10 +85,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_are_written_as_a_query() {
-        let document = "<Tagging><TagSet><Tag><Key>team</Key><Value>a &amp; b</Value></Tag>\
-            <Tag><Key>empty</Key><Value/></Tag></TagSet></Tagging>";
-        assert_eq!(header_of(document), "team=a+%26+b&empty=");
-        assert_eq!(header_of("<Tagging/>"), "");
+    fn any_text_survives_the_document_and_the_header() {
+        let pairs = [("a b+c", "</Value>&amp;=ü"), ("empty", "")];
+        let tags = ObjectTags::from(pairs.map(|(name, value)| (name.into(), value.into())));
+        assert_eq!(from_document(&to_document("Tags", &tags)), tags);
+        assert_eq!(tags_from_header(&tags_to_header(&tags)), tags);
+    }
+
+    #[test]
+    fn a_tag_without_a_value_is_empty() {
+        let tags = from_document("<TagSet><Tag><Key>a b</Key><Value/></Tag></TagSet>");
+        assert_eq!(tags_to_header(&tags), "a%20b=");
     }
 }

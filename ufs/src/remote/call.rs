@@ -4,7 +4,9 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{UfsError, UfsOp};
+use crate::info_cache::ObjectStamp;
 use crate::metadata::{Metadata, NamePage, UfsEntry};
+use crate::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedUpload,
 };
@@ -145,11 +147,32 @@ pub enum RemoteCall {
         start: String,
         most: u32,
     },
+    /// [`RemoteAnswer::Object`]. Cache nodes of earlier releases know neither this call nor the
+    /// following ones.
+    Object { path: String, call: ObjectCall },
+    /// [`ObjectCall::Describe`] for the latest version. The answer may be a cached one for `stamp`.
+    DescribeCached { path: String, stamp: ObjectStamp },
+    /// [`Put`](Self::Put) with [`Attributes::headers`], which do not travel with the attributes.
+    PutObject {
+        path: String,
+        attributes: Attributes,
+        headers: Box<ObjectHeaders>,
+        condition: Condition,
+    },
+    /// [`Upload`](Self::Upload) with [`Attributes::headers`].
+    UploadObject {
+        path: String,
+        attributes: Attributes,
+        headers: Box<ObjectHeaders>,
+    },
 }
 
 impl RemoteCall {
     /// Reports whether the call can change the store. Other calls can be repeated.
     pub const fn changes(&self) -> bool {
+        if let Self::Object { call, .. } = self {
+            return call.op().changes();
+        }
         !matches!(
             self,
             Self::Open
@@ -162,6 +185,7 @@ impl RemoteCall {
                 | Self::UnfinishedUploads { .. }
                 | Self::CheckAttributes { .. }
                 | Self::Names { .. }
+                | Self::DescribeCached { .. }
         )
     }
 }
@@ -211,6 +235,8 @@ pub enum RemoteAnswer {
     Failed(RemoteError),
     /// Names in a directory that begin with the same text.
     Names(NamePage),
+    /// The result of an [`ObjectCall`].
+    Object(ObjectAnswer),
 }
 
 /// Properties of an open store.

@@ -15,6 +15,7 @@ use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
 use super::{CallCarrier, MAX_DATA};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{Metadata, NamePage};
+use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, Ufs};
 use crate::uri::encode_path;
 use crate::write::{
@@ -287,13 +288,19 @@ impl Ufs for RemoteUfs {
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
         let (path_sent, sent, condition) = (path.into(), attributes.clone(), condition.clone());
-        let call = match attributes.replaces {
-            true => RemoteCall::PutOver {
+        let call = match attributes.headers.clone() {
+            Some(headers) => RemoteCall::PutObject {
+                path: path_sent,
+                attributes: sent,
+                headers,
+                condition,
+            },
+            None if attributes.replaces => RemoteCall::PutOver {
                 path: path_sent,
                 attributes: sent,
                 condition,
             },
-            false => RemoteCall::Put {
+            None => RemoteCall::Put {
                 path: path_sent,
                 attributes: sent,
                 condition,
@@ -309,12 +316,17 @@ impl Ufs for RemoteUfs {
     ) -> Result<Box<dyn Upload>, UfsError> {
         let uri = self.object_uri(path);
         let (path, sent) = (path.into(), attributes.clone());
-        let call = match attributes.replaces {
-            true => RemoteCall::UploadOver {
+        let call = match attributes.headers.clone() {
+            Some(headers) => RemoteCall::UploadObject {
+                path,
+                attributes: sent,
+                headers,
+            },
+            None if attributes.replaces => RemoteCall::UploadOver {
                 path,
                 attributes: sent,
             },
-            false => RemoteCall::Upload {
+            None => RemoteCall::Upload {
                 path,
                 attributes: sent,
             },
@@ -442,6 +454,16 @@ impl Ufs for RemoteUfs {
         {
             (_, RemoteAnswer::Attributes(attributes), _) => Ok(attributes),
             _ => Err(unexpected_answer(UfsOp::GetAttributes, uri)),
+        }
+    }
+
+    async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
+        let (op, uri) = (call.op(), self.object_uri(path));
+        let (path, call) = (path.into(), call.clone());
+        let call = RemoteCall::Object { path, call };
+        match self.link.ask(op, uri.clone(), call).await? {
+            (_, RemoteAnswer::Object(answer), _) => Ok(answer),
+            _ => Err(unexpected_answer(op, uri)),
         }
     }
 

@@ -18,6 +18,7 @@ use tokio_util::task::TaskTracker;
 use super::MAX_DATA;
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
 use crate::error::{UfsError, UfsOp};
+use crate::object_call::ObjectCall;
 use crate::ufs::{EntryStream, Ufs, read_to_bytes};
 use crate::write::{Attributes, UnfinishedStream, Upload};
 
@@ -119,7 +120,7 @@ impl RunningCall {
     /// Runs the call, and returns the answer with its data.
     async fn run(self, call: RemoteCall, data: Bytes) -> Result<(RemoteAnswer, Bytes), UfsError> {
         let ufs = &*self.ufs;
-        let answer = match with_replaces(call) {
+        let answer = match with_all_attributes(call) {
             RemoteCall::Open => RemoteAnswer::Opened(store_info(ufs)),
             RemoteCall::Stat { path } => RemoteAnswer::Metadata(ufs.stat(&path).await?),
             RemoteCall::ReadLink { path } => RemoteAnswer::Link(ufs.read_link(&path).await?),
@@ -239,7 +240,15 @@ impl RunningCall {
             RemoteCall::Names { dir, start, most } => {
                 RemoteAnswer::Names(ufs.names(&dir, &start, most as usize).await?)
             }
+            RemoteCall::Object { path, call } => {
+                RemoteAnswer::Object(ufs.object_call(&path, &call).await?)
+            }
+            RemoteCall::DescribeCached { path, .. } => {
+                RemoteAnswer::Object(ufs.object_call(&path, &ObjectCall::Describe(None)).await?)
+            }
             RemoteCall::Await { .. }
+            | RemoteCall::PutObject { .. }
+            | RemoteCall::UploadObject { .. }
             | RemoteCall::PutOver { .. }
             | RemoteCall::UploadOver { .. } => no_pending_answer(ufs),
         };
@@ -330,13 +339,36 @@ impl PendingItems {
     }
 }
 
-/// Converts a call that replaces a file to the plain call, with [`Attributes::replaces`].
-fn with_replaces(call: RemoteCall) -> RemoteCall {
+/// Converts the variants of a put or upload to the plain call, with [`Attributes::replaces`] or
+/// [`Attributes::headers`].
+fn with_all_attributes(call: RemoteCall) -> RemoteCall {
     let replacing = |attributes| Attributes {
         replaces: true,
         ..attributes
     };
+    let with_headers = |attributes, headers| Attributes {
+        headers: Some(headers),
+        ..attributes
+    };
     match call {
+        RemoteCall::PutObject {
+            path,
+            attributes,
+            headers,
+            condition,
+        } => RemoteCall::Put {
+            path,
+            attributes: with_headers(attributes, headers),
+            condition,
+        },
+        RemoteCall::UploadObject {
+            path,
+            attributes,
+            headers,
+        } => RemoteCall::Upload {
+            path,
+            attributes: with_headers(attributes, headers),
+        },
         RemoteCall::PutOver {
             path,
             attributes,

@@ -2,6 +2,7 @@
 //! in `suite.rs` and `writes.rs` is the rule that it tests.
 
 mod azurite;
+mod encoded_stores;
 mod stores;
 mod suite;
 mod web;
@@ -60,6 +61,8 @@ over_object_store!(s3);
 over_object_store!(gcs);
 over_object_store!(azure);
 over_object_store!(remote);
+over_object_store!(encrypted);
+over_object_store!(compressed);
 
 over!(local:
     whole_files_and_ranges_read_exactly,
@@ -89,6 +92,7 @@ macro_rules! over_writable {
             unreadable_names_are_refused,
             a_read_only_mount_refuses_every_change,
             attributes_and_links_are_kept,
+            headers_are_kept_by_puts_uploads_and_copies,
         );
     };
 }
@@ -99,6 +103,23 @@ over_writable!(s3 as s3_written);
 over_writable!(remote as remote_written);
 over_writable!(gcs as gcs_written);
 over_writable!(azurite as azure_written);
+over_writable!(encrypted as encrypted_written);
+over_writable!(compressed as compressed_written);
+over_writable!(sealed_s3 as sealed_s3_written);
+over_writable!(sealed_local as sealed_local_written);
+
+// Encrypted names are shorter than others, are not listed in order, and cannot be written by other tools.
+over!(sealed_s3:
+    whole_files_and_ranges_read_exactly,
+    ranges_beyond_the_end_are_invalid,
+    missing_paths_are_not_found,
+    a_replaced_version_is_stale_and_the_new_one_is_readable,
+    a_deleted_file_is_not_found,
+    odd_names_are_kept_byte_for_byte,
+    malformed_paths_are_invalid,
+    there_are_no_links,
+    listings_agree_with_stat,
+);
 
 over!(http:
     whole_files_and_ranges_read_exactly,

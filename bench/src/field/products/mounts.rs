@@ -15,7 +15,7 @@ use super::process::ForeignMount;
 use super::product::Product;
 use crate::cluster::writable_standalone_mount;
 use crate::field::fixture::{BUCKET, FieldFixture, FieldMount, TTL};
-use crate::process_cluster::{option_flags, run_to_end};
+use crate::process_cluster::{foreign_command, option_flags, run_to_end};
 
 /// Memory limit of the products that have one. For those in Go it is the limit of the garbage collector.
 const MEMORY: Size = Size::mib(512);
@@ -123,18 +123,7 @@ impl<'a> ProductMounts<'a> {
 
     /// Returns a command that runs the product's program, without credentials and proxies of the user.
     fn command(&self) -> Command {
-        let mut command = Command::new(self.product.name());
-        for (name, _) in std::env::vars_os() {
-            let text = name.to_string_lossy().to_uppercase();
-            let is_setting = ["AWS", "RCLONE_", "JFS_"]
-                .iter()
-                .any(|begin| text.starts_with(begin));
-            if is_setting || text.ends_with("_PROXY") {
-                command.env_remove(&name);
-            }
-        }
-        // All keys are given, so no program has a reason to ask the metadata service of a cloud.
-        command.env("AWS_EC2_METADATA_DISABLED", "true");
+        let mut command = foreign_command(self.product.name());
         command.env("GOMEMLIMIT", MEMORY.bytes().to_string());
         command
     }

@@ -16,6 +16,7 @@ use crate::block::{Block, Hit, has_expired};
 use crate::stats::{AtomicCounter, DiskCounters};
 
 use super::DiskConfig;
+use super::codec::BlockCodec;
 use super::files::{DiskFiles, OpenBlockFile};
 use super::format::{self, BlockReadError};
 use super::index::{BlockEntry, BlockFileState, BlockIndex, EvictedBlocks};
@@ -31,6 +32,7 @@ use super::shared_file::SharedFile;
 #[derive(Debug)]
 pub(super) struct BlockDir {
     pub(super) layout: BlockPaths,
+    pub(super) codec: BlockCodec,
     pub(super) files: DiskFiles,
     pub(super) monitor: DiskMonitor,
     pub(super) counters: DiskCounters,
@@ -57,9 +59,11 @@ impl BlockDir {
         // Locked before the scan, which removes damaged files: another process may still use the directory.
         let lock = layout.claim(config.cluster.as_ref())?;
         let started = Instant::now();
-        let found = scan::scan(&layout)?;
+        let codec = BlockCodec(config.key);
+        let found = scan::scan(&layout, &codec)?;
         let blocks = Self {
             layout,
+            codec,
             files: DiskFiles::new(config.faults),
             monitor,
             counters: DiskCounters::default(),
@@ -123,7 +127,7 @@ impl BlockDir {
             return None;
         }
         self.read_file(id, &entry, |file| {
-            format::read(&file, id, entry.len, offset, len)
+            self.codec.read(&file, id, entry.len, offset, len)
         })
     }
 
@@ -132,7 +136,7 @@ impl BlockDir {
     pub(super) fn read_whole(&self, id: &BlockId) -> Option<Block> {
         let entry = self.look_up_readable(id)?;
         let hit = self.read_file(id, &entry, |file| {
-            format::read(&file, id, entry.len, 0, entry.len)
+            self.codec.read(&file, id, entry.len, 0, entry.len)
         })?;
         Some(Block {
             data: hit.data,
@@ -224,7 +228,7 @@ impl BlockDir {
     /// Reserves the space of the block's file, writes the file under `tmp/`, and renames it. Returns the outcome
     /// without counting it.
     fn try_write(&self, id: BlockId, block: &Block) -> Admission {
-        let size = format::footprint(block.data.len());
+        let size = self.codec.footprint(block.data.len());
         // The footer stores the length of a block in 32 bits.
         if size > self.capacity || u32::try_from(block.data.len()).is_err() {
             return Admission::Refused(RefusalReason::TooLarge);
@@ -245,10 +249,13 @@ impl BlockDir {
             return admission;
         }
         let tmp = self.next_tmp_path();
-        let written = format::write(&self.files, &tmp, &id, block).and_then(|()| {
-            self.layout.ensure_parent(&self.files, &id)?;
-            self.publish(&id, &entry, &tmp)
-        });
+        let written = self
+            .codec
+            .write(&self.files, &tmp, &id, block)
+            .and_then(|()| {
+                self.layout.ensure_parent(&self.files, &id)?;
+                self.publish(&id, &entry, &tmp)
+            });
         match written {
             Ok(admission) => {
                 operation.succeeded();

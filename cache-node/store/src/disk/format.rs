@@ -33,7 +33,7 @@ const MAGIC: &[u8; 8] = b"MPBLOCK1";
 const FOOTER_LEN: usize = 40;
 
 /// Unit in bytes in which file systems allocate space.
-const ALLOCATION_UNIT: u64 = 4096;
+pub(super) const ALLOCATION_UNIT: u64 = 4096;
 
 /// The reason why a block could not be read.
 #[derive(Debug)]
@@ -70,10 +70,22 @@ pub(super) fn block_len(file: u64) -> Option<u32> {
 
 /// Writes a block to a new file at `path`, with its policy and expiry time.
 pub(super) fn write(files: &DiskFiles, path: &Path, id: &BlockId, block: &Block) -> io::Result<()> {
+    create(files, path, block, |file| {
+        // Two writes, so that a large block need not be copied to put the footer behind it.
+        file.write(&block.data)?;
+        file.write(&footer(id, block))
+    })
+}
+
+/// Creates the file of `block` with its policy and expiry time, and lets `fill` write the content.
+pub(super) fn create(
+    files: &DiskFiles,
+    path: &Path,
+    block: &Block,
+    fill: impl FnOnce(&mut OpenBlockFile<'_>) -> io::Result<()>,
+) -> io::Result<()> {
     let mut file = files.create(path, file_mode(block))?;
-    // Two writes, so that a large block need not be copied to put the footer behind it.
-    file.write(&block.data)?;
-    file.write(&footer(id, block))?;
+    fill(&mut file)?;
     match block.expires_at {
         // With the mount option `relatime` the kernel does not change an access time that lies in the future.
         Some(expires_at) => file.set_accessed(expires_at),
@@ -226,7 +238,7 @@ pub(super) fn read_checksums(
 }
 
 /// Reads exactly `len` bytes at `offset`. A shorter file counts as damaged.
-fn read_exact(
+pub(super) fn read_exact(
     file: &OpenBlockFile<'_>,
     offset: u64,
     len: usize,

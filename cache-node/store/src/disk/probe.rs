@@ -83,7 +83,7 @@ impl BlockDir {
     /// Creates and locks the directory again, and adds the blocks in it to the index.
     fn reopen_dir(&self) -> Result<DirLock, DiskError> {
         let lock = self.layout.claim(self.cluster.as_ref())?;
-        self.add_found(scan::scan(&self.layout)?);
+        self.add_found(scan::scan(&self.layout, &self.codec)?);
         Ok(lock)
     }
 

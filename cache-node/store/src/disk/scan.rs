@@ -9,6 +9,7 @@ use millpond_disk::DiskError;
 use millpond_proto::BlockId;
 use tracing::warn;
 
+use super::codec::BlockCodec;
 use super::format;
 use super::layout::BlockPaths;
 use crate::policy::Policy;
@@ -28,9 +29,10 @@ pub(super) struct FoundBlock {
 }
 
 /// Returns all block files, oldest first. Does not read their content, which is verified when it is read. Removes files
-/// whose length no block has.
-pub(super) fn scan(layout: &BlockPaths) -> Result<Vec<FoundBlock>, DiskError> {
-    let mut found = layout.dir().scan(|fan| scan_fan(layout, fan))?;
+/// whose length no block has, and all files if they have another key.
+pub(super) fn scan(layout: &BlockPaths, codec: &BlockCodec) -> Result<Vec<FoundBlock>, DiskError> {
+    codec.adopt(layout.dir())?;
+    let mut found = layout.dir().scan(|fan| scan_fan(layout, codec, fan))?;
     // The index evicts the blocks first that were added first.
     found.sort_unstable_by_key(|f| (f.written_at, f.id));
     Ok(found)
@@ -47,7 +49,7 @@ pub(super) fn block_ids(fan: &Path) -> io::Result<Vec<BlockId>> {
 
 /// Returns the block files below `fan`, one of the 256 top-level directories. Removes files whose length no block has,
 /// and those in the wrong directory.
-fn scan_fan(layout: &BlockPaths, fan: &Path) -> io::Result<Vec<FoundBlock>> {
+fn scan_fan(layout: &BlockPaths, codec: &BlockCodec, fan: &Path) -> io::Result<Vec<FoundBlock>> {
     let mut found = Vec::new();
     for dir in list(fan)? {
         for file in list(&dir)? {
@@ -56,13 +58,13 @@ fn scan_fan(layout: &BlockPaths, fan: &Path) -> io::Result<Vec<FoundBlock>> {
                 continue;
             };
             let metadata = fs::metadata(&file)?;
-            let len = format::block_len(metadata.len());
+            let len = codec.block_len(metadata.len());
             match len {
                 // In another directory the block would never be found by its id.
                 Some(len) if layout.block_path(&id) == file => found.push(FoundBlock {
                     id,
                     len,
-                    size: format::footprint(len as usize),
+                    size: codec.footprint(len as usize),
                     policy: format::policy_of(&metadata),
                     expires_at: format::expiry_of(&metadata),
                     written_at: metadata.modified()?,

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use super::DiskTier;
 use super::block_dir::BlockDir;
 use super::files::{DiskFiles, is_in_memory};
-use super::format::{self, BlockReadError};
+use super::format::BlockReadError;
 use super::monitor::DiskAccess;
 use super::scan;
 
@@ -184,7 +184,7 @@ impl BlockDir {
         let path = self.layout.block_path(id);
         let file = self.files.open(&path)?;
         let was_in_memory = is_in_memory(file.file(), 0);
-        let verified = format::verify(&file, id, read);
+        let verified = self.codec.verify(&file, id, read);
         if !was_in_memory {
             // The file was not cached before, so no reader needs it in memory. The scrub must not displace what readers
             // use.

@@ -53,12 +53,15 @@ pub struct FileRange {
 impl DiskTier {
     /// Opens the file of a block and counts that as a use.
     ///
-    /// Returns `None` if the tier lacks the block, the disk does not answer in time, or the stored checksums are
+    /// Returns `None` if the tier lacks the block or encrypts it, the disk does not answer in time, or the stored checksums are
     /// damaged. A damaged block is dropped and counted.
     ///
     /// # Cancel safety
     /// Safe. An operation that has started continues in the background.
     pub async fn open_file(&self, id: &BlockId) -> Option<SharedFile> {
+        if !self.inner.blocks.codec.is_plain() {
+            return None;
+        }
         self.read_in_time(id, |blocks, id| blocks.open_file(id))
             .await
     }
@@ -80,7 +83,7 @@ impl DiskTier {
         must_be_cached: bool,
     ) -> Option<FileRange> {
         // The end is checked later, because it may be that of the block.
-        if len == 0 || !offset.is_multiple_of(PAGE_SIZE) {
+        if len == 0 || !offset.is_multiple_of(PAGE_SIZE) || !self.inner.blocks.codec.is_plain() {
             return None;
         }
         let opened = match self.inner.blocks.reopen_range(id, offset, len) {

@@ -205,7 +205,12 @@ fn new_ring(commands: usize) -> io::Result<IoUring<Entry128>> {
 /// # Errors
 /// If not, as in many containers.
 pub(super) fn check_right() -> io::Result<()> {
-    new_ring(1).map(drop)
+    // A filter of system calls may allow rings and still refuse their use.
+    let mut ring = new_ring(1)?;
+    // SAFETY: the command has no buffers.
+    unsafe { ring.submission().push(&opcode::Nop::new().build().into()) }
+        .map_err(io::Error::other)?;
+    ring.submit_and_wait(1).map(drop)
 }
 
 /// Tells the kernel that the queues of the mount of `connection` will not be served, by offering a

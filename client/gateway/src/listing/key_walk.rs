@@ -153,7 +153,7 @@ impl KeyWalk {
                 Err(error) if !keys.is_empty() && is_missing(&error) => return Ok(None),
                 Err(error) => return Err(error),
             };
-            for entry in page.entries().iter().filter(|entry| is_listed(&entry.attr)) {
+            for entry in page.entries().iter().filter(|entry| is_listed(entry)) {
                 is_empty = false;
                 key.truncate(keys.len());
                 key.push_str(&entry.name);

@@ -53,20 +53,20 @@ async fn without_keys_a_gateway_serves_unsigned_requests_of_this_host() {
         "content"
     );
     let signed = client.request("GET", "/lake/k", "", &[], b"").await;
-    assert!(signed.text().contains("--keys FILE"), "{}", signed.text());
+    assert!(signed.text().contains("--role s3"), "{}", signed.text());
     gateway.shutdown().await;
 
     // Checked before the address is used, which is one for documentation.
     let listen = SocketAddr::from(([192, 0, 2, 1], 9000));
     let keys = || Some(AccessKeys::parse("A:1").unwrap());
-    for (keys, remedy) in [(None, "--keys"), (keys(), "--insecure-plaintext")] {
+    for keys in [None, keys()] {
         let options = GatewayOptions {
             listen,
             keys,
             ..open.clone()
         };
         let error = options.check().unwrap_err().to_string();
-        assert!(error.contains(remedy), "{error}");
+        assert!(error.contains("--insecure-plaintext"), "{error}");
     }
     cluster.end().await;
 }

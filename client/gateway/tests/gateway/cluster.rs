@@ -152,6 +152,7 @@ fn node_config(dir: &TempDir, coordinators: &[String]) -> NodeConfig {
         advertise: None,
         admin: None,
         memory: Size::mib(64),
+        encrypt_disks: false,
         scrub_rate: Size(0),
         zone: String::new(),
         weight: None,

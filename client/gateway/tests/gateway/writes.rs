@@ -77,8 +77,8 @@ async fn a_damaged_or_conflicting_object_is_not_stored() {
         "BadDigest",
     )
     .await;
-    refused("/lake/k", &[("x-amz-meta-a", "b")], "NotImplemented").await;
-    refused("/lake/k", &[("if-none-match", "*")], "NotImplemented").await;
+    refused("/lake/k", &[("x-amz-acl", "public-read")], "NotImplemented").await;
+    refused("/lake/d/x", &[("if-none-match", "*")], "PreconditionFailed").await;
     refused("/lake/d", &[], "InvalidRequest").await;
     refused("/lake/d/x/y", &[], "InvalidRequest").await;
     refused("/lake/a//b", &[], "InvalidArgument").await;

@@ -48,33 +48,70 @@ impl ChangeService {
         self: &Arc<Self>,
         path: &str,
         attributes: &Attributes,
+        condition: &Condition,
         source: &S,
     ) -> Result<Attr, S::Error> {
         // The bytes are already in one place, so staging them would only write them to disk once more.
+        let target = self.target_to_send(path, condition).await?;
+        let sent = self
+            .send_to_store(&target, attributes, condition, source)
+            .await;
+        self.announce_sent(&target, sent).await
+    }
+
+    /// Returns the target for a file at `path`, if one can be sent there under `condition`.
+    pub(super) async fn target_to_send(
+        self: &Arc<Self>,
+        path: &str,
+        condition: &Condition,
+    ) -> Result<Target, ClientError> {
         let path = namespace::normalize(path)?;
         let target = self.existing_target("write", path).await?;
         check_name(&target).await?;
         self.check_no_draft("write", path)?;
+        if *condition != Condition::Any {
+            // Some stores ignore conditions. Their driver then checks them itself, once it knows.
+            target.ufs.find_conditions().await?;
+        }
+        Ok(target)
+    }
+
+    /// Sends `source` to the store, and tells nobody of the new file.
+    pub(super) async fn send_to_store<S: UploadSource>(
+        &self,
+        target: &Target,
+        attributes: &Attributes,
+        condition: &Condition,
+        source: &S,
+    ) -> Result<Metadata, S::Error> {
         let rules = &target.abilities.parts;
         if source.size() > rules.object {
-            return Err(ClientError::refused("write", path, Refusal::TooLarge).into());
+            return Err(ClientError::refused("write", &target.path, Refusal::TooLarge).into());
         }
-        let sent = match source.size() <= parts::FIRST.min(rules.max) {
-            true => self.put_whole(&target, attributes, source).await,
-            false => self.upload_whole(&target, attributes, source).await,
-        };
-        let changes = entry_changes(&target);
-        let metadata = match sent {
-            Ok(metadata) => metadata,
-            Err(error) => {
-                self.metadata.announce(&changes, None).await;
-                return Err(error);
+        match source.size() <= parts::FIRST.min(rules.max) {
+            true => self.put_whole(target, attributes, condition, source).await,
+            false => {
+                self.upload_whole(target, attributes, condition, source)
+                    .await
             }
-        };
-        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
-        let known = Some((path, Arc::new(attr.clone())));
-        self.metadata.announce(&changes, known).await;
-        Ok(attr)
+        }
+    }
+
+    /// Announces that the file at `target` was replaced, or after an error may have been. Returns its attributes.
+    pub(super) async fn announce_sent<E>(
+        &self,
+        target: &Target,
+        sent: Result<Metadata, E>,
+    ) -> Result<Attr, E> {
+        let attr = sent.map(|metadata| {
+            Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below)
+        });
+        let known = attr
+            .as_ref()
+            .ok()
+            .map(|attr| (&*target.path, Arc::new(attr.clone())));
+        self.metadata.announce(&entry_changes(target), known).await;
+        attr
     }
 
     /// Sends a short file with one request.
@@ -82,6 +119,7 @@ impl ChangeService {
         &self,
         target: &Target,
         attributes: &Attributes,
+        condition: &Condition,
         source: &S,
     ) -> Result<Metadata, S::Error> {
         let size = source.size();
@@ -90,9 +128,7 @@ impl ChangeService {
             let data = source.read(0..size).await?;
             // A put is visible at once, so this is the last moment at which a mixed file can be stopped.
             source.check().await?;
-            let put = target
-                .ufs
-                .put(&target.below, data, attributes, &Condition::Any);
+            let put = target.ufs.put(&target.below, data, attributes, condition);
             let metadata = put.await.map_err(store_error::<S>)?;
             source.sent(size);
             Ok(metadata)
@@ -108,13 +144,14 @@ impl ChangeService {
         &self,
         target: &Target,
         attributes: &Attributes,
+        condition: &Condition,
         source: &S,
     ) -> Result<Metadata, S::Error> {
         let upload = target.ufs.upload(&target.below, attributes).await;
         let upload = upload.map_err(store_error::<S>)?;
         let cut = PartLayout::for_size(&target.abilities.parts, source.size());
         let sent = tokio::select! {
-            sent = self.send_parts(&*upload, cut, source) => sent,
+            sent = self.send_parts(&*upload, cut, condition, source) => sent,
             why = source.given_up() => Err(why),
         };
         if sent.is_err() {
@@ -128,6 +165,7 @@ impl ChangeService {
         &self,
         upload: &dyn Upload,
         cut: PartLayout,
+        condition: &Condition,
         source: &S,
     ) -> Result<Metadata, S::Error> {
         let size = source.size();
@@ -143,7 +181,7 @@ impl ChangeService {
         });
         parts.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
         source.check().await?;
-        let completed = upload.complete(size, &Condition::Any).await;
+        let completed = upload.complete(size, condition).await;
         completed.map_err(store_error::<S>)
     }
 }

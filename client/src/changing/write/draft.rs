@@ -176,7 +176,8 @@ impl Draft {
                 sending: None,
                 is_upload_starting: false,
                 early_upload_failed: false,
-                keeps_holes: target.abilities.local_files,
+                // Encrypted and compressed files have no holes, and their stores copy no parts.
+                keeps_holes: target.abilities.local_files && target.abilities.copy_parts,
                 rules: target.abilities.parts,
                 writers: 0,
                 left_open: false,

@@ -157,7 +157,7 @@ impl TryFrom<pb::MountResponse> for MountResult {
 /// The properties of a join token that is to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenRequest {
-    /// The role that the token gives to a process: `node`, `client`, `operator` or `viewer`.
+    /// The role that the token gives to a process: `node`, `client`, `operator`, `viewer` or `s3`.
     pub role: String,
     /// Lifetime of the token.
     pub ttl: Duration,
@@ -167,6 +167,8 @@ pub struct TokenRequest {
     pub mounts: Vec<String>,
     /// True if clients with this token get no credentials of stores, and reach them through the cache nodes.
     pub nodes_only: bool,
+    /// True if an access key cannot change anything.
+    pub read_only: bool,
 }
 
 impl TokenRequest {
@@ -178,6 +180,7 @@ impl TokenRequest {
             uses: None,
             mounts: Vec::new(),
             nodes_only: false,
+            read_only: false,
         }
     }
 }
@@ -280,7 +283,7 @@ impl From<NodeUpdate> for pb::change_node_request::Change {
 pub struct TokenInfo {
     /// Public id of the token.
     pub id: String,
-    /// The role that the token gives to a process: `node`, `client`, `operator` or `viewer`.
+    /// The role that the token gives to a process: `node`, `client`, `operator`, `viewer` or `s3`.
     pub role: String,
     /// End of the token's lifetime.
     pub expires: std::time::SystemTime,
@@ -290,6 +293,8 @@ pub struct TokenInfo {
     pub mounts: Vec<String>,
     /// True if clients with this token get no credentials of stores.
     pub nodes_only: bool,
+    /// True if an access key cannot change anything.
+    pub read_only: bool,
 }
 
 impl From<pb::Token> for TokenInfo {
@@ -301,6 +306,7 @@ impl From<pb::Token> for TokenInfo {
             uses_left: token.uses_left,
             mounts: token.mounts,
             nodes_only: token.nodes_only,
+            read_only: token.read_only,
         }
     }
 }

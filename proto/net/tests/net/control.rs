@@ -196,6 +196,17 @@ impl pb::control_server::Control for Service {
         Err(Status::unimplemented("not asked for here"))
     }
 
+    async fn list_access_keys(
+        &self,
+        _: Request<pb::ListAccessKeysRequest>,
+    ) -> Reply<pb::ListAccessKeysResponse> {
+        Err(Status::unimplemented("not asked for here"))
+    }
+
+    async fn disk_key(&self, _: Request<pb::DiskKeyRequest>) -> Reply<pb::DiskKeyResponse> {
+        Err(Status::unimplemented("not asked for here"))
+    }
+
     async fn revoke_certificates(
         &self,
         _: Request<pb::RevokeCertificatesRequest>,

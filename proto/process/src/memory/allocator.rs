@@ -72,6 +72,11 @@ pub fn trim() {
     if let Some(pages) = huge_pages::reserved() {
         pages.release();
     }
+    trim_heap();
+}
+
+/// Returns the free memory in glibc's arenas to the system. Allocates nothing.
+pub(super) fn trim_heap() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: malloc_trim takes the allocator's own locks and has no preconditions.
     unsafe {

@@ -9,7 +9,8 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
-use super::huge_pages;
+use super::holes::HeapHoles;
+use super::{allocator, huge_pages};
 
 /// Allocations of at least this many bytes are aligned to [`ALIGNMENT`].
 // glibc may give them a mapping of their own, and place them 16 bytes behind its first page. AMD's processors copy from
@@ -39,6 +40,8 @@ const STEP: usize = 32 << 10;
 
 /// The most buffers that are kept.
 const MAX_KEPT: usize = 8;
+
+static HOLES: HeapHoles = HeapHoles::new();
 
 #[global_allocator]
 static ALLOCATOR: Recycler = Recycler {
@@ -89,6 +92,13 @@ impl Recycler {
         // Otherwise buffers of sizes that nobody needs any more would stay for ever.
         let number = self.next_replaced.fetch_add(1, Ordering::Relaxed) % MAX_KEPT;
         address_of(self.freed[number].swap(free, Ordering::AcqRel))
+    }
+}
+
+/// Counts a new buffer of `size` bytes, and trims the heap if that is due.
+fn count_new(size: usize) {
+    if HOLES.count_new(size) {
+        allocator::trim_heap();
     }
 }
 
@@ -143,6 +153,7 @@ unsafe impl GlobalAlloc for Recycler {
     /// Returns a kept buffer of this size if there is one. Otherwise allocates new memory, which is aligned if it is
     /// large.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count_new(layout.size());
         if let Some(buffer) = huge_pages::allocate(layout) {
             return buffer;
         }
@@ -163,6 +174,7 @@ unsafe impl GlobalAlloc for Recycler {
             // SAFETY: the caller promises that this is the buffer's layout, and gives the buffer up.
             return unsafe { pages.free(buffer, layout.size()) };
         }
+        HOLES.count_freed(layout.size());
         let unneeded = match kept_steps(layout.size()) {
             Some(steps) => self.keep(buffer, steps),
             None => buffer,
@@ -175,6 +187,7 @@ unsafe impl GlobalAlloc for Recycler {
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         if !(LARGE..=MAX_ALIGNED_ZEROS).contains(&layout.size()) {
+            count_new(layout.size());
             // SAFETY: as above.
             return unsafe { System.alloc_zeroed(layout) };
         }
@@ -191,6 +204,8 @@ unsafe impl GlobalAlloc for Recycler {
     unsafe fn realloc(&self, buffer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // The system keeps the place in its page of a buffer with a mapping of its own, and gives any place to others.
         if (size < LARGE || layout.size() >= MAPPED) && huge_pages::owner_of(buffer).is_none() {
+            HOLES.count_freed(layout.size());
+            count_new(size);
             // SAFETY: as above.
             return unsafe { System.realloc(buffer, layout, room(size)) };
         }

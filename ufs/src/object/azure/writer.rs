@@ -16,9 +16,12 @@ use object_store::azure::{AzureCredential, AzureCredentialProvider};
 use reqwest::Method;
 
 use crate::error::{UfsError, UfsOp};
+use crate::object::azure::metadata_names;
 use crate::object::azure::upload::AzureUpload;
-use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads};
+use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend};
 use crate::object::client::{FailedRequest, SignedClient, StoreAnswer, StoreRequest};
+use crate::object::tags_to_header;
+use crate::object_call::ObjectTags;
 use crate::write::{Abilities, Condition, PartRules, Upload};
 
 /// Describes and changes the blobs of one container.
@@ -117,6 +120,10 @@ impl AzureWriter {
             .client
             .parse_object(op, key, answer, &SYSTEM_HEADERS, USER_PREFIX);
         let (object, mut extra) = found?;
+        let user = extra.user.into_iter();
+        extra.user = user
+            .map(|(name, value)| (metadata_names::from_stored(name), value))
+            .collect();
         // This blob has no tier of its own, but the default one of the account.
         if answer.header("x-ms-access-tier-inferred") == Some("true") {
             extra.system.remove(TIER);
@@ -217,6 +224,10 @@ impl ObjectWriter for AzureWriter {
         }
     }
 
+    fn tagging(&self) -> Option<&dyn TagBackend> {
+        Some(self)
+    }
+
     async fn describe(&self, key: &str) -> Result<Option<(ObjectMeta, ExtraHeaders)>, UfsError> {
         let op = UfsOp::GetAttributes;
         let Some(answer) = self.head(op, key).await? else {
@@ -235,8 +246,11 @@ impl ObjectWriter for AzureWriter {
         };
         let (_, mut extra) = self.parse_head(op, key, &answer)?;
         if answer.header("x-ms-tag-count").is_some() {
-            let tags = self.client.tags(op, key, ("comp", "tags")).await?;
-            extra.system.insert(TAGS, tags);
+            let tags = self
+                .client
+                .read_tags(tags_request(Method::GET, op, key))
+                .await?;
+            extra.system.insert(TAGS, tags_to_header(&tags));
         }
         Ok(Some(extra))
     }
@@ -362,6 +376,33 @@ impl ObjectWriter for AzureWriter {
     }
 }
 
+#[async_trait]
+impl TagBackend for AzureWriter {
+    fn tags_header(&self) -> &'static str {
+        TAGS
+    }
+
+    async fn tags(&self, key: &str, _: Option<&str>) -> Result<ObjectTags, UfsError> {
+        let request = tags_request(Method::GET, UfsOp::GetAttributes, key);
+        self.client.read_tags(request).await
+    }
+
+    async fn set_tags(
+        &self,
+        key: &str,
+        _: Option<&str>,
+        tags: &ObjectTags,
+    ) -> Result<(), UfsError> {
+        let request = tags_request(Method::PUT, UfsOp::SetAttributes, key);
+        self.client.write_tags(request, "Tags", tags).await
+    }
+}
+
+/// Creates a request about the tags of the blob at `key`.
+fn tags_request(method: Method, op: UfsOp, key: &str) -> StoreRequest<'_> {
+    StoreRequest::new(method, op, key).query("comp", "tags")
+}
+
 /// Reports whether an error code is about the container or the account, and not about the blob.
 fn is_about_container(code: &str) -> bool {
     code.starts_with("Container") || code.starts_with("Account")
@@ -384,6 +425,7 @@ pub(super) fn with_extra<'a>(
 /// Adds the headers of a blob's user metadata.
 fn with_user_headers<'a>(mut request: StoreRequest<'a>, extra: &ExtraHeaders) -> StoreRequest<'a> {
     for (name, value) in &extra.user {
+        let name = metadata_names::to_stored(name);
         request = request.header(&format!("{USER_PREFIX}{name}"), value);
     }
     request

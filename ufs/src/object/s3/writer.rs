@@ -18,12 +18,15 @@ use tokio::sync::OnceCell;
 use super::dialect::Dialect;
 use super::missing_features::{MissingFeature, MissingFeatures, may_be_unknown};
 use crate::error::{UfsError, UfsOp};
-use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads};
+use crate::object::backend::{
+    ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend, VersionBackend,
+};
 use crate::object::client::{
     FailedRequest, SignedClient, StoreAnswer, StoreRequest, encode_key, etag_version,
 };
 use crate::object::headers::ContentTypes;
 use crate::object::listing_xml::{element_text, unescape};
+use crate::object::tags_to_header;
 use crate::write::{Abilities, Condition, PartRules, UnfinishedUpload, Upload};
 
 /// Describes and changes the objects of one bucket.
@@ -316,8 +319,11 @@ impl S3Writer {
     ) -> Result<(), UfsError> {
         let count = answer.header("x-amz-tagging-count");
         if count.is_some_and(|count| count != "0") {
-            let tags = self.client.tags(op, key, ("tagging", "")).await?;
-            extra.system.insert("x-amz-tagging", tags);
+            let request = StoreRequest::new(Method::GET, op, key).query("tagging", "");
+            let tags = self.client.read_tags(request).await?;
+            extra
+                .system
+                .insert(self.tags_header(), tags_to_header(&tags));
         }
         Ok(())
     }
@@ -350,6 +356,14 @@ impl ObjectWriter for S3Writer {
             .conditions_found
             .get_or_try_init(|| self.try_conditions(key));
         found.await.copied()
+    }
+
+    fn tagging(&self) -> Option<&dyn TagBackend> {
+        (self.dialect == Dialect::Amazon).then_some(self)
+    }
+
+    fn versions(&self) -> Option<&dyn VersionBackend> {
+        (self.dialect == Dialect::Amazon).then_some(self)
     }
 
     fn caveat(&self) -> Option<&'static str> {

@@ -18,6 +18,7 @@ use millpond_ufs::{Ufs, UfsContext, open};
 
 use super::super::support::text_map;
 use super::azurite::Azurite;
+pub(super) use super::encoded_stores::{compressed, encrypted, sealed_local, sealed_s3};
 use super::web::Web;
 
 /// Prefix of the keys that the mounts of the suite show.
@@ -42,6 +43,11 @@ pub(crate) trait Store: Send + Sync {
     /// Reports whether a name can have a backslash.
     fn keeps_backslashes(&self) -> bool {
         true
+    }
+
+    /// Reports whether names are encrypted. They are shorter then, and errors name the stored object.
+    fn encrypts_names(&self) -> bool {
+        self.options().contains_key("encrypt_names")
     }
 
     /// Reports whether unfinished uploads are listed. In other stores they disappear by themselves.

@@ -62,7 +62,10 @@ pub(crate) async fn missing_paths_are_not_found(store: &dyn Store) {
     let error = ufs.stat("file/below").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
     assert!(error.to_string().starts_with("cannot stat "), "{error}");
-    assert!(error.uri().ends_with("file/below"), "{error}");
+    assert!(
+        store.encrypts_names() || error.uri().ends_with("file/below"),
+        "{error}"
+    );
 }
 
 /// A read of a replaced version is `Stale`, even if the new one has the same size. The new one can
@@ -96,7 +99,7 @@ pub(crate) async fn a_deleted_file_is_not_found(store: &dyn Store) {
 /// Names are never encoded, decoded, trimmed or normalised.
 pub(crate) async fn odd_names_are_kept_byte_for_byte(store: &dyn Store) {
     let ufs = store.ufs().await;
-    let mut names = odd_names();
+    let mut names = odd_names(if store.encrypts_names() { 175 } else { 255 });
     names.retain(|name| store.keeps_backslashes() || !name.contains('\\'));
     for (index, name) in names.iter().enumerate() {
         store.put(&format!("odd/{name}"), &pattern(index + 1));
@@ -299,7 +302,7 @@ pub(crate) async fn object_uris_are_the_same_through_two_mounts(store: &dyn Stor
     assert_ne!(whole.object_uri("a/b/c"), part.object_uri("d"));
 }
 
-fn odd_names() -> Vec<String> {
+fn odd_names(longest: usize) -> Vec<String> {
     let mut names: Vec<String> = [
         " ",
         " leading and trailing ",
@@ -323,8 +326,8 @@ fn odd_names() -> Vec<String> {
     ]
     .map(str::to_owned)
     .to_vec();
-    names.push("y".repeat(255));
-    names.push("é".repeat(127));
+    names.push("y".repeat(longest));
+    names.push("é".repeat(longest / 2));
     names
 }
 

@@ -5,11 +5,13 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
+use millpond_ufs::object_call::{ObjectCall, ObjectHeaders, ObjectInfo};
 use millpond_ufs::{
-    AttributeChange, Attributes, Condition, EntryKind, RenameMode, Ufs, UfsError, UnfinishedUpload,
-    read_to_bytes,
+    AttributeChange, Attributes, Condition, EntryKind, RenameMode, Ufs, UfsEntry, UfsError,
+    UnfinishedUpload, read_to_bytes,
 };
 
+use super::super::support::text_map;
 use super::stores::Store;
 use super::suite::pattern;
 
@@ -325,8 +327,17 @@ async fn read(ufs: &dyn Ufs, path: &str) -> Vec<u8> {
 }
 
 async fn names(ufs: &dyn Ufs, dir: &str) -> Vec<String> {
-    let entries = ufs.list(dir).try_concat().await.unwrap();
-    entries.into_iter().map(|entry| entry.name).collect()
+    sorted_entries(ufs, dir)
+        .await
+        .into_iter()
+        .map(|entry| entry.name)
+        .collect()
+}
+
+async fn sorted_entries(ufs: &dyn Ufs, dir: &str) -> Vec<UfsEntry> {
+    let mut entries = ufs.list(dir).try_concat().await.unwrap();
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    entries
 }
 
 async fn unfinished(ufs: &dyn Ufs) -> Vec<String> {
@@ -405,7 +416,7 @@ pub(crate) async fn attributes_and_links_are_kept(store: &dyn Store) {
     ufs.rename("l", "link", RenameMode::NoReplace)
         .await
         .unwrap();
-    let entries = ufs.list("").try_concat().await.unwrap();
+    let entries = sorted_entries(&*ufs, "").await;
     let shown: Vec<_> = entries
         .iter()
         .map(|entry| (&*entry.name, entry.metadata.kind, entry.metadata.mode))
@@ -431,4 +442,52 @@ pub(crate) async fn attributes_and_links_are_kept(store: &dyn Store) {
         assert_eq!(ufs.stat("renamed").await.unwrap().atime, Some(time(5)));
     }
     assert_eq!(ufs.read_link("link").await.unwrap(), "d/no where");
+}
+
+/// The headers and user metadata of a file stay with it and its copies, until others are given.
+pub(crate) async fn headers_are_kept_by_puts_uploads_and_copies(store: &dyn Store) {
+    let ufs = store.ufs().await;
+    let headers = ObjectHeaders {
+        standard: text_map(&[
+            ("content-type", "text/x-own"),
+            ("cache-control", "no-store"),
+        ]),
+        user: text_map(&[("trained-by", "team a")]),
+        ..ObjectHeaders::default()
+    };
+    let given = Attributes {
+        headers: Some(Box::new(headers.clone())),
+        ..Attributes::default()
+    };
+    ufs.put("put", "data".into(), &given, &Condition::Any)
+        .await
+        .unwrap();
+    let upload = ufs.upload("uploaded", &given).await.unwrap();
+    upload.part(0, 0, "data".into()).await.unwrap();
+    upload.complete(4, &Condition::Any).await.unwrap();
+    ufs.copy("put", "copied", &Condition::Any).await.unwrap();
+    let describe = async |path| {
+        ObjectInfo::try_from(
+            ufs.object_call(path, &ObjectCall::Describe(None))
+                .await
+                .unwrap(),
+        )
+        .unwrap()
+    };
+    for path in ["put", "uploaded", "copied"] {
+        let info = describe(path).await;
+        assert_eq!(info.headers, headers, "{path}");
+        assert_eq!(
+            (info.metadata.size, info.metadata.version.unwrap()),
+            stat(&*ufs, path).await
+        );
+    }
+    let empty = Attributes {
+        headers: Some(Box::default()),
+        ..given
+    };
+    ufs.put("put", "other".into(), &empty, &Condition::Any)
+        .await
+        .unwrap();
+    assert!(describe("put").await.headers.user.is_empty());
 }

@@ -22,7 +22,7 @@ fn headers() -> ObjectHeaders {
         content_language: Some("de".into()),
         expires: None,
         storage_class: Some("STANDARD_IA".into()),
-        tagging: Some("team=a+b".into()),
+        tagging: Some("team=a%20b".into()),
     }
 }
 

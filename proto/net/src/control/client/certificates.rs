@@ -1,10 +1,12 @@
-//! Calls for join tokens and certificates.
+//! Calls for tokens, keys and certificates.
 
 use futures::future::BoxFuture;
+use millpond_proto::NodeId;
 use millpond_proto::wire::pb;
 
 use super::ControlClient;
 use crate::NetError;
+use crate::control::AccessKeyList;
 use crate::control::types::{CertifyReply, TokenInfo, TokenRequest};
 
 impl ControlClient {
@@ -46,6 +48,7 @@ impl ControlClient {
                 uses: token.uses.unwrap_or(0),
                 mounts: token.mounts,
                 nodes_only: token.nodes_only,
+                read_only: token.read_only,
             };
             let response = self
                 .call("create token", request, |mut stub, request| async move {
@@ -70,6 +73,41 @@ impl ControlClient {
                 )
                 .await?;
             Ok(response.tokens.into_iter().map(Into::into).collect())
+        })
+    }
+
+    /// Returns the access keys that a gateway with this client's certificate accepts.
+    ///
+    /// # Errors
+    /// `Denied`; `Unavailable`; `Unsupported` from a coordinator of an earlier release.
+    pub fn access_keys(&self) -> BoxFuture<'_, Result<AccessKeyList, NetError>> {
+        Box::pin(async move {
+            let response = self
+                .call(
+                    "list access keys",
+                    pb::ListAccessKeysRequest {},
+                    |mut stub, request| async move { stub.list_access_keys(request).await },
+                )
+                .await?;
+            Ok(response.into())
+        })
+    }
+
+    /// Returns the key with which `node`, the caller, encrypts its disks.
+    ///
+    /// # Errors
+    /// `Denied`; `Unavailable`; `Unsupported` if a coordinator runs an earlier release.
+    pub fn disk_key(&self, node: NodeId) -> BoxFuture<'_, Result<Vec<u8>, NetError>> {
+        Box::pin(async move {
+            let request = pb::DiskKeyRequest { node_id: node.0 };
+            let response = self
+                .call(
+                    "get the disk key",
+                    request,
+                    |mut stub, request| async move { stub.disk_key(request).await },
+                )
+                .await?;
+            Ok(response.key)
         })
     }
 

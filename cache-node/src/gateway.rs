@@ -1,0 +1,129 @@
+//! Runs an S3 gateway in the process of a node. It is an ordinary client of the cluster, and shares nothing with the node.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt as _;
+
+use anyhow::Context as _;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use millpond_client::{ClientConfig, FileSystem};
+use millpond_gateway::{Buckets, CertificateFiles, GatewayError, GatewayOptions, GatewayServer};
+use millpond_net::tls::TlsIdentity;
+use millpond_process::{UsageError, shared_registry};
+
+use crate::config::{NodeConfig, NodeSettings};
+use crate::node::{self, Ready};
+
+/// Subdirectory of the data directory with the gateway's state.
+const STATE_DIR: &str = "gateway";
+
+/// Returns the checked settings of the gateway; `None` if the node has none.
+pub(crate) fn options(settings: &NodeSettings) -> Result<Option<GatewayOptions>, UsageError> {
+    let certificate = match (
+        settings.s3_tls_certificate.clone(),
+        settings.s3_tls_key.clone(),
+    ) {
+        (Some(certificate), Some(key)) if settings.s3_listen.is_some() => {
+            Some(CertificateFiles { certificate, key })
+        }
+        (None, None) => None,
+        _ => {
+            return Err(UsageError::new(
+                "--s3-tls-certificate and --s3-tls-key need each other and --s3-listen",
+            ));
+        }
+    };
+    let Some(listen) = settings.s3_listen else {
+        return Ok(None);
+    };
+    let options = GatewayOptions {
+        listen,
+        buckets: Buckets::default(),
+        keys: None,
+        certificate,
+        insecure_plaintext: settings.insecure_plaintext,
+        staging_dir: settings.data_dir.join(STATE_DIR).join("staging"),
+    };
+    options
+        .check()
+        .map_err(|error| UsageError(with_node_flags(&error)))?;
+    Ok(Some(options))
+}
+
+/// Runs a node and its gateway until `stop` is cancelled or one of them fails. Calls `on_ready` when both serve.
+pub(crate) async fn run_with_node(
+    config: NodeConfig,
+    options: GatewayOptions,
+    stop: CancellationToken,
+    on_ready: impl FnOnce(Ready, SocketAddr),
+) -> anyhow::Result<()> {
+    let (stop_gateway, stop_node) = (stop.child_token(), CancellationToken::new());
+    let (report_ready, ready) = oneshot::channel();
+    let node = async {
+        let _end_gateway = stop_gateway.drop_guard_ref();
+        node::run(config.clone(), stop_node.clone(), |ready| {
+            _ = report_ready.send(ready)
+        })
+        .await
+    };
+    let gateway = async {
+        // The node stops second, because the gateway's last requests read from it.
+        let _end_node = stop_node.drop_guard_ref();
+        let Some(Ok(ready)) = stop_gateway.run_until_cancelled(ready).await else {
+            return Ok(());
+        };
+        serve(&config, options, &stop_gateway, |addr| {
+            on_ready(ready, addr)
+        })
+        .await
+    };
+    let (node, gateway) = tokio::join!(node, gateway);
+    node.and(gateway)
+}
+
+/// Joins the cluster as a client, and serves its files until `stop` is cancelled.
+async fn serve(
+    node: &NodeConfig,
+    options: GatewayOptions,
+    stop: &CancellationToken,
+    on_ready: impl FnOnce(SocketAddr),
+) -> anyhow::Result<()> {
+    let state_dir = node.data_dir.join(STATE_DIR);
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&state_dir)?;
+    // The client exchanges this copy of the node's certificate for one of its own, so it needs no token.
+    let identity = TlsIdentity::load(&node.data_dir)?.context("the node has no certificate")?;
+    identity.save(&state_dir)?;
+    let config = ClientConfig {
+        coordinators: node.coordinators.clone(),
+        state_dir,
+        transport: node.transport,
+        zone: node.zone.clone(),
+        ..ClientConfig::default()
+    };
+    // The node's registry has store metrics of the same names.
+    let fs = FileSystem::connect(config, &shared_registry()).await?;
+    let served = async {
+        let server = GatewayServer::start(fs.clone(), options).await;
+        let server = server.map_err(|error| anyhow::anyhow!(with_node_flags(&error)))?;
+        on_ready(server.addr());
+        stop.cancelled().await;
+        server.shutdown().await;
+        Ok(())
+    };
+    let served = served.await;
+    fs.shutdown().await;
+    served
+}
+
+/// Returns the message of `error` with the flags of `cache-node` in place of those of `millpond gateway`.
+fn with_node_flags(error: &GatewayError) -> String {
+    let message = millpond_proto::error::error_chain(error);
+    message
+        .replace("--tls-", "--s3-tls-")
+        .replace("--listen", "--s3-listen")
+        .replace("--staging-dir", "--data-dir")
+}

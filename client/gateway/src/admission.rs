@@ -1,0 +1,206 @@
+//! Finds the access key of a request, and with it the request's rights.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use hyper::header::{AUTHORIZATION, DATE, HOST, ORIGIN};
+use hyper::http::uri::Authority;
+use hyper::{HeaderMap, Method};
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::{S3Error, S3ErrorCode, S3Result};
+use subtle::ConstantTimeEq as _;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc2822;
+
+use crate::access::AccessKeys;
+use crate::cluster_keys::ClusterKeys;
+use crate::headers::header_text;
+use crate::rights::{NEEDS_KEY, Rights, denied};
+
+/// Largest difference between the clocks of a client and the gateway, as in S3.
+const CLOCK_SKEW: time::Duration = time::Duration::minutes(15);
+
+/// The keys that a gateway accepts. Clones share them.
+#[derive(Debug, Clone)]
+pub(crate) struct Admission {
+    /// The gateway's own keys, which may do everything.
+    pub(crate) own: Option<AccessKeys>,
+    pub(crate) cluster: Arc<ClusterKeys>,
+    /// True if only this host reaches the gateway.
+    pub(crate) is_loopback: bool,
+}
+
+impl Admission {
+    /// Returns the rights of a request with `headers` that has proved to hold the access key `id`, or has none.
+    pub(crate) fn rights(&self, id: Option<&str>, headers: &HeaderMap) -> Rights {
+        match id {
+            None if self.is_loopback && !self.has_keys() && is_of_local_program(headers) => {
+                Rights::ALL
+            }
+            None => Rights::Anonymous,
+            Some(id) if self.own_secret(id).is_some() => Rights::ALL,
+            Some(id) => {
+                let rights = self.cluster.with_key(id, |key| Rights::Key {
+                    paths: key.paths.clone(),
+                    read_only: key.read_only,
+                });
+                rights.unwrap_or(Rights::Anonymous)
+            }
+        }
+    }
+
+    /// Returns the rights of a request that shows its key as a bearer token or by basic authentication.
+    ///
+    /// # Errors
+    /// `InvalidAccessKeyId`.
+    pub(crate) async fn rights_by_token(&self, headers: &HeaderMap) -> S3Result<Rights> {
+        let Some(value) = header_text(headers, AUTHORIZATION) else {
+            return Ok(self.rights(None, headers));
+        };
+        let wrong =
+            || unknown_key("The key is wrong. Send `Authorization: Bearer ACCESS_KEY:SECRET_KEY`.");
+        let token = token_in(value).ok_or_else(wrong)?;
+        let (id, shown) = token.split_once(':').ok_or_else(wrong)?;
+        let secret = self.get_secret_key(id).await?;
+        match secret.expose().as_bytes().ct_eq(shown.as_bytes()).into() {
+            true => Ok(self.rights(Some(id), headers)),
+            false => Err(wrong()),
+        }
+    }
+
+    /// Reports whether the gateway has keys of its own, or the cluster ever had one.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.own.is_some() || self.cluster.are_required()
+    }
+
+    fn own_secret(&self, id: &str) -> Option<SecretKey> {
+        self.own.as_ref()?.secret(id)
+    }
+}
+
+#[async_trait]
+impl S3Auth for Admission {
+    async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+        let of_cluster = || {
+            self.cluster
+                .with_key(id, |key| SecretKey::from(&*key.secret))
+        };
+        if let Some(secret) = self.own_secret(id).or_else(of_cluster) {
+            return Ok(secret);
+        }
+        self.cluster.wait_for(id).await;
+        of_cluster().ok_or_else(|| {
+            unknown_key(match self.has_keys() {
+                true => "The access key is not one of this gateway, or it expired or was revoked.",
+                false => "This gateway has no access keys. Make one with `millpond token create --role s3`, or send requests without a signature.",
+            })
+        })
+    }
+}
+
+#[async_trait]
+impl S3Access for Admission {
+    /// Makes the checks that need no path. Each operation checks the rights to its own paths.
+    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let headers = request.headers();
+        if request.credentials().is_none() {
+            let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+            let is_allowed = reads || self.rights(None, headers) != Rights::Anonymous;
+            return is_allowed.then_some(()).ok_or_else(|| denied(NEEDS_KEY));
+        }
+        check_presigned_headers(request.uri().query().unwrap_or_default(), headers)?;
+        check_date_of_version_2(headers)
+    }
+}
+
+fn unknown_key(message: &'static str) -> S3Error {
+    S3Error::with_message(S3ErrorCode::InvalidAccessKeyId, message)
+}
+
+/// Returns `ACCESS_KEY:SECRET_KEY` from the value of an `Authorization` header.
+fn token_in(value: &str) -> Option<String> {
+    let (scheme, token) = value.split_once(' ')?;
+    match &*scheme.to_ascii_lowercase() {
+        "bearer" => Some(token.to_owned()),
+        "basic" => String::from_utf8(BASE64_STANDARD.decode(token).ok()?).ok(),
+        _ => None,
+    }
+}
+
+/// Refuses `x-amz-` headers that the signature of a presigned URL does not cover.
+// The S3 library accepts them. With `x-amz-copy-source`, the holder of a URL for one upload could copy any object.
+fn check_presigned_headers(query: &str, headers: &HeaderMap) -> S3Result<()> {
+    let mut parameters = url::form_urlencoded::parse(query.as_bytes());
+    let Some((_, signed)) = parameters.find(|(name, _)| name == "X-Amz-SignedHeaders") else {
+        return Ok(());
+    };
+    let is_harmless = |name: &str| !name.starts_with("x-amz-") || name == "x-amz-content-sha256";
+    let mut names = headers.keys().map(|name| name.as_str());
+    match names.all(|name| is_harmless(name) || signed.split(';').any(|signed| signed == name)) {
+        true => Ok(()),
+        false => Err(denied(
+            "The request has x-amz- headers that are not signed.",
+        )),
+    }
+}
+
+/// Refuses an old request with a signature of version 2. The S3 library checks the time only for version 4.
+fn check_date_of_version_2(headers: &HeaderMap) -> S3Result<()> {
+    if !header_text(headers, AUTHORIZATION).is_some_and(|value| value.starts_with("AWS ")) {
+        return Ok(());
+    }
+    let date = header_text(headers, "x-amz-date").or_else(|| header_text(headers, DATE));
+    match date.and_then(|date| OffsetDateTime::parse(date, &Rfc2822).ok()) {
+        Some(date) if (OffsetDateTime::now_utc() - date).abs() <= CLOCK_SKEW => Ok(()),
+        _ => Err(S3ErrorCode::RequestTimeTooSkewed.into()),
+    }
+}
+
+/// Reports whether a request with `headers`, which came through the loopback device, is not that of a web page.
+// Browsers send requests of any web page to local addresses, and also to names that lead there. They add `Origin` to
+// those that could change something, and the name is in `Host`.
+fn is_of_local_program(headers: &HeaderMap) -> bool {
+    let Some(authority) =
+        header_text(headers, HOST).and_then(|host| host.parse::<Authority>().ok())
+    else {
+        return false;
+    };
+    let name = authority.host().trim_matches(['[', ']']);
+    let top_level = name.rsplit('.').next().unwrap_or(name);
+    let is_local = top_level.eq_ignore_ascii_case("localhost")
+        || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    is_local && !headers.contains_key(ORIGIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn web_pages_cannot_use_a_gateway_without_keys() {
+        let is_served = |host: &'static str, origin: Option<&'static str>| {
+            let mut headers = HeaderMap::new();
+            headers.insert(HOST, host.parse().unwrap());
+            if let Some(origin) = origin {
+                headers.insert(ORIGIN, origin.parse().unwrap());
+            }
+            is_of_local_program(&headers)
+        };
+        for host in [
+            "127.0.0.1:9000",
+            "localhost",
+            "LOCALHOST:9000",
+            "[::1]:9000",
+        ] {
+            assert!(is_served(host, None), "{host}");
+            assert!(!is_served(host, Some("https://page.example")), "{host}");
+        }
+        assert!(!is_served("page.example:9000", None));
+        assert!(!is_served("192.0.2.1", None));
+        assert!(!is_of_local_program(&HeaderMap::new()));
+    }
+}

@@ -1,0 +1,124 @@
+//! The access keys that `millpond token create --role s3` makes, as a gateway follows them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use arc_swap::ArcSwap;
+use millpond_client::FileSystem;
+use millpond_net::control::{AccessKeyList, ClusterAccessKey};
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+/// Interval at which the coordinators are asked. A revoked key works for this long.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Shortest time between two questions, however many requests have unknown keys.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Longest time that a request with an unknown key waits for the coordinators.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Name of the file in the state directory with which a gateway starts while no coordinator answers.
+const FILE: &str = "access-keys.json";
+
+/// The keys of the cluster, as the coordinators last named them.
+#[derive(Debug)]
+pub(crate) struct ClusterKeys {
+    fs: FileSystem,
+    list: ArcSwap<AccessKeyList>,
+    /// Asks for a question to the coordinators before the next interval.
+    wanted: Notify,
+    /// Signals the end of each question.
+    refreshed: Notify,
+}
+
+impl ClusterKeys {
+    /// Gets the keys from the coordinators, or else from the state directory.
+    pub(crate) async fn load(fs: FileSystem) -> Self {
+        let path = file_of(&fs);
+        let saved = match fs.config().coordinators.is_empty() {
+            true => Some(AccessKeyList::default()),
+            false => spawn_blocking(move || AccessKeyList::load(&path).ok())
+                .await
+                .ok()
+                .flatten(),
+        };
+        let locked = || AccessKeyList {
+            is_required: true,
+            ..AccessKeyList::default()
+        };
+        let list = ArcSwap::from_pointee(saved.unwrap_or_else(locked));
+        let keys = Self {
+            fs,
+            list,
+            wanted: Notify::new(),
+            refreshed: Notify::new(),
+        };
+        keys.refresh().await;
+        keys
+    }
+
+    /// Reports whether the cluster has ever had a key.
+    pub(crate) fn are_required(&self) -> bool {
+        self.list.load().is_required
+    }
+
+    /// Returns what `read` takes from the key `id`, if that is known and has not expired.
+    pub(crate) fn with_key<T>(
+        &self,
+        id: &str,
+        read: impl FnOnce(&ClusterAccessKey) -> T,
+    ) -> Option<T> {
+        let list = self.list.load();
+        list.keys
+            .get(id)
+            .filter(|key| SystemTime::now() < key.expires)
+            .map(read)
+    }
+
+    /// Waits until the key `id` is known, if it was created before this call. So a new key works at once.
+    pub(crate) async fn wait_for(&self, id: &str) {
+        let asked = async {
+            // The first answer may be to a question from before the key's creation.
+            for _ in 0..2 {
+                if self.with_key(id, |_| ()).is_none() {
+                    let refreshed = self.refreshed.notified();
+                    self.wanted.notify_one();
+                    refreshed.await;
+                }
+            }
+        };
+        let _ = timeout(PATIENCE, asked).await;
+    }
+
+    /// Follows changes of the keys. Never returns.
+    pub(crate) async fn follow(&self) {
+        loop {
+            let _ = timeout(INTERVAL, self.wanted.notified()).await;
+            self.refresh().await;
+            self.refreshed.notify_waiters();
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Asks the coordinators for the keys. Without an answer, the known ones stay.
+    async fn refresh(&self) {
+        let list = match self.fs.access_keys().await {
+            Ok(list) if list == **self.list.load() => return,
+            Ok(list) => Arc::new(list),
+            Err(error) => return tracing::debug!(%error, "the access keys stay as they are"),
+        };
+        tracing::info!(count = list.keys.len(), "the cluster's access keys changed");
+        self.list.store(Arc::clone(&list));
+        let path = file_of(&self.fs);
+        if let Ok(Err(error)) = spawn_blocking(move || list.save(&path)).await {
+            tracing::warn!(%error, "the access keys cannot be saved for a start without coordinators");
+        }
+    }
+}
+
+fn file_of(fs: &FileSystem) -> PathBuf {
+    fs.config().state_dir.join(FILE)
+}

@@ -1,0 +1,118 @@
+//! The requests of S3 that delete objects and versions.
+
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream};
+use millpond_ufs::object_call::ObjectCall;
+use s3s::dto::{
+    DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject,
+    ObjectIdentifier,
+};
+use s3s::{S3ErrorCode, S3Request, S3Result};
+
+use crate::error::s3_error;
+use crate::file_changes::{self, object_call};
+use crate::key_path::KeyPath;
+use crate::rights::PathUse;
+use crate::served::{ServedFiles, is_marker};
+use crate::unsupported::refuse;
+use crate::versions;
+
+/// Most objects in one request, as in S3.
+const MOST_DELETED: usize = 1000;
+
+/// Objects that one request deletes at a time.
+const AT_ONCE: usize = 16;
+
+/// Deletes an object or one of its versions.
+pub(crate) async fn delete_object(
+    served: &Arc<ServedFiles>,
+    request: S3Request<DeleteObjectInput>,
+) -> S3Result<DeleteObjectOutput> {
+    let (scope, input) = (served.scope(&request), request.input);
+    let place = scope.object(&input.bucket, &input.key, PathUse::Change)?;
+    let has_condition = input.if_match.is_some()
+        || input.if_match_last_modified_time.is_some()
+        || input.if_match_size.is_some();
+    refuse(&[(has_condition, "conditional deletes")])?;
+    let marker = served
+        .finish(delete(Arc::clone(served), place, input.version_id.clone()))
+        .await?;
+    Ok(DeleteObjectOutput {
+        delete_marker: marker.is_some().then_some(true),
+        version_id: marker.or(input.version_id),
+        ..DeleteObjectOutput::default()
+    })
+}
+
+/// Deletes several objects. The response names those that could not be deleted.
+pub(crate) async fn delete_objects(
+    served: &Arc<ServedFiles>,
+    request: S3Request<DeleteObjectsInput>,
+) -> S3Result<DeleteObjectsOutput> {
+    let (scope, input) = (&served.scope(&request), request.input);
+    let bucket = &input.bucket;
+    scope.bucket(bucket)?;
+    if input.delete.objects.len() > MOST_DELETED {
+        return Err(S3ErrorCode::MalformedXML.into());
+    }
+    let delete_one = |object: ObjectIdentifier| async move {
+        let deleted = async {
+            let place = scope.object(bucket, &object.key, PathUse::Change)?;
+            let has_condition = object.e_tag.is_some()
+                || object.last_modified_time.is_some()
+                || object.size.is_some();
+            refuse(&[(has_condition, "conditional deletes")])?;
+            served
+                .finish(delete(Arc::clone(served), place, object.version_id.clone()))
+                .await
+        };
+        (deleted.await, Some(object.key), object.version_id)
+    };
+    let mut output = DeleteObjectsOutput::default();
+    let mut outcomes = stream::iter(input.delete.objects)
+        .map(delete_one)
+        .buffered(AT_ONCE);
+    while let Some((outcome, key, version_id)) = outcomes.next().await {
+        match outcome {
+            Ok(_) if input.delete.quiet == Some(true) => {}
+            Ok(marker) => output.deleted.get_or_insert_default().push(DeletedObject {
+                key,
+                version_id,
+                delete_marker: marker.is_some().then_some(true),
+                delete_marker_version_id: marker,
+            }),
+            Err(error) => output.errors.get_or_insert_default().push(s3s::dto::Error {
+                key,
+                version_id,
+                code: Some(error.code().as_str().to_owned()),
+                message: error.message().map(str::to_owned),
+            }),
+        }
+    }
+    Ok(output)
+}
+
+/// Deletes the object at `place`, or its version `id`. Returns the id of the delete marker, if the store made one.
+async fn delete(
+    served: Arc<ServedFiles>,
+    place: KeyPath,
+    id: Option<String>,
+) -> S3Result<Option<String>> {
+    let fs = &served.fs;
+    match (
+        &place,
+        versions::stored_id(fs, place.path(), id.as_deref()).await?,
+    ) {
+        (KeyPath::File(path), None) => {
+            file_changes::delete(fs, path).await?;
+            return Ok(served.versioned.id_of_delete_marker(path).await);
+        }
+        (KeyPath::File(path), Some(id)) => object_call(fs, path, ObjectCall::RemoveVersion(id))
+            .await
+            .map_err(s3_error)?,
+        (KeyPath::Marker(path), None) => file_changes::delete_marker(fs, path).await?,
+        (KeyPath::Marker(_), Some(_)) => return Err(is_marker()),
+    }
+    Ok(None)
+}

@@ -1,0 +1,342 @@
+//! The gRPC object API of `proto/objects.proto`, with health and reflection.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+use millpond_client::{Attr, ClientError};
+use millpond_proto::error::error_chain;
+use millpond_proto::wire::pb::objects::objects_server::{Objects, ObjectsServer};
+use millpond_proto::wire::pb::objects::{self as pb, Entry};
+use millpond_proto::wire::status::grpc_status;
+use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::object_call::ObjectHeaders;
+use s3s::dto::{ETag, ETagCondition, Range};
+use s3s::{S3Error, S3ErrorCode};
+use tonic::metadata::MetadataMap;
+use tonic::service::Routes;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use crate::checksums::BodyChecksums;
+use crate::conditions::WriteCondition;
+use crate::file_changes::{self, ObjectCopy};
+use crate::headers;
+use crate::key_path::{KeyPath, join};
+use crate::listing::{ListQuery, ListedItem};
+use crate::object::{ObjectFacts, content_type};
+use crate::read_requests::{FoundObject, ObjectRead};
+use crate::rights::PathUse;
+use crate::served::ServedFiles;
+use crate::source::ObjectSource;
+
+/// Entries in one message of a listing. With the longest paths, they stay below gRPC's limit of 4 MiB.
+const PAGE: usize = 500;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Returns all gRPC services of a gateway.
+pub(crate) async fn routes(served: Arc<ServedFiles>) -> Routes {
+    let (reporter, health) = tonic_health::server::health_reporter();
+    reporter.set_serving::<ObjectsServer<ObjectService>>().await;
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(pb::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    Routes::new(ObjectsServer::new(ObjectService(served)))
+        .add_service(health)
+        .add_service(
+            reflection()
+                .build_v1()
+                .expect("the descriptors are generated"),
+        )
+        // Python's library knows only this version.
+        .add_service(
+            reflection()
+                .build_v1alpha()
+                .expect("the descriptors are generated"),
+        )
+        .prepare()
+}
+
+struct ObjectService(Arc<ServedFiles>);
+
+impl ObjectService {
+    /// Returns the path `text`, if the call with `metadata` may make this use of it.
+    async fn path(
+        &self,
+        metadata: &MetadataMap,
+        text: &str,
+        wanted: PathUse,
+    ) -> Result<String, Status> {
+        let scope = self
+            .0
+            .scope_by_token(metadata.as_ref())
+            .await
+            .map_err(status)?;
+        scope
+            .path(text, wanted)
+            .map_err(|error| match status(error) {
+                denied
+                    if denied.code() == Code::PermissionDenied && scope.require_key().is_err() =>
+                {
+                    Status::unauthenticated(denied.message())
+                }
+                other => other,
+            })
+    }
+
+    async fn attr(&self, path: &str) -> Result<Attr, Status> {
+        self.0.fs.stat(path).await.map_err(client_status)
+    }
+}
+
+#[tonic::async_trait]
+impl Objects for ObjectService {
+    async fn stat(&self, request: Request<pb::StatRequest>) -> Reply<Entry> {
+        let path = self
+            .path(request.metadata(), &request.get_ref().path, PathUse::Read)
+            .await?;
+        if self.attr(&path).await?.is_dir() {
+            return Ok(Response::new(entry(path, None)));
+        }
+        let found = ObjectRead::of(KeyPath::File(path.clone()))
+            .run(&self.0.fs)
+            .await;
+        Ok(Response::new(full_entry(path, &found.map_err(status)?)))
+    }
+
+    type GetStream = BoxStream<'static, Result<pb::GetResponse, Status>>;
+
+    async fn get(&self, request: Request<pb::GetRequest>) -> Reply<Self::GetStream> {
+        let (metadata, _, get) = request.into_parts();
+        let path = self.path(&metadata, &get.path, PathUse::Read).await?;
+        let mut read = ObjectRead::of(KeyPath::File(path.clone()));
+        if !get.if_match.is_empty() {
+            read.conditions.if_match = Some(ETagCondition::ETag(ETag::Strong(get.if_match)));
+        }
+        // HTTP has no empty ranges.
+        if get.length != Some(0) && get.offset != self.attr(&path).await?.size {
+            let last = get
+                .length
+                .map(|length| get.offset.saturating_add(length - 1));
+            (read.range, read.wants_body) = (
+                Some(Range::Int {
+                    first: get.offset,
+                    last,
+                }),
+                true,
+            );
+        }
+        let found = read.run(&self.0.fs).await.map_err(status)?;
+        let first = pb::GetResponse {
+            entry: Some(full_entry(path, &found)),
+            ..Default::default()
+        };
+        let data = stream::iter(found.body)
+            .flatten()
+            .map_ok(|data| pb::GetResponse { entry: None, data });
+        Ok(Response::new(
+            stream::iter([Ok(first)])
+                .chain(data.map_err(client_status))
+                .boxed(),
+        ))
+    }
+
+    async fn put(&self, request: Request<Streaming<pb::PutRequest>>) -> Reply<Entry> {
+        let (metadata, _, mut messages) = request.into_parts();
+        let pb::PutRequest { target, data } = messages.message().await?.unwrap_or_default();
+        let target =
+            target.ok_or_else(|| Status::invalid_argument("the first message needs a target"))?;
+        let path = self.path(&metadata, &target.path, PathUse::Change).await?;
+        let fs = self.0.fs.clone();
+        fs.check_writable(&path).await.map_err(client_status)?;
+        let condition = match (target.if_absent, target.if_match.is_empty()) {
+            (false, true) => WriteCondition::None,
+            (true, true) => WriteCondition::Absent,
+            (false, false) => WriteCondition::Matches(target.if_match),
+            (true, false) => {
+                return Err(Status::invalid_argument(
+                    "if_absent and if_match exclude each other",
+                ));
+            }
+        };
+        let mut given = ObjectHeaders {
+            user: target.metadata,
+            ..ObjectHeaders::default()
+        };
+        if !target.content_type.is_empty() {
+            given
+                .standard
+                .insert("content-type".to_owned(), target.content_type);
+        }
+        let given = headers::checked(given).map_err(status)?;
+        let body = stream::iter([Ok(data)])
+            .chain(messages.map_ok(|message| message.data).err_into())
+            .boxed();
+        let received = self
+            .0
+            .space
+            .receive(body, target.size, BodyChecksums::default(), || None);
+        let source = ObjectSource::Received(received.await.map_err(status)?.0);
+        let stored = self.0.finish(async move {
+            let attr = file_changes::put(&fs, &path, &source, given, &condition).await?;
+            Ok(entry(path, Some(&ObjectFacts::of_file(&attr))))
+        });
+        stored.await.map(Response::new).map_err(status)
+    }
+
+    type ListStream = BoxStream<'static, Result<pb::ListResponse, Status>>;
+
+    async fn list(&self, request: Request<pb::ListRequest>) -> Reply<Self::ListStream> {
+        let path = self
+            .path(request.metadata(), &request.get_ref().path, PathUse::List)
+            .await?;
+        if !self.attr(&path).await?.is_dir() {
+            return Err(client_status(ClientError::NotADirectory { path }));
+        }
+        let first = Some((
+            self.0.listings.clone(),
+            ListQuery::of_directory(path, request.get_ref().recursive),
+        ));
+        let pages = stream::try_unfold(first, |next| async move {
+            let Some((listings, query)) = next else {
+                return Ok(None);
+            };
+            let page = listings
+                .page(query.clone(), PAGE)
+                .await
+                .map_err(client_status)?;
+            let entries = page.items.iter().map(ListedItem::as_entry);
+            let entries = entries
+                .map(|(name, facts)| entry(join(&query.directory, name), facts))
+                .collect();
+            let after = page
+                .items
+                .last()
+                .filter(|_| page.is_truncated)
+                .map(|last| last.text().to_owned());
+            Ok(Some((
+                pb::ListResponse { entries },
+                after.map(|after| (listings, ListQuery { after, ..query })),
+            )))
+        });
+        Ok(Response::new(pages.boxed()))
+    }
+
+    async fn copy(&self, request: Request<pb::CopyRequest>) -> Reply<Entry> {
+        let from = self
+            .path(request.metadata(), &request.get_ref().source, PathUse::Read)
+            .await?;
+        let to = self
+            .path(
+                request.metadata(),
+                &request.get_ref().target,
+                PathUse::Change,
+            )
+            .await?;
+        if from == to {
+            return Err(Status::invalid_argument(
+                "source and target are the same file",
+            ));
+        }
+        let source = ObjectRead::of(KeyPath::File(from));
+        let copy = ObjectCopy {
+            source,
+            headers: None,
+            tags: None,
+            condition: WriteCondition::None,
+        };
+        let fs = self.0.fs.clone();
+        let copied = self.0.finish(async move {
+            let attr = copy.run(&fs, &to).await?;
+            Ok(entry(to, Some(&ObjectFacts::of_file(&attr))))
+        });
+        copied.await.map(Response::new).map_err(status)
+    }
+
+    async fn delete(&self, request: Request<pb::DeleteRequest>) -> Reply<pb::DeleteResponse> {
+        let path = self
+            .path(request.metadata(), &request.get_ref().path, PathUse::Change)
+            .await?;
+        let fs = self.0.fs.clone();
+        let removal = self.0.finish(async move {
+            Ok(match fs.stat(&path).await {
+                Ok(attr) if attr.is_dir() => fs.rmdir(&path).await,
+                Ok(_) | Err(_) => fs.remove_object(&path).await,
+            })
+        });
+        match removal.await.map_err(status)? {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(client_status(error)),
+            Ok(()) | Err(_) => Ok(Response::new(pb::DeleteResponse {})),
+        }
+    }
+}
+
+/// Returns the entry of the file with `facts` at `path`, or of a directory.
+fn entry(path: String, facts: Option<&ObjectFacts>) -> Entry {
+    let since = facts.and_then(|facts| facts.modified?.duration_since(SystemTime::UNIX_EPOCH).ok());
+    Entry {
+        path,
+        is_directory: facts.is_none(),
+        size: facts.map_or(0, |facts| facts.size),
+        etag: facts.map(ObjectFacts::etag_text).unwrap_or_default(),
+        modified_ms: since.map(|since| since.as_millis() as u64),
+        ..Entry::default()
+    }
+}
+
+/// Returns the entry of a file with its content type and user metadata.
+fn full_entry(path: String, found: &FoundObject) -> Entry {
+    let mut headers = found
+        .info
+        .as_ref()
+        .map(|info| info.headers.clone())
+        .unwrap_or_default();
+    Entry {
+        content_type: headers
+            .standard
+            .remove("content-type")
+            .unwrap_or_else(|| content_type(&path).to_owned()),
+        metadata: headers.user,
+        ..entry(path, Some(&found.facts))
+    }
+}
+
+/// Converts an error of the client library.
+fn client_status(error: ClientError) -> Status {
+    match error.refusal() {
+        Some(Refusal::NotEmpty) => Status::failed_precondition(error_chain(&error)),
+        _ => grpc_status(error.kind(), error_chain(&error)),
+    }
+}
+
+/// Converts an error of the code that is shared with S3.
+fn status(error: S3Error) -> Status {
+    let code = match (
+        error.code(),
+        error.status_code().map(|status| status.as_u16()),
+    ) {
+        (S3ErrorCode::InvalidAccessKeyId, _) => Code::Unauthenticated,
+        (S3ErrorCode::SlowDown | S3ErrorCode::EntityTooLarge, _) => Code::ResourceExhausted,
+        (S3ErrorCode::RequestTimeout, _) => Code::DeadlineExceeded,
+        (_, Some(400)) => Code::InvalidArgument,
+        (_, Some(403)) => Code::PermissionDenied,
+        (_, Some(404)) => Code::NotFound,
+        (_, Some(409)) => Code::Aborted,
+        (_, Some(412)) => Code::FailedPrecondition,
+        (_, Some(416)) => Code::OutOfRange,
+        (_, Some(501)) => Code::Unimplemented,
+        (_, Some(503)) => Code::Unavailable,
+        _ => Code::Internal,
+    };
+    let message = error
+        .message()
+        .map(str::to_owned)
+        .or_else(|| Some(error.source()?.to_string()));
+    Status::new(
+        code,
+        message.unwrap_or_else(|| error.code().as_str().to_owned()),
+    )
+}

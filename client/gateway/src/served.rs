@@ -1,0 +1,201 @@
+//! The state that all APIs of a gateway share, and the one place that turns names in requests into permitted paths.
+
+use futures::future::BoxFuture;
+use hyper::HeaderMap;
+use millpond_client::FileSystem;
+use millpond_proto::MountTable;
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
+use tokio_util::task::TaskTracker;
+
+use crate::admission::Admission;
+use crate::buckets::Buckets;
+use crate::error::{invalid, no_such_key};
+use crate::incoming::UploadSpace;
+use crate::key_path::{KeyPath, is_name, join};
+use crate::listing::KeyListings;
+use crate::read_requests::ObjectRead;
+use crate::rights::{NEEDS_KEY, PathUse, Rights, denied};
+use crate::versions::VersionedMounts;
+
+/// The files that a gateway serves.
+#[derive(Debug)]
+pub(crate) struct ServedFiles {
+    pub(crate) fs: FileSystem,
+    pub(crate) buckets: Buckets,
+    pub(crate) admission: Admission,
+    pub(crate) listings: KeyListings,
+    pub(crate) space: UploadSpace,
+    pub(crate) versioned: VersionedMounts,
+    /// The changes in progress.
+    pub(crate) changes: TaskTracker,
+}
+
+/// The files as the sender of one request may use them.
+#[derive(Debug)]
+pub(crate) struct RequestScope<'a> {
+    served: &'a ServedFiles,
+    rights: Rights,
+    /// True if the mounts with the option `anonymous_read` can be read whatever the rights are.
+    includes_public: bool,
+}
+
+impl ServedFiles {
+    /// Returns the scope of an S3 request, whose signature was verified.
+    pub(crate) fn scope<T>(&self, request: &S3Request<T>) -> RequestScope<'_> {
+        let id = request.credentials.as_ref().map(|key| &*key.access_key);
+        RequestScope {
+            served: self,
+            rights: self.admission.rights(id, &request.headers),
+            includes_public: true,
+        }
+    }
+
+    /// Returns the scope of a request that shows its key in `headers`.
+    pub(crate) async fn scope_by_token(&self, headers: &HeaderMap) -> S3Result<RequestScope<'_>> {
+        let rights = self.admission.rights_by_token(headers).await?;
+        Ok(RequestScope {
+            served: self,
+            rights,
+            includes_public: true,
+        })
+    }
+
+    /// Carries out `change` in a task, which starts at once and goes on if the request is cancelled.
+    // An upload that stops in the middle would leave parts in the store.
+    pub(crate) fn finish<T: Send + 'static>(
+        &self,
+        change: impl Future<Output = S3Result<T>> + Send + 'static,
+    ) -> BoxFuture<'static, S3Result<T>> {
+        let changed = self.changes.spawn(change);
+        Box::pin(async {
+            changed
+                .await
+                .unwrap_or_else(|error| Err(S3Error::internal_error(error)))
+        })
+    }
+}
+
+impl RequestScope<'_> {
+    /// Returns the directory of the bucket `name`, if the request may know of it.
+    pub(crate) fn bucket(&self, name: &str) -> S3Result<String> {
+        let directory = self.directory(name)?;
+        self.check(&directory, PathUse::Find)?;
+        Ok(directory)
+    }
+
+    /// Returns the directory of `bucket`, if the request may list its keys that begin with `prefix`.
+    pub(crate) fn listed(&self, bucket: &str, prefix: Option<&str>) -> S3Result<String> {
+        let directory = self.directory(bucket)?;
+        let names = prefix
+            .and_then(|prefix| prefix.rsplit_once('/'))
+            .map(|(names, _)| names);
+        let names = names.filter(|names| names.split('/').all(is_name));
+        self.check(&join(&directory, names.unwrap_or_default()), PathUse::List)?;
+        Ok(directory)
+    }
+
+    /// Returns the place of an object, if the request may make this use of it.
+    pub(crate) fn object(&self, bucket: &str, key: &str, wanted: PathUse) -> S3Result<KeyPath> {
+        let place = KeyPath::new(&self.directory(bucket)?, key).ok_or_else(|| match wanted {
+            PathUse::Change => unusable_name(),
+            _ => no_such_key(),
+        })?;
+        self.check(place.path(), wanted)?;
+        Ok(place)
+    }
+
+    /// Does the same as [`object`](Self::object) for operations that directory markers do not support.
+    pub(crate) fn file(&self, bucket: &str, key: &str, wanted: PathUse) -> S3Result<String> {
+        match self.object(bucket, key, wanted)? {
+            KeyPath::File(path) => Ok(path),
+            KeyPath::Marker(_) => Err(is_marker()),
+        }
+    }
+
+    /// Returns the path `text` of the namespace without a slash at its end, if it lies in a bucket and the request may make
+    /// this use of it.
+    pub(crate) fn path(&self, text: &str, wanted: PathUse) -> S3Result<String> {
+        let path = match text.strip_prefix('/') {
+            Some("") => "/".to_owned(),
+            Some(key) => KeyPath::new("/", key)
+                .ok_or_else(unusable_name)?
+                .path()
+                .to_owned(),
+            None => {
+                return Err(invalid(
+                    "A path begins with a slash, like /data/train/0.tar.",
+                ));
+            }
+        };
+        self.check(&path, wanted)?;
+        match self.served.buckets.contain(&path) {
+            true => Ok(path),
+            false => Err(denied(
+                "This gateway serves only the directories that its option --bucket names.",
+            )),
+        }
+    }
+
+    /// Returns a read of the version `id` of an object, or of its latest, if the request may read it.
+    pub(crate) fn read(&self, bucket: &str, key: &str, id: Option<&str>) -> S3Result<ObjectRead> {
+        let place = self.object(bucket, key, PathUse::Read)?;
+        Ok(ObjectRead {
+            version_id: id.filter(|id| !id.is_empty()).map(str::to_owned),
+            may_read_old: self.rights.key_allows(place.path(), PathUse::Read),
+            ..ObjectRead::of(place)
+        })
+    }
+
+    /// Returns the scope without what `anonymous_read` allows. Tags, old versions and unfinished uploads are never public.
+    pub(crate) fn by_key_alone(self) -> Self {
+        Self {
+            includes_public: false,
+            ..self
+        }
+    }
+
+    /// Refuses a request without a key.
+    pub(crate) fn require_key(&self) -> S3Result<()> {
+        match self.rights {
+            Rights::Anonymous => Err(denied(NEEDS_KEY)),
+            Rights::Key { .. } => Ok(()),
+        }
+    }
+
+    fn check(&self, path: &str, wanted: PathUse) -> S3Result<()> {
+        match self.includes_public {
+            true => self
+                .rights
+                .check(&self.served.fs.view().mounts, path, wanted),
+            false => self.rights.check(&MountTable::default(), path, wanted),
+        }
+    }
+
+    fn directory(&self, name: &str) -> S3Result<String> {
+        match self
+            .served
+            .buckets
+            .directory(&self.served.fs.view().mounts, name)
+        {
+            Ok(directory) => Ok(directory.into()),
+            Err(missing) => {
+                self.require_key()?;
+                Err(missing.into())
+            }
+        }
+    }
+}
+
+/// Returns the answer for an operation that a directory marker does not support.
+pub(crate) fn is_marker() -> S3Error {
+    S3Error::with_message(
+        S3ErrorCode::InvalidRequest,
+        "An object whose key ends in a slash stands for a directory, and has no content, tags or versions.",
+    )
+}
+
+fn unusable_name() -> S3Error {
+    invalid(
+        "Millpond cannot use this key or path: each part between two slashes needs 1 to 255 bytes, no control characters, and another name than ., .. and .millpond-uploads",
+    )
+}

@@ -1,0 +1,81 @@
+//! Changes that treat files as objects: a directory then exists only as long as keys begin with it.
+
+use std::sync::Arc;
+
+use millpond_proto::{ErrorKind, PathChange, change};
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+
+use super::entry_changes;
+use crate::changing::ChangeService;
+use crate::cluster::namespace;
+use crate::cluster::target::Target;
+use crate::error::ClientError;
+
+impl ChangeService {
+    /// Passes `call` to the store of `path`, and announces what it changes.
+    pub(crate) async fn object_call(
+        self: &Arc<Self>,
+        path: &str,
+        call: &ObjectCall,
+    ) -> Result<ObjectAnswer, ClientError> {
+        let path = namespace::normalize(path)?;
+        if !call.op().changes() {
+            let target = self.cluster.find_target(path).await?;
+            let target = target.ok_or_else(|| ClientError::NotFound {
+                path: path.to_owned(),
+            })?;
+            return Ok(target.ufs.object_call(&target.below, call).await?);
+        }
+        let target = self.existing_target("change", path).await?;
+        let change = target.ufs.object_call(&target.below, call);
+        let answer = self
+            .make_change("changing", &target, &entry_changes(&target), change)
+            .await?;
+        match call {
+            ObjectCall::RemoveMarker => {
+                self.marked.remove(path);
+                self.announce_parents(&target, true).await;
+            }
+            // The removal of a delete marker brings directories back.
+            ObjectCall::RemoveVersion(_) => self.announce_parents(&target, false).await,
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    /// Removes the file `path`, and leaves no marker for its directory.
+    pub(crate) async fn remove_object(self: &Arc<Self>, path: &str) -> Result<(), ClientError> {
+        let path = namespace::normalize(path)?;
+        let target = self.existing_target("remove", path).await?;
+        let (changes, call) = (
+            entry_changes(&target),
+            target.ufs.remove_member(&target.below),
+        );
+        let removal = self.make_change("removing", &target, &changes, call);
+        self.remove_with_draft(path, removal).await?;
+        self.announce_parents(&target, true).await;
+        Ok(())
+    }
+
+    /// Announces a change of the directories above `target` in its mount; with `only_vanished`, of those that are gone.
+    async fn announce_parents(&self, target: &Target, only_vanished: bool) {
+        let (mut path, mut below) = (&*target.path, &*target.below);
+        while let (Some(parent), Some((dir, _))) = (change::parent(path), below.rsplit_once('/')) {
+            (path, below) = (parent, dir);
+            if only_vanished
+                && !target
+                    .ufs
+                    .stat(dir)
+                    .await
+                    .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+            {
+                return;
+            }
+            let change = PathChange {
+                path: path.to_owned(),
+                recursive: false,
+            };
+            self.metadata.announce(&[change], None).await;
+        }
+    }
+}

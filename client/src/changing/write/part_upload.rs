@@ -1,0 +1,344 @@
+//! Files whose parts are sent by several clients, and joined in the store.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::change::is_below;
+use millpond_proto::{ErrorKind, PathChange};
+use millpond_ufs::object_call::ObjectHeaders;
+use millpond_ufs::shared_upload::{SharedUpload, StoredPart, UPLOADS_DIR, UploadPlan};
+use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
+
+use super::commit::abort;
+use super::direct_upload::UploadSource;
+use super::early_upload::AT_ONCE;
+use crate::attr::Attr;
+use crate::changing::ChangeService;
+use crate::cluster::target::Target;
+use crate::error::ClientError;
+
+/// An upload in parts that any client of the cluster can continue. Its state is in the store.
+#[derive(Debug)]
+pub struct PartUpload {
+    service: Arc<ChangeService>,
+    target: Target,
+    shared: SharedUpload,
+    plan: UploadPlan,
+}
+
+impl ChangeService {
+    /// Begins an upload of the file `path`.
+    pub(crate) async fn begin_upload(
+        self: &Arc<Self>,
+        path: &str,
+        headers: ObjectHeaders,
+        note: String,
+    ) -> Result<PartUpload, ClientError> {
+        let target = self.target_to_send(path, &Condition::Any).await?;
+        // A name that the store refuses must not cost the whole upload.
+        target.ufs.check_name(&target.below).await?;
+        let plan = UploadPlan {
+            path: target.below.clone(),
+            headers,
+            note,
+        };
+        let shared = SharedUpload::begin(Arc::clone(&target.ufs), &plan).await?;
+        Ok(PartUpload {
+            service: Arc::clone(self),
+            target,
+            shared,
+            plan,
+        })
+    }
+
+    /// Returns the upload `id` of the file `path`, if there is one.
+    pub(crate) async fn find_upload(
+        self: &Arc<Self>,
+        path: &str,
+        id: &str,
+    ) -> Result<Option<PartUpload>, ClientError> {
+        let target = self.target_to_send(path, &Condition::Any).await?;
+        let Some(shared) = SharedUpload::with_id(Arc::clone(&target.ufs), id) else {
+            return Ok(None);
+        };
+        let plan = shared
+            .plan()
+            .await?
+            .filter(|plan| plan.path == target.below);
+        Ok(plan.map(|plan| PartUpload {
+            service: Arc::clone(self),
+            target,
+            shared,
+            plan,
+        }))
+    }
+
+    /// Lists the uploads of files below the directory `dir`, in all mounts that can be written.
+    pub(crate) async fn uploads(
+        self: &Arc<Self>,
+        dir: &str,
+    ) -> Result<Vec<PartUpload>, ClientError> {
+        let view = Arc::clone(self.cluster.snapshot().view());
+        let holder = view.mounts.resolve(dir).map(|(mount, _)| mount.id);
+        let mut uploads = Vec::new();
+        for mount in view.mounts.iter() {
+            if Some(mount.id) != holder && !is_below(mount.path.as_str(), dir) {
+                continue;
+            }
+            let root = self.cluster.find_target(mount.path.as_str()).await?;
+            let Some(root) =
+                root.filter(|root| root.abilities.write && !self.cluster.config.read_only)
+            else {
+                continue;
+            };
+            for (shared, plan) in SharedUpload::all(&root.ufs).await? {
+                let Some(plan) = plan else { continue };
+                let target = sibling(&root, &plan.path);
+                if is_below(&target.path, dir) {
+                    uploads.push(PartUpload {
+                        service: Arc::clone(self),
+                        target,
+                        shared,
+                        plan,
+                    });
+                }
+            }
+        }
+        Ok(uploads)
+    }
+}
+
+impl PartUpload {
+    /// Returns the id by which other clients find the upload.
+    pub fn id(&self) -> &str {
+        self.shared.id()
+    }
+
+    /// Returns the path of the future file.
+    pub fn path(&self) -> &str {
+        &self.target.path
+    }
+
+    /// Returns the text that was given when the upload began.
+    pub fn note(&self) -> &str {
+        &self.plan.note
+    }
+
+    /// Returns the time at which the upload began.
+    pub fn started(&self) -> SystemTime {
+        self.shared.started()
+    }
+
+    /// Adds the part `number`, or replaces it. `label` is kept with it: at most 128 bytes that a file name can have.
+    ///
+    /// # Errors
+    /// `NotFound` if the upload has ended; the errors of [`FileSystem::send`](crate::FileSystem::send).
+    pub async fn add_part<S: UploadSource>(
+        &self,
+        number: u32,
+        label: &str,
+        source: &S,
+    ) -> Result<(), S::Error> {
+        let part = sibling(&self.target, &self.shared.part_path(number, label));
+        self.service
+            .send_to_store(&part, &Attributes::default(), &Condition::Any, source)
+            .await?;
+        if self
+            .shared
+            .plan()
+            .await
+            .map_err(ClientError::from)?
+            .is_none()
+        {
+            self.abort().await?;
+            return Err(ClientError::NotFound { path: part.path }.into());
+        }
+        Ok(())
+    }
+
+    /// Returns the parts that the store has, by number.
+    ///
+    /// # Errors
+    /// An error of the store.
+    pub fn parts(&self) -> BoxFuture<'_, Result<BTreeMap<u32, StoredPart>, ClientError>> {
+        Box::pin(async { Ok(self.shared.parts().await?) })
+    }
+
+    /// Replaces the file by `parts` in their order, if `condition` holds, and ends the upload. After an error, the
+    /// upload can be completed again.
+    ///
+    /// # Errors
+    /// The errors of [`FileSystem::send_if`](crate::FileSystem::send_if).
+    pub fn complete<'a>(
+        &'a self,
+        parts: &'a [StoredPart],
+        condition: &'a Condition,
+    ) -> BoxFuture<'a, Result<Attr, ClientError>> {
+        Box::pin(async move {
+            let target = self
+                .service
+                .target_to_send(&self.target.path, condition)
+                .await?;
+            let attributes = Attributes {
+                headers: Some(Box::new(self.plan.headers.clone())),
+                ..Attributes::default()
+            };
+            let joined = JoinedParts::new(&*target.ufs, parts);
+            let sent = match joined
+                .copy_in_store(&target, &attributes, condition)
+                .await
+                .transpose()
+            {
+                Some(copied) => copied.map_err(ClientError::from),
+                None => {
+                    self.service
+                        .send_to_store(&target, &attributes, condition, &joined)
+                        .await
+                }
+            };
+            let attr = self.service.announce_sent(&target, sent).await?;
+            if let Err(error) = self.abort().await {
+                tracing::warn!(path = target.path, %error, "the parts of a complete file are left; `millpond gc` removes them");
+            }
+            Ok(attr)
+        })
+    }
+
+    /// Ends the upload, and removes its parts.
+    ///
+    /// # Errors
+    /// An error of the store.
+    pub fn abort(&self) -> BoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async {
+            self.shared.remove().await?;
+            // A mount may have listed the directory meanwhile.
+            let path = sibling(&self.target, UPLOADS_DIR).path;
+            self.service
+                .metadata
+                .announce(
+                    &[PathChange {
+                        path,
+                        recursive: false,
+                    }],
+                    None,
+                )
+                .await;
+            Ok(())
+        })
+    }
+}
+
+/// Returns the target for the path `below` in the mount of `other`.
+fn sibling(other: &Target, below: &str) -> Target {
+    let root = other.path[..other.path.len() - other.below.len()].trim_end_matches('/');
+    Target {
+        path: format!("{root}/{below}"),
+        below: below.to_owned(),
+        is_fixed: false,
+        ..other.clone()
+    }
+}
+
+/// Stored parts as one file.
+struct JoinedParts<'a> {
+    ufs: &'a dyn Ufs,
+    /// The parts that are not empty, each with its offset.
+    parts: Vec<(u64, &'a StoredPart)>,
+    size: u64,
+}
+
+impl<'a> JoinedParts<'a> {
+    fn new(ufs: &'a dyn Ufs, parts: &'a [StoredPart]) -> Self {
+        let mut joined = Self {
+            ufs,
+            parts: Vec::new(),
+            size: 0,
+        };
+        for part in parts.iter().filter(|part| part.size > 0) {
+            joined.parts.push((joined.size, part));
+            joined.size += part.size;
+        }
+        joined
+    }
+
+    /// Lets the store copy the parts into the file. Returns `None` if it cannot do that.
+    async fn copy_in_store(
+        &self,
+        target: &Target,
+        attributes: &Attributes,
+        condition: &Condition,
+    ) -> Result<Option<Metadata>, UfsError> {
+        if !target.abilities.copy_parts {
+            return Ok(None);
+        }
+        let upload = self.ufs.upload(&target.below, attributes).await?;
+        let copy = |number: usize| {
+            let (offset, part) = self.parts[number];
+            upload.copy_part(
+                number as u32,
+                offset,
+                &part.path,
+                &part.version,
+                0..part.size,
+            )
+        };
+        let copied = async {
+            let copies = stream::iter(0..self.parts.len()).map(copy);
+            copies.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+            upload.complete(self.size, condition).await
+        };
+        let error = match copied.await {
+            Ok(metadata) => return Ok(Some(metadata)),
+            Err(error) => error,
+        };
+        abort(&*upload, &target.path).await;
+        match error.kind() {
+            // AWS refuses as invalid to copy a range of an object that has no more than 5 MB.
+            ErrorKind::Unsupported | ErrorKind::Invalid if error.refusal().is_none() => Ok(None),
+            _ => Err(error),
+        }
+    }
+}
+
+impl UploadSource for JoinedParts<'_> {
+    type Error = ClientError;
+
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    // The parts are read from the store itself, because nobody will want them from the cache.
+    async fn read(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
+        let first = self
+            .parts
+            .partition_point(|(offset, part)| offset + part.size <= range.start);
+        let end = self
+            .parts
+            .partition_point(|(offset, _)| *offset < range.end);
+        let mut all = BytesMut::with_capacity((range.end - range.start) as usize);
+        for (offset, part) in &self.parts[first..end] {
+            let within = range.start.saturating_sub(*offset)..part.size.min(range.end - offset);
+            let mut pieces = self.ufs.read(&part.path, &part.version, within).await?;
+            while let Some(piece) = pieces.try_next().await? {
+                all.extend_from_slice(&piece);
+            }
+        }
+        Ok(all.freeze())
+    }
+
+    fn sent(&self, _: u64) {}
+
+    async fn check(&self) -> Result<(), ClientError> {
+        // Each read names the version of its part.
+        Ok(())
+    }
+
+    async fn given_up(&self) -> ClientError {
+        std::future::pending().await
+    }
+}

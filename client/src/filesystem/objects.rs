@@ -1,0 +1,114 @@
+//! Files as objects, for gateways.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use millpond_net::control::AccessKeyList;
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo};
+
+use super::FileSystem;
+use crate::attr::Attr;
+use crate::changing::write::PartUpload;
+use crate::error::ClientError;
+use crate::reading::file::FileHandle;
+
+impl FileSystem {
+    /// Returns the headers and user metadata of the file `path`, whose attributes are `attr`. The cluster asks the store
+    /// once for each version. If the file was just replaced, the answer describes the new one.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if `path` is no file; an error of the store.
+    pub fn object_info<'a>(
+        &'a self,
+        path: &'a str,
+        attr: &'a Attr,
+    ) -> BoxFuture<'a, Result<Arc<ObjectInfo>, ClientError>> {
+        Box::pin(self.services.metadata.object_info(path, attr))
+    }
+
+    /// Does the same as [`object_info`](Self::object_info) from memory alone. Never waits.
+    pub fn object_info_cached(&self, path: &str, attr: &Attr) -> Option<Arc<ObjectInfo>> {
+        self.services.metadata.cached_object_info(path, attr)
+    }
+
+    /// Reads or changes the tags, versions or directory marker of `path` in its store. Answers are not cached.
+    ///
+    /// # Errors
+    /// `NotFound`; `Unsupported` for what the store does not keep; refused as `ReadOnly`; an error of the store.
+    pub fn object_call<'a>(
+        &'a self,
+        path: &'a str,
+        call: &'a ObjectCall,
+    ) -> BoxFuture<'a, Result<ObjectAnswer, ClientError>> {
+        Box::pin(self.services.changing.object_call(path, call))
+    }
+
+    /// Opens the version of the file `path` with the store's version id `id`, and returns its description too.
+    ///
+    /// # Errors
+    /// The errors of [`object_call`](Self::object_call).
+    pub fn open_version<'a>(
+        &'a self,
+        path: &'a str,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<(Arc<FileHandle>, ObjectInfo), ClientError>> {
+        Box::pin(self.services.reading.open_version(path, id))
+    }
+
+    /// Removes the file `path` as S3 does: in an object store, a directory without a marker goes with its last file.
+    ///
+    /// # Errors
+    /// The errors of [`unlink`](Self::unlink). In an object store, a missing file is no error.
+    pub fn remove_object<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(self.services.changing.remove_object(path))
+    }
+
+    /// Begins an upload in parts of the file `path`, which will have `headers`. `note` is kept with the upload.
+    ///
+    /// # Errors
+    /// The errors of [`send`](Self::send).
+    pub fn begin_upload<'a>(
+        &'a self,
+        path: &'a str,
+        headers: ObjectHeaders,
+        note: String,
+    ) -> BoxFuture<'a, Result<PartUpload, ClientError>> {
+        Box::pin(self.services.changing.begin_upload(path, headers, note))
+    }
+
+    /// Returns the upload `id` of the file `path`, whichever client began it; `None` if there is none.
+    ///
+    /// # Errors
+    /// Refused as `ReadOnly`; an error of the store.
+    pub fn find_upload<'a>(
+        &'a self,
+        path: &'a str,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<Option<PartUpload>, ClientError>> {
+        Box::pin(self.services.changing.find_upload(path, id))
+    }
+
+    /// Lists the unfinished uploads in parts of files below the directory `dir`, in no particular order.
+    ///
+    /// # Errors
+    /// An error of a store.
+    pub fn uploads<'a>(
+        &'a self,
+        dir: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<PartUpload>, ClientError>> {
+        Box::pin(self.services.changing.uploads(dir))
+    }
+
+    /// Asks the coordinators for the cluster's access keys. A standalone client has none.
+    ///
+    /// # Errors
+    /// `Unavailable` if no coordinator leads; `Unsupported` if they run an earlier release.
+    pub fn access_keys(&self) -> BoxFuture<'_, Result<AccessKeyList, ClientError>> {
+        Box::pin(async {
+            match &self.services.cluster.peers {
+                Some(peers) => Ok(peers.control().access_keys().await?),
+                None => Ok(AccessKeyList::default()),
+            }
+        })
+    }
+}

@@ -1,0 +1,100 @@
+//! Headers and user metadata of objects. Listings lack them, so the node that owns a path asks the store once for each
+//! version, and only if a client wants them.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use millpond_net::block_client::VerifiedData;
+use millpond_proto::wire::query::{PathQuery, encode};
+use millpond_ufs::UfsError;
+use millpond_ufs::info_cache::ObjectStamp;
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
+use millpond_ufs::remote::{RemoteAnswer, RemoteCall};
+
+use super::MetadataService;
+use crate::attr::Attr;
+use crate::cluster::target::Target;
+use crate::error::ClientError;
+
+impl MetadataService {
+    /// Returns the description of the file `path` with the attributes `attr`, if it is cached here.
+    pub(crate) fn cached_object_info(&self, path: &str, attr: &Attr) -> Option<Arc<ObjectInfo>> {
+        self.cache.infos.get(path, stamp_of(attr)?)
+    }
+
+    /// Returns the description of the file `path` with the attributes `attr`.
+    pub(crate) async fn object_info(
+        &self,
+        path: &str,
+        attr: &Attr,
+    ) -> Result<Arc<ObjectInfo>, ClientError> {
+        let (Some(stamp), Some(target)) = (stamp_of(attr), self.cluster.find_target(path).await?)
+        else {
+            return Err(ClientError::NotAFile {
+                path: path.to_owned(),
+            });
+        };
+        let fetch = async {
+            let direct = async {
+                Ok::<_, UfsError>(
+                    target
+                        .ufs
+                        .object_call(&target.below, &ObjectCall::Describe(None))
+                        .await,
+                )
+            };
+            ObjectInfo::try_from(
+                self.hedged(self.describe_by_owner(&target, stamp), direct)
+                    .await??,
+            )
+        };
+        Ok(self
+            .cache
+            .infos
+            .get_or_fetch(path, stamp, Box::pin(fetch))
+            .await?)
+    }
+
+    /// Asks the node that owns the path, and returns the store's answer; `None` if the node fails, or is of an earlier
+    /// release.
+    async fn describe_by_owner(
+        &self,
+        target: &Target,
+        stamp: ObjectStamp,
+    ) -> Option<Result<ObjectAnswer, UfsError>> {
+        let (mount, snapshot) = (target.mount, self.cluster.snapshot());
+        let trust = snapshot.trust(mount, self.cache.default_trust());
+        let question = self.owner_query(&snapshot, mount, &target.below, trust)?;
+        let call = encode(&RemoteCall::DescribeCached {
+            path: target.below.clone(),
+            stamp,
+        })
+        .ok()?;
+        let no_data = VerifiedData {
+            bytes: Bytes::new(),
+            checksums: Vec::new(),
+        };
+        let asked = self.cluster.call_store(
+            question.peers.first()?,
+            PathQuery::Store { mount, call },
+            &no_data,
+        );
+        match asked.await.ok()?.answer {
+            RemoteAnswer::Object(answer) => Some(Ok(answer)),
+            RemoteAnswer::Failed(error) => Some(Err(error.into_error())),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the stamp of a file; `None` for other entries.
+fn stamp_of(attr: &Attr) -> Option<ObjectStamp> {
+    let since = attr
+        .mtime
+        .and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+    Some(ObjectStamp {
+        file: attr.file_id?,
+        modified: since.map_or(0, |since| since.as_secs()),
+    })
+}

@@ -1,0 +1,321 @@
+//! The calls of [`Ufs`] on an encoded store.
+
+use std::ops::Range;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
+
+use super::frames::{FRAME, MOST_FRAMES};
+use super::{EncodedUfs, etag};
+use crate::error::{UfsError, UfsOp};
+use crate::metadata::{Metadata, NamePage};
+use crate::object_call::{ObjectAnswer, ObjectCall};
+use crate::ufs::{ByteStream, EntryStream, Ufs};
+use crate::write::{
+    Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream,
+    UnfinishedUpload, Upload,
+};
+
+#[async_trait]
+impl Ufs for EncodedUfs {
+    fn uri(&self) -> &str {
+        self.inner.uri()
+    }
+
+    fn object_uri(&self, path: &str) -> String {
+        format!("{}{}", self.uri_prefix, self.inner.object_uri(path))
+    }
+
+    async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
+        let stored = self
+            .inner
+            .stat(&self.stored_path(UfsOp::Stat, path)?)
+            .await?;
+        self.shown_metadata(path, stored).await
+    }
+
+    fn list(&self, dir: &str) -> EntryStream {
+        match self.stored_path(UfsOp::List, dir) {
+            Ok(stored) => self.list_decoded(dir, &stored),
+            Err(error) => stream::iter([Err(error)]).boxed(),
+        }
+    }
+
+    async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {
+        if self.names.is_some() {
+            return Err(self.error(ErrorKind::Unsupported, UfsOp::List, dir, NO_SEARCH));
+        }
+        self.inner.names(dir, start, most).await
+    }
+
+    async fn read(
+        &self,
+        path: &str,
+        version: &FileVersion,
+        range: Range<u64>,
+    ) -> Result<ByteStream, UfsError> {
+        match range.is_empty() {
+            true => Ok(stream::empty().boxed()),
+            false => self.read_decoded(path, version, range).await,
+        }
+    }
+
+    async fn read_link(&self, path: &str) -> Result<String, UfsError> {
+        let op = UfsOp::ReadLink;
+        let stored = self.inner.read_link(&self.stored_path(op, path)?).await?;
+        let Some(names) = &self.names else {
+            return Ok(stored);
+        };
+        let modified = || {
+            self.error(
+                ErrorKind::Corrupt,
+                op,
+                path,
+                "its encrypted target was modified",
+            )
+        };
+        names.decrypt(&stored).ok_or_else(modified)
+    }
+
+    fn abilities(&self) -> Abilities {
+        let mut abilities = self.inner.abilities();
+        if !abilities.write {
+            return abilities;
+        }
+        abilities.copy_parts = false;
+        abilities.atomic_rename &= !self.binds_paths();
+        abilities.exchange &= !self.binds_paths();
+        // A written file gets its other names back by way of a temporary name, which is not encrypted.
+        abilities.hard_links &= !self.binds_paths() && self.names.is_none();
+        let parts = &mut abilities.parts;
+        let encrypted = self
+            .keys
+            .as_ref()
+            .map_or(u64::MAX, |keys| keys.layout.0 << 32);
+        // Half of each limit leaves room for the bytes that the encoding adds.
+        parts.object = parts.object.min(encrypted).min(MOST_FRAMES * FRAME as u64) / 2;
+        parts.max /= 2;
+        abilities
+    }
+
+    async fn find_conditions(&self) -> Result<(), UfsError> {
+        self.inner.find_conditions().await
+    }
+
+    fn caveat(&self) -> Option<String> {
+        self.inner.caveat()
+    }
+
+    async fn space(&self) -> Result<Option<Space>, UfsError> {
+        self.inner.space().await
+    }
+
+    async fn put(
+        &self,
+        path: &str,
+        data: Bytes,
+        attributes: &Attributes,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        self.put_encoded(path, data, attributes, condition).await
+    }
+
+    async fn upload(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+    ) -> Result<Box<dyn Upload>, UfsError> {
+        Ok(Box::new(self.upload_encoded(path, attributes).await?))
+    }
+
+    fn unfinished_uploads(&self, dir: &str) -> UnfinishedStream {
+        let pages = match self.stored_path(UfsOp::List, dir) {
+            Ok(stored) => self.inner.unfinished_uploads(&stored),
+            Err(error) => return stream::iter([Err(error)]).boxed(),
+        };
+        let ufs = self.clone();
+        let show = move |upload: UnfinishedUpload| {
+            let path = ufs.shown_path(&upload.path)?;
+            Some(UnfinishedUpload { path, ..upload })
+        };
+        pages
+            .map_ok(move |page| page.into_iter().filter_map(&show).collect())
+            .boxed()
+    }
+
+    async fn copy(
+        &self,
+        from: &str,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        if let Some(file) = self.bound_file(from).await? {
+            return self.rewrite(from, file, to, condition).await;
+        }
+        let (source, target) = (
+            self.stored_path(UfsOp::Copy, from)?,
+            self.stored_path(UfsOp::Copy, to)?,
+        );
+        let stored = self
+            .inner
+            .copy(&source, &target, &etag::stored_condition(condition))
+            .await?;
+        self.shown_metadata(to, stored).await
+    }
+
+    async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
+        let op = UfsOp::Rename;
+        if mode == RenameMode::Exchange && self.binds_paths() {
+            return Err(self.error(
+                ErrorKind::Unsupported,
+                op,
+                from,
+                "with bind_paths, files cannot be exchanged",
+            ));
+        }
+        if let Some(file) = self.bound_file(from).await? {
+            return self.rename_bound(from, file, to, mode).await;
+        }
+        self.inner
+            .rename(
+                &self.stored_path(op, from)?,
+                &self.stored_path(op, to)?,
+                mode,
+            )
+            .await
+    }
+
+    async fn symlink(
+        &self,
+        path: &str,
+        target: &str,
+        attributes: &Attributes,
+    ) -> Result<(), UfsError> {
+        let encrypted = self.names.as_ref().map(|names| names.encrypt(target));
+        let target = encrypted.as_deref().unwrap_or(target);
+        self.inner
+            .symlink(&self.stored_path(UfsOp::Link, path)?, target, attributes)
+            .await
+    }
+
+    async fn hard_link(&self, from: &str, to: &str) -> Result<(), UfsError> {
+        if self.inner.abilities().hard_links && !self.abilities().hard_links {
+            let cause = "with encrypt_names or bind_paths, a file cannot have hard links";
+            return Err(UfsError::refused(
+                Refusal::NotPermitted,
+                UfsOp::Link,
+                self.object_uri(to),
+                cause,
+            ));
+        }
+        self.inner.hard_link(from, to).await
+    }
+
+    async fn set_attributes(
+        &self,
+        path: &str,
+        change: &AttributeChange,
+    ) -> Result<Metadata, UfsError> {
+        let stored_path = self.stored_path(UfsOp::SetAttributes, path)?;
+        let stored = self.inner.set_attributes(&stored_path, change).await?;
+        self.shown_metadata(path, stored).await
+    }
+
+    async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
+        if let ObjectCall::ListVersions(query) = call
+            && self.names.is_some()
+            && (!query.prefix.is_empty() || query.delimiter.is_some())
+        {
+            return Err(self.error(ErrorKind::Unsupported, UfsOp::List, path, NO_SEARCH));
+        }
+        let answer = self
+            .inner
+            .object_call(&self.stored_path(call.op(), path)?, call)
+            .await?;
+        Ok(match (call, answer) {
+            (ObjectCall::Describe(id), ObjectAnswer::Info(mut info)) => {
+                info.metadata = match id {
+                    Some(id) => self.shown_version(path, id, info.metadata).await?,
+                    None => self.shown_metadata(path, info.metadata).await?,
+                };
+                ObjectAnswer::Info(info)
+            }
+            (_, ObjectAnswer::Versions(page)) => {
+                ObjectAnswer::Versions(self.shown_versions(path, page).await?)
+            }
+            (_, answer) => answer,
+        })
+    }
+
+    async fn check_name(&self, path: &str) -> Result<(), UfsError> {
+        self.inner
+            .check_name(&self.stored_path(UfsOp::Put, path)?)
+            .await
+    }
+
+    async fn sync(&self, path: &str) -> Result<(), UfsError> {
+        self.inner.sync(&self.stored_path(UfsOp::Sync, path)?).await
+    }
+
+    async fn abort_upload(&self, path: &str, id: &str) -> Result<(), UfsError> {
+        self.inner
+            .abort_upload(&self.stored_path(UfsOp::Upload, path)?, id)
+            .await
+    }
+
+    async fn remove(&self, path: &str) -> Result<(), UfsError> {
+        self.inner
+            .remove(&self.stored_path(UfsOp::Remove, path)?)
+            .await
+    }
+
+    async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
+        self.inner
+            .remove_member(&self.stored_path(UfsOp::Remove, path)?)
+            .await
+    }
+
+    async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
+        self.inner
+            .create_dir(&self.stored_path(UfsOp::CreateDir, path)?, attributes)
+            .await
+    }
+
+    async fn remove_dir(&self, path: &str) -> Result<(), UfsError> {
+        self.inner
+            .remove_dir(&self.stored_path(UfsOp::RemoveDir, path)?)
+            .await
+    }
+
+    async fn make_special(
+        &self,
+        path: &str,
+        special: SpecialFile,
+        attributes: &Attributes,
+    ) -> Result<(), UfsError> {
+        self.inner
+            .make_special(
+                &self.stored_path(UfsOp::MakeSpecial, path)?,
+                special,
+                attributes,
+            )
+            .await
+    }
+
+    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+        self.inner
+            .attributes(&self.stored_path(UfsOp::GetAttributes, path)?)
+            .await
+    }
+
+    async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
+        self.inner
+            .check_attributes(&self.stored_path(UfsOp::SetAttributes, path)?, attributes)
+            .await
+    }
+}
+
+/// The reason for which listings with a prefix are refused.
+const NO_SEARCH: &str = "encrypted names cannot be searched by their beginning";

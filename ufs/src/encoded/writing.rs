@@ -1,0 +1,164 @@
+//! Writes of encoded files, and the copies and renames of files that are bound to their paths.
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::{ErrorKind, FileVersion, Refusal};
+
+use super::encoder::{ObjectEncoder, SLICE};
+use super::spool::PartSpool;
+use super::upload::{EncodedUpload, spool_error};
+use super::{EncodedUfs, etag};
+use crate::error::{UfsError, UfsOp};
+use crate::metadata::{EntryKind, Metadata};
+use crate::object_call::{ObjectCall, ObjectInfo};
+use crate::ufs::{Ufs as _, read_to_bytes};
+use crate::write::{Attributes, Condition, RenameMode, Upload};
+
+/// Slices of a file that are rewritten at a time.
+const AT_ONCE: usize = 4;
+
+impl EncodedUfs {
+    /// Encodes `data`, and writes it as the file at `path` with one request.
+    pub(super) async fn put_encoded(
+        &self,
+        path: &str,
+        data: Bytes,
+        attributes: &Attributes,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        let stored_path = self.stored_path(UfsOp::Put, path)?;
+        let mut encoder = ObjectEncoder::begin(self.keys.as_deref(), self.compresses, path).await;
+        for slice in data.chunks(SLICE) {
+            let written = encoder.write(data.slice_ref(slice)).await;
+            encoder = written.map_err(|error| spool_error(&self.object_uri(path), &error))?;
+        }
+        let size = data.len() as u64;
+        // The writer's memory limit counts the file once.
+        drop(data);
+        let condition = etag::stored_condition(condition);
+        let stored = self
+            .inner
+            .put(&stored_path, encoder.finish(), attributes, &condition)
+            .await?;
+        Ok(etag::shown_metadata(stored, size))
+    }
+
+    /// Begins to write the file at `path` in parts.
+    pub(super) async fn upload_encoded(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+    ) -> Result<EncodedUpload, UfsError> {
+        let (stored_path, uri) = (
+            self.stored_path(UfsOp::Upload, path)?,
+            self.object_uri(path),
+        );
+        let spool = PartSpool::create()
+            .await
+            .map_err(|error| spool_error(&uri, &error))?;
+        let encoder = ObjectEncoder::begin(self.keys.as_deref(), self.compresses, path).await;
+        let inner = self.inner.upload(&stored_path, attributes).await?;
+        Ok(EncodedUpload::new(
+            inner,
+            self.inner.abilities().parts,
+            uri,
+            spool,
+            encoder,
+        ))
+    }
+
+    /// Returns the size and version of the file at `path` if a copy has to rewrite it; `None` if the
+    /// store can copy what is there.
+    pub(super) async fn bound_file(
+        &self,
+        path: &str,
+    ) -> Result<Option<(u64, FileVersion)>, UfsError> {
+        if !self.binds_paths() {
+            return Ok(None);
+        }
+        let metadata = self.stat(path).await?;
+        if metadata.kind == EntryKind::Directory {
+            let cause = "with bind_paths, a directory is moved file by file";
+            return Err(self.error(ErrorKind::Unsupported, UfsOp::Rename, path, cause));
+        }
+        Ok(metadata.version.map(|version| (metadata.size, version)))
+    }
+
+    /// Reads the file at `from`, and writes it to `to` with its attributes and headers.
+    pub(super) async fn rewrite(
+        &self,
+        from: &str,
+        (size, version): (u64, FileVersion),
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        let mut attributes = self.attributes(from).await?;
+        let described = self.object_call(from, &ObjectCall::Describe(None)).await?;
+        let mut headers = ObjectInfo::try_from(described)?.headers;
+        headers.tags = match self.object_call(from, &ObjectCall::Tags(None)).await {
+            // Not every store has tags, and not all credentials may read them.
+            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) => {
+                headers.tags
+            }
+            tags => tags?.try_into()?,
+        };
+        attributes.headers = Some(Box::new(headers));
+        let read =
+            |start: u64| read_to_bytes(self, from, &version, start..size.min(start + SLICE as u64));
+        if size <= SLICE as u64 {
+            return self
+                .put_encoded(to, read(0).await?, &attributes, condition)
+                .await;
+        }
+        let upload = &self.upload_encoded(to, &attributes).await?;
+        let copied = async {
+            let starts = stream::iter((0..).zip((0..size).step_by(SLICE))).map(Ok);
+            let copy = |(number, start)| async move {
+                upload.part(number, start, read(start).await?).await
+            };
+            starts.try_for_each_concurrent(AT_ONCE, copy).await?;
+            upload.complete(size, condition).await
+        };
+        let copied = copied.await;
+        if copied.is_err()
+            && let Err(error) = upload.abort().await
+        {
+            tracing::warn!(%error, "an unfinished upload could not be aborted");
+        }
+        copied
+    }
+
+    /// Moves `file`, which is at `from`, to `to` by rewriting it.
+    pub(super) async fn rename_bound(
+        &self,
+        from: &str,
+        file: (u64, FileVersion),
+        to: &str,
+        mode: RenameMode,
+    ) -> Result<(), UfsError> {
+        let refused = |refusal, cause| {
+            Err(UfsError::refused(
+                refusal,
+                UfsOp::Rename,
+                self.object_uri(to),
+                cause,
+            ))
+        };
+        let condition = match (self.stat(to).await, mode) {
+            (Err(error), _) if error.kind() != ErrorKind::NotFound => return Err(error),
+            (Ok(_), RenameMode::NoReplace) => {
+                return refused(Refusal::Exists, "the new name exists");
+            }
+            (Ok(there), _) if there.is_directory() => {
+                return refused(Refusal::IsADirectory, "it is a directory");
+            }
+            _ if from == to => return Ok(()),
+            (_, RenameMode::NoReplace) => Condition::Absent,
+            _ => Condition::Any,
+        };
+        self.rewrite(from, file, to, &condition).await?;
+        // After a power failure, a local directory must have one of the two.
+        self.sync(to).await?;
+        self.remove(from).await
+    }
+}

@@ -1,0 +1,159 @@
+//! Headers, tags and versions of the objects behind the paths of a mount.
+
+use bytes::Bytes;
+use millpond_proto::ErrorKind;
+use reqwest::header::{HeaderName, HeaderValue};
+
+use super::backend::{TagBackend, VersionBackend};
+use super::{ExtraHeaders, ObjectBackend, ObjectTree, tags_to_header};
+use crate::error::{UfsError, UfsOp};
+use crate::metadata::EntryKind;
+use crate::object_call::{
+    ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo, STANDARD_HEADERS, Versioning, not_kept,
+};
+use crate::write::{Attributes, Condition};
+
+impl<B: ObjectBackend> ObjectTree<B> {
+    /// Answers `call` about the object or directory at `path`.
+    pub(super) async fn object_call(
+        &self,
+        path: &str,
+        call: &ObjectCall,
+    ) -> Result<ObjectAnswer, UfsError> {
+        let op = call.op();
+        let key = || self.key(op, path);
+        match call {
+            ObjectCall::Describe(id) => return self.describe(path, &key()?, id.as_deref()).await,
+            ObjectCall::DescribeMarker => return self.describe(path, &(key()? + "/"), None).await,
+            ObjectCall::Tags(None) if self.writer().tagging().is_none() => {
+                self.stat(path).await?;
+                return Ok(ObjectAnswer::Tags(Default::default()));
+            }
+            ObjectCall::Tags(id) => {
+                let tags = self
+                    .tagging(op, id.as_deref())?
+                    .tags(&key()?, id.as_deref())
+                    .await;
+                return tags.map(ObjectAnswer::Tags);
+            }
+            ObjectCall::Versioning => {
+                return Ok(ObjectAnswer::Versioning(match self.writer().versions() {
+                    Some(versions) => versions.versioning().await?,
+                    None => Versioning::Off,
+                }));
+            }
+            ObjectCall::ListVersions(query) => {
+                let page = self
+                    .versions(op)?
+                    .list_versions(&self.directory(path)?, query)
+                    .await;
+                return page.map(ObjectAnswer::Versions);
+            }
+            ObjectCall::SetTags(id, tags) => {
+                let tagging = self.tagging(op, id.as_deref())?;
+                tagging.set_tags(&key()?, id.as_deref(), tags).await?;
+            }
+            ObjectCall::PutMarker(headers) => self.put_marker_with(op, path, headers).await?,
+            ObjectCall::RemoveMarker => self.writer().delete(op, &(key()? + "/")).await?,
+            ObjectCall::RemoveVersion(id) => self.versions(op)?.remove_version(&key()?, id).await?,
+        }
+        Ok(ObjectAnswer::Done)
+    }
+
+    /// Adds `headers` to those of the new object at `key`.
+    ///
+    /// # Errors
+    /// `Invalid` for a name or value that HTTP does not allow; `Unsupported` for tags in a store without any.
+    pub(super) fn add_object_headers(
+        &self,
+        op: UfsOp,
+        key: &str,
+        extra: &mut ExtraHeaders,
+        headers: &ObjectHeaders,
+    ) -> Result<(), UfsError> {
+        for (name, value) in headers.standard.iter().chain(&headers.user) {
+            if HeaderName::try_from(name).is_err() || HeaderValue::try_from(value).is_err() {
+                let cause =
+                    format!("the metadata {name:?} has characters that HTTP does not allow");
+                return Err(UfsError::new(
+                    ErrorKind::Invalid,
+                    op,
+                    self.backend.uri_of(key),
+                    cause,
+                ));
+            }
+        }
+        let given = |name| Some((name, headers.standard.get(name)?.clone()));
+        extra
+            .system
+            .extend(STANDARD_HEADERS.into_iter().filter_map(given));
+        extra.user.extend(headers.user.clone());
+        if !headers.tags.is_empty() {
+            let name = self.tagging(op, None)?.tags_header();
+            extra.system.insert(name, tags_to_header(&headers.tags));
+        }
+        Ok(())
+    }
+
+    /// Describes the version `id` of the object at `key`, or its latest.
+    async fn describe(
+        &self,
+        path: &str,
+        key: &str,
+        id: Option<&str>,
+    ) -> Result<ObjectAnswer, UfsError> {
+        let op = UfsOp::GetAttributes;
+        let found = match (self.versions(op), id) {
+            (Err(_), None) => {
+                let found = self.writer().describe(key).await?;
+                found.map(|(object, extra)| (object, extra, None))
+            }
+            (versions, id) => versions?.describe_version(key, id).await?,
+        };
+        let (object, mut extra, version_id) = found.ok_or_else(|| self.not_found(op, path))?;
+        let metadata = self.metadata_of(object, &extra);
+        let stored = |name: &str| Some((name.to_owned(), extra.system.remove(name)?));
+        let headers = ObjectHeaders {
+            standard: STANDARD_HEADERS.into_iter().filter_map(stored).collect(),
+            user: extra.user,
+            tags: Default::default(),
+        };
+        Ok(ObjectAnswer::Info(Box::new(ObjectInfo {
+            metadata,
+            headers,
+            version_id,
+        })))
+    }
+
+    /// Creates or replaces the marker of the directory at `path`.
+    async fn put_marker_with(
+        &self,
+        op: UfsOp,
+        path: &str,
+        headers: &ObjectHeaders,
+    ) -> Result<(), UfsError> {
+        let key = self.writable_key(op, path).await? + "/";
+        let mut extra = self.new_headers(EntryKind::Directory, &Attributes::default());
+        self.add_object_headers(op, &key, &mut extra, headers)?;
+        self.check_metadata_size(op, &key, &extra)?;
+        let put = self
+            .writer()
+            .put_object(op, &key, Bytes::new(), &extra, &Condition::Any);
+        put.await.map(drop)
+    }
+
+    /// Returns the client for the tags of the version `id`, or `Unsupported`.
+    fn tagging(&self, op: UfsOp, id: Option<&str>) -> Result<&dyn TagBackend, UfsError> {
+        if id.is_some() {
+            self.versions(op)?;
+        }
+        let tagging = self.writer().tagging();
+        tagging.ok_or_else(|| not_kept(op, self.uri.clone(), "tags"))
+    }
+
+    /// Returns the client for versions, or `Unsupported`.
+    fn versions(&self, op: UfsOp) -> Result<&dyn VersionBackend, UfsError> {
+        let versions = self.writer().versions();
+        versions.ok_or_else(|| not_kept(op, self.uri.clone(), "versions"))
+    }
+}

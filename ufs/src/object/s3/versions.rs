@@ -1,0 +1,184 @@
+//! Versions of the objects in a bucket, and their tags.
+
+use async_trait::async_trait;
+use reqwest::Method;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::writer::{S3Writer, xml_text};
+use crate::error::{UfsError, UfsOp};
+use crate::metadata::Metadata;
+use crate::object::backend::{ExtraHeaders, ObjectMeta, TagBackend, VersionBackend};
+use crate::object::client::{StoreRequest, etag_version};
+use crate::object::listing_xml::{element_text, unescape};
+use crate::object_call::{ListedVersion, ObjectTags, VersionPage, VersionQuery, Versioning};
+
+#[async_trait]
+impl VersionBackend for S3Writer {
+    async fn versioning(&self) -> Result<Versioning, UfsError> {
+        let request =
+            StoreRequest::new(Method::GET, UfsOp::GetAttributes, "").query("versioning", "");
+        match self.client.send(&request).await {
+            Ok(answer) => Ok(match xml_text(&answer, "Status").as_deref() {
+                Some("Enabled") => Versioning::Enabled,
+                Some("Suspended") => Versioning::Suspended,
+                _ => Versioning::Off,
+            }),
+            Err(refused) if refused.status == 501 => Ok(Versioning::Off),
+            Err(refused) => Err(refused.error),
+        }
+    }
+
+    async fn describe_version(
+        &self,
+        key: &str,
+        id: Option<&str>,
+    ) -> Result<Option<(ObjectMeta, ExtraHeaders, Option<String>)>, UfsError> {
+        let op = UfsOp::GetAttributes;
+        let answer = match self.client.send(&request(Method::HEAD, op, key, id)).await {
+            Ok(answer) => answer,
+            // 405 is the answer for a delete marker.
+            Err(refused) if matches!(refused.status, 404 | 405) => return Ok(None),
+            Err(refused) => return Err(refused.error),
+        };
+        let found = answer.header("x-amz-version-id");
+        // Stores without versions ignore the parameter, and describe the latest one.
+        if id.is_some_and(|id| id != found.unwrap_or("null")) {
+            return Ok(None);
+        }
+        let (object, extra) = self.parse_head(op, key, &answer)?;
+        Ok(Some((object, extra, found.map(str::to_owned))))
+    }
+
+    async fn list_versions(
+        &self,
+        below: &str,
+        query: &VersionQuery,
+    ) -> Result<VersionPage, UfsError> {
+        let mut request = StoreRequest::new(Method::GET, UfsOp::List, "")
+            .query("versions", "")
+            .query("prefix", format!("{below}{}", query.prefix))
+            .query("max-keys", query.most.to_string());
+        if let Some(delimiter) = &query.delimiter {
+            request = request.query("delimiter", delimiter);
+        }
+        if let Some((path, id)) = &query.after {
+            request = request.query("key-marker", format!("{below}{path}"));
+            if !id.is_empty() {
+                request = request.query("version-id-marker", id);
+            }
+        }
+        let answer = self
+            .client
+            .send(&request)
+            .await
+            .map_err(|refused| refused.error)?;
+        Ok(parse_page(&String::from_utf8_lossy(&answer.body), below))
+    }
+
+    async fn remove_version(&self, key: &str, id: &str) -> Result<(), UfsError> {
+        match self
+            .client
+            .send(&request(Method::DELETE, UfsOp::Remove, key, Some(id)))
+            .await
+        {
+            Err(refused) if refused.status != 404 => Err(refused.error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl TagBackend for S3Writer {
+    fn tags_header(&self) -> &'static str {
+        "x-amz-tagging"
+    }
+
+    async fn tags(&self, key: &str, id: Option<&str>) -> Result<ObjectTags, UfsError> {
+        let request = request(Method::GET, UfsOp::GetAttributes, key, id);
+        self.client.read_tags(request.query("tagging", "")).await
+    }
+
+    async fn set_tags(
+        &self,
+        key: &str,
+        id: Option<&str>,
+        tags: &ObjectTags,
+    ) -> Result<(), UfsError> {
+        let request = request(Method::PUT, UfsOp::SetAttributes, key, id).query("tagging", "");
+        self.client.write_tags(request, "Tagging", tags).await
+    }
+}
+
+/// Creates a request about the version `id` of the object at `key`, or about its latest.
+fn request<'a>(method: Method, op: UfsOp, key: &'a str, id: Option<&str>) -> StoreRequest<'a> {
+    let request = StoreRequest::new(method, op, key);
+    match id {
+        Some(id) => request.query("versionId", id),
+        None => request,
+    }
+}
+
+/// Parses the answer to `ListObjectVersions`, and removes `below` from its keys.
+fn parse_page(document: &str, below: &str) -> VersionPage {
+    let text = |within: &str, name| element_text(within, name).and_then(unescape);
+    let path = |within: &str, name| Some(text(within, name)?.strip_prefix(below)?.to_owned());
+    let version = |element: &str, is_delete_marker| {
+        let size = text(element, "Size").and_then(|size| size.parse().ok());
+        let etag = text(element, "ETag").map(|etag| etag_version(&etag));
+        let time = OffsetDateTime::parse(&text(element, "LastModified")?, &Rfc3339).ok();
+        Some(ListedVersion {
+            path: path(element, "Key")?,
+            id: text(element, "VersionId")?,
+            is_latest: element_text(element, "IsLatest") == Some("true"),
+            is_delete_marker,
+            metadata: Metadata::file(size.unwrap_or(0), etag, time.map(Into::into)),
+        })
+    };
+    let elements = |start, end| {
+        let parts = document.split::<&str>(start).skip(1);
+        parts.filter_map(move |rest| Some(rest.split_once::<&str>(end)?.0))
+    };
+    let objects = elements("<Version>", "</Version>").filter_map(|one| version(one, false));
+    let markers =
+        elements("<DeleteMarker>", "</DeleteMarker>").filter_map(|one| version(one, true));
+    let prefixes = elements("<CommonPrefixes>", "</CommonPrefixes>");
+    let is_truncated = element_text(document, "IsTruncated") == Some("true");
+    let next = path(document, "NextKeyMarker").filter(|_| is_truncated);
+    VersionPage {
+        versions: objects.chain(markers).collect(),
+        prefixes: prefixes.filter_map(|one| path(one, "Prefix")).collect(),
+        next: next.map(|path| {
+            (
+                path,
+                text(document, "NextVersionIdMarker").unwrap_or_default(),
+            )
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_has_paths_below_the_directory() {
+        let time = "<LastModified>2026-01-02T03:04:05.000Z</LastModified>";
+        let document = format!(
+            "<IsTruncated>true</IsTruncated><NextKeyMarker>d/a&amp;b</NextKeyMarker>\
+             <NextVersionIdMarker>1</NextVersionIdMarker>\
+             <DeleteMarker><Key>d/a&amp;b</Key><VersionId>2</VersionId><IsLatest>true</IsLatest>{time}</DeleteMarker>\
+             <Version><Key>d/a&amp;b</Key><VersionId>1</VersionId>{time}<Size>7</Size></Version>\
+             <CommonPrefixes><Prefix>d/e/</Prefix></CommonPrefixes>"
+        );
+        let page = parse_page(&document, "d/");
+        let listed = page.versions.iter();
+        let listed = listed.map(|one| (&*one.path, &*one.id, one.is_latest, one.metadata.size));
+        assert_eq!(
+            listed.collect::<Vec<_>>(),
+            [("a&b", "1", false, 7), ("a&b", "2", true, 0)]
+        );
+        assert_eq!(page.prefixes, ["e/"]);
+        assert_eq!(page.next, Some(("a&b".into(), "1".into())));
+    }
+}

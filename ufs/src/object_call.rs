@@ -1,0 +1,217 @@
+//! Calls for the properties that objects have and files do not: headers, tags and old versions.
+
+use std::collections::BTreeMap;
+
+use millpond_proto::ErrorKind;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{UfsError, UfsOp};
+use crate::metadata::Metadata;
+use crate::ufs::Ufs;
+
+/// The names that [`ObjectHeaders::standard`] can have.
+pub const STANDARD_HEADERS: [&str; 6] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "expires",
+];
+
+/// The tags of an object: values by name.
+pub type ObjectTags = BTreeMap<String, String>;
+
+/// The headers, user metadata and tags of an object.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectHeaders {
+    /// Values of [`STANDARD_HEADERS`].
+    pub standard: BTreeMap<String, String>,
+    /// User metadata, with names in lower case and without the store's prefix.
+    pub user: BTreeMap<String, String>,
+    /// Tags of a new object. Empty in an [`ObjectInfo`], because reading tags takes another request
+    /// and another permission.
+    pub tags: ObjectTags,
+}
+
+/// The description of one version of an object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectInfo {
+    /// Size, ETag and time.
+    pub metadata: Metadata,
+    /// Headers and user metadata.
+    pub headers: ObjectHeaders,
+    /// `None` if the store keeps no versions.
+    pub version_id: Option<String>,
+}
+
+/// The state of a bucket's versioning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Versioning {
+    /// The store has no old versions.
+    Off,
+    /// Every change keeps the old version.
+    Enabled,
+    /// The store has old versions, and adds none.
+    Suspended,
+}
+
+/// A request for one page of the versions below a directory. Paths are relative to that directory.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionQuery {
+    /// The text with which paths begin.
+    pub prefix: String,
+    /// The text that ends common prefixes. `None` lists all paths.
+    pub delimiter: Option<String>,
+    /// The path and version id after which the page begins. The id may be empty.
+    pub after: Option<(String, String)>,
+    /// Most entries of the page.
+    pub most: u32,
+}
+
+/// The answer to a [`VersionQuery`].
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionPage {
+    /// The versions, followed by the delete markers. Each group is in the store's order.
+    pub versions: Vec<ListedVersion>,
+    /// Common prefixes.
+    pub prefixes: Vec<String>,
+    /// [`VersionQuery::after`] for the next page; `None` on the last one.
+    pub next: Option<(String, String)>,
+}
+
+/// A version of an object, or the marker of its deletion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedVersion {
+    /// Path of the object.
+    pub path: String,
+    /// The store's version id.
+    pub id: String,
+    /// True if the object has no later version.
+    pub is_latest: bool,
+    /// True if the object was deleted at this time.
+    pub is_delete_marker: bool,
+    /// Size, ETag and time.
+    pub metadata: Metadata,
+}
+
+/// The argument of [`Ufs::object_call`].
+// These calls are values, so that layers and cache nodes pass all of them on in one place.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectCall {
+    /// Describes the version with this id, or the latest: [`ObjectAnswer::Info`].
+    Describe(Option<String>),
+    /// Reads the tags of the version with this id, or of the latest: [`ObjectAnswer::Tags`].
+    Tags(Option<String>),
+    /// Replaces the tags of the version with this id, or of the latest.
+    SetTags(Option<String>, ObjectTags),
+    /// Describes the object that marks a directory: [`ObjectAnswer::Info`].
+    DescribeMarker,
+    /// Writes the object that marks a directory. A local directory must exist.
+    PutMarker(ObjectHeaders),
+    /// Removes the object that marks a directory, and leaves the directory's content.
+    RemoveMarker,
+    /// Asks whether the store keeps old versions: [`ObjectAnswer::Versioning`].
+    Versioning,
+    /// Lists the versions below a directory: [`ObjectAnswer::Versions`].
+    ListVersions(VersionQuery),
+    /// Removes the version or delete marker with this id for good.
+    RemoveVersion(String),
+}
+
+/// The result of an [`ObjectCall`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectAnswer {
+    /// The change was made.
+    Done,
+    /// The description of an object.
+    Info(Box<ObjectInfo>),
+    /// The tags of an object.
+    Tags(ObjectTags),
+    /// The state of the store's versioning.
+    Versioning(Versioning),
+    /// A page of versions.
+    Versions(VersionPage),
+}
+
+impl ObjectCall {
+    /// Returns the operation under which the call is counted and limited.
+    pub const fn op(&self) -> UfsOp {
+        match self {
+            Self::Describe(_) | Self::Tags(_) | Self::DescribeMarker | Self::Versioning => {
+                UfsOp::GetAttributes
+            }
+            Self::SetTags(..) => UfsOp::SetAttributes,
+            Self::PutMarker(_) => UfsOp::CreateDir,
+            Self::ListVersions(_) => UfsOp::List,
+            Self::RemoveMarker | Self::RemoveVersion(_) => UfsOp::Remove,
+        }
+    }
+}
+
+/// Implements the conversion of an answer to the value that its call is documented to return.
+macro_rules! answer_with {
+    ($value:ty, $variant:pat => $result:expr) => {
+        impl TryFrom<ObjectAnswer> for $value {
+            type Error = UfsError;
+
+            fn try_from(answer: ObjectAnswer) -> Result<Self, UfsError> {
+                match answer {
+                    $variant => Ok($result),
+                    _ => Err(wrong_answer()),
+                }
+            }
+        }
+    };
+}
+
+answer_with!((), ObjectAnswer::Done => ());
+answer_with!(ObjectInfo, ObjectAnswer::Info(info) => *info);
+answer_with!(ObjectTags, ObjectAnswer::Tags(tags) => tags);
+answer_with!(Versioning, ObjectAnswer::Versioning(state) => state);
+answer_with!(VersionPage, ObjectAnswer::Versions(page) => page);
+
+/// Returns the error for an answer that belongs to another call.
+fn wrong_answer() -> UfsError {
+    let cause = "the answer does not fit the call";
+    UfsError::new(
+        ErrorKind::Internal,
+        UfsOp::GetAttributes,
+        "an object",
+        cause,
+    )
+}
+
+/// Returns the error of a store that keeps no `what`, such as "tags".
+pub(crate) fn not_kept(op: UfsOp, uri: String, what: &str) -> UfsError {
+    let cause = format!("Millpond supports no {what} in this store");
+    UfsError::new(ErrorKind::Unsupported, op, uri, cause)
+}
+
+/// Answers `call` for a store whose files have no headers, tags or old versions.
+pub(crate) async fn answer_for_plain_files<U: Ufs + ?Sized>(
+    ufs: &U,
+    path: &str,
+    call: &ObjectCall,
+) -> Result<ObjectAnswer, UfsError> {
+    let missing = match call {
+        ObjectCall::Describe(None) => {
+            return Ok(ObjectAnswer::Info(Box::new(ObjectInfo {
+                metadata: ufs.stat(path).await?,
+                headers: ObjectHeaders::default(),
+                version_id: None,
+            })));
+        }
+        ObjectCall::Tags(None) => {
+            ufs.stat(path).await?;
+            return Ok(ObjectAnswer::Tags(ObjectTags::new()));
+        }
+        ObjectCall::Versioning => return Ok(ObjectAnswer::Versioning(Versioning::Off)),
+        ObjectCall::SetTags(None, _) => "tags",
+        ObjectCall::DescribeMarker | ObjectCall::PutMarker(_) | ObjectCall::RemoveMarker => {
+            "directory markers"
+        }
+        _ => "versions",
+    };
+    Err(not_kept(call.op(), ufs.object_uri(path), missing))
+}
