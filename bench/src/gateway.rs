@@ -1,7 +1,6 @@
 //! `millpond-bench gateway`: measures signed GETs of the S3 gateway, in turn with a bare HTTP server, the store, and other
 //! S3 servers.
 
-mod bare;
 mod connection;
 mod fixture;
 mod others;
@@ -12,10 +11,10 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 
+use crate::limits::http::HttpLimit;
 use crate::measure::{Arm, Sample, interleave};
 use crate::record::{Figure, FigureProof, Row, Status};
 use crate::scenario::{CommonArgs, Context};
-use bare::BareServer;
 use fixture::{GatewayFixture, ObjectSet};
 use others::{OtherProduct, OtherServer};
 
@@ -106,7 +105,7 @@ fn measure_warm(
     duration: Duration,
 ) -> Result<Vec<Row>> {
     const LIMIT: &str = "bare hyper, same requests and bytes";
-    let bare = BareServer::start(&fixture.context.runtime, objects)?;
+    let bare = HttpLimit::start(objects.numbered)?;
     let mut servers = vec![
         (LIMIT.to_owned(), bare.addr),
         (objects.dir.clone(), fixture.addr),

@@ -19,6 +19,7 @@ pub mod child;
 pub mod content;
 pub mod files;
 mod fuse;
+pub(crate) mod http;
 mod local_file;
 mod memory;
 mod net;

@@ -160,6 +160,11 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Reports whether a read is worth repeating until its deadline. A damaged object stays damaged.
+    pub(crate) fn may_end_with_time(&self) -> bool {
+        self.kind().try_next_source() && self.kind() != ErrorKind::Corrupt
+    }
+
     /// Returns the error for a change that is refused. `action` is a verb, as in "rename".
     pub(crate) fn refused(action: &'static str, path: &str, refusal: Refusal) -> Self {
         Self::Refused {

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use millpond_s3_fixture::{S3Client, S3Fixture, pattern};
+use millpond_s3_fixture::{S3Client, S3Fixture};
 
 use super::connection::GetConnection;
 use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
+use crate::limits::http::NumberedObjects;
 use crate::limits::workers::{WorkerStep, run_threads};
 use crate::measure::Sample;
 use crate::process_cluster::{Binaries, ManagedProcess};
@@ -24,6 +25,7 @@ const CONNECTIONS: usize = 4;
 /// The objects in one directory of the bucket.
 pub(super) struct ObjectSet {
     pub(super) dir: String,
+    pub(super) numbered: NumberedObjects,
     /// The content of each object by the path of its URL.
     pub(super) contents: HashMap<String, Bytes>,
 }
@@ -86,15 +88,20 @@ impl<'a> GatewayFixture<'a> {
 
     /// Puts `count` objects of `size` bytes into the store.
     pub(super) fn add_objects(&self, dir: &str, count: u64, size: usize) -> ObjectSet {
-        let add = |number| {
-            let content = pattern(self.context.seed ^ number, 0, size);
+        let numbered = NumberedObjects {
+            seed: self.context.seed,
+            count,
+            size,
+        };
+        let add = |(number, content): (usize, Bytes)| {
             self.store
                 .put(BUCKET, &format!("{dir}/{number}"), content.clone());
             (format!("/{BUCKET}/{dir}/{number}"), content)
         };
         ObjectSet {
             dir: dir.to_owned(),
-            contents: (0..count).map(add).collect(),
+            numbered,
+            contents: numbered.contents().enumerate().map(add).collect(),
         }
     }
 

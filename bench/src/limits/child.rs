@@ -16,7 +16,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{null_fuse, quinn, streams};
+use super::{http, null_fuse, quinn, streams};
 use crate::process_cluster::{own_program, wait_until};
 
 /// First argument of `millpond-bench` that turns it into a child.
@@ -36,6 +36,8 @@ const ERROR_LINES: usize = 20;
 pub(super) enum ChildRole {
     /// A FUSE file system that serves bytes from memory, or passes one local file through.
     Fuse(null_fuse::FuseChildConfig),
+    /// Objects over bare hyper.
+    Http(http::NumberedObjects),
     /// Blocks over plain quinn.
     Quinn(quinn::QuinnChildConfig),
     /// Blocks over TCP and Unix sockets.
@@ -149,6 +151,7 @@ async fn serve() -> Result<()> {
     };
     match role {
         ChildRole::Fuse(serving) => null_fuse::serve(serving, stop).await,
+        ChildRole::Http(objects) => http::serve(objects, stop).await,
         ChildRole::Quinn(serving) => quinn::serve(serving, stop).await,
         ChildRole::Streams(serving) => streams::serve(serving, stop).await,
     }

@@ -22,7 +22,7 @@ use crate::headers::header_text;
 use crate::rights::{NEEDS_KEY, Rights, denied};
 
 /// Largest difference between the clocks of a client and the gateway, as in S3.
-const CLOCK_SKEW: time::Duration = time::Duration::minutes(15);
+pub(crate) const CLOCK_SKEW: time::Duration = time::Duration::minutes(15);
 
 /// The keys that a gateway accepts. Clones share them.
 #[derive(Debug, Clone)]
@@ -77,6 +77,14 @@ impl Admission {
         self.own.is_some() || self.cluster.are_required()
     }
 
+    /// Returns the secret of the access key `id`, without asking the coordinators.
+    pub(crate) fn known_secret(&self, id: &str) -> Option<SecretKey> {
+        self.own_secret(id).or_else(|| {
+            self.cluster
+                .with_key(id, |key| SecretKey::from(&*key.secret))
+        })
+    }
+
     fn own_secret(&self, id: &str) -> Option<SecretKey> {
         self.own.as_ref()?.secret(id)
     }
@@ -85,15 +93,11 @@ impl Admission {
 #[async_trait]
 impl S3Auth for Admission {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
-        let of_cluster = || {
-            self.cluster
-                .with_key(id, |key| SecretKey::from(&*key.secret))
-        };
-        if let Some(secret) = self.own_secret(id).or_else(of_cluster) {
+        if let Some(secret) = self.known_secret(id) {
             return Ok(secret);
         }
         self.cluster.wait_for(id).await;
-        of_cluster().ok_or_else(|| {
+        self.known_secret(id).ok_or_else(|| {
             unknown_key(match self.has_keys() {
                 true => "The access key is not one of this gateway, or it expired or was revoked.",
                 false => "This gateway has no access keys. Make one with `millpond token create --role s3`, or send requests without a signature.",

@@ -38,6 +38,7 @@ impl ObjectBody {
         file: Arc<FileHandle>,
         range: Range<u64>,
     ) -> Result<Self, ClientError> {
+        file.will_read(range.clone());
         let mut body = Self {
             file,
             rest: range,
@@ -129,9 +130,18 @@ impl Body for ObjectBody {
     }
 }
 
+impl From<ObjectBody> for s3s::Body {
+    fn from(body: ObjectBody) -> Self {
+        match body.rest.is_empty() {
+            true => body.ready.unwrap_or_default().into(),
+            false => Self::http_body_unsync(body),
+        }
+    }
+}
+
 impl From<ObjectBody> for StreamingBlob {
     fn from(body: ObjectBody) -> Self {
-        s3s::Body::http_body_unsync(body).into()
+        s3s::Body::from(body).into()
     }
 }
 

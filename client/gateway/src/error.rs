@@ -1,6 +1,7 @@
 //! Failures of the client library, as S3 reports them.
 
 use hyper::StatusCode;
+use hyper::header::HeaderName;
 use millpond_client::ClientError;
 use millpond_proto::error::error_chain;
 use millpond_proto::{ErrorKind, Refusal};
@@ -31,6 +32,19 @@ pub(crate) fn s3_error(error: ClientError) -> S3Error {
         );
     }
     answer
+}
+
+/// Adds a header to the response with `error`.
+pub(crate) fn with_header(mut error: S3Error, name: HeaderName, value: &str) -> S3Error {
+    error.set_headers(
+        value
+            .parse()
+            .ok()
+            .map(|value| (name, value))
+            .into_iter()
+            .collect(),
+    );
+    error
 }
 
 /// Returns the answer of S3 for a failed read of an object. A path that names no file is a key without an object.

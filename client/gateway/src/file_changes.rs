@@ -203,11 +203,13 @@ impl<'a> MissingParents<'a> {
         {
             for dir in &self.0 {
                 match fs.mkdir(dir, &Attributes::default()).await {
-                    Err(error) if error.refusal() != Some(Refusal::Exists) => {
-                        return Err(s3_error(error));
+                    // Another request was faster, and the caches may not know it yet.
+                    Err(error) if error.refusal() == Some(Refusal::Exists) => {
+                        fs.refresh(dir, false).await.map(drop)
                     }
-                    Ok(_) | Err(_) => {}
+                    created => created.map(drop),
                 }
+                .map_err(s3_error)?;
             }
             written = write().await.map_err(E::into);
         }

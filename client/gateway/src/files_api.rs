@@ -5,11 +5,11 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, StatusCode};
 use percent_encoding::percent_decode_str;
 use s3s::dto::{ETag, ETagCondition, Range, Timestamp, TimestampFormat};
-use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Result};
+use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result};
 use serde_json::{Value, json};
 
 use crate::conditions::ReadConditions;
-use crate::error::{invalid, read_error, s3_error};
+use crate::error::{invalid, read_error, s3_error, with_header};
 use crate::headers::{header_text, validators};
 use crate::key_path::KeyPath;
 use crate::listing::{ListQuery, ListedItem};
@@ -38,9 +38,6 @@ pub(crate) async fn answer(served: &ServedFiles, request: &Parts) -> HttpRespons
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
     );
-    if request.method == Method::HEAD {
-        *response.body_mut() = Body::empty();
-    }
     response
 }
 
@@ -93,19 +90,7 @@ async fn read(
             found = read.run(&served.fs).await;
         }
     }
-    let found = found.map_err(|error| match error.code() {
-        S3ErrorCode::InvalidRange => with_header(
-            error,
-            header::CONTENT_RANGE,
-            &format!("bytes */{}", facts.size),
-        ),
-        _ => error,
-    })?;
-    let (status, headers) = read.response_head(&found);
-    let mut response =
-        HttpResponse::new(found.body.map(Body::http_body_unsync).unwrap_or_default());
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
-    Ok(response)
+    Ok(read.response(found?))
 }
 
 /// Returns the conditions in `headers`. Of a list of ETags, the one that the file has counts.
@@ -224,17 +209,4 @@ fn json_response(value: &Value) -> HttpResponse {
         HeaderValue::from_static("application/json"),
     );
     response
-}
-
-/// Adds a header to the response with `error`.
-fn with_header(mut error: S3Error, name: header::HeaderName, value: &str) -> S3Error {
-    error.set_headers(
-        value
-            .parse()
-            .ok()
-            .map(|value| (name, value))
-            .into_iter()
-            .collect(),
-    );
-    error
 }

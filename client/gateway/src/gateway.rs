@@ -10,7 +10,7 @@ use s3s::{S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::body::ObjectBody;
 use crate::conditions::ReadConditions;
-use crate::error::{invalid, not_implemented, read_error, s3_error};
+use crate::error::{invalid, no_such_key, not_implemented, read_error, s3_error};
 use crate::file_changes::object_call;
 use crate::headers::{checked_tags, http_date};
 use crate::part_requests::upload_of;
@@ -103,9 +103,27 @@ impl Gateway {
         Ok((headers, found.body))
     }
 
+    /// Returns the store's id of the version whose tags a request names; `None` for the latest.
+    async fn tagged_version(&self, path: &str, id: Option<&str>) -> S3Result<Option<String>> {
+        let id = versions::stored_id(&self.served.fs, path, id).await?;
+        // For the tags of a missing object, SeaweedFS gives an answer that is repeated until the time is up.
+        if id.is_none()
+            && !self
+                .served
+                .fs
+                .stat(path)
+                .await
+                .map_err(read_error)?
+                .is_file()
+        {
+            return Err(no_such_key());
+        }
+        Ok(id)
+    }
+
     /// Replaces the tags of the version `id` of the file at `path`, or of its latest.
     async fn set_tags(&self, path: &str, id: Option<&str>, tags: ObjectTags) -> S3Result<()> {
-        let call = ObjectCall::SetTags(versions::stored_id(&self.served.fs, path, id).await?, tags);
+        let call = ObjectCall::SetTags(self.tagged_version(path, id).await?, tags);
         object_call(&self.served.fs, path, call)
             .await
             .map_err(read_error)
@@ -240,8 +258,10 @@ impl S3 for Gateway {
             &self.served.fs,
             scope.file(&input.bucket, &input.key, PathUse::Read)?,
         );
-        let call =
-            ObjectCall::Tags(versions::stored_id(fs, &path, input.version_id.as_deref()).await?);
+        let call = ObjectCall::Tags(
+            self.tagged_version(&path, input.version_id.as_deref())
+                .await?,
+        );
         let tags: ObjectTags = object_call(fs, &path, call).await.map_err(read_error)?;
         let tag = |(key, value)| dto::Tag {
             key: Some(key),

@@ -151,7 +151,7 @@ pub(crate) fn for_response(
 pub(crate) fn validators(facts: &ObjectFacts) -> HeaderMap {
     // Room for the other headers of a usual response.
     let mut headers = HeaderMap::with_capacity(6);
-    if let Some(etag) = facts.etag().and_then(|etag| etag.to_http_header().ok()) {
+    if let Some(etag) = facts.etag_header() {
         headers.insert(ETAG, etag);
     }
     if let Some(Ok(date)) = facts

@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::checksums::{BodyChecksums, VerifiedChecksums};
 use crate::headers::header_text;
-use crate::unsigned_chunks;
+use crate::{corrections, unsigned_chunks};
 
 /// Most bytes of an object that waits in memory. Longer ones wait in a file.
 const MOST_IN_MEMORY: u64 = 256 << 10;
@@ -185,8 +185,7 @@ impl UploadSpace {
             let Some(data) = next.map_err(|_| S3ErrorCode::RequestTimeout)? else {
                 break;
             };
-            let data =
-                data.map_err(|error| S3Error::with_source(S3ErrorCode::IncompleteBody, error))?;
+            let data = data.map_err(corrections::body_error)?;
             len += data.len() as u64;
             if len > size {
                 break;

@@ -42,7 +42,7 @@ pub(crate) fn join(directory: &str, names: &str) -> String {
     match (directory, names) {
         (directory, "") => directory.to_owned(),
         ("/", names) => format!("/{names}"),
-        (directory, names) => format!("{directory}/{names}"),
+        (directory, names) => [directory, "/", names].concat(),
     }
 }
 

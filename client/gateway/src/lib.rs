@@ -10,13 +10,14 @@
 //! | `access`, `cluster_keys`, `file_watch` | [`AccessKeys`] of a file; those of the cluster; changes of files |
 //! | `admission`, `rights` | the identity of a request's sender; the paths that it may use |
 //! | `served`, `buckets`, `key_path` | the state that all APIs share; [`Buckets`]; the paths of keys |
-//! | `gateway` | the operations of S3, each in a few lines |
+//! | `gateway`, `corrections` | the operations of S3, each in a few lines; differences between S3 and the S3 library |
+//! | `plain_reads`, `signature` | the most frequent requests, parsed without the S3 library |
 //! | `files_api`, `grpc_api` | `/v1/files`; the gRPC object API |
 //! | `read_requests`, `body`, `conditions` | reads of objects, their bytes, and the conditions of requests |
 //! | `list_requests`, `listing`, `versions` | the requests for listings; the keys of a bucket, page by page; old versions |
 //! | `write_requests`, `delete_requests`, `file_changes` | the requests that change objects; the changes of files that follow |
 //! | `part_requests`, `part_listings`, `part_checksums` | uploads in parts |
-//! | `incoming`, `unsigned_chunks`, `checksums`, `source` | objects on their way from the client to the store |
+//! | `incoming`, `forms`, `unsigned_chunks`, `checksums`, `source` | objects on their way from the client to the store |
 //! | `headers`, `unsupported` | metadata and tags; parameters that are refused |
 //! | `object`, `error` | facts about objects and failures, in the form of S3's responses |
 //!
@@ -34,11 +35,13 @@ mod buckets;
 mod checksums;
 mod cluster_keys;
 mod conditions;
+mod corrections;
 mod delete_requests;
 mod error;
 mod file_changes;
 mod file_watch;
 mod files_api;
+mod forms;
 mod gateway;
 mod grpc_api;
 mod headers;
@@ -50,11 +53,13 @@ mod object;
 mod part_checksums;
 mod part_listings;
 mod part_requests;
+mod plain_reads;
 mod read_requests;
 mod rights;
 mod router;
 mod served;
 mod server;
+mod signature;
 mod source;
 mod tls;
 mod unsigned_chunks;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use hyper::header::HeaderValue;
 use millpond_client::Attr;
 use millpond_proto::{FileId, FileVersion};
 use millpond_ufs::Metadata;
@@ -64,6 +65,14 @@ impl ObjectFacts {
             size: metadata.size,
             tag,
             modified: metadata.mtime,
+        }
+    }
+
+    /// Returns the ETag as the value of a header.
+    pub(crate) fn etag_header(&self) -> Option<HeaderValue> {
+        match self.tag.as_ref()? {
+            ObjectTag::Store(tag) if tag.starts_with('"') => HeaderValue::from_str(tag).ok(),
+            _ => self.etag()?.to_http_header().ok(),
         }
     }
 

@@ -8,14 +8,14 @@ use futures::TryStreamExt as _;
 use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use hyper::{HeaderMap, StatusCode};
 use millpond_client::{ClientError, FileHandle, FileSystem};
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, FileVersion};
 use millpond_ufs::Metadata;
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
-use s3s::{S3Error, S3ErrorCode, S3Result, dto};
+use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result, dto};
 
 use crate::body::ObjectBody;
 use crate::conditions::{ReadConditions, precondition_failed};
-use crate::error::{no_such_key, read_error};
+use crate::error::{no_such_key, read_error, with_header};
 use crate::file_changes::object_call;
 use crate::key_path::KeyPath;
 use crate::listing::is_listed;
@@ -25,7 +25,7 @@ use crate::served::is_marker;
 use crate::{headers, versions};
 
 /// Attempts to open an object whose version is replaced meanwhile.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS: usize = 8;
 
 /// Longest time that the first bytes of an object wait for its headers.
 // Cached data must stay readable while the store is down.
@@ -77,7 +77,20 @@ impl ObjectRead {
             self.conditions.check(&found.facts)?;
             found.selection = selected(self.range, found.facts.size)?;
             match self.fetch(fs, &mut found).await {
-                Ok(()) => return Ok(found),
+                Ok(()) if !found.is_replaced() => return Ok(found),
+                Ok(()) if attempt == ATTEMPTS => {
+                    return Ok(FoundObject {
+                        info: None,
+                        ..found
+                    });
+                }
+                // The store has only the headers of the new version, so that one is sent.
+                Ok(()) => {
+                    fs.refresh(self.place.path(), false)
+                        .await
+                        .map_err(read_error)?;
+                    attempt += 1;
+                }
                 // The next attempt finds the new version, since the failed read has made the client forget the old one.
                 Err(error) if error.kind() == ErrorKind::Stale && attempt < ATTEMPTS => {
                     attempt += 1
@@ -93,6 +106,14 @@ impl ObjectRead {
             S3ErrorCode::NotModified => precondition_failed(),
             _ => error,
         })
+    }
+
+    /// Returns the response with `found`.
+    pub(crate) fn response(&self, found: FoundObject) -> HttpResponse {
+        let (status, headers) = self.response_head(&found);
+        let mut response = HttpResponse::new(found.body.map(Into::into).unwrap_or_default());
+        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        response
     }
 
     /// Returns the status and the headers of the response with `found`.
@@ -121,7 +142,13 @@ impl ObjectRead {
             }
             (KeyPath::Marker(_), Some(_)) => return Err(is_marker()),
         };
-        let latest = fs.open(path).await.map_err(read_error).map(|file| {
+        // Programs that synchronize send a HEAD for each object in order, and read none. Readers of ranges skip most bytes.
+        let opening = if self.wants_body && self.range.is_none() {
+            fs.open(path)
+        } else {
+            fs.open_without_prefetch(path)
+        };
+        let latest = opening.await.map_err(read_error).map(|file| {
             let info = fs
                 .object_info_cached(path, file.attr())
                 .filter(|info| describes(info, &file));
@@ -145,6 +172,7 @@ impl ObjectRead {
         if let Ok(mut latest) = latest
             && let Some(file) = &latest.file
             && let Some(info) = describe(fs, path, file).await
+            && describes(&info, file)
             && info.version_id.as_deref().unwrap_or("null") == id
         {
             latest.info = Some(info);
@@ -187,13 +215,25 @@ impl ObjectRead {
             found.body = body.await?;
             return Ok(());
         }
-        let (body, info) = futures::join!(body, describe(fs, self.place.path(), file));
+        let (body, info) = Box::pin(futures::future::join(
+            body,
+            describe(fs, self.place.path(), file),
+        ))
+        .await;
         (found.body, found.info) = (body?, info);
         Ok(())
     }
 }
 
 impl FoundObject {
+    /// Reports whether the description is that of a later version than the bytes.
+    fn is_replaced(&self) -> bool {
+        let is_latest =
+            |file: &&Arc<FileHandle>| !matches!(file.attr().version, Some(FileVersion::Id(_)));
+        let both = self.info.as_ref().zip(self.file.as_ref().filter(is_latest));
+        both.is_some_and(|(info, file)| !describes(info, file))
+    }
+
     const fn new(
         facts: ObjectFacts,
         info: Option<Arc<ObjectInfo>>,
@@ -209,7 +249,7 @@ impl FoundObject {
     }
 }
 
-/// Returns the description of the version that `file` reads; `None` if the store does not tell it.
+/// Returns the description of the version that `file` reads, or of a later one; `None` if the store does not tell it.
 async fn describe(fs: &FileSystem, path: &str, file: &FileHandle) -> Option<Arc<ObjectInfo>> {
     let described = tokio::time::timeout(HEADERS_PATIENCE, fs.object_info(path, file.attr()))
         .await
@@ -217,7 +257,7 @@ async fn describe(fs: &FileSystem, path: &str, file: &FileHandle) -> Option<Arc<
     let described = described.inspect_err(
         |error| tracing::debug!(path, %error, "an object is sent without its headers"),
     );
-    described.ok().filter(|info| describes(info, file))
+    described.ok()
 }
 
 /// Reports whether `info` belongs to the version that `file` reads, and not to a later one.
@@ -267,10 +307,17 @@ fn selected(range: Option<dto::Range>, size: u64) -> S3Result<Range<u64>> {
     };
     match range.check(size) {
         Ok(selected) if !selected.is_empty() => Ok(selected),
-        _ => Err(S3Error::with_message(
-            S3ErrorCode::InvalidRange,
-            "The requested range is not satisfiable.",
-        )),
+        _ => {
+            let error = S3Error::with_message(
+                S3ErrorCode::InvalidRange,
+                "The requested range is not satisfiable.",
+            );
+            Err(with_header(
+                error,
+                CONTENT_RANGE,
+                &format!("bytes */{size}"),
+            ))
+        }
     }
 }
 

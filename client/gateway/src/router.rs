@@ -3,25 +3,22 @@
 use std::sync::Arc;
 
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HOST};
-use hyper::{Method, Request, StatusCode};
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::{Method, Request};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::validation::NameValidation;
-use s3s::{Body, HttpError, HttpResponse, S3Error, S3ErrorCode};
+use s3s::{Body, HttpError, HttpResponse, S3Error};
 use tokio::sync::Semaphore;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
+use crate::forms::{self, FORM_MEMORY};
 use crate::gateway::Gateway;
 use crate::headers::header_text;
 use crate::served::ServedFiles;
 use crate::web::WebOptions;
-use crate::{files_api, grpc_api};
-
-/// Most bytes of all POST forms that are received at a time.
-// The S3 library holds a form in memory, and does so before it checks the right to upload.
-const FORM_MEMORY: u32 = 256 << 20;
+use crate::{corrections, files_api, grpc_api, plain_reads};
 
 /// The APIs of a gateway.
 #[derive(Debug)]
@@ -66,45 +63,43 @@ impl ApiRouter {
         if let Some(Ok(host)) = request.uri().authority().map(|host| host.as_str().parse()) {
             request.headers_mut().entry(HOST).or_insert(host);
         }
+        let is_head = request.method() == Method::HEAD;
         let origin = self.web.allowed_origin(request.headers());
         let mut response = if request.method() == Method::OPTIONS {
             self.web.preflight(request.headers())
         } else if posts(&request, "application/grpc") && request.uri().query().is_none() {
-            let Ok(response) = self.grpc.clone().oneshot(request).await;
+            let Ok(response) = Box::pin(self.grpc.clone().oneshot(request)).await;
             response.map(Body::http_body_unsync)
         } else if self.is_for_files(&request) {
             Box::pin(files_api::answer(&self.served, &request.into_parts().0)).await
+        } else if let Some(read) = plain_reads::recognize(&self.served, &self.web, &request) {
+            match read.run(&self.served.fs).await {
+                Ok(found) => read.response(found),
+                Err(error) => error_response(error)?,
+            }
         } else {
-            self.answer_s3(request).await?
+            // Boxed like the others, because this future is moved several times, and theirs take kilobytes.
+            Box::pin(self.answer_s3(request)).await?
         };
+        // hyper drops the body of such a response only in HTTP/1.
+        if is_head {
+            *response.body_mut() = Body::empty();
+        }
         self.web.add_cors_headers(origin, response.headers_mut());
         Ok(response)
     }
 
     async fn answer_s3(&self, request: Request<Incoming>) -> Result<HttpResponse, HttpError> {
-        let mut _memory = None;
-        if posts(&request, "multipart/form-data") {
-            let length =
-                header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
-            _memory = self
-                .forms
-                .try_acquire_many(length.unwrap_or(FORM_MEMORY).min(FORM_MEMORY))
-                .ok();
-            if _memory.is_none() {
-                let busy = S3Error::with_message(
-                    S3ErrorCode::SlowDown,
-                    "Other forms take all memory for forms.",
-                );
-                return busy
-                    .to_http_response()
-                    .map_err(|error| HttpError::new(Box::new(error)));
+        let is_form = posts(&request, "multipart/form-data");
+        let (mut request, mut _memory) = (request.map(Body::from), None);
+        if is_form {
+            match forms::prepare(&mut request, &self.forms).await {
+                Ok(permits) => _memory = Some(permits),
+                Err(refusal) => return error_response(refusal),
             }
         }
-        let mut response = self.s3.call(request.map(Body::from)).await?;
-        // The S3 library does not take the status of a read from the operation.
-        if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
-            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-        }
+        let mut response = self.s3.call(request).await?;
+        corrections::complete_ranged(&mut response);
         Ok(response)
     }
 
@@ -120,6 +115,15 @@ impl ApiRouter {
                 .directory(&self.served.fs.view().mounts, "v1")
                 .is_err()
     }
+}
+
+/// Returns the response for an error that the S3 library has not seen.
+fn error_response(error: S3Error) -> Result<HttpResponse, HttpError> {
+    let mut response = error
+        .to_http_response()
+        .map_err(|error| HttpError::new(Box::new(error)))?;
+    corrections::complete_ranged(&mut response);
+    Ok(response)
 }
 
 /// Reports whether `request` is a POST whose `Content-Type` begins with `kind`.

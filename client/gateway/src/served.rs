@@ -43,9 +43,14 @@ impl ServedFiles {
     /// Returns the scope of an S3 request, whose signature was verified.
     pub(crate) fn scope<T>(&self, request: &S3Request<T>) -> RequestScope<'_> {
         let id = request.credentials.as_ref().map(|key| &*key.access_key);
+        self.scope_of_key(id, &request.headers)
+    }
+
+    /// Returns the scope of a request with `headers` that has proved to hold the access key `id`, or has none.
+    pub(crate) fn scope_of_key(&self, id: Option<&str>, headers: &HeaderMap) -> RequestScope<'_> {
         RequestScope {
             served: self,
-            rights: self.admission.rights(id, &request.headers),
+            rights: self.admission.rights(id, headers),
             includes_public: true,
         }
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -155,7 +156,17 @@ impl GatewayServer {
     ///
     /// # Errors
     /// [`GatewayError`], which says what to change.
-    pub async fn start_with(
+    // An `async fn` would be compiled in the crate of its caller, with the whole server. The command line is not optimised.
+    pub fn start_with(
+        fs: FileSystem,
+        options: GatewayOptions,
+        web: WebOptions,
+    ) -> BoxFuture<'static, Result<Self, GatewayError>> {
+        Box::pin(Self::listen(fs, options, web))
+    }
+
+    /// Opens the socket, and starts the tasks that serve it.
+    async fn listen(
         fs: FileSystem,
         options: GatewayOptions,
         web: WebOptions,
@@ -284,7 +295,12 @@ impl ConnectionAcceptor {
             };
             match accepted {
                 Ok((stream, _)) => {
-                    let (acceptor, abort) = (self.clone(), self.abort.clone());
+                    // Each poll of a token takes its lock, so connections have tokens of their own.
+                    let (stop, abort) = (self.stop.child_token(), self.abort.child_token());
+                    let acceptor = Self {
+                        stop,
+                        ..self.clone()
+                    };
                     self.connections.spawn(async move {
                         tokio::select! {
                             () = abort.cancelled() => {}

@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use millpond_proto::wire::frame::BlockSource;
-use millpond_proto::{BlockId, FileId, FileVersion, MountId, PathChange};
+use millpond_proto::{BlockId, ErrorKind, FileId, FileVersion, MountId, PathChange};
 use millpond_ufs::Ufs;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -133,7 +133,7 @@ impl DataService {
                 Err(error) => error,
             };
             // The fetch may have begun, and run out of time, long before this call.
-            let again = error.kind().try_next_source() && !matches!(error, ClientError::ShutDown);
+            let again = error.may_end_with_time() && !matches!(error, ClientError::ShutDown);
             if !again || Instant::now() + PAUSE >= deadline {
                 return Err(error);
             }
@@ -388,6 +388,9 @@ impl DataService {
 /// Pause between two attempts of one read.
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// Most repetitions of a fetch whose data is corrupt. After them, the damage is taken to be in the stored object.
+const CORRUPT_RETRIES: u32 = 3;
+
 /// Files of at most this size are always fetched whole.
 // A second request would cost more than the bytes.
 const SMALL_FILE: u64 = 256 << 10;
@@ -481,6 +484,7 @@ async fn fetch_with_retries(
     deadline: Instant,
 ) -> Result<(bytes::Bytes, Origin), ClientError> {
     let mut retries = StoreRetries::until(deadline);
+    let mut corrupt_answers = 0;
     let mut failed = None;
     loop {
         let error = match race::run(service, file, part, mode, deadline).await {
@@ -489,7 +493,7 @@ async fn fetch_with_retries(
             Err(late @ ClientError::Timeout { .. }) => failed.take().unwrap_or(late),
             Err(error) => error,
         };
-        if error.kind() == millpond_proto::ErrorKind::Stale {
+        if error.kind() == ErrorKind::Stale {
             let change = PathChange {
                 path: file.path.clone(),
                 recursive: false,
@@ -501,7 +505,8 @@ async fn fetch_with_retries(
                 .await;
             service.metadata.publish(change);
         }
-        let pause = match error.kind().try_next_source() {
+        corrupt_answers += u32::from(error.kind() == ErrorKind::Corrupt);
+        let pause = match error.kind().try_next_source() && corrupt_answers <= CORRUPT_RETRIES {
             true => retries.next_pause(),
             false => None,
         };

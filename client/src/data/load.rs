@@ -115,7 +115,7 @@ impl DataService {
                 Ok(loaded) => return Ok(loaded),
                 Err(error) => error,
             };
-            if !error.kind().try_next_source() || Instant::now() + PAUSE >= deadline {
+            if !error.may_end_with_time() || Instant::now() + PAUSE >= deadline {
                 return Err(error);
             }
             tracing::debug!(

@@ -14,6 +14,7 @@ mod strided;
 
 use std::ops::Range;
 
+use crate::pieces::TRANSFER;
 use forward::ForwardStream;
 use strided::{RecentReads, StridedStream};
 
@@ -31,6 +32,8 @@ pub(crate) struct Streams {
     strided: Vec<StridedStream>,
     recent: RecentReads,
     clock: u64,
+    /// Nothing is fetched ahead beyond this offset.
+    end: u64,
     /// The serial number of the next stream.
     serial: u64,
 }
@@ -72,7 +75,19 @@ impl Streams {
             strided: Vec::new(),
             recent: RecentReads::new(),
             clock: 0,
+            end: u64::MAX,
             serial,
+        }
+    }
+
+    /// Records that `range` will be read in order, and nothing beyond it.
+    pub(crate) fn announce(&mut self, range: Range<u64>) {
+        self.end = range.end;
+        // A short range stays an isolated read.
+        if range.end.saturating_sub(range.start) > TRANSFER && self.forward.len() < STREAMS {
+            let mut stream = ForwardStream::new(self.take_serial(), range, self.clock);
+            stream.is_announced = true;
+            self.forward.push(stream);
         }
     }
 
@@ -85,6 +100,7 @@ impl Streams {
         size: u64,
         bounds: impl Fn(u64) -> WindowLimits,
     ) -> ReadAdvice {
+        let size = size.min(self.end);
         let bounds = &FileLimits { size, bounds };
         let end = offset.saturating_add(len).min(size);
         if offset >= end {

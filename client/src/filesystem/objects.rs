@@ -9,6 +9,7 @@ use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders, ObjectI
 use super::FileSystem;
 use crate::attr::Attr;
 use crate::changing::write::PartUpload;
+use crate::cluster::namespace;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
@@ -41,6 +42,21 @@ impl FileSystem {
         call: &'a ObjectCall,
     ) -> BoxFuture<'a, Result<ObjectAnswer, ClientError>> {
         Box::pin(self.services.changing.object_call(path, call))
+    }
+
+    /// Does the same as [`open`](Self::open) for a caller that may not read the file. The files after it are not fetched ahead.
+    ///
+    /// # Errors
+    /// The errors of [`open`](Self::open).
+    pub fn open_without_prefetch<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<FileHandle>, ClientError>> {
+        Box::pin(async move {
+            let reading = &self.services.reading;
+            let (file, attr) = reading.open_file(namespace::normalize(path)?).await?;
+            Ok(Arc::new(reading.handle(file, attr)))
+        })
     }
 
     /// Opens the version of the file `path` with the store's version id `id`, and returns its description too.

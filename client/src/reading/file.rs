@@ -67,6 +67,12 @@ impl FileHandle {
         &self.attr
     }
 
+    /// Announces that the caller will read `range` in order. Read-ahead then begins with the first read, and ends with the
+    /// range.
+    pub fn will_read(&self, range: Range<u64>) {
+        self.streams.lock().announce(range);
+    }
+
     /// Returns the identity of the content that this handle reads.
     pub fn file_id(&self) -> FileId {
         self.file.id

@@ -16,6 +16,7 @@ use crate::data::load::LoadSummary;
 use crate::data::location::FileLocation;
 use crate::error::ClientError;
 use crate::metadata::cache::PathState;
+use crate::metrics::CacheOutcome;
 use crate::reading::ReadService;
 use crate::reading::file::FileHandle;
 
@@ -128,16 +129,20 @@ impl ReadService {
         self: &Arc<Self>,
         path: &str,
     ) -> Result<Arc<Attr>, ClientError> {
-        // A change through another name gives the file a new version, which the cached attributes of this name do not
-        // show.
-        let known = self.metadata.cached(path).map(|believed| believed.known);
-        if let Some(PathState::Present(attr)) = known
-            && attr.is_file()
-            && attr.nlink.is_some_and(|names| names > 1)
-        {
-            self.metadata.look_up_fresh(path).await
-        } else {
-            self.metadata.look_up(path).await
+        // The look-ups are boxed, so that an open from the cache does not pay for the size of their futures.
+        match self.metadata.cached(path).map(|believed| believed.known) {
+            // A change through another name gives the file a new version, which the cached attributes of this name do not
+            // show.
+            Some(PathState::Present(attr))
+                if attr.is_file() && attr.nlink.is_some_and(|names| names > 1) =>
+            {
+                Box::pin(self.metadata.look_up_fresh(path)).await
+            }
+            Some(known) => {
+                self.cluster.metrics.count_metadata(CacheOutcome::Hit);
+                known.attr_of(path)
+            }
+            None => Box::pin(self.metadata.look_up(path)).await,
         }
     }
 

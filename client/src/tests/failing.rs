@@ -112,6 +112,20 @@ async fn a_read_succeeds_if_the_store_recovers_before_the_deadline() {
 }
 
 #[tokio::test]
+async fn a_damaged_object_is_reported_after_few_attempts() {
+    let (store, uri) = fresh_store();
+    store.put("f", "content");
+    let (fs, flaky) = flaky(&uri, ErrorKind::Corrupt).await;
+    let file = fs.open("/f").await.unwrap();
+    flaky.failing.store(1000, Ordering::SeqCst);
+    assert_eq!(
+        file.read(0, 100).await.unwrap_err().kind(),
+        ErrorKind::Corrupt
+    );
+    assert_eq!(fs.services.cluster.metrics.retries.get(), 3);
+}
+
+#[tokio::test]
 async fn permanent_errors_are_returned_at_once_and_not_cached() {
     let (store, uri) = fresh_store();
     store.put("f", "content");

@@ -53,6 +53,8 @@ def test_anonymous_requests_read_only_public_mounts(cluster: Cluster, s3: Any, p
 def test_a_wrong_clock_is_named(s3: Any, plain: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("botocore.auth.get_current_datetime", lambda: datetime.now(UTC) - timedelta(hours=1))
     with refused("RequestTimeTooSkewed"):
+        read(s3, plain, "k")
+    with refused("RequestTimeTooSkewed"):
         keys(s3, plain, "")
     assert curl(s3.generate_presigned_url("get_object", {"Bucket": plain, "Key": "k"}, ExpiresIn=60))[0] == 403
 
@@ -106,8 +108,15 @@ def test_signed_chunks_are_verified_with_their_trailer(cluster: Cluster, s3: Any
     body += trailer + "\r\nx-amz-trailer-signature:" + sign("TRAILER", trailer + "\n") + "\r\n\r\n"
     put = ("-XPUT", request.url, *(f"-H{name}: {value}" for name, value in request.headers.items()), "--data-binary")
     assert curl(*put, body) == (200, "")
-    assert curl(*put, body.replace("hello", "other"))[0] in (400, 403)
+    assert curl(*put, body.replace("hello", "other"))[0] == 403
     assert read(s3, plain, "chunked") == b"hello"
+
+
+def test_curl_signs_over_http_2(cluster: Cluster, plain: str) -> None:
+    signed = ("--aws-sigv4", "aws:amz:us-east-1:s3", "-u", cluster.key, "--cacert", cluster.certificate)
+    request = (*signed, f"-Hx-amz-content-sha256: {hashlib.sha256().hexdigest()}", f"{cluster.node_url}/plain/never")
+    assert "XAmzContentSHA256Mismatch" in curl(*request, "-XPUT", "-dnot empty")[1]
+    assert curl(*request, "--head")[0] == 404
 
 
 def test_virtual_hosts_and_cors(cluster: Cluster, s3: Any, plain: str) -> None:

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from cluster import PROGRAMS, Cluster, keys, read
+from cluster import PROGRAMS, Cluster, keys, read, refused
 from processes import run
 
 MANUAL = Path(__file__).parents[4] / "docs/ENCRYPTION.md"
@@ -49,6 +49,16 @@ def test_a_mount_changes_a_file_that_it_has_begun_to_send(cluster: Cluster, s3: 
         file.write(b"tail")
     (point / "before").rename(point / "after")
     assert read(s3, sealed, "after/f") == b"headdatadatail"
+
+
+def test_a_modified_object_is_an_error_and_no_timeout(cluster: Cluster, s3: Any) -> None:
+    cluster.add_bucket("modified", encryption=cluster.keyset)
+    s3.put_object(Bucket="modified", Key="good", Body=b"x" * 100_000)
+    store = cluster.store_client()
+    store.put_object(Bucket="data", Key="modified/bad", Body=read(store, "data", "modified/good")[:-1])
+    cluster.millpond("fs", "refresh", "/modified/bad")
+    with refused("InternalError"):
+        read(s3, "modified", "bad")
 
 
 def test_disks_of_nodes_hold_no_plaintext_and_survive_a_restart(cluster: Cluster, s3: Any) -> None:

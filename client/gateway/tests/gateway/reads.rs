@@ -64,6 +64,11 @@ async fn ranges_and_conditions_follow_rfc_9110() {
         .await;
     assert_eq!(part.header("content-range"), Some("bytes 2-4/10"));
 
+    let empty = cluster
+        .get("/lake/d/empty", "", &[("range", "bytes=0-9")])
+        .await;
+    assert_eq!(empty.elements("ActualObjectSize"), ["0"]);
+
     let head = cluster.head("/lake/d/k.txt").await;
     assert_eq!((head.status, head.body.len()), (200, 0));
     assert_eq!(head.header("content-length"), Some("10"));
@@ -157,6 +162,61 @@ async fn a_replaced_object_is_read_in_one_version() {
     assert_eq!(
         (reply.text(), reply.header("etag")),
         ("second", Some(etag.as_str()))
+    );
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn heads_in_order_fetch_no_data() {
+    let cluster = Cluster::start().await;
+    for number in 10..40 {
+        cluster.store.put("lake", &format!("d/{number}"), "x");
+    }
+    for number in 10..40 {
+        assert_eq!(cluster.head(&format!("/lake/d/{number}")).await.status, 200);
+    }
+    assert_eq!(cluster.store.counters().gets, 0);
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn nothing_is_fetched_beyond_a_range() {
+    let cluster = Cluster::start().await;
+    cluster.store.put_generated("lake", "long", 64 << 20, 1);
+    for start in [0, 32 << 20] {
+        let range = format!("bytes={start}-{}", start + (4 << 20) - 1);
+        assert!(
+            cluster
+                .get("/lake/long", "", &[("range", &range)])
+                .await
+                .body
+                == pattern(1, start, 4 << 20)
+        );
+    }
+    let fetches = cluster.store.fetches();
+    assert!(
+        fetches
+            .iter()
+            .all(|fetch| fetch.range.end % (32 << 20) <= 4 << 20),
+        "{fetches:?}"
+    );
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn an_object_that_was_replaced_since_its_listing_has_its_metadata() {
+    let cluster = Cluster::start().await;
+    cluster.store.put("lake", "k", "old");
+    cluster.get("/lake", "list-type=2", &[]).await;
+    cluster
+        .store
+        .client()
+        .request("PUT", "/lake/k", "", &[("x-amz-meta-a", "b")], b"newer")
+        .await;
+    let head = cluster.head("/lake/k").await;
+    assert_eq!(
+        (head.header("content-length"), head.header("x-amz-meta-a")),
+        (Some("5"), Some("b"))
     );
     cluster.end().await;
 }

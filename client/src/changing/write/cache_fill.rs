@@ -64,7 +64,7 @@ impl Draft {
         let unsent = stream::iter(self.blocks_with_data(file.size))
             .map(|index| fill.send_block(index))
             .buffer_unordered(AT_ONCE)
-            .filter_map(async |unsent| unsent);
+            .filter_map(std::future::ready);
         let unsent: Vec<u64> = unsent.collect().await;
         if let Some(error) = fill.failure.into_inner() {
             tracing::warn!(

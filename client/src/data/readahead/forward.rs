@@ -41,6 +41,8 @@ pub(super) struct ForwardStream {
     pub(super) serial: u64,
     /// The handle's read counter at the last read.
     pub(super) used: u64,
+    /// True if the reader has said that it will read on.
+    pub(super) is_announced: bool,
     /// Start of the first read.
     start: u64,
     /// End of the contiguous range that was read, from `start` on.
@@ -60,6 +62,7 @@ impl ForwardStream {
         Self {
             serial,
             used,
+            is_announced: false,
             start: first.start,
             next: first.start,
             early: Vec::new(),
@@ -72,7 +75,7 @@ impl ForwardStream {
     /// Reports whether data is fetched ahead: from the second read on, or from a first one that looks like the
     /// beginning of a whole file.
     pub(super) const fn has_readahead(&self) -> bool {
-        self.reads >= 2 || (self.start == 0 && self.next >= PROMISING)
+        self.is_announced || self.reads >= 2 || (self.start == 0 && self.next >= PROMISING)
     }
 
     /// Reports whether the reader has reached the end of a file of `size` bytes.
@@ -147,9 +150,9 @@ impl ForwardStream {
 
     /// Returns the present multiple of the bytes read that may be fetched ahead.
     const fn ramp(&self) -> u64 {
-        match (self.start, self.reads) {
-            (0, 2..) => RAMP_OF_FILE,
-            (0, _) | (_, 4..) => RAMP,
+        match (self.start == 0 || self.is_announced, self.reads) {
+            (true, 2..) => RAMP_OF_FILE,
+            (true, _) | (_, 4..) => RAMP,
             (_, 3) => RAMP / 2,
             (_, _) => RAMP / 4,
         }

@@ -1,0 +1,162 @@
+//! Verifies AWS Signature Version 4 in the headers of a plain read
+//! (<https://docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-header-based-auth.html>).
+//!
+//! Path, query and headers are taken as they were sent. If that is not their canonical form, the signature does not match
+//! here, and the S3 library decides.
+
+use std::cell::RefCell;
+
+use hyper::Request;
+use hyper::header::AUTHORIZATION;
+use ring::digest::{SHA256, digest};
+use ring::hmac::{self, HMAC_SHA256, Key};
+use s3s::auth::SecretKey;
+use subtle::ConstantTimeEq as _;
+use time::{Date, OffsetDateTime};
+
+use crate::admission::CLOCK_SKEW;
+use crate::headers::header_text;
+
+thread_local! {
+    /// The key of this thread's latest request. Deriving one takes most of the hashing.
+    static LATEST_KEY: RefCell<Option<SigningKey>> = const { RefCell::new(None) };
+}
+
+/// The key that a secret has for one day and region.
+struct SigningKey {
+    secret: SecretKey,
+    /// `DAY/REGION/s3/aws4_request`.
+    scope: String,
+    key: Key,
+}
+
+impl SigningKey {
+    fn derive(secret: SecretKey, scope: &str) -> Self {
+        let first = Key::new(HMAC_SHA256, format!("AWS4{}", secret.expose()).as_bytes());
+        let next = |key: Key, part: &str| {
+            Key::new(HMAC_SHA256, hmac::sign(&key, part.as_bytes()).as_ref())
+        };
+        Self {
+            key: scope.split('/').fold(first, next),
+            secret,
+            scope: scope.to_owned(),
+        }
+    }
+}
+
+/// Returns the access key that has signed `request` lately; `None` if that is not certain.
+pub(crate) fn verified_key<B>(
+    request: &Request<B>,
+    secret_of: impl FnOnce(&str) -> Option<SecretKey>,
+) -> Option<&str> {
+    let header = |name| header_text(request.headers(), name);
+    let fields =
+        header_text(request.headers(), AUTHORIZATION)?.strip_prefix("AWS4-HMAC-SHA256 ")?;
+    let mut fields = fields.split(',').map(str::trim_ascii_start);
+    let (id, scope) = fields
+        .next()?
+        .strip_prefix("Credential=")?
+        .split_once('/')?;
+    let signed_headers = fields.next()?.strip_prefix("SignedHeaders=")?;
+    let mut signature = [0; 32];
+    hex::decode_to_slice(fields.next()?.strip_prefix("Signature=")?, &mut signature).ok()?;
+
+    let time = header("x-amz-date")?;
+    let (day, region) = scope.strip_suffix("/s3/aws4_request")?.split_once('/')?;
+    if region.contains('/')
+        || time.get(..8)? != day
+        || (OffsetDateTime::now_utc() - parse_time(time)?).abs() > CLOCK_SKEW
+    {
+        return None;
+    }
+
+    let mut text = String::with_capacity(512);
+    let uri = request.uri();
+    text.extend([
+        request.method().as_str(),
+        "\n",
+        uri.path(),
+        "\n",
+        uri.query().unwrap_or_default(),
+        "\n",
+    ]);
+    // A name that is repeated could make the text far longer than the request.
+    signed_headers
+        .split(';')
+        .is_sorted_by(|a, b| a < b)
+        .then_some(())?;
+    for name in signed_headers.split(';') {
+        text.extend([name, ":", header(name)?, "\n"]);
+    }
+    text.extend(["\n", signed_headers, "\n", header("x-amz-content-sha256")?]);
+    let mut hash = [0; 64];
+    hex::encode_to_slice(digest(&SHA256, text.as_bytes()), &mut hash).ok()?;
+
+    text.clear();
+    text.extend([
+        "AWS4-HMAC-SHA256\n",
+        time,
+        "\n",
+        scope,
+        "\n",
+        str::from_utf8(&hash).ok()?,
+    ]);
+    let secret = secret_of(id)?;
+    LATEST_KEY.with_borrow_mut(|latest| {
+        latest.take_if(|known| known.scope != scope || !bool::from(known.secret.ct_eq(&secret)));
+        let known = latest.get_or_insert_with(|| SigningKey::derive(secret, scope));
+        hmac::verify(&known.key, text.as_bytes(), &signature)
+            .ok()
+            .map(|()| id)
+    })
+}
+
+/// Parses a time like `20261121T083000Z`.
+fn parse_time(text: &str) -> Option<OffsetDateTime> {
+    let pair = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
+    let date = Date::from_calendar_date(
+        text.get(..4)?.parse().ok()?,
+        pair(4)?.try_into().ok()?,
+        pair(6)?,
+    )
+    .ok()?;
+    Some(
+        date.with_hms(pair(9)?, pair(11)?, pair(13)?)
+            .ok()?
+            .assume_utc(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond_s3_fixture::S3Client;
+
+    use super::*;
+
+    #[test]
+    fn a_signature_holds_only_for_its_request_and_secret() {
+        let signed =
+            S3Client::new(([127, 0, 0, 1], 80).into(), "ID", "secret").sign("GET", "/b/a%20b", "");
+        let verify = |method: &str, uri: &str, host: &str, secret: &str| {
+            let request = Request::builder()
+                .method(method)
+                .uri(uri)
+                .header("host", host);
+            let request = signed.iter().fold(request, |request, (name, value)| {
+                request.header(*name, value)
+            });
+            verified_key(&request.body(()).unwrap(), |_| Some(secret.into())) == Some("ID")
+        };
+        assert!(verify("GET", "/b/a%20b", "127.0.0.1:80", "secret"));
+        assert!(!verify("HEAD", "/b/a%20b", "127.0.0.1:80", "secret"));
+        assert!(!verify("GET", "/b/other", "127.0.0.1:80", "secret"));
+        assert!(!verify(
+            "GET",
+            "/b/a%20b?x-id=GetObject",
+            "127.0.0.1:80",
+            "secret"
+        ));
+        assert!(!verify("GET", "/b/a%20b", "other.localhost", "secret"));
+        assert!(!verify("GET", "/b/a%20b", "127.0.0.1:80", "other"));
+    }
+}
