@@ -11,7 +11,7 @@ const LEN: usize = 150_000;
 
 /// Opens a store without a memory tier in `dir`, with the key that consists of the byte `key`.
 async fn open(dir: &Path, key: Option<u8>) -> BlockStore {
-    let mut config = StoreConfig::new(0, Some((dir.join("d"), 8 << 20)), None);
+    let mut config = StoreConfig::new(0, Some((dir.to_owned(), 8 << 20)), None);
     config.disks[0].key = key.map(|byte| DiskKey::new(&[byte; 32]));
     BlockStore::open(config).await.unwrap()
 }

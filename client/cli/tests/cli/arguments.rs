@@ -111,7 +111,10 @@ fn a_gateway_refuses_wrong_settings_before_it_joins_the_cluster() {
         (["--bucket", "models"], ["models", "NAME=/PATH"]),
         (["--bucket", "m=/data"], ["m", "3 to 63"]),
         (["--listen", "here"], ["here", "HOST:PORT"]),
-        (["--listen", "0.0.0.0:9000"], ["--keys", "127.0.0.1:9000"]),
+        (
+            ["--listen", "0.0.0.0:9000"],
+            ["--tls-certificate", "--insecure-plaintext"],
+        ),
         (
             ["--keys", "/nonexistent-millpond"],
             ["/nonexistent-millpond", "No such file"],
