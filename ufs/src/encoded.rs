@@ -7,13 +7,14 @@
 //! | `reading`, `decoder` | true sizes and cached indexes; ranges of one object |
 //! | `writing`, `encoder`, `upload`, `spool` | whole files and copies; the bytes of one object; uploads in parts |
 //! | `segments`, `frames`, `names` | the formats of encrypted contents, compressed contents and encrypted names |
-//! | `keys`, `etag` | the keys in use; the versions that callers see |
+//! | `keys`, `binding`, `etag` | the keys in use; the paths at which they decrypt an object; the versions that callers see |
 //!
 //! # Invariants
 //! - With encryption, no byte is returned before it is authenticated.
 //! - An object that cannot be decoded is a file of at least one byte whose reads fail. So it can be
 //!   listed and removed, and never passes for an empty file.
 
+mod binding;
 mod calls;
 mod decoder;
 mod encoder;
@@ -33,6 +34,7 @@ use std::sync::{Arc, Once};
 
 use millpond_proto::{ErrorKind, Refusal};
 
+use self::binding::Binding;
 use self::keys::MountKeys;
 use self::names::{LONGEST_NAME, NameCipher};
 use self::reading::IndexCache;
@@ -72,16 +74,24 @@ impl EncodedUfs {
                 _ => None,
             })?;
         let encrypts_names = options.flag("encrypt_names", false)?;
-        let binds_paths = options.flag("bind_paths", false)?;
+        let binding = options.parsed(
+            "bind_to",
+            Binding::Name,
+            "name, path or nothing",
+            Binding::parse,
+        )?;
         let keys = match options.text("encryption").filter(|path| *path != "none") {
             Some(path) => {
-                let keys = MountKeys::open(path.into(), binds_paths).await;
+                let keys = MountKeys::open(path.into(), binding).await;
                 Some(Arc::new(
                     keys.map_err(|problem| options.invalid("encryption", problem))?,
                 ))
             }
             // An empty value is most likely a shell variable that is not set.
-            None if encrypts_names || binds_paths || options.is_blank("encryption") => {
+            None if encrypts_names
+                || options.text("bind_to").is_some()
+                || options.is_blank("encryption") =>
+            {
                 return Err(options.invalid(
                     "encryption",
                     "name a keyset file; `millpond keys create` makes one",
@@ -92,7 +102,7 @@ impl EncodedUfs {
         };
         let mut uri_prefix = if compresses { "zstd+" } else { "" }.to_owned();
         if let Some(keys) = &keys {
-            let label = format!("millpond identity {encrypts_names} {binds_paths}");
+            let label = format!("millpond identity {encrypts_names} {}", binding.label());
             uri_prefix += &format!("encrypted-{}+", hex::encode(keys.derive::<8>(&label)));
         }
         let names = keys.as_ref().filter(|_| encrypts_names);
@@ -107,9 +117,16 @@ impl EncodedUfs {
         }))
     }
 
-    /// Reports whether an object can be decrypted only at its own path.
-    fn binds_paths(&self) -> bool {
-        self.keys.as_ref().is_some_and(|keys| keys.binds_paths)
+    /// Returns the part of its path at which an object can be decoded.
+    fn binding(&self) -> Binding {
+        self.keys
+            .as_ref()
+            .map_or(Binding::Nothing, |keys| keys.binding)
+    }
+
+    /// Reports whether a rename can make an object unreadable.
+    fn is_bound(&self) -> bool {
+        self.binding() != Binding::Nothing
     }
 
     /// Returns the path of the object for the file at `path`.

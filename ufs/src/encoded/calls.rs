@@ -85,10 +85,10 @@ impl Ufs for EncodedUfs {
             return abilities;
         }
         abilities.copy_parts = false;
-        abilities.atomic_rename &= !self.binds_paths();
-        abilities.exchange &= !self.binds_paths();
+        abilities.atomic_rename &= !self.is_bound();
+        abilities.exchange &= !self.is_bound();
         // A written file gets its other names back by way of a temporary name, which is not encrypted.
-        abilities.hard_links &= !self.binds_paths() && self.names.is_none();
+        abilities.hard_links &= !self.is_bound() && self.names.is_none();
         let parts = &mut abilities.parts;
         let encrypted = self
             .keys
@@ -151,7 +151,7 @@ impl Ufs for EncodedUfs {
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        if let Some(file) = self.bound_file(from).await? {
+        if let Some(file) = self.file_to_rewrite(from, to).await? {
             return self.rewrite(from, file, to, condition).await;
         }
         let (source, target) = (
@@ -167,15 +167,15 @@ impl Ufs for EncodedUfs {
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
         let op = UfsOp::Rename;
-        if mode == RenameMode::Exchange && self.binds_paths() {
+        if mode == RenameMode::Exchange && self.is_bound() {
             return Err(self.error(
                 ErrorKind::Unsupported,
                 op,
                 from,
-                "with bind_paths, files cannot be exchanged",
+                "encrypted files can be exchanged only with bind_to=nothing",
             ));
         }
-        if let Some(file) = self.bound_file(from).await? {
+        if let Some(file) = self.file_to_rewrite(from, to).await? {
             return self.rename_bound(from, file, to, mode).await;
         }
         self.inner
@@ -202,7 +202,7 @@ impl Ufs for EncodedUfs {
 
     async fn hard_link(&self, from: &str, to: &str) -> Result<(), UfsError> {
         if self.inner.abilities().hard_links && !self.abilities().hard_links {
-            let cause = "with encrypt_names or bind_paths, a file cannot have hard links";
+            let cause = "encrypted files have hard links only with bind_to=nothing and plain names";
             return Err(UfsError::refused(
                 Refusal::NotPermitted,
                 UfsOp::Link,

@@ -195,8 +195,8 @@ impl ObjectDecoder<'_> {
     }
 
     fn no_key(&self) -> UfsError {
-        self.damaged("no key decrypts the object: it has another key, is not encrypted, or was modified")
-            .with_hint("check that this host has the latest keyset, and that bind_paths is as when the file was written")
+        self.damaged("no key decrypts the object: it has another key, is not encrypted, or was modified or moved")
+            .with_hint("check that this host has the latest keyset, and that bind_to is as when the file was written")
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
 
+use super::binding::Binding;
 use super::segments::{HEADER, SegmentCipher, SegmentLayout, SegmentWriter};
 use crate::keyset::Keyset;
 
@@ -14,8 +15,7 @@ use crate::keyset::Keyset;
 pub(super) struct MountKeys {
     path: PathBuf,
     pub(super) layout: SegmentLayout,
-    /// True if the path of a file is the associated data of its object.
-    pub(super) binds_paths: bool,
+    pub(super) binding: Binding,
     state: Mutex<KeysState>,
 }
 
@@ -28,7 +28,7 @@ struct KeysState {
 
 impl MountKeys {
     /// Reads the keyset at `path`. The error says what is wrong.
-    pub(super) async fn open(path: PathBuf, binds_paths: bool) -> Result<Self, String> {
+    pub(super) async fn open(path: PathBuf, binding: Binding) -> Result<Self, String> {
         let keyset = read(path.clone()).await?;
         let layout = SegmentLayout(keyset.segment().into());
         let state = Mutex::new(KeysState {
@@ -38,7 +38,7 @@ impl MountKeys {
         Ok(Self {
             path,
             layout,
-            binds_paths,
+            binding,
             state,
         })
     }
@@ -60,7 +60,7 @@ impl MountKeys {
         SegmentWriter::begin(
             &keyset.primary().secret,
             self.layout,
-            self.context(path),
+            self.binding.associated_data(path),
             out,
         )
     }
@@ -82,7 +82,12 @@ impl MountKeys {
         let find = |keyset: Arc<Keyset>| {
             let keys = keyset.keys().iter().rev().filter(|key| key.is_enabled);
             keys.map(|key| {
-                SegmentCipher::new(&key.secret, self.layout, *header, self.context(path))
+                SegmentCipher::new(
+                    &key.secret,
+                    self.layout,
+                    *header,
+                    self.binding.associated_data(path),
+                )
             })
             .find(|cipher| cipher.open(first.to_vec(), 0, stored).is_some())
         };
@@ -90,11 +95,6 @@ impl MountKeys {
             None => find(self.reload().await),
             found => found,
         }
-    }
-
-    /// Returns the associated data of the file at `path`.
-    fn context<'a>(&self, path: &'a str) -> &'a str {
-        if self.binds_paths { path } else { "" }
     }
 
     fn known(&self) -> Arc<Keyset> {

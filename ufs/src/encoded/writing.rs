@@ -1,9 +1,10 @@
-//! Writes of encoded files, and the copies and renames of files that are bound to their paths.
+//! Writes of encoded files, and the copies and renames of files that are bound to their names or paths.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 
+use super::binding::Binding;
 use super::encoder::{ObjectEncoder, SLICE};
 use super::spool::PartSpool;
 use super::upload::{EncodedUpload, spool_error};
@@ -67,19 +68,21 @@ impl EncodedUfs {
         ))
     }
 
-    /// Returns the size and version of the file at `path` if a copy has to rewrite it; `None` if the
-    /// store can copy what is there.
-    pub(super) async fn bound_file(
+    /// Returns the size and version of the file at `from` if a copy to `to` has to rewrite it; `None`
+    /// if the store can copy what is there.
+    pub(super) async fn file_to_rewrite(
         &self,
-        path: &str,
+        from: &str,
+        to: &str,
     ) -> Result<Option<(u64, FileVersion)>, UfsError> {
-        if !self.binds_paths() {
+        let binding = self.binding();
+        if binding.associated_data(from) == binding.associated_data(to) {
             return Ok(None);
         }
-        let metadata = self.stat(path).await?;
-        if metadata.kind == EntryKind::Directory {
-            let cause = "with bind_paths, a directory is moved file by file";
-            return Err(self.error(ErrorKind::Unsupported, UfsOp::Rename, path, cause));
+        let metadata = self.stat(from).await?;
+        if metadata.kind == EntryKind::Directory && binding == Binding::Path {
+            let cause = "with bind_to=path, a directory is moved file by file";
+            return Err(self.error(ErrorKind::Unsupported, UfsOp::Rename, from, cause));
         }
         Ok(metadata.version.map(|version| (metadata.size, version)))
     }
@@ -152,7 +155,6 @@ impl EncodedUfs {
             (Ok(there), _) if there.is_directory() => {
                 return refused(Refusal::IsADirectory, "it is a directory");
             }
-            _ if from == to => return Ok(()),
             (_, RenameMode::NoReplace) => Condition::Absent,
             _ => Condition::Any,
         };

@@ -131,10 +131,10 @@ pub(super) const ENCODING: &[OptionSpec] = &[
          false.",
     ),
     plain(
-        "bind_paths",
-        "false",
-        "Makes an encrypted file readable only at the path where it was written, so that objects \
-         cannot be exchanged in the store. Renames and copies then rewrite the file: true or false.",
+        "bind_to",
+        "name",
+        "Part of its path at which an encrypted file is readable, so that objects cannot be swapped \
+         in the store: name, path or nothing. A rename that changes this part rewrites the file.",
     ),
     plain(
         "compression",

@@ -125,12 +125,25 @@ async fn truncated_swapped_and_modified_objects_fail_to_read_and_can_be_removed(
 }
 
 #[tokio::test]
-async fn an_object_that_is_bound_to_its_path_fails_to_read_at_another() {
+async fn an_object_fails_to_read_where_its_binding_differs() {
     let bucket = KeyedBucket::start().await;
-    let ufs = bucket.mount(&[("bind_paths", "true")]).await;
-    write(&*ufs, "a", &"secret".into()).await;
-    bucket.server.put("bucket", "b", bucket.stored("a"));
-    assert_eq!(read(&*ufs, "b").await, Err(ErrorKind::Corrupt));
+    for (options, readable) in [
+        (&[][..], [false, true]),
+        (&[("bind_to", "path")], [false, false]),
+        (&[("bind_to", "nothing")], [true, true]),
+    ] {
+        let ufs = bucket.mount(options).await;
+        write(&*ufs, "run1/a", &"secret".into()).await;
+        for (other, is_readable) in ["run1/b", "run2/a"].into_iter().zip(readable) {
+            bucket.server.put("bucket", other, bucket.stored("run1/a"));
+            let expected = is_readable.then(|| Bytes::from("secret"));
+            assert_eq!(read(&*ufs, other).await, expected.ok_or(ErrorKind::Corrupt));
+            ufs.copy("run1/a", other, &Condition::Any).await.unwrap();
+            assert_eq!(read(&*ufs, other).await.unwrap(), "secret");
+            let is_copied_by_store = bucket.stored(other) == bucket.stored("run1/a");
+            assert_eq!(is_copied_by_store, is_readable, "{options:?} {other}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -50,7 +50,7 @@ def plain(cluster: Cluster) -> str:
 
 @pytest.fixture(scope="session")
 def sealed(cluster: Cluster) -> str:
-    cluster.add_bucket("sealed", encryption=cluster.keyset, encrypt_names="true", bind_paths="true", compression="zstd")
+    cluster.add_bucket("sealed", encryption=cluster.keyset, encrypt_names="true", bind_to="path", compression="zstd")
     return "sealed"
 
 

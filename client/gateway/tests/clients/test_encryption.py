@@ -14,7 +14,7 @@ MANUAL = Path(__file__).parents[4] / "docs/ENCRYPTION.md"
 
 
 def test_one_mount_writes_and_everything_else_reads(cluster: Cluster, s3: Any, long_file: Path, tmp_path: Path) -> None:
-    cluster.add_bucket("vault", encryption=cluster.keyset, encrypt_names="true", bind_paths="true", compression="zstd")
+    cluster.add_bucket("vault", encryption=cluster.keyset, encrypt_names="true", compression="zstd")
     writer, reader = cluster.mount("writer", "/vault"), cluster.mount("reader", "/vault")
     (writer / "run").mkdir()
     shutil.copyfile(long_file, writer / "run/checkpoint")
@@ -29,7 +29,7 @@ def test_one_mount_writes_and_everything_else_reads(cluster: Cluster, s3: Any, l
     cluster.store_client().download_file("data", key, tmp_path / "object")
     assert (tmp_path / "object").stat().st_size < long_file.stat().st_size * 0.6
     [program] = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
-    run(sys.executable, "-c", program, cluster.keyset, tmp_path / "object", tmp_path / "file.zst", "run/checkpoint")
+    run(sys.executable, "-c", program, cluster.keyset, tmp_path / "object", tmp_path / "file.zst", "checkpoint")
     run("zstd", "-df", tmp_path / "file.zst")
     run("cmp", long_file, tmp_path / "file")
     shutil.rmtree(tmp_path)

@@ -17,7 +17,7 @@ use super::stores::{Store, local, memory, s3};
 const SEALED: &[(&str, &str)] = &[
     ("compression", "zstd"),
     ("encrypt_names", "true"),
-    ("bind_paths", "true"),
+    ("bind_to", "path"),
 ];
 
 pub(crate) async fn encrypted(rule: &str) -> Box<dyn Store> {
