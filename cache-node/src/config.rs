@@ -93,6 +93,11 @@ pub struct NodeArgs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub s3_listen: Option<SocketAddr>,
 
+    /// Directory of the namespace to serve at --s3-listen as the bucket NAME; may be repeated [default: all mounts]
+    #[arg(long, value_name = "NAME=/PATH")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_bucket: Option<Vec<String>>,
+
     /// File with the certificate for --s3-listen in PEM, for HTTPS
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -224,6 +229,8 @@ pub struct NodeSettings {
     pub admin: String,
     /// Address of the node's S3 gateway. No gateway if absent.
     pub s3_listen: Option<SocketAddr>,
+    /// The gateway's buckets, each as `NAME=/PATH`. If empty, each mount is one.
+    pub s3_bucket: Vec<String>,
     /// File with the gateway's certificate.
     pub s3_tls_certificate: Option<PathBuf>,
     /// File with the private key of that certificate.
@@ -272,6 +279,7 @@ impl Default for NodeSettings {
             advertise: None,
             admin: "127.0.0.1:7101".to_owned(),
             s3_listen: None,
+            s3_bucket: Vec::new(),
             s3_tls_certificate: None,
             s3_tls_key: None,
             encrypt_disks: false,

@@ -8,7 +8,9 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use millpond_client::{ClientConfig, FileSystem};
-use millpond_gateway::{Buckets, CertificateFiles, GatewayError, GatewayOptions, GatewayServer};
+use millpond_gateway::{
+    Bucket, Buckets, CertificateFiles, GatewayError, GatewayOptions, GatewayServer,
+};
 use millpond_net::tls::TlsIdentity;
 use millpond_process::{UsageError, shared_registry};
 
@@ -35,11 +37,17 @@ pub(crate) fn options(settings: &NodeSettings) -> Result<Option<GatewayOptions>,
         }
     };
     let Some(listen) = settings.s3_listen else {
-        return Ok(None);
+        return match settings.s3_bucket.is_empty() {
+            true => Ok(None),
+            false => Err(UsageError::new("--s3-bucket needs --s3-listen")),
+        };
     };
+    let buckets: Result<Vec<Bucket>, _> =
+        settings.s3_bucket.iter().map(|text| text.parse()).collect();
+    let buckets = buckets.and_then(Buckets::new);
     let options = GatewayOptions {
         listen,
-        buckets: Buckets::default(),
+        buckets: buckets.map_err(|error| UsageError(format!("--s3-bucket: {error}")))?,
         keys: None,
         certificate,
         insecure_plaintext: settings.insecure_plaintext,
@@ -126,4 +134,39 @@ fn with_node_flags(error: &GatewayError) -> String {
         .replace("--tls-", "--s3-tls-")
         .replace("--listen", "--s3-listen")
         .replace("--staging-dir", "--data-dir")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_buckets_are_checked_before_the_node_starts() {
+        let buckets = |listen: Option<&str>, bucket: &str| {
+            let settings = NodeSettings {
+                s3_listen: listen.map(|addr| addr.parse().unwrap()),
+                s3_bucket: vec![bucket.to_owned()],
+                ..NodeSettings::default()
+            };
+            options(&settings).map(|options| options.unwrap().buckets)
+        };
+        let served = buckets(Some("127.0.0.1:0"), "models=/data/m").unwrap();
+        let named: Vec<_> = served
+            .named()
+            .map(|(name, path)| (name, path.as_str()))
+            .collect();
+        assert_eq!(named, [("models", "/data/m")]);
+        assert!(
+            buckets(Some("127.0.0.1:0"), "models")
+                .unwrap_err()
+                .0
+                .contains("NAME=/PATH")
+        );
+        assert!(
+            buckets(None, "models=/data/m")
+                .unwrap_err()
+                .0
+                .contains("--s3-listen")
+        );
+    }
 }
