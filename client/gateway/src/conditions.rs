@@ -55,7 +55,9 @@ impl ReadConditions {
         let (etag, modified) = (object.etag(), object.modified());
         let is_same = |condition: &ETagCondition| match condition {
             ETagCondition::Any => true,
-            ETagCondition::ETag(other) => etag.as_ref().is_some_and(|etag| etag.weak_cmp(other)),
+            ETagCondition::ETag(other) => etag
+                .as_ref()
+                .is_some_and(|etag| lists(other.value(), etag.value())),
         };
         // Without a time, a condition on it has no effect.
         let is_later = |since: &Timestamp| modified.as_ref().map(|modified| modified > since);
@@ -77,6 +79,13 @@ impl ReadConditions {
             false => Ok(()),
         }
     }
+}
+
+/// Reports whether `etag` is among the ETags in `list`, weak or strong.
+// The S3 library takes a list for one ETag, and removes only its outer quotes.
+fn lists(list: &str, etag: &str) -> bool {
+    let mut listed = list.split(',');
+    list == etag || listed.any(|one| one.trim().trim_start_matches("W/").trim_matches('"') == etag)
 }
 
 /// Returns the answer 304, which tells caches the version that they have.

@@ -1,7 +1,8 @@
-//! Corrects responses and errors where the S3 library differs from S3.
+//! Corrects responses and errors where the HTTP and S3 libraries differ from S3.
 
-use hyper::StatusCode;
-use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, HeaderValue};
+use hyper::body::Body;
+use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, EXPECT, HeaderValue};
+use hyper::{Method, Request, StatusCode, Version};
 use s3s::{HttpResponse, S3Error, S3ErrorCode, StdError};
 
 use crate::headers::header_text;
@@ -24,6 +25,16 @@ pub(crate) fn complete_ranged(response: &mut HttpResponse) {
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+}
+
+/// Reports whether the connection has to end after the response to `request`.
+// S3 answers `100 Continue` also for an empty body, and hyper does not. The AWS CLI then misreads the next response on this
+// connection, and waits for a minute.
+pub(crate) fn spoils_connection(request: &Request<impl Body>) -> bool {
+    request.body().is_end_stream()
+        && request.method() == Method::PUT
+        && request.version() == Version::HTTP_11
+        && request.headers().contains_key(EXPECT)
 }
 
 /// Returns the answer of S3 for a body that could not be received.

@@ -78,7 +78,7 @@ async fn read(
     let mut read = ObjectRead {
         // HTTP lets a server ignore what it does not understand here, such as several ranges.
         range: header_text(headers, header::RANGE).and_then(|range| Range::parse(range).ok()),
-        conditions: conditions(headers, facts),
+        conditions: conditions(headers),
         wants_body: request.method == Method::GET,
         ..ObjectRead::of(KeyPath::File(path))
     };
@@ -93,19 +93,12 @@ async fn read(
     Ok(read.response(found?))
 }
 
-/// Returns the conditions in `headers`. Of a list of ETags, the one that the file has counts.
-fn conditions(headers: &HeaderMap, facts: &ObjectFacts) -> ReadConditions {
-    let own = facts.etag_text();
+/// Returns the conditions in `headers`.
+fn conditions(headers: &HeaderMap) -> ReadConditions {
     let etag = |name| {
-        let list = header_text(headers, name)?;
-        let mut etags = list
-            .split(',')
-            .map(|etag| etag.trim().trim_start_matches("W/").trim_matches('"'));
-        Some(match list {
+        Some(match header_text(headers, name)? {
             "*" => ETagCondition::Any,
-            _ => ETagCondition::ETag(ETag::Strong(
-                etags.find(|etag| *etag == own).unwrap_or(list).to_owned(),
-            )),
+            list => ETagCondition::ETag(ETag::Strong(list.to_owned())),
         })
     };
     let time = |name| Timestamp::parse(TimestampFormat::HttpDate, header_text(headers, name)?).ok();

@@ -10,7 +10,7 @@
 //! | `access`, `cluster_keys`, `file_watch` | [`AccessKeys`] of a file; those of the cluster; changes of files |
 //! | `admission`, `rights` | the identity of a request's sender; the paths that it may use |
 //! | `served`, `buckets`, `key_path` | the state that all APIs share; [`Buckets`]; the paths of keys |
-//! | `gateway`, `corrections` | the operations of S3, each in a few lines; differences between S3 and the S3 library |
+//! | `gateway`, `corrections` | the operations of S3, each in a few lines; differences between S3 and the libraries |
 //! | `plain_reads`, `signature` | the most frequent requests, parsed without the S3 library |
 //! | `files_api`, `grpc_api` | `/v1/files`; the gRPC object API |
 //! | `read_requests`, `body`, `conditions` | reads of objects, their bytes, and the conditions of requests |

@@ -48,8 +48,7 @@ pub(crate) fn recognize<B>(
         .read(bucket, key, None)
         .ok()?;
     read.wants_body = request.method() == Method::GET;
-    if let Some(range) = headers.get(RANGE) {
-        read.range = Some(Range::parse(range.to_str().ok()?).ok()?);
-    }
+    // S3 sends the whole object for what is not one valid range.
+    read.range = header_text(headers, RANGE).and_then(|range| Range::parse(range).ok());
     Some(read)
 }

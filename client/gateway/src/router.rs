@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -64,6 +64,7 @@ impl ApiRouter {
             request.headers_mut().entry(HOST).or_insert(host);
         }
         let is_head = request.method() == Method::HEAD;
+        let is_last = corrections::spoils_connection(&request);
         let origin = self.web.allowed_origin(request.headers());
         let mut response = if request.method() == Method::OPTIONS {
             self.web.preflight(request.headers())
@@ -84,6 +85,10 @@ impl ApiRouter {
         // hyper drops the body of such a response only in HTTP/1.
         if is_head {
             *response.body_mut() = Body::empty();
+        }
+        if is_last {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
         }
         self.web.add_cors_headers(origin, response.headers_mut());
         Ok(response)

@@ -26,6 +26,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         if name.startswith(("AWS_", "RCLONE_", "MILLPOND_")) or name.upper().endswith("_PROXY"):
             del os.environ[name]
     os.environ.update(HOME=str(directory), AWS_EC2_METADATA_DISABLED="true", AWS_DEFAULT_REGION="us-east-1")
+    # A repeated request would hide a failure.
+    os.environ["AWS_MAX_ATTEMPTS"] = "1"
     with ExitStack() as cleanup:
         cluster = Cluster(cleanup, directory)
         os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"] = cluster.key.split(":")

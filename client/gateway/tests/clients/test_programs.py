@@ -31,6 +31,18 @@ def test_awscli_uploads_in_parts_and_curl_resumes(cluster: Cluster, bucket: str,
     assert keys(cluster.client(), bucket, "aws") == []
 
 
+def test_awscli_uploads_a_file_after_an_empty_one(cluster: Cluster, s3: Any, plain: str, tmp_path: Path) -> None:
+    source, settings = tmp_path / "source", tmp_path / "config"
+    source.mkdir()
+    (source / "a").write_text("")
+    (source / "b").write_text("b")
+    # So both take the same connection.
+    settings.write_text("[default]\ns3 =\n  max_concurrent_requests = 1\n")
+    aws = ("env", f"AWS_CONFIG_FILE={settings}", "aws", "--cli-read-timeout=10", "--endpoint-url", cluster.url)
+    run(*aws, "s3", "sync", source, f"s3://{plain}/after-empty")
+    assert read(s3, plain, "after-empty/b") == b"b"
+
+
 def test_rclone(cluster: Cluster, bucket: str, tree: Path) -> None:
     access, secret = cluster.key.split(":")
     remote = f":s3,provider=Other,endpoint='{cluster.url}',access_key_id={access},secret_access_key={secret}:{bucket}"

@@ -14,9 +14,10 @@ async fn ranges_and_conditions_follow_rfc_9110() {
     assert_eq!(object.header("content-type"), Some("text/plain"));
     let modified = object.header("last-modified").unwrap();
     let long_ago = "Sat, 01 Jan 2000 00:00:00 GMT";
+    let among_others = format!("\"other\", {etag}, \"third\"");
 
     type Case<'a> = (&'a str, &'a [(&'a str, &'a str)], u16, &'a str);
-    let cases: [Case<'_>; 17] = [
+    let cases: [Case<'_>; 21] = [
         ("d/k.txt", &[], 200, "0123456789"),
         ("d/k.txt", &[("range", "bytes=2-4")], 206, "234"),
         ("d/k.txt", &[("range", "bytes=8-100")], 206, "89"),
@@ -24,7 +25,11 @@ async fn ranges_and_conditions_follow_rfc_9110() {
         ("d/k.txt", &[("range", "bytes=10-11")], 416, ""),
         ("d/empty", &[], 200, ""),
         ("d/empty", &[("range", "bytes=0-0")], 416, ""),
+        ("d/k.txt", &[("range", "bytes=5-2")], 200, "0123456789"),
+        ("d/k.txt", &[("range", "bytes=0-1,3-4")], 200, "0123456789"),
         ("d/k.txt", &[("if-match", &etag)], 200, "0123456789"),
+        ("d/k.txt", &[("if-match", &among_others)], 200, "0123456789"),
+        ("d/k.txt", &[("if-none-match", &among_others)], 304, ""),
         ("d/k.txt", &[("if-match", "\"other\"")], 412, ""),
         ("d/k.txt", &[("if-none-match", &etag)], 304, ""),
         (
