@@ -44,10 +44,8 @@ pub(crate) struct DataService {
     pub(crate) fetches: Arc<FetchesInFlight>,
     /// The speed at which the cache nodes answer.
     pub(crate) peer_pace: Mutex<Pace>,
-    /// Requests for data that a store answered.
-    ufs_requests: AtomicU64,
-    /// Requests for data that were sent to a store a second time.
-    ufs_repeats: AtomicU64,
+    /// Earned by requests that a store answered, and spent on sending late ones a second time.
+    repeat_credit: AtomicU64,
 }
 
 impl DataService {
@@ -83,8 +81,7 @@ impl DataService {
             disk,
             fetches: Arc::default(),
             peer_pace: Mutex::new(Pace::new()),
-            ufs_requests: AtomicU64::new(0),
-            ufs_repeats: AtomicU64::new(0),
+            repeat_credit: AtomicU64::new(0),
             cluster,
             metadata,
         }))

@@ -22,10 +22,12 @@ use super::{OpenFile, retained};
 use crate::cluster::bypass::RequestSize;
 use crate::data::DataService;
 use crate::error::ClientError;
+use crate::pieces::TRANSFER;
 
-/// At most one request in this many is sent a second time.
-// A store that is slow for all requests must not get twice as many of them.
-const SELDOM: u64 = 20;
+/// Credit that a request must have to be sent a second time. An answered request earns 1, a long one 2.
+// A store that is slow for all requests must not get twice as many of them. Requests are a large part of the bill for
+// short files, while a late long one holds up a whole stream.
+const REPEAT_COST: u64 = 40;
 
 /// No request is sent a second time before this.
 // Shorter delays mostly come from a busy CPU, which a second request only makes busier.
@@ -89,7 +91,8 @@ pub(super) async fn begin<'a>(
                     }
                 }
     };
-    service.ufs_requests.fetch_add(1, Ordering::Relaxed);
+    let earned = 1 + u64::from(total >= TRANSFER);
+    service.repeat_credit.fetch_add(earned, Ordering::Relaxed);
     let since = Instant::now();
     file.pace.lock().record_first_byte(since - started);
     Ok(StoreRead {
@@ -124,11 +127,12 @@ impl DataService {
     /// Reports whether a late request may be sent a second time, and counts it if so.
     fn may_ask_twice(&self) -> bool {
         // This takes no budget: of the later answer at most the first bytes are received.
-        let requests = self.ufs_requests.load(Ordering::Relaxed);
-        let twice = self.ufs_repeats.load(Ordering::Relaxed);
-        let permitted = (twice + 1) * SELDOM <= requests;
+        let pay = |credit: u64| credit.checked_sub(REPEAT_COST);
+        let paid = self
+            .repeat_credit
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
+        let permitted = paid.is_ok();
         if permitted {
-            self.ufs_repeats.fetch_add(1, Ordering::Relaxed);
             self.cluster.metrics.hedges.inc();
         }
         permitted
