@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use tokio::sync::oneshot::error::RecvError;
+use futures::future::join;
+use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -68,19 +69,26 @@ pub(super) async fn read_from_ufs(
     metrics: &NodeMetrics,
 ) -> Result<Block, FillError> {
     let (entry, mut on_merge) = queue.add(job, fill);
-    let mut merged_read = None;
-    let opened = {
+    let (chosen, on_chosen) = oneshot::channel();
+    let (opened, splitter) = {
         // The UFS layer calls this when the request may go out: only then is it known which fills still wait.
         let choose_range = || {
             let read = entry.take_with_neighbours()?;
             let range = read.range();
             metrics.ufs_reads.inc();
-            merged_read = Some(read);
+            let _ = chosen.send(read);
             Some(range)
         };
         let opening = job
             .ufs
             .read_chosen(&job.path, &job.version, Box::new(choose_range));
+        // New memory takes time, so the buffers are made while the store is busy with the request.
+        let preparing = async {
+            let read = on_chosen.await.ok()?;
+            // Lets the task of the connection send the request first.
+            tokio::task::yield_now().await;
+            Some(BodySplitter::new(job.block, read))
+        };
         tokio::select! {
             // The merge comes first: if both are ready, the entry has left the queue and the block arrives with the
             // other request.
@@ -88,21 +96,20 @@ pub(super) async fn read_from_ufs(
             Ok(outcome) = &mut on_merge => {
                 return await_merged_read(Ok(outcome), job, fill, stall, metrics).await;
             }
-            opened = timeout(stall, opening) => opened,
+            both = join(timeout(stall, opening), preparing) => both,
         }
     };
     let opened = match opened {
         Ok(opened) => opened.map_err(UfsReadFailure::Ufs),
         Err(_) => Err(UfsReadFailure::Stalled(stall)),
     };
-    let Some(merged_read) = merged_read else {
+    let Some(splitter) = splitter else {
         return match opened {
             Err(cause) if entry.leave() => Err(cause.to_fill_error(job.block, 0, job.block_len())),
             // A neighbour took this block along between the last poll above and now.
             _ => await_merged_read(on_merge.await, job, fill, stall, metrics).await,
         };
     };
-    let splitter = BodySplitter::new(job.block, merged_read);
     metrics.joined_fills.inc_by(splitter.merged_count());
     match opened {
         Ok(Some((_, stream))) => splitter.receive(stream, stall, metrics).await,
