@@ -149,6 +149,12 @@ impl Attr {
         self.kind == FileKind::Directory
     }
 
+    /// Reports whether this is a file with hard links. A change through another name gives it a new version, which the
+    /// cached attributes of this name do not show.
+    pub(crate) fn has_other_names(&self) -> bool {
+        self.is_file() && self.nlink.is_some_and(|names| names > 1)
+    }
+
     /// Reports whether it is a file.
     pub fn is_file(&self) -> bool {
         self.kind == FileKind::File

@@ -62,7 +62,7 @@ impl FileSystem {
     pub fn list_cached(&self, path: &str) -> Option<Arc<Directory>> {
         let cached = self.services.changing.list_cached(path)?;
         cached.set_unrequested(false);
-        self.services.reading.note_visit(path);
+        self.services.reading.note_listing(path);
         Some(cached)
     }
 
@@ -78,7 +78,7 @@ impl FileSystem {
     /// Does the same as [`list`](Self::list) with pages that all readers of the directory share, and that say for how
     /// long they may be believed. The store is asked for each page once, when the first reader wants it.
     pub fn pages(&self, path: &str) -> BoxStream<'static, Result<ListingPage, ClientError>> {
-        self.services.reading.note_visit(path);
+        self.services.reading.note_listing(path);
         self.services.changing.pages(path)
     }
 

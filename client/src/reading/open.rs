@@ -33,7 +33,7 @@ impl ReadService {
     /// Opens the file `path` in the version that the store has, for a reader.
     pub(crate) async fn open(self: &Arc<Self>, path: &str) -> Result<Arc<FileHandle>, ClientError> {
         let (file, attr) = self.open_file(namespace::normalize(path)?).await?;
-        self.note_open(&file);
+        self.note_open(&file.path, file.size);
         Ok(Arc::new(self.handle(file, attr)))
     }
 
@@ -131,11 +131,7 @@ impl ReadService {
     ) -> Result<Arc<Attr>, ClientError> {
         // The look-ups are boxed, so that an open from the cache does not pay for the size of their futures.
         match self.metadata.cached(path).map(|believed| believed.known) {
-            // A change through another name gives the file a new version, which the cached attributes of this name do not
-            // show.
-            Some(PathState::Present(attr))
-                if attr.is_file() && attr.nlink.is_some_and(|names| names > 1) =>
-            {
+            Some(PathState::Present(attr)) if attr.has_other_names() => {
                 Box::pin(self.metadata.look_up_fresh(path)).await
             }
             Some(known) => {

@@ -181,13 +181,13 @@ impl ReadService {
         prefetch.watch.store(watch, Ordering::Relaxed);
     }
 
-    /// Records that a reader opened `file`, and fetches the files that come next.
-    pub(crate) fn note_open(self: &Arc<Self>, file: &OpenFile) {
-        self.prefetch.recorder.opened(&file.path);
+    /// Records that a reader opened the file `path` of `size` bytes, and fetches the files that come next.
+    pub(crate) fn note_open(self: &Arc<Self>, path: &str, size: u64) {
+        self.prefetch.recorder.opened(path);
         if self.prefetch.watch.load(Ordering::Relaxed) != NONE {
-            self.prefetch.report_access(&file.path, None);
+            self.prefetch.report_access(path, None);
         } else {
-            self.fetch_siblings(file);
+            self.fetch_siblings(path, size);
         }
     }
 
@@ -199,21 +199,20 @@ impl ReadService {
         }
     }
 
-    /// Fetches the files that follow `file` in its directory, if the directory is read in order.
-    fn fetch_siblings(self: &Arc<Self>, file: &OpenFile) {
-        let Some((dir, name)) = file.path.rsplit_once('/') else {
+    /// Fetches the files that follow the one at `path`, which has `size` bytes, if their directory is read in order.
+    fn fetch_siblings(self: &Arc<Self>, path: &str, size: u64) {
+        let Some((dir, name)) = path.rsplit_once('/') else {
             return;
         };
         // They may take an eighth of the tier, assuming that they are as large as this file.
-        let room =
-            self.data.memory.capacity() / 8 / file.size.clamp(1, fetch_ahead::MOST_OF_A_SIBLING);
+        let room = self.data.memory.capacity() / 8 / size.clamp(1, fetch_ahead::MOST_OF_A_SIBLING);
         let limit = room.clamp(1, MOST_SIBLINGS) as u32;
         let (was_entered, advice) = {
             let mut siblings = self.prefetch.siblings.lock();
             (siblings.was_entered(dir), siblings.opened(dir, name, limit))
         };
         if !was_entered {
-            self.note_visit(dir);
+            self.note_first_open(dir);
         }
         match advice {
             Advice::Nothing => {}

@@ -25,6 +25,29 @@ fn long_ttl() -> ClientConfig {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_are_listed_ahead_only_of_a_walk_that_begins_with_the_first() {
+    for (begin, ahead) in [("/d12", 0), ("/d00", 16)] {
+        let (server, fs) = s3(long_ttl()).await;
+        for dir in 0..30 {
+            server.put("bucket", &format!("d{dir:02}/f"), "x");
+        }
+        listed_names(&fs, "/").await;
+        listed_names(&fs, begin).await;
+        let is_cached = |dir: &u32| {
+            fs.services
+                .metadata
+                .cached_directory(&format!("/d{dir:02}"))
+                .is_some()
+        };
+        wait_for("the listings", || {
+            (0..30).filter(is_cached).count() == 1 + ahead
+        })
+        .await;
+        assert_eq!(server.counters().requests, 2 + ahead as u64);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_walk_costs_one_request_per_page_and_a_second_walk_none() {
     let (server, fs) = s3(long_ttl()).await;
     for i in 0..2000 {

@@ -139,6 +139,12 @@ impl SiblingPredictor {
         self.make_room(dir);
     }
 
+    /// Expects the next directory that is entered to be read in order, with `window` names fetched ahead at once.
+    pub(crate) fn expect_order(&mut self, window: u32) {
+        let trusted = self.walk.trusted.max(1);
+        self.walk = TreeWalk { trusted, window };
+    }
+
     /// Records that `name` in `dir` was opened, and returns what to fetch or list next. At most `limit` files are
     /// fetched ahead of a reader.
     pub(crate) fn opened(&mut self, dir: &str, name: &str, limit: u32) -> Advice {

@@ -2,6 +2,7 @@
 //! program waits for one directory after the other.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond_proto::MetadataMode;
 
@@ -13,10 +14,24 @@ use crate::reading::ReadService;
 /// Most directories that are listed ahead of a program.
 const MOST_AHEAD: u32 = 16;
 
+/// A directory that is listed within this time after its parent belongs to a walk through the tree. People are slower.
+const WALK_PAUSE: Duration = Duration::from_millis(500);
+
 impl ReadService {
-    /// Records that a program lists the directory at the normalized `path`, or opens a first file there. If it visits the
-    /// directories beside it in order, lists the next ones into the cache.
-    pub(crate) fn note_visit(self: &Arc<Self>, path: &str) {
+    /// Records that a program lists the directory at the normalized `path`. If that begins a walk through the directories
+    /// beside it, or continues one, lists the next ones into the cache.
+    pub(crate) fn note_listing(self: &Arc<Self>, path: &str) {
+        self.note_visit(path, WALK_PAUSE);
+    }
+
+    /// Records that a program opens a first file in the directory at the normalized `path`. If it visits the directories
+    /// beside it in order, lists the next ones into the cache.
+    pub(crate) fn note_first_open(self: &Arc<Self>, path: &str) {
+        self.note_visit(path, Duration::ZERO);
+    }
+
+    /// Records a visit of the directory `path`. It begins a walk if its parent was listed less than `pause` ago.
+    fn note_visit(self: &Arc<Self>, path: &str, pause: Duration) {
         let Some((parent, name)) = path.rsplit_once('/').filter(|(_, name)| !name.is_empty())
         else {
             return;
@@ -28,7 +43,10 @@ impl ReadService {
         }
         let predictor = &self.prefetch.subdirectories;
         if !predictor.lock().knows(parent) {
-            self.learn_subdirectories(parent);
+            let age = self.learn_subdirectories(parent);
+            if age.is_some_and(|age| age < pause) {
+                predictor.lock().expect_order(MOST_AHEAD);
+            }
         }
         let advice = predictor.lock().opened(parent, name, MOST_AHEAD);
         let paths = match advice {
@@ -56,12 +74,11 @@ impl ReadService {
         }
     }
 
-    /// Remembers the names of the directories in `parent`, if its listing is cached. The root is "" here.
-    fn learn_subdirectories(&self, parent: &str) {
+    /// Remembers the names of the directories in `parent`, if its listing is cached, and returns the age of that. The root
+    /// is "" here.
+    fn learn_subdirectories(&self, parent: &str) -> Option<Duration> {
         let path = if parent.is_empty() { "/" } else { parent };
-        let Some(directory) = self.metadata.cached_directory(path) else {
-            return;
-        };
+        let directory = self.metadata.cached_directory(path)?;
         let mut names = FileNames::default();
         for entry in directory.entries() {
             if entry.attr.kind == FileKind::Directory {
@@ -69,5 +86,6 @@ impl ReadService {
             }
         }
         self.prefetch.subdirectories.lock().learn(parent, names);
+        Some(directory.asked_at().elapsed())
     }
 }
