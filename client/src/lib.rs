@@ -63,6 +63,7 @@ pub use metadata::remote_changes::Changes;
 pub use metrics::disk::DiskStats;
 pub use millpond_disk::DiskError;
 pub use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, RenameMode, Space};
+pub use reading::cached_object::CachedObject;
 pub use reading::file::FileHandle;
 pub use reading::prefetch::{HintList, PrefetchProgress, Trace};
 pub use sources::SourceBytes;

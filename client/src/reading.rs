@@ -3,8 +3,10 @@
 //! | module | holds |
 //! |---|---|
 //! | `open`, `file` | from a path to the version that is read; a handle on it |
+//! | `cached_object` | short objects in memory, read without a handle |
 //! | `prefetch` | hint lists, and the next files of a directory that is read in order |
 
+pub(crate) mod cached_object;
 pub(crate) mod file;
 pub(crate) mod open;
 pub(crate) mod prefetch;

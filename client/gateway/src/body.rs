@@ -30,10 +30,10 @@ pub(crate) struct ObjectBody {
 }
 
 impl ObjectBody {
-    /// Opens the body with the bytes `range` of `file`, and reads its first piece.
+    /// Opens the body with the bytes `range` of `file`, and reads its first bytes.
     ///
     /// # Errors
-    /// If the first piece cannot be read. The response has not begun then, so it can report the error.
+    /// If they cannot be read. The response has not begun then, so it can report the error.
     pub(crate) async fn open(
         file: Arc<FileHandle>,
         range: Range<u64>,
@@ -49,7 +49,7 @@ impl ObjectBody {
             let len = body.next_len();
             let first = match body.file.try_read(body.rest.start, len) {
                 Some(first) => first,
-                None => Box::pin(body.file.read(body.rest.start, len)).await?,
+                None => body.file.read_some(body.rest.start, len).await?,
             };
             body.rest.start += first.len() as u64;
             body.ready = Some(first);

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use futures::TryStreamExt as _;
 use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use hyper::{HeaderMap, StatusCode};
-use millpond_client::{ClientError, FileHandle, FileSystem};
+use millpond_client::{CachedObject, ClientError, FileHandle, FileSystem};
 use millpond_proto::{ErrorKind, FileVersion};
 use millpond_ufs::Metadata;
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
@@ -106,6 +106,16 @@ impl ObjectRead {
             S3ErrorCode::NotModified => precondition_failed(),
             _ => error,
         })
+    }
+
+    /// Returns the response to a request without conditions for the latest version, if memory has all of it.
+    pub(crate) fn cached_response(&self, fs: &FileSystem) -> Option<HttpResponse> {
+        let (KeyPath::File(path), None, true) = (&self.place, self.range, self.wants_body) else {
+            return None;
+        };
+        let CachedObject { attr, info, data } = fs.read_object_cached(path)?;
+        let found = FoundObject::new(ObjectFacts::of_file(&attr), Some(info), None);
+        Some(self.response(found).map(|_| data.into()))
     }
 
     /// Returns the response with `found`.

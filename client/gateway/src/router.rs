@@ -74,9 +74,12 @@ impl ApiRouter {
         } else if self.is_for_files(&request) {
             Box::pin(files_api::answer(&self.served, &request.into_parts().0)).await
         } else if let Some(read) = plain_reads::recognize(&self.served, &self.web, &request) {
-            match read.run(&self.served.fs).await {
-                Ok(found) => read.response(found),
-                Err(error) => error_response(error)?,
+            match read.cached_response(&self.served.fs) {
+                Some(response) => response,
+                None => match Box::pin(read.run(&self.served.fs)).await {
+                    Ok(found) => read.response(found),
+                    Err(error) => error_response(error)?,
+                },
             }
         } else {
             // Boxed like the others, because this future is moved several times, and theirs take kilobytes.

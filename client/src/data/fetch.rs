@@ -6,8 +6,10 @@
 //! | `race` | the race of the sources of one range: owner, next replica, store |
 //! | `bypass` | which of them is asked first |
 //! | `store_read`, `combined` | requests to the store; one request for many pieces |
+//! | `beginning` | the first bytes of a range, ahead of the others |
 //! | `retained` | versions that their store has lost |
 
+mod beginning;
 mod bypass;
 mod combined;
 pub(crate) mod in_flight;

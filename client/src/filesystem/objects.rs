@@ -11,6 +11,7 @@ use crate::attr::Attr;
 use crate::changing::write::PartUpload;
 use crate::cluster::namespace;
 use crate::error::ClientError;
+use crate::reading::cached_object::CachedObject;
 use crate::reading::file::FileHandle;
 
 impl FileSystem {
@@ -30,6 +31,11 @@ impl FileSystem {
     /// Does the same as [`object_info`](Self::object_info) from memory alone. Never waits.
     pub fn object_info_cached(&self, path: &str, attr: &Attr) -> Option<Arc<ObjectInfo>> {
         self.services.metadata.cached_object_info(path, attr)
+    }
+
+    /// Returns the whole object at `path` if it has at most 1 MiB, and all of it is in memory. Never waits.
+    pub fn read_object_cached(&self, path: &str) -> Option<CachedObject> {
+        self.services.reading.read_cached_object(path)
     }
 
     /// Reads or changes the tags, versions or directory marker of `path` in its store. Answers are not cached.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::FileId;
 use parking_lot::Mutex;
@@ -150,9 +151,40 @@ impl FileHandle {
         if len == 0 || offset >= self.file.size {
             return Ok(Bytes::new());
         }
-        let deadline = Instant::now() + self.service.cluster.config.deadline;
         self.service.note_read(&self.file, offset);
         let mode = self.advance_stream(offset, len);
+        self.read_in_mode(offset, len, mode).await
+    }
+
+    /// Does the same as [`read`](Self::read), but may return only the first bytes while a node still gets the others from
+    /// the store. They are fetched all the same.
+    ///
+    /// # Errors
+    /// The errors of [`read`](Self::read).
+    pub fn read_some(&self, offset: u64, len: u32) -> BoxFuture<'_, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            let Some(first) = self.plan(offset, len).next() else {
+                return Ok(Bytes::new());
+            };
+            self.service.note_read(&self.file, offset);
+            let mode = self.advance_stream(offset, len);
+            let beginning = self.service.data.beginning(&self.file, part(first), mode);
+            tokio::select! {
+                biased;
+                all = self.read_in_mode(offset, len, mode) => all,
+                Some(beginning) = beginning => Ok(beginning),
+            }
+        })
+    }
+
+    /// Returns the bytes of a read that is not empty, and was recorded in its stream.
+    async fn read_in_mode(
+        &self,
+        offset: u64,
+        len: u32,
+        mode: FetchMode,
+    ) -> Result<Bytes, ClientError> {
+        let deadline = Instant::now() + self.service.cluster.config.deadline;
         let mut spans = self.plan(offset, len);
         let mut counted = SourceBytes::default();
         let first = spans.next();

@@ -185,6 +185,22 @@ async fn heads_in_order_fetch_no_data() {
 }
 
 #[tokio::test]
+async fn the_first_bytes_do_not_wait_for_the_others() {
+    let cluster = Cluster::start().await;
+    cluster.store.put_generated("lake", "k", 1 << 20, 1);
+    cluster.store.faults().set_bandwidth(Some(1 << 20));
+    let file = cluster.fs.open("/lake/k").await.unwrap();
+    let first = file.read_some(0, 1 << 20).await.unwrap();
+    assert!(first == pattern(1, 0, 64 << 10), "{}", first.len());
+    // The second time, the object comes from memory.
+    for _ in 0..2 {
+        assert!(cluster.get("/lake/k", "", &[]).await.body == pattern(1, 0, 1 << 20));
+    }
+    assert_eq!(cluster.store.counters().get_bytes, 1 << 20);
+    cluster.end().await;
+}
+
+#[tokio::test]
 async fn nothing_is_fetched_beyond_a_range() {
     let cluster = Cluster::start().await;
     cluster.store.put_generated("lake", "long", 64 << 20, 1);
