@@ -29,7 +29,9 @@ fn copy_deploy(to: &Path) {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     for entry in deploy.read_dir().unwrap() {
         let entry = entry.unwrap();
-        std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        if entry.path().is_file() {
+            std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        }
     }
 }
 

@@ -1,0 +1,102 @@
+# Alert rules for Prometheus. docs/MONITORING.md says what to do for each of them.
+groups:
+  - name: millpond
+    rules:
+      - alert: MillpondNoLeader
+        expr: absent(millpond_coordinator_raft_leader == 1)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No coordinator leads. Reads go on, but the cluster cannot be changed."
+
+      - alert: MillpondProcessDown
+        expr: up{job=~"millpond-(coordinator|node)"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer Prometheus."
+
+      - alert: MillpondNodeDead
+        expr: max by (job) (millpond_coordinator_members{state="dead"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Dead cache nodes: {{ $value }}. Their blocks are read from the store again."
+
+      - alert: MillpondRingUnstable
+        expr: max by (job) (changes(millpond_coordinator_epoch[10m])) >= 2
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes keep coming and going, and blocks move each time."
+
+      - alert: MillpondHeartbeatsFail
+        expr: increase(millpond_node_heartbeat_failures_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The node {{ $labels.instance }} does not reach the coordinators."
+
+      - alert: MillpondDiskSick
+        expr: max by (job, instance, dir) (millpond_node_disk_state{state!="normal"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.dir }} on {{ $labels.instance }} fails, is full or is read-only."
+
+      - alert: MillpondCachedDataDamaged
+        expr: >-
+          increase(millpond_node_scrub_bad_blocks_total[1h]) > 0
+          or increase(millpond_node_corrupt_blocks[1h]) > 0
+          or increase(millpond_client_disk_corrupt_pages_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} found damaged copies, and dropped them."
+
+      - alert: MillpondDataDamagedInTransit
+        expr: increase(millpond_client_peer_corrupt_pages_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} received damaged data from a node, and read it elsewhere."
+
+      - alert: MillpondDiskTooSlow
+        expr: increase(millpond_node_refused_blocks_total{reason="busy"}[5m]) > 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "The disks of {{ $labels.instance }} cannot keep up, so blocks are not cached."
+
+      - alert: MillpondNodeBypassed
+        expr: millpond_client_bypassed_nodes > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} bypasses a node that is slower than the store."
+
+      - alert: MillpondLocalCacheFull
+        expr: increase(millpond_client_disk_inserts_total{outcome="full"}[5m]) > 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "Files in use take all of --cache-dir on {{ $labels.instance }}."
+
+      - alert: MillpondReadsStall
+        expr: rate(millpond_fuse_stalls_total[5m]) > 1
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "On {{ $labels.instance }}, more than one read a second takes 100 ms or more."
+
+      - alert: MillpondStoreThrottles
+        expr: increase(millpond_ufs_refused_attempts_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A store refuses or ignores requests of {{ $labels.instance }}."
+
+      - alert: MillpondStoreDeniesAccess
+        expr: sum by (job, instance) (increase(millpond_ufs_requests_total{outcome="denied"}[2m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A store refuses the credentials of {{ $labels.instance }}."

@@ -1,0 +1,179 @@
+# Each case has one value a minute for an hour, and names all alerts that fire at its end.
+#
+#   promtool test rules alert_cases.yml
+rule_files: [../alerts.yml]
+tests:
+  - name: A healthy cluster whose leader changes, with faults that are long past
+    interval: 1m
+    input_series:
+      - {series: 'millpond_coordinator_raft_leader{instance="a"}', values: 1x30 0x30}
+      - {series: 'millpond_coordinator_raft_leader{instance="b"}', values: 0x31 1x30}
+      - {series: 'up{job="millpond-node"}', values: 1x60}
+      - {series: 'up{job="millpond-client"}', values: 0x60}
+      - {series: 'millpond_coordinator_members{state="dead"}', values: 0x60}
+      - {series: 'millpond_node_disk_state{state="normal"}', values: 1x60}
+      - {series: 'millpond_node_disk_state{state="out"}', values: 0x60}
+      - {series: 'millpond_node_corrupt_blocks', values: 3x30 0x30}
+      - {series: 'millpond_client_peer_corrupt_pages_total', values: 7x60}
+    promql_expr_test:
+      - &firing
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1h
+        exp_samples: []
+
+  - name: A node that restarts
+    interval: 1m
+    input_series:
+      - &leader {series: millpond_coordinator_raft_leader, values: 1x60}
+      - {series: 'up{job="millpond-node"}', values: 1x57 0x3}
+      - {series: 'millpond_coordinator_members{state="dead"}', values: 0x57 1x3}
+      - {series: 'millpond_coordinator_epoch', values: 1x55 2 3x4}
+      - {series: 'millpond_node_heartbeat_failures_total', values: 0x58 5x2}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: []
+
+  - name: The leader is lost
+    interval: 1m
+    input_series:
+      - {series: 'millpond_coordinator_raft_leader', values: 1x50 0x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondNoLeader"}', value: 1}]
+
+  - name: No coordinator answers
+    interval: 1m
+    input_series:
+      - {series: 'millpond_coordinator_raft_leader', values: 1x50 stale}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondNoLeader"}', value: 1}]
+
+  - name: A coordinator does not answer
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'up{job="millpond-coordinator"}', values: 1x50 0x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondProcessDown"}', value: 1}]
+
+  - name: A node stays dead
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_members{state="dead",instance="a"}', values: 0x50 1x10}
+      - {series: 'millpond_coordinator_members{state="dead",instance="b"}', values: 0x50 1x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondNodeDead"}', value: 1}]
+
+  - name: The ring changes all the time
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_epoch', values: 1+1x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondRingUnstable"}', value: 1}]
+
+  - name: A node is cut off
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_node_heartbeat_failures_total', values: 0x50 0+30x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondHeartbeatsFail"}', value: 1}]
+
+  - name: A disk is probed and taken out in turn
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_node_disk_state{state="out"}', values: 0x53 1 0 1 0 1 0 1}
+      - {series: 'millpond_node_disk_state{state="probing"}', values: 0x53 0 1 0 1 0 1 0}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondDiskSick"}', value: 1}]
+
+  - name: The scrub finds a damaged block
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_node_scrub_bad_blocks_total', values: 0x50 1x10}
+      - {series: 'millpond_node_corrupt_blocks', values: 0x50 1x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondCachedDataDamaged"}', value: 1}]
+
+  - name: A mount finds a damaged page
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_client_disk_corrupt_pages_total', values: 0x50 1x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondCachedDataDamaged"}', value: 1}]
+
+  - name: One page arrives damaged
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_client_peer_corrupt_pages_total', values: 0x50 1x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondDataDamagedInTransit"}', value: 1}]
+
+  - name: A disk keeps refusing blocks
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_node_refused_blocks_total{reason="busy"}', values: 0+9x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondDiskTooSlow"}', value: 1}]
+
+  - name: A node stays slower than the store
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_client_bypassed_nodes', values: 0x40 1x20}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondNodeBypassed"}', value: 1}]
+
+  - name: The cache of a mount stays full
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_client_disk_inserts_total{outcome="full"}', values: 0+9x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondLocalCacheFull"}', value: 1}]
+
+  - name: Two reads stall each second
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_fuse_stalls_total', values: 0+120x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondReadsStall"}', value: 1}]
+
+  - name: A store keeps refusing requests
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_ufs_refused_attempts_total', values: 0+9x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondStoreThrottles"}', value: 1}]
+
+  - name: Credentials have expired
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_ufs_requests_total{op="read",outcome="denied"}', values: _x50 1+9x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondStoreDeniesAccess"}', value: 1}]
