@@ -17,7 +17,7 @@
 //! | `list_requests`, `listing`, `versions` | the requests for listings; the keys of a bucket, page by page; old versions |
 //! | `write_requests`, `delete_requests`, `file_changes` | the requests that change objects; the changes of files that follow |
 //! | `part_requests`, `part_listings`, `part_checksums` | uploads in parts |
-//! | `incoming`, `forms`, `unsigned_chunks`, `checksums`, `source` | objects on their way from the client to the store |
+//! | `request_body`, `incoming`, `forms`, `unsigned_chunks`, `checksums`, `source` | objects on their way from the client to the store |
 //! | `headers`, `unsupported` | metadata and tags; parameters that are refused |
 //! | `object`, `error` | facts about objects and failures, in the form of S3's responses |
 //!
@@ -55,6 +55,7 @@ mod part_listings;
 mod part_requests;
 mod plain_reads;
 mod read_requests;
+mod request_body;
 mod rights;
 mod router;
 mod served;

@@ -16,6 +16,7 @@ use tower::ServiceExt as _;
 use crate::forms::{self, FORM_MEMORY};
 use crate::gateway::Gateway;
 use crate::headers::header_text;
+use crate::request_body::RequestBody;
 use crate::served::ServedFiles;
 use crate::web::WebOptions;
 use crate::{corrections, files_api, grpc_api, plain_reads};
@@ -99,7 +100,7 @@ impl ApiRouter {
 
     async fn answer_s3(&self, request: Request<Incoming>) -> Result<HttpResponse, HttpError> {
         let is_form = posts(&request, "multipart/form-data");
-        let (mut request, mut _memory) = (request.map(Body::from), None);
+        let (mut request, mut _memory) = (RequestBody::wrap(request), None);
         if is_form {
             match forms::prepare(&mut request, &self.forms).await {
                 Ok(permits) => _memory = Some(permits),

@@ -2,7 +2,9 @@
 
 import hashlib
 import json
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +39,13 @@ def test_a_key_has_its_rights_until_it_is_revoked(cluster: Cluster, s3: Any, pla
     wait_until(lambda: curl("-u", key, f"{cluster.url}/v1/files/plain/guarded")[0] == 401)
     with refused("InvalidAccessKeyId"):
         read(cluster.client(key=key), plain, "guarded")
+
+
+def test_a_client_that_is_still_sending_learns_why_it_was_refused(cluster: Cluster, plain: str) -> None:
+    with closing(HTTPConnection(cluster.address, timeout=60)) as connection:
+        for _ in range(2):
+            connection.request("PUT", f"/{plain}/refused", bytes(16 << 20))
+            assert b"AccessDenied" in connection.getresponse().read()
 
 
 def test_anonymous_requests_read_only_public_mounts(cluster: Cluster, s3: Any, plain: str) -> None:
