@@ -151,7 +151,7 @@ impl Fills {
             self.inner.metrics.fills_in_flight.inc();
             fill
         };
-        let reader = fill.reader();
+        let reader = fill.reader().for_starter();
         let guard = FillGuard {
             inner: Arc::clone(&self.inner),
             fill,

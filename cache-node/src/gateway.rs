@@ -1,21 +1,19 @@
 //! Runs an S3 gateway in the process of a node. It is an ordinary client of the cluster, and shares nothing with the node.
 
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt as _;
 
-use anyhow::Context as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use millpond_client::{ClientConfig, FileSystem};
+use millpond_client::ClientConfig;
 use millpond_gateway::{
     Bucket, Buckets, CertificateFiles, GatewayError, GatewayOptions, GatewayServer,
 };
-use millpond_net::tls::TlsIdentity;
-use millpond_process::{UsageError, shared_registry};
+use millpond_process::UsageError;
 
 use crate::config::{NodeConfig, NodeSettings};
 use crate::node::{self, Ready};
+use crate::own_client;
 
 /// Subdirectory of the data directory with the gateway's state.
 const STATE_DIR: &str = "gateway";
@@ -97,23 +95,11 @@ async fn serve(
     stop: &CancellationToken,
     on_ready: impl FnOnce(SocketAddr),
 ) -> anyhow::Result<()> {
-    let state_dir = node.data_dir.join(STATE_DIR);
-    std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&state_dir)?;
-    // The client exchanges this copy of the node's certificate for one of its own, so it needs no token.
-    let identity = TlsIdentity::load(&node.data_dir)?.context("the node has no certificate")?;
-    identity.save(&state_dir)?;
     let config = ClientConfig {
         coordinators: node.coordinators.clone(),
-        state_dir,
-        transport: node.transport,
-        zone: node.zone.clone(),
         ..ClientConfig::default()
     };
-    // The node's registry has store metrics of the same names.
-    let fs = FileSystem::connect(config, &shared_registry()).await?;
+    let fs = own_client::connect(node, STATE_DIR, config).await?;
     let served = async {
         let server = GatewayServer::start(fs.clone(), options).await;
         let server = server.map_err(|error| anyhow::anyhow!(with_node_flags(&error)))?;

@@ -12,6 +12,10 @@
 //! | [`peers`] | reads blocks that other nodes hold |
 //! | [`view`] | the cluster view in use, and the previous owners of blocks |
 //! | [`quotas`] | limits what one mount may keep in the tiers |
+//! | [`jobs`] | runs the jobs that load, free, pin and unpin files |
+//! | [`catalog`], [`pins`], `retention` | the paths of cached files; pinned paths; applies pins and idle times to cached blocks |
+//! | [`usage`] | counts and reports reads |
+//! | `own_client` | the clients of the cluster in this process |
 //! | [`ufs_table`] | the open UFS of each mount |
 //! | [`data_dir`] | the node's identity across restarts |
 //! | [`drain`] | hands blocks over before the node leaves |
@@ -20,20 +24,26 @@
 //! | [`metrics`] | the node's counters |
 
 pub mod agent;
+pub mod catalog;
 pub mod config;
 pub mod data_dir;
 pub mod drain;
 mod error;
 pub mod fill;
 mod gateway;
+pub mod jobs;
 pub mod memory;
 pub mod metadata;
 pub mod metrics;
 pub mod node;
+mod own_client;
 pub mod peers;
+pub mod pins;
 pub mod quotas;
+mod retention;
 pub mod server;
 pub mod ufs_table;
+pub mod usage;
 pub mod view;
 
 pub use config::{NodeArgs, NodeConfig, NodeSettings};

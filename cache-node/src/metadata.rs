@@ -6,6 +6,7 @@
 mod change_broadcast;
 mod coalesce;
 mod listings;
+mod recent_changes;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use self::change_broadcast::ChangeBroadcast;
 use self::coalesce::RequestCoalescer;
 pub(crate) use self::listings::PageError;
 use self::listings::{PageAnswer, PagedListings};
+use self::recent_changes::RecentChanges;
 
 /// Memory that an entry takes beside its texts, in bytes.
 const ENTRY_OVERHEAD: usize = 256;
@@ -57,6 +59,7 @@ pub struct NodeMetadata {
     /// Headers of objects, which gateways ask for.
     pub(crate) infos: InfoCache,
     changes: ChangeBroadcast,
+    recent: parking_lot::Mutex<RecentChanges>,
     metrics: Arc<NodeMetrics>,
 }
 
@@ -88,6 +91,7 @@ impl NodeMetadata {
             listings: PagedListings::new(capacity / 2),
             infos: InfoCache::new(capacity / 2),
             changes: ChangeBroadcast::new(),
+            recent: parking_lot::Mutex::default(),
             metrics,
         })
     }
@@ -184,6 +188,34 @@ impl NodeMetadata {
             PageAnswer::End => (true, NO_ENTRIES),
         };
         encode_page(listing.id(), age, is_last, entries).map_err(|_| PageError::Gone)
+    }
+
+    /// Caches the attributes of `path` from a listing that is `age` old, unless the path has changed lately.
+    pub(crate) fn remember(&self, path: &str, attr: PathAttr, age: Duration) {
+        let now = Instant::now();
+        // Held during the insert: a change that is recorded later also forgets the attributes later.
+        let mut recent = self.recent.lock();
+        if let Some(requested_at) = now.checked_sub(age)
+            && !recent.concern(path, now)
+            && self
+                .attrs
+                .get(path)
+                .is_none_or(|known| known.requested_at < requested_at)
+        {
+            self.attrs.insert(
+                path.into(),
+                CachedStat {
+                    requested_at,
+                    found: Some(Arc::new(attr)),
+                },
+            );
+        }
+    }
+
+    /// Does the same as [`forget`](Self::forget) for a change that a client has announced.
+    pub(crate) fn forget_announced(&self, change: &PathChange, origin: u64, publish: bool) {
+        self.recent.lock().record(change, Instant::now());
+        self.forget(change, origin, publish);
     }
 
     /// Removes everything that `change` concerns from the cache. With `publish`, also reports the change to all clients

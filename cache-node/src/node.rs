@@ -15,7 +15,7 @@ use tracing::{debug, info, warn};
 
 use millpond_net::block_client::{BlockClient, BlockClientConfig};
 use millpond_net::block_server::{BlockServer, ExtraListeners, LocalSocket, ServerLimits};
-use millpond_net::control::{Routing, StoreTrial};
+use millpond_net::control::{ControlClient, Routing, StoreTrial};
 use millpond_net::metrics::{BlockClientMetrics, BlockServerMetrics, Component};
 use millpond_net::quic;
 use millpond_net::tcp::TcpIdentity;
@@ -31,13 +31,17 @@ use crate::config::NodeConfig;
 use crate::drain::{Departure, Drain};
 use crate::error::NodeError;
 use crate::fill::{FillLimits, Fills};
+use crate::jobs::{JobWorker, ListStore};
 use crate::memory::{MemoryPlan, shrink_under_pressure};
 use crate::metadata::NodeMetadata;
 use crate::metrics::{NodeMetrics, StoreCollector};
 use crate::peers::PeerBlocks;
+use crate::pins::Pins;
 use crate::quotas::QuotaKeeper;
-use crate::server::{Heat, NodeService, PeekMisses};
+use crate::retention::RetentionKeeper;
+use crate::server::{Heat, NodeService, PeekMisses, StallWatch};
 use crate::ufs_table::UfsTable;
+use crate::usage::{self, NodeUsage};
 use crate::view::{CurrentView, answers_requests};
 
 use self::startup::{InitialView, LocalResources};
@@ -102,6 +106,7 @@ pub fn run(
             return Ok(());
         };
         let store = startup::open_store(&plan, disks, key?, config.scrub_rate, cluster).await?;
+        let quotas = startup::load_catalog(config.data_dir.clone()).await?;
 
         let view = Arc::new(CurrentView::new(
             Arc::clone(&routing.view),
@@ -147,7 +152,11 @@ pub fn run(
             metrics: Arc::clone(&metrics),
             peek_misses: PeekMisses::default(),
             heat: Heat::default(),
-            quotas: Arc::default(),
+            quotas,
+            pins: Pins::default(),
+            lists: ListStore::new(&config.data_dir),
+            usage: NodeUsage::default(),
+            stalls: StallWatch::default(),
             stores: CallServer::default(),
         });
         let limits = ServerLimits {
@@ -157,7 +166,7 @@ pub fn run(
         let server = BlockServer::start_with(
             endpoint.clone(),
             ExtraListeners {
-                socket: local_socket(config.local_users, member),
+                socket: local_socket(config.local_users.clone(), member),
                 tcp: Some(tcp),
             },
             Arc::clone(&service),
@@ -179,15 +188,7 @@ pub fn run(
         let end = CancellationToken::new();
         tasks.spawn(applier.run(watch.subscribe(), end.child_token()));
 
-        let keeper = QuotaKeeper {
-            quotas: Arc::clone(&service.quotas),
-            view: Arc::clone(&service.view),
-            me: member,
-            store: store.clone(),
-            dir: config.data_dir.clone(),
-        };
-        tasks.spawn(keeper.run(end.child_token()));
-
+        start_cache_tasks(&service, &peers, agent.control(), &config, &tasks, &end);
         let (stop_shrinking, tier) = (end.child_token(), store.clone());
         tasks.spawn(async move {
             stop_shrinking
@@ -250,6 +251,44 @@ pub fn run(
         info!("shut down");
         Ok(outcome?)
     })
+}
+
+/// Starts the tasks that manage the cached blocks and report on them, until `end` is cancelled.
+fn start_cache_tasks(
+    service: &Arc<NodeService>,
+    peers: &BlockClient,
+    control: &ControlClient,
+    config: &NodeConfig,
+    tasks: &TaskTracker,
+    end: &CancellationToken,
+) {
+    let quotas = QuotaKeeper {
+        quotas: Arc::clone(&service.quotas),
+        view: Arc::clone(&service.view),
+        me: service.me,
+        store: service.store.clone(),
+        dir: config.data_dir.clone(),
+    };
+    tasks.spawn(quotas.run(end.child_token()));
+    let retention = RetentionKeeper {
+        service: Arc::clone(service),
+        dir: config.data_dir.clone(),
+    };
+    tasks.spawn(retention.run(end.child_token()));
+    let jobs = JobWorker::new(
+        Arc::clone(service),
+        peers.clone(),
+        control.clone(),
+        config.clone(),
+    );
+    tasks.spawn(jobs.run(end.child_token()));
+    tasks.spawn(usage::report(
+        Arc::clone(service),
+        control.clone(),
+        end.child_token(),
+    ));
+    let (service, end) = (Arc::clone(service), end.clone());
+    tasks.spawn(async move { end.run_until_cancelled(service.stalls.watch()).await });
 }
 
 /// Binds the Unix socket for clients on this host. Returns `None` if `users` is `None` or binding fails. These clients

@@ -4,8 +4,6 @@
 //! Requests say which mount a block belongs to. The accounts are stored in the data directory, so that they survive a
 //! restart. When a mount gets a quota later, its earlier blocks count too.
 
-mod file_mounts;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,19 +15,15 @@ use tracing::{debug, warn};
 
 use millpond_proto::profile::cache_quota;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::{BlockId, ClusterView, FileId, Mount, MountId, MountTable, NodeId};
+use millpond_proto::{BlockId, ClusterView, Mount, MountId, MountTable, NodeId};
 use millpond_store::{BlockStore, Policy, Quota};
 
+use crate::catalog::FileCatalog;
 use crate::view::CurrentView;
-
-use self::file_mounts::FileMounts;
 
 /// Interval at which the accounts are compared with the tiers and saved. A change of the mount table takes effect at
 /// once.
 const RECONCILE_EVERY: Duration = Duration::from_secs(30);
-
-/// Number of such intervals between two saves of the mounts of all files. That file is much larger.
-const FILE_MOUNTS_EVERY: u32 = 20;
 
 /// Name of the accounts' file in the data directory.
 const FILE: &str = "quotas";
@@ -40,7 +34,8 @@ pub struct Quotas {
     accounts: Mutex<BTreeMap<MountId, Quota>>,
     /// Mounts whose accounts include the blocks that were cached before the quota was set.
     complete: Mutex<BTreeSet<MountId>>,
-    file_mounts: Mutex<FileMounts>,
+    /// The cached files. It says which mount the blocks belong to that were cached before a quota was set.
+    pub catalog: FileCatalog,
 }
 
 /// The quota of one mount on this node.
@@ -70,9 +65,20 @@ impl Quotas {
         })
     }
 
-    /// Records that `file` of `size` bytes belongs to `mount`.
-    pub fn record_file(&self, mount: MountId, file: FileId, size: u64) {
-        self.file_mounts.lock().record(mount, file, size);
+    /// Takes blocks out of the accounts, because they are removed from the tiers.
+    pub fn remove(&self, blocks: &[BlockId]) {
+        for account in self.accounts.lock().values_mut() {
+            blocks.iter().for_each(|block| account.remove(block));
+        }
+    }
+
+    /// Records whether blocks are pinned.
+    pub fn set_pinned(&self, blocks: &[BlockId], pin: bool) {
+        for account in self.accounts.lock().values_mut() {
+            blocks
+                .iter()
+                .for_each(|block| account.set_pinned(block, pin));
+        }
     }
 
     /// Counts the use of a cached block of `len` bytes.
@@ -88,24 +94,20 @@ impl Quotas {
         self.accounts.lock().get(&mount).map_or(0, Quota::bytes)
     }
 
-    /// Reports whether [`complete_accounts`](Self::complete_accounts) must be called: a mount has just got a quota, or
-    /// too many files are remembered.
+    /// Reports whether [`complete_accounts`](Self::complete_accounts) must be called: a mount has just got a quota.
     fn needs_completion(&self, view: &ClusterView) -> bool {
         let complete = self.complete.lock();
         let mut limited = view.mounts.iter().filter(|mount| quota_of(mount).is_some());
-        limited.any(|mount| !complete.contains(&mount.id)) || self.file_mounts.lock().has_grown()
+        limited.any(|mount| !complete.contains(&mount.id))
     }
 
     /// Adds the cached blocks of each mount with a quota to its account. `cached` lists all blocks that the node has.
-    /// Forgets the mounts of files without a cached block.
     fn complete_accounts(&self, view: &ClusterView, cached: &[BlockId]) {
         let limited = view.mounts.iter().filter(|mount| quota_of(mount).is_some());
         let limited: BTreeSet<MountId> = limited.map(|mount| mount.id).collect();
-        let mut file_mounts = self.file_mounts.lock();
-        file_mounts.retain(cached);
         let mut accounts = self.accounts.lock();
         for block in cached {
-            if let Some((mount, len)) = file_mounts.block_mount(block, view.block_size)
+            if let Some((mount, len)) = self.catalog.block_mount(block, view.block_size)
                 && limited.contains(&mount)
             {
                 accounts.entry(mount).or_default().record_use(*block, len);
@@ -129,6 +131,13 @@ impl Quotas {
             let room = node_share(quota, view, me).unwrap_or(u64::MAX);
             // The tiers evict blocks without telling the accounts, so each block is looked up.
             let is_kept = |block: &BlockId| store.locate(block) != Tier::None;
+            let pinned = account
+                .blocks()
+                .map(|(block, _)| block)
+                .filter(|block| store.is_pinned(block));
+            for block in pinned.collect::<Vec<_>>() {
+                account.set_pinned(&block, true);
+            }
             excess.extend(account.reconcile(is_kept, room));
         }
         excess
@@ -201,7 +210,7 @@ impl QuotaKeeper {
         }
         // The mount table of the last round.
         let mut mounts: Option<MountTable> = None;
-        for round in 1_u32.. {
+        loop {
             // A change of the mount table ends the wait at once, because it may change quotas.
             let changed = keeper.view.wait_for(RECONCILE_EVERY, |placement| {
                 (mounts.as_ref() != Some(&placement.view().mounts)).then_some(())
@@ -217,10 +226,8 @@ impl QuotaKeeper {
             }
             // On a blocking thread, because it writes files.
             let saver = Arc::clone(&keeper);
-            let with_file_mounts = !goes_on || round.is_multiple_of(FILE_MOUNTS_EVERY);
-            let reconciled = tokio::task::spawn_blocking(move || {
-                saver.reconcile_and_save(last_saved, with_file_mounts)
-            });
+            let reconciled =
+                tokio::task::spawn_blocking(move || saver.reconcile_and_save(last_saved));
             // Fails only if the task panics.
             let Ok((excess, saved)) = reconciled.await else {
                 return;
@@ -236,13 +243,8 @@ impl QuotaKeeper {
         }
     }
 
-    /// Updates the accounts and saves them if they differ from `last_saved`. With `with_file_mounts`, also saves the
-    /// mounts of all files. Returns the blocks that exceed their quotas, and the saved accounts.
-    fn reconcile_and_save(
-        &self,
-        last_saved: SavedAccounts,
-        with_file_mounts: bool,
-    ) -> (Vec<BlockId>, SavedAccounts) {
+    /// Updates the accounts and saves them if they differ from `last_saved`. Returns the blocks that exceed their quotas, and the saved accounts.
+    fn reconcile_and_save(&self, last_saved: SavedAccounts) -> (Vec<BlockId>, SavedAccounts) {
         let excess = self
             .quotas
             .reconcile(self.view.load().view(), self.me, &self.store);
@@ -250,30 +252,11 @@ impl QuotaKeeper {
         if saved != last_saved {
             self.save(&saved);
         }
-        if with_file_mounts {
-            self.save_file_mounts();
-        }
         (excess, saved)
     }
 
-    /// Saves the mounts of all files if they have changed.
-    fn save_file_mounts(&self) {
-        let file_mounts = self.quotas.file_mounts.lock().take_unsaved();
-        let written = file_mounts.and_then(|file_mounts| match file_mounts {
-            Some(bytes) => FileMounts::save(&self.dir, &bytes),
-            None => Ok(()),
-        });
-        if let Err(error) = written {
-            warn!(dir = %self.dir.display(), %error, "cannot save which mounts the cached files belong to");
-        }
-    }
-
-    /// Loads the saved mounts of all files into `quotas`. Returns the saved accounts, or `None` if there are none or
-    /// they are damaged.
+    /// Returns the saved accounts, or `None` if there are none or they are damaged.
     fn load(&self) -> Option<SavedAccounts> {
-        if let Err(error) = self.quotas.file_mounts.lock().load(&self.dir) {
-            warn!(%error, "cannot load which mounts the cached files belong to: a new quota counts their blocks only when they are read");
-        }
         let bytes = std::fs::read(self.dir.join(FILE)).ok()?;
         let saved = postcard::from_bytes(&bytes);
         saved
@@ -319,10 +302,11 @@ mod tests {
     use std::time::Instant;
 
     use bytes::Bytes;
-    use millpond_proto::{BlockSize, ClusterId, Epoch, Member, MemberState, Ring};
+    use millpond_proto::{BlockSize, ClusterId, Epoch, FileId, Member, MemberState, Ring};
     use millpond_store::{Block, StoreConfig};
 
     use super::*;
+    use crate::catalog::CatalogEntry;
 
     const BLOCK: u32 = 64 << 10;
 
@@ -427,8 +411,13 @@ mod tests {
         let mount = now.mounts.iter().next().unwrap().id;
         Arc::make_mut(&mut now).mounts = MountTable::default();
         let current = Arc::new(CurrentView::new(now, Arc::clone(&ring)));
-        quotas.record_file(mount, FileId([1; 16]), 4 * u64::from(BLOCK));
-        quotas.record_file(MountId(77), FileId([2; 16]), u64::from(BLOCK));
+        let entry = |mount, size| move || CatalogEntry::new(mount, "f", size, None);
+        quotas
+            .catalog
+            .record(FileId([1; 16]), entry(mount, 4 * u64::from(BLOCK)));
+        quotas
+            .catalog
+            .record(FileId([2; 16]), entry(MountId(77), u64::from(BLOCK)));
         let all = [block(1, 0), block(1, 1), block(1, 2), block(2, 0)];
         for id in all {
             let data = Block::new(Bytes::from(vec![0; BLOCK as usize]));

@@ -4,9 +4,11 @@ mod access;
 mod cached;
 mod heat;
 mod local_clients;
+mod manage;
 mod paths;
 mod peek_misses;
 mod put;
+mod stalls;
 mod stores;
 mod validation;
 
@@ -28,21 +30,28 @@ use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::local::LocalRequest;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
-use millpond_proto::{Epoch, ErrorKind, FileId, Mount, MountId, NodeId, Profile};
-use millpond_store::{BlockStore, Policy};
+use millpond_proto::{Epoch, ErrorKind, FileId, Mount, MountId, NodeId};
+use millpond_store::BlockStore;
 use millpond_ufs::Ufs;
 use millpond_ufs::remote::CallServer;
 
+use crate::catalog::CatalogEntry;
 use crate::fill::{FillJob, FillReader, Fills, JoinedFill};
+use crate::jobs::ListStore;
 use crate::metadata::NodeMetadata;
 use crate::metrics::NodeMetrics;
+use crate::pins::Pins;
 use crate::quotas::Quotas;
 use crate::ufs_table::UfsTable;
+use crate::usage::NodeUsage;
 use crate::view::CurrentView;
 
+use self::cached::CachedRange;
 pub use self::heat::Heat;
 pub use self::peek_misses::PeekMisses;
-use self::validation::{BlockRange, RequestRefusal};
+pub use self::stalls::StallWatch;
+use self::validation::BlockRange;
+pub(crate) use self::validation::RequestRefusal;
 
 /// Longest time that a request for an unknown mount waits for a newer cluster view.
 const MOUNT_PATIENCE: Duration = Duration::from_secs(1);
@@ -76,6 +85,14 @@ pub struct NodeService {
     pub quotas: Arc<Quotas>,
     /// Running calls on stores for clients that cannot reach these stores themselves.
     pub stores: CallServer,
+    /// The pinned paths.
+    pub pins: Pins,
+    /// The lists of paths that this node keeps for jobs.
+    pub lists: ListStore,
+    /// The counters for `millpond top`.
+    pub usage: NodeUsage,
+    /// The times at which this process got no processor.
+    pub stalls: StallWatch,
 }
 
 #[async_trait]
@@ -88,8 +105,15 @@ impl BlockService for NodeService {
         &self,
         caller: &PeerIdentity,
         request: NodeRequest,
-        reply: Reply,
+        mut reply: Reply,
     ) -> Result<(), NetError> {
+        if matches!(
+            request.op,
+            NodeOp::Read | NodeOp::Peek | NodeOp::Stat | NodeOp::List
+        ) {
+            let stalled = self.stalls.before_request(Instant::now());
+            reply.effort().stalled_us = u32::try_from(stalled.as_micros()).unwrap_or(u32::MAX);
+        }
         let span = debug_span!("request", op = ?request.op, block = %request.block, %caller);
         async {
             if let Err(refusal) = self.authorize(caller, &request).await {
@@ -104,6 +128,7 @@ impl BlockService for NodeService {
                     self.answer_path_query(caller, request, reply).await
                 }
                 NodeOp::Store => self.call_store(caller, &request, reply).await,
+                NodeOp::Manage => Box::pin(self.manage(caller, request, reply)).await,
                 NodeOp::Local | NodeOp::Put => {
                     let message = "this operation needs another kind of request";
                     reply.fail(ErrorKind::Unsupported, message).await
@@ -154,7 +179,7 @@ impl NodeService {
                         let (mount, block) = (source.mount, request.block);
                         self.quotas.record_use(mount, block, range.block_len());
                     }
-                    return self.send_cached(cached, reply).await;
+                    return self.send_hit(&request, cached, reply).await;
                 }
                 Ok(None) => {}
                 Err(_) => return self.refuse(reply, RequestRefusal::out_of_memory()).await,
@@ -167,7 +192,7 @@ impl NodeService {
                 // The block has arrived since it was looked up above, so the next round finds it.
                 Ok(JoinedFill::Present) => {}
                 Ok(JoinedFill::Filling(reader)) => {
-                    return self.stream(&range, reader, reply, true).await;
+                    return self.stream(&request, &range, reader, reply, true).await;
                 }
                 Err(refusal) => return self.refuse(reply, refusal).await,
             }
@@ -175,6 +200,22 @@ impl NodeService {
         let message = "the block is evicted faster than it can be read; the tiers are too small";
         self.refuse(reply, RequestRefusal::new(ErrorKind::Busy, message))
             .await
+    }
+
+    /// Sends a range that a tier has, and records the read in the catalog.
+    async fn send_hit(
+        &self,
+        request: &NodeRequest,
+        cached: CachedRange,
+        reply: Reply,
+    ) -> Result<(), NetError> {
+        let is_known = self.quotas.catalog.touch(request.block.file);
+        self.send_cached(cached, reply).await?;
+        if !is_known && request.source.is_some() {
+            // A draining node has handed the block over without its path. A wrong source is simply not recorded.
+            let _ = Box::pin(self.verified_origin(request)).await;
+        }
+        Ok(())
     }
 
     /// Counts the read for the block's heat. Returns the number of owners that should serve the block, or `None` if
@@ -197,14 +238,14 @@ impl NodeService {
             Err(refusal) => return send_answer(reply, Err(refusal)).await,
         };
         match self.find_cached(&request, &mut reply).await {
-            Ok(Some(cached)) => return self.send_cached(cached, reply).await,
+            Ok(Some(cached)) => return self.send_hit(&request, cached, reply).await,
             Ok(None) => {}
             Err(_) => return send_answer(reply, Err(RequestRefusal::out_of_memory())).await,
         }
         // Bytes that are arriving from the UFS count as present. The caller would only read them from there a second
         // time.
         match self.fills.join_ufs_read(&request.block) {
-            Some(reader) => self.stream(&range, reader, reply, false).await,
+            Some(reader) => self.stream(&request, &range, reader, reply, false).await,
             None if may_fill(&request) && self.peek_misses.record_miss(request.block) => {
                 self.read(request, reply).await
             }
@@ -228,9 +269,10 @@ impl NodeService {
     /// Sends the bytes of a fill as they arrive. `counts` says whether the request counts as a read in the metrics.
     async fn stream(
         &self,
+        request: &NodeRequest,
         range: &BlockRange,
         mut reader: FillReader,
-        reply: Reply,
+        mut reply: Reply,
         counts: bool,
     ) -> Result<(), NetError> {
         let (mut at, end) = (range.start(), range.end());
@@ -241,6 +283,10 @@ impl NodeService {
             Err(error) => return send_answer(reply, Err(error.into())).await,
         };
         let tier = first.tier;
+        if let Some(source) = &request.source {
+            reply.effort().started_fill = reader.caused_store_read();
+            reply.effort().limited_percent = self.ufs.accounts.limited_percent(source.mount);
+        }
         let mut checksums = first.checksums;
         at += first.data.len() as u32;
         let mut body = reply.head(tier, end - range.start()).await?;
@@ -265,6 +311,7 @@ impl NodeService {
         }
         // Checksums follow the data. Otherwise the first byte would have to wait for the last page.
         body.finish(&checksums).await?;
+        self.usage.count_read(tier, u64::from(end - range.start()));
         if counts {
             self.metrics.count_served(tier);
         }
@@ -291,7 +338,7 @@ impl NodeService {
             ufs,
             path: source.path.clone(),
             version: source.version.clone(),
-            policy: mount_policy(&mount),
+            policy: self.pins.policy(&mount, &source.path),
             ttl: mount_ttl(&mount),
             allowance: self.quotas.allowance(&mount, placement.view(), self.me),
             holders,
@@ -299,8 +346,8 @@ impl NodeService {
     }
 
     /// Returns the file and the UFS that the request names as the source of its block. Refuses the request unless the
-    /// block's id follows from them, which keeps wrong bytes from being stored under an id. Also records the file for
-    /// quotas.
+    /// block's id follows from them, which keeps wrong bytes from being stored under an id. Also records the file in
+    /// the catalog.
     async fn verified_origin<'r>(
         &self,
         request: &'r NodeRequest,
@@ -327,9 +374,15 @@ impl NodeService {
             );
             return Err(RequestRefusal::new(ErrorKind::Invalid, message));
         }
-        // Recorded for every mount: it may get a quota later, which then includes this file.
-        let size = request.file_size;
-        self.quotas.record_file(mount.id, derived, size);
+        // Recorded for every mount: it may get a quota, a pin or an idle time later, which then includes this file.
+        self.quotas.catalog.record(derived, || {
+            CatalogEntry::new(
+                mount.id,
+                path,
+                request.file_size,
+                Some(self.pins.policy(&mount, path)),
+            )
+        });
         Ok(BlockOrigin { mount, ufs, source })
     }
 
@@ -390,14 +443,6 @@ struct BlockOrigin<'r> {
     mount: Mount,
     ufs: Arc<dyn Ufs>,
     source: &'r BlockSource,
-}
-
-/// Returns the eviction policy for the blocks of a mount.
-fn mount_policy(mount: &Mount) -> Policy {
-    // A newer release may write values that this one does not understand. They count as the default.
-    Profile::from_options(&mount.options)
-        .unwrap_or_default()
-        .into()
 }
 
 /// Returns the longest time that the blocks of a mount are cached, or `None` for no limit.

@@ -8,7 +8,7 @@ use tokio::sync::OnceCell;
 use tracing::{info, warn};
 
 use millpond_proto::{MetadataOptions, Mount, MountTable};
-use millpond_ufs::{Ufs, UfsContext, UfsError};
+use millpond_ufs::{StoreAccounts, Ufs, UfsContext, UfsError};
 
 /// URI and options of a UFS. Mounts that have both in common share one. If the options of a mount change, it gets
 /// another UFS.
@@ -26,6 +26,8 @@ struct UfsSlot {
 #[derive(Debug)]
 pub struct UfsTable {
     context: UfsContext,
+    /// The counters of each mount's store.
+    pub accounts: StoreAccounts,
     opened: Mutex<HashMap<UfsKey, Arc<UfsSlot>>>,
 }
 
@@ -34,6 +36,7 @@ impl UfsTable {
     pub fn new(context: UfsContext) -> Self {
         Self {
             context,
+            accounts: StoreAccounts::default(),
             opened: Mutex::default(),
         }
     }
@@ -49,7 +52,11 @@ impl UfsTable {
         // The table is locked only for this look-up. Opening a UFS may take long.
         let slot = Arc::clone(self.opened.lock().entry(key).or_default());
         let open = async || {
-            let ufs = millpond_ufs::open(&uri, &options, self.context.clone());
+            let ufs = millpond_ufs::open(
+                &uri,
+                &options,
+                self.context.counted_in(self.accounts.of(mount.id)),
+            );
             ufs.await
                 .inspect(|ufs| info!(mount = %mount.path, ufs = ufs.uri(), "opened the UFS"))
                 .inspect_err(|error| {

@@ -9,6 +9,7 @@
 //! | `pace`, `bypass` | how fast each source answers; when a slow node is bypassed |
 //! | `through_nodes` | stores that the cache nodes reach for a client without credentials |
 //! | `locks` | file locks that hold for all clients |
+//! | `usage_reports` | reports of usage to the coordinators |
 
 pub(crate) mod bypass;
 pub(crate) mod caveats;
@@ -21,18 +22,22 @@ pub(crate) mod replicas;
 pub(crate) mod snapshot;
 pub(crate) mod target;
 pub(crate) mod through_nodes;
+pub(crate) mod usage_reports;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use millpond_net::control::Routing;
+use millpond_net::control::{Routing, UsageReporter};
 use millpond_proto::MountId;
 use millpond_ufs::{Ufs, UfsContext};
 
+use crate::accounts::{Accounts, ReadAccount};
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::metrics::ClientMetrics;
+use crate::read_times::HopClock;
+use crate::sources::OriginBytes;
 use crate::tasks::Tasks;
 use peers::Peers;
 use snapshot::Snapshot;
@@ -45,6 +50,10 @@ pub(crate) struct ClusterService {
     me: Weak<Self>,
     pub(crate) config: ClientConfig,
     pub(crate) metrics: ClientMetrics,
+    pub(crate) accounts: Accounts,
+    pub(crate) hops: HopClock,
+    /// Held during a report, so that the last one cannot overtake another.
+    usage_reporter: tokio::sync::Mutex<UsageReporter>,
     pub(crate) tasks: Tasks,
     /// The cache nodes; `None` for a client without a cluster.
     pub(crate) peers: Option<Peers>,
@@ -63,6 +72,9 @@ impl ClusterService {
     ) -> Arc<Self> {
         Arc::new_cyclic(|me| Self {
             me: Weak::clone(me),
+            accounts: Accounts::default(),
+            hops: HopClock::default(),
+            usage_reporter: usage_reports::reporter(&config).into(),
             config,
             metrics,
             tasks: Tasks::new(),
@@ -99,7 +111,17 @@ impl ClusterService {
         let store = snapshot.store(mount).ok_or_else(|| ClientError::NotFound {
             path: format!("mount {mount}"),
         })?;
-        Ok(store.open(&self.ufs_context, &self.me).await?)
+        if let Some(ufs) = store.opened() {
+            return Ok(Arc::clone(ufs));
+        }
+        let context = self.ufs_context.counted_in(self.accounts.stores.of(mount));
+        Ok(store.open(&context, &self.me).await?)
+    }
+
+    /// Counts bytes that a reader got, in the metrics and in the `account` of their file.
+    pub(crate) fn count_read(&self, account: &ReadAccount, bytes: OriginBytes) {
+        self.metrics.count_read(bytes);
+        account.count_read(bytes);
     }
 
     /// Returns the error of a call that used up the client's deadline. `action` is a verb, as in "reading".

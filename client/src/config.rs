@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use millpond_net::block_client::Transport;
 use millpond_net::tcp::Encryption;
+use millpond_proto::usage::MAX_CLIENT_NAME;
 use millpond_proto::{BlockSize, MetadataMode};
 
 use crate::error::ClientError;
@@ -52,6 +53,8 @@ pub struct ClientConfig {
     pub encryption: Encryption,
     /// Failure domain of this client; empty for none. If one of a block's owners is in it, that one is asked first.
     pub zone: String,
+    /// Name under which the coordinators count this client's usage, such as `job=train`; empty for the host name.
+    pub label: String,
     /// True if all changes are refused, before a store is asked.
     pub read_only: bool,
     /// Directory for written bytes that are not in a store yet. If this client dies, the next one with the same
@@ -86,6 +89,12 @@ impl ClientConfig {
         }
         if self.metadata_memory < 1 << 20 {
             return wrong("metadata-memory", "it must be at least 1MiB".to_owned());
+        }
+        if self.label.len() > MAX_CLIENT_NAME || self.label.contains(char::is_control) {
+            let why = format!(
+                "all labels together may have {MAX_CLIENT_NAME} bytes, and no control character"
+            );
+            return wrong("label", why);
         }
         if self.deadline < Duration::from_millis(100) {
             return wrong("deadline", "it must be at least 100ms".to_owned());
@@ -130,6 +139,7 @@ impl Default for ClientConfig {
             transport: Transport::Quic,
             encryption: Encryption::On,
             zone: String::new(),
+            label: String::new(),
             read_only: false,
             staging_dir: None,
             staging_size: 16 << 30,

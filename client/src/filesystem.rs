@@ -8,6 +8,7 @@
 //! | `writing` | file contents, and what an earlier client left unfinished |
 //! | `objects` | headers, tags, versions, uploads in parts and access keys, for gateways |
 //! | `changes` | what is forgotten when files change, and who is told |
+//! | `survey` | the files of whole trees, and their cached part |
 //! | `stats` | counters, memory, and where the blocks of a file are |
 
 mod changes;
@@ -15,6 +16,7 @@ mod names;
 mod objects;
 mod reading;
 mod stats;
+mod survey;
 mod writing;
 
 use std::collections::BTreeMap;

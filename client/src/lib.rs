@@ -10,12 +10,14 @@
 //! | module | holds |
 //! |---|---|
 //! | `attr`, `config`, `error`, `metrics`, `sources` | attributes, settings, errors and counters |
+//! | `accounts`, `read_times` | usage by directory, and time by hop |
 //! | `pieces`, `flights`, `tasks`, `retry` | pieces of files, single-flight, background tasks, pauses between attempts |
 //! | `cluster` | the present view, the nodes, and the stores behind the mounts |
 //! | `metadata` | what is at each path, and who is told when that changes |
 //! | `data` | the bytes of files: the local tiers, and the race of the sources |
 //! | `reading` | open files, and files that are fetched before they are opened |
 //! | `changing` | files that are being written; changes of names and attributes |
+//! | `survey` | walks over whole trees, and their cached part |
 //! | `services`, `filesystem` | the five together; the public methods, each of which calls its service |
 //!
 //! # Invariants
@@ -24,6 +26,7 @@
 //! - A failing node, or no node at all, costs speed and never an error: every byte can be
 //!   read from the UFS directly. Only a client that holds no credentials needs one node.
 
+mod accounts;
 mod attr;
 mod changing;
 mod cluster;
@@ -35,10 +38,12 @@ mod flights;
 mod metadata;
 mod metrics;
 mod pieces;
+mod read_times;
 mod reading;
 mod retry;
 mod services;
 mod sources;
+mod survey;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -63,10 +68,12 @@ pub use metadata::remote_changes::Changes;
 pub use metrics::disk::DiskStats;
 pub use millpond_disk::DiskError;
 pub use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, RenameMode, Space};
+pub use read_times::{HopTimes, ReadTimes};
 pub use reading::cached_object::CachedObject;
 pub use reading::file::FileHandle;
 pub use reading::prefetch::{HintList, PrefetchProgress, Trace};
 pub use sources::SourceBytes;
+pub use survey::{WalkStep, WalkedFiles, decode_list, encode_list, nodes_to_ask};
 
 // Earlier names, for programs that use them.
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use crate::sources::{Origin, SourceBytes};
+use crate::sources::{Origin, OriginBytes, SourceBytes};
 use disk::DiskMetrics;
 
 /// The client's metrics, all named `millpond_client_…`.
@@ -72,7 +72,7 @@ impl<M: Clone> ByOrigin<M> {
         match origin {
             Origin::Memory => &self.memory,
             Origin::Disk => &self.disk,
-            Origin::Peer => &self.peer,
+            Origin::NodeMemory | Origin::NodeDisk => &self.peer,
             Origin::Ufs => &self.ufs,
         }
     }
@@ -281,16 +281,16 @@ impl ClientMetrics {
     }
 
     /// Counts bytes handed to a reader.
-    pub(crate) fn count_read(&self, bytes: SourceBytes) {
-        let counts = [
-            (Origin::Memory, bytes.memory),
-            (Origin::Disk, bytes.disk),
-            (Origin::Peer, bytes.peer),
-            (Origin::Ufs, bytes.ufs),
-        ];
-        for (origin, bytes) in counts {
-            if bytes > 0 {
-                self.read_bytes.for_origin(origin).inc_by(bytes);
+    pub(crate) fn count_read(&self, bytes: OriginBytes) {
+        for origin in [
+            Origin::Memory,
+            Origin::Disk,
+            Origin::NodeMemory,
+            Origin::NodeDisk,
+            Origin::Ufs,
+        ] {
+            if bytes.of(origin) > 0 {
+                self.read_bytes.for_origin(origin).inc_by(bytes.of(origin));
             }
         }
     }

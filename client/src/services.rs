@@ -66,6 +66,7 @@ impl Services {
         let limit = cluster.config.deadline.min(LAST_SENDS);
         self.changing.drafts.shut_down(limit).await;
         if let Some(peers) = &cluster.peers {
+            cluster.report_last_usage().await;
             peers.stop_watching().await;
         }
         if let Some(disk) = disk {

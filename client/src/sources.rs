@@ -25,16 +25,6 @@ impl SourceBytes {
     pub const fn total(&self) -> u64 {
         self.memory + self.disk + self.peer + self.ufs
     }
-
-    /// Counts `bytes` that came from `origin`.
-    pub(crate) const fn add(&mut self, origin: Origin, bytes: u64) {
-        match origin {
-            Origin::Memory => self.memory += bytes,
-            Origin::Disk => self.disk += bytes,
-            Origin::Peer => self.peer += bytes,
-            Origin::Ufs => self.ufs += bytes,
-        }
-    }
 }
 
 impl AddAssign for SourceBytes {
@@ -53,8 +43,31 @@ pub(crate) enum Origin {
     Memory,
     /// The local disk tier.
     Disk,
-    /// A cache node that held it.
-    Peer,
+    /// The memory of a cache node.
+    NodeMemory,
+    /// The disk of a cache node.
+    NodeDisk,
     /// The UFS, directly or through a cache node that filled a block for this request.
     Ufs,
+}
+
+/// The bytes of one read, by their [`Origin`].
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct OriginBytes(pub(crate) [u64; 5]);
+
+impl OriginBytes {
+    /// Counts `bytes` that came from `origin`.
+    pub(crate) const fn add(&mut self, origin: Origin, bytes: u64) {
+        self.0[origin as usize] += bytes;
+    }
+
+    /// Returns the bytes that came from `origin`.
+    pub(crate) const fn of(&self, origin: Origin) -> u64 {
+        self.0[origin as usize]
+    }
+
+    /// Returns all bytes.
+    pub(crate) fn total(&self) -> u64 {
+        self.0.iter().sum()
+    }
 }

@@ -3,19 +3,22 @@
 //! | module | does |
 //! |---|---|
 //! | `startup` | enters or founds the group, and records the identity and the authority of a new cluster |
+//! | `job_scheduler` | gives cache jobs to nodes, and queues scheduled loads |
 //! | `tasks` | background tasks: the server, deaths of nodes, expired lock leases, address changes, metrics |
 
+mod job_scheduler;
 mod startup;
 mod tasks;
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use futures::future::BoxFuture;
 use millpond_process::{AdminServer, ProcessError, Readiness, shared_registry};
+use millpond_proto::clock::unix_ms;
 use millpond_proto::{BlockSize, ClusterId, ErrorKind};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -27,13 +30,17 @@ use crate::authority::AuthorityError;
 use crate::config::{CoordinatorConfig, FirstStart};
 use crate::data_dir::{CoordinatorDataDir, DataDirError};
 use crate::engine::CommandRefused;
+use crate::engine::command::latest_format;
 use crate::group::{CoordinatorPeers, IncomingConnections, listen_on_loopback};
 use crate::liveness::NodeLiveness;
+use crate::measurements::Measurements;
 use crate::metrics::CoordinatorMetrics;
 use crate::raft::{self, CommitError, Consensus, ConsensusError, FOUNDER_IDS, NEWCOMER_IDS};
 use crate::secret::{GroupSecret, SecretError};
 use crate::service::{CoordinatorContext, LatestViewChange};
 use crate::store_trials::StoreTrials;
+use crate::usage_ledger::{UsageCollector, UsageLedger};
+use crate::web::Website;
 
 /// Time that calls in flight get to finish at shutdown. After it they are cut off.
 const SHUTDOWN_DRAIN: Duration = Duration::from_secs(3);
@@ -76,16 +83,25 @@ impl Coordinator {
 
             let registry = shared_registry();
             let metrics = CoordinatorMetrics::new(&mut registry.lock());
+            let usage = Arc::new(Mutex::new(UsageLedger::new(unix_ms(SystemTime::now()))));
+            registry
+                .lock()
+                .register_collector(Box::new(UsageCollector(Arc::clone(&usage))));
+            let website = Website::default();
             let readiness = Readiness::new("recovering the cluster's state");
             // Started early: health checks show what the rest of the start waits for.
             let admin = match config.admin {
-                Some(at) => Some(AdminServer::start(at, registry, readiness.clone()).await?),
+                Some(at) => Some(
+                    AdminServer::start_with(at, registry, readiness.clone(), website.routes())
+                        .await?,
+                ),
                 None => None,
             };
             // After the admin endpoint: `--admin` may name the loopback address with the port of `--listen`.
             let loopback = listen_on_loopback(addr).await;
 
-            let context = open_context(&config, data_dir.path(), secrets, addr, metrics).await?;
+            let context =
+                open_context(&config, data_dir.path(), secrets, addr, (metrics, usage)).await?;
             let context = Arc::new(context);
             let tasks = TaskTracker::new();
             // If the start fails, or is cancelled, dropping this guard stops the tasks below.
@@ -104,6 +120,7 @@ impl Coordinator {
                 Ok(cluster) => {
                     tasks::start_cluster_tasks(&context, &tasks, config.death_timeout);
                     tasks.close();
+                    website.open(&context);
                     readiness.set_ready();
                     let id = context.consensus.id();
                     tracing::info!(%cluster, id, %addr, data_dir = %data_dir.path().display(), "serving");
@@ -205,7 +222,7 @@ async fn open_context(
     dir: &Path,
     (secret, old): (GroupSecret, Option<GroupSecret>),
     addr: SocketAddr,
-    metrics: CoordinatorMetrics,
+    (metrics, usage): (CoordinatorMetrics, Arc<Mutex<UsageLedger>>),
 ) -> Result<CoordinatorContext, StartError> {
     let peers = CoordinatorPeers::new(&secret, old.as_ref()).map_err(AuthorityError::from)?;
     let peers = Arc::new(peers);
@@ -217,8 +234,10 @@ async fn open_context(
         FirstStart::Together { peers, .. } => (FOUNDER_IDS, peers.clone()),
         FirstStart::Enter(_) | FirstStart::Wait => (NEWCOMER_IDS, Vec::new()),
     };
+    let consensus = Consensus::open(dir, new_ids, sealers, transport).await?;
+    peers.record_formats([(consensus.id(), latest_format())]);
     Ok(CoordinatorContext {
-        consensus: Consensus::open(dir, new_ids, sealers, transport).await?,
+        consensus,
         peers,
         authority: ArcSwapOption::empty(),
         liveness: Mutex::new(NodeLiveness::new(config.death_timeout)),
@@ -226,6 +245,9 @@ async fn open_context(
         first_capacity: OnceLock::new(),
         pending_activations: Mutex::default(),
         trials: StoreTrials::default(),
+        job_board: Mutex::default(),
+        measurements: Measurements::default(),
+        usage,
         last_view_change: LatestViewChange::default(),
         lock_lease: config.lock_lease,
         certificate_ttl: config.certificate_ttl,

@@ -9,6 +9,7 @@
 //! | [`certificates`] | rules for revoked certificates |
 //! | [`command`] | the commands, as they are written to the log |
 //! | [`state`] | the state, and the dispatch of commands to their rules |
+//! | [`jobs`] | rules for cache jobs and pins |
 //! | [`locks`] | rules for file locks |
 //! | [`members`], `mounts` | rules for joins, leaves and deaths of nodes, and for the mount table |
 //! | `operator_settings` | settings that operators make for a node: cordon, drain, weight |
@@ -26,6 +27,7 @@
 pub mod audit;
 pub mod certificates;
 pub mod command;
+pub mod jobs;
 pub mod locks;
 pub mod members;
 mod mounts;

@@ -11,6 +11,9 @@
 //! | [`liveness`] | the heartbeats of cache nodes, and which nodes are dead |
 //! | [`lock_leases`] | the leases of clients that hold file locks |
 //! | [`store_trials`] | requests to cache nodes to try a store before it is mounted |
+//! | [`job_board`], [`measurements`] | the progress of cache jobs and which node runs them; requests to measure what is cached |
+//! | [`usage_ledger`] | the sums of the usage that clients and nodes report |
+//! | `web` | the dashboard and the REST API |
 //! | [`authority`] | the cluster's certificate authority |
 //! | [`service`] | the gRPC services: calls of nodes, clients, the CLI and other coordinators |
 //! | [`group`] | connections from and to the other coordinators |
@@ -28,14 +31,18 @@ pub mod data_dir;
 pub mod engine;
 pub mod founding;
 pub mod group;
+pub mod job_board;
 pub mod liveness;
 pub mod lock_leases;
+pub mod measurements;
 pub mod metrics;
 pub mod raft;
 pub mod run;
 pub mod secret;
 pub mod service;
 pub mod store_trials;
+pub mod usage_ledger;
+mod web;
 
 pub use config::{CoordinatorArgs, CoordinatorConfig, FirstStart};
 pub use coordinator::{Coordinator, StartError};

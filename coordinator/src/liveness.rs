@@ -27,6 +27,8 @@ pub struct NodeLiveness {
     last_heartbeats: HashMap<NodeId, LastHeartbeat>,
     /// The release that each node runs.
     releases: HashMap<NodeId, String>,
+    /// Milliseconds by which each node's clock is ahead of this one.
+    clocks: HashMap<NodeId, i64>,
     /// The time since which this coordinator leads and listens. `None` while it does not lead.
     listening_since: Option<Instant>,
     last_sweep: Option<Instant>,
@@ -51,6 +53,7 @@ impl NodeLiveness {
             death_timeout,
             last_heartbeats: HashMap::new(),
             releases: HashMap::new(),
+            clocks: HashMap::new(),
             listening_since: None,
             last_sweep: None,
             deaths: DeathHistory::default(),
@@ -103,6 +106,16 @@ impl NodeLiveness {
     /// Returns the release that `node` runs; empty if the node did not say.
     pub fn release(&self, node: NodeId) -> &str {
         self.releases.get(&node).map_or("", String::as_str)
+    }
+
+    /// Records by how many milliseconds the clock of `node` is ahead of this coordinator's.
+    pub fn record_clock(&mut self, node: NodeId, ahead_ms: i64) {
+        self.clocks.insert(node, ahead_ms);
+    }
+
+    /// Returns by how many milliseconds the clock of `node` is ahead; `None` if the node did not say.
+    pub fn clock_ahead_ms(&self, node: NodeId) -> Option<i64> {
+        self.clocks.get(&node).copied()
     }
 
     /// Returns the last sign of life of `node`.

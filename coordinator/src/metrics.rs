@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use millpond_proto::job::JobState;
 use millpond_proto::{ClusterView, ErrorKind, MemberState};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -11,6 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
+use crate::engine::jobs::JobTable;
 use crate::engine::members::state_name;
 
 /// The metrics of one coordinator.
@@ -20,6 +22,7 @@ pub struct CoordinatorMetrics {
     view_version: Gauge,
     members: Family<MemberLabels, Gauge>,
     mounts: Gauge,
+    jobs: Family<[(&'static str, String); 1], Gauge>,
     /// File locks, held and queued.
     pub locks: Gauge,
     /// Index of the last applied log entry.
@@ -67,6 +70,13 @@ pub enum ControlRpc {
     AwaitLocks,
     CloseLocks,
     ListLocks,
+    SubmitJob,
+    ListJobs,
+    ChangeJob,
+    MeasureCached,
+    ExchangeWork,
+    ReportUsage,
+    Usage,
 }
 
 impl ControlRpc {
@@ -99,6 +109,13 @@ impl ControlRpc {
             Self::AwaitLocks => "await_locks",
             Self::CloseLocks => "close_locks",
             Self::ListLocks => "list_locks",
+            Self::SubmitJob => "submit_job",
+            Self::ListJobs => "list_jobs",
+            Self::ChangeJob => "change_job",
+            Self::MeasureCached => "measure_cached",
+            Self::ExchangeWork => "exchange_work",
+            Self::ReportUsage => "report_usage",
+            Self::Usage => "usage",
             Self::ReportTrial => "report_trial",
         }
     }
@@ -176,6 +193,7 @@ impl CoordinatorMetrics {
             view_version: Gauge::default(),
             members: Family::default(),
             mounts: Gauge::default(),
+            jobs: Family::default(),
             locks: Gauge::default(),
             raft_last_applied_index: Gauge::default(),
             raft_leader: Gauge::default(),
@@ -194,6 +212,7 @@ impl CoordinatorMetrics {
         );
         registry.register("members", "Cache nodes by state", m.members.clone());
         registry.register("mounts", "Entries of the mount table", m.mounts.clone());
+        registry.register("jobs", "Recorded cache jobs by state", m.jobs.clone());
         registry.register("locks", "File locks, held and queued", m.locks.clone());
         registry.register(
             "raft_last_applied_index",
@@ -232,6 +251,22 @@ impl CoordinatorMetrics {
                 state: MemberStateLabel(state),
             };
             self.members.get_or_create(&label).set(count as i64);
+        }
+    }
+
+    /// Sets the gauges of the cache jobs.
+    pub fn set_jobs(&self, table: &JobTable) {
+        for state in [
+            JobState::Queued,
+            JobState::Running,
+            JobState::Done,
+            JobState::Failed,
+            JobState::Cancelled,
+        ] {
+            let count = table.jobs().filter(|job| job.state == state).count();
+            self.jobs
+                .get_or_create(&[("state", state.to_string())])
+                .set(count as i64);
         }
     }
 

@@ -1,15 +1,17 @@
-//! The gRPC services of a coordinator: `Control` for nodes, clients and the CLI, `Group` for other coordinators.
+//! The gRPC services of a coordinator: `Control` and `Cache` for nodes, clients and the CLI, `Group` for other coordinators.
 //!
 //! | module | holds |
 //! |---|---|
 //! | `audit` | the author of each change, and the list of the latest changes |
 //! | `calls` | the methods of `Control`: permission, forwarding to the leader, action |
+//! | `cache_calls` | the methods of `Cache`: jobs and usage |
 //! | `caller_limits` | the mounts and credentials that a client may see |
 //! | `context` | the parts of the coordinator that all calls use, and the proposal of commands |
 //! | `failure` | the error of a call |
 //! | `forwarding` | forwards calls to the leader |
 //! | `group_admin` | lists and changes the members of the group of coordinators |
 //! | `group_service` | the `Group` service |
+//! | `job_orders` | checks the order for a job |
 //! | `locks` | file locks |
 //! | `mounts` | mounts: added, changed, removed |
 //! | `nodes` | joins and heartbeats of cache nodes |
@@ -17,11 +19,13 @@
 //! | `tokens` | tokens: created, listed, revoked |
 //! | `validation` | checks and converts requests |
 //! | `watch` | the stream of cluster views |
+//! | `work` | the exchange with the nodes that run jobs |
 //!
 //! The engine decides about changes: calls become commands for it, or read the state that it published. A coordinator
 //! that does not lead forwards calls that only the leader can answer.
 
 pub(crate) mod audit;
+mod cache_calls;
 mod caller_limits;
 mod calls;
 mod context;
@@ -29,6 +33,7 @@ mod failure;
 mod forwarding;
 mod group_admin;
 mod group_service;
+mod job_orders;
 mod keys;
 mod locks;
 mod mounts;
@@ -37,6 +42,7 @@ mod rights;
 mod tokens;
 mod validation;
 pub(crate) mod watch;
+mod work;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -45,6 +51,7 @@ use std::time::Instant;
 use millpond_net::tls::PeerIdentity;
 use millpond_proto::credentials::is_credential_option;
 use millpond_proto::wire::pb;
+use millpond_proto::wire::pb::cache_server::CacheServer;
 use millpond_proto::wire::pb::control_server::ControlServer;
 use millpond_proto::{ClusterView, ErrorKind, Mount};
 use tokio::sync::Semaphore;
@@ -84,6 +91,12 @@ impl ControlService {
     /// Returns the service for the gRPC server.
     pub fn into_server(self) -> ControlServer<Self> {
         ControlServer::new(self).max_decoding_message_size(MAX_REQUEST_BYTES)
+    }
+
+    /// Returns the `Cache` service for the gRPC server.
+    pub fn into_cache_server(self) -> CacheServer<Self> {
+        // A node's report has the first failures of each of its jobs.
+        CacheServer::new(self).max_decoding_message_size(4 * MAX_REQUEST_BYTES)
     }
 
     /// Awaits `call`, counts and times it, and converts its error to a gRPC status.
@@ -152,6 +165,7 @@ impl ControlService {
                 heartbeat_age_ms: age,
                 stats: heard.and_then(|h| h.stats).map(Into::into),
                 release: liveness.release(member.id).to_owned(),
+                clock_ahead_ms: liveness.clock_ahead_ms(member.id),
             }
         });
         let nodes = nodes.collect();
@@ -165,6 +179,7 @@ impl ControlService {
         };
         Ok(pb::StatusResponse {
             view: Some(shown),
+            clock_ms: rights::now_ms(),
             nodes,
             leader,
         })
@@ -172,7 +187,7 @@ impl ControlService {
 }
 
 /// Hides all options that belong to the credentials of stores, ids of keys included.
-fn hide_credentials(mounts: &mut [pb::Mount]) {
+pub(crate) fn hide_credentials(mounts: &mut [pb::Mount]) {
     let options = mounts.iter_mut().flat_map(|mount| &mut mount.options);
     for (_, value) in options.filter(|(key, _)| is_credential_option(key)) {
         "***".clone_into(value);

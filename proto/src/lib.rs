@@ -21,29 +21,41 @@
 //! | [`special`] | [`SpecialFile`]: pipes, sockets, devices |
 //! | [`text`] | decoding of text files in any common encoding |
 //! | [`trial`] | [`Finding`]: the result of testing a store before it is mounted |
+//! | [`job`], [`work`] | cache jobs, and their exchange between coordinators and nodes |
+//! | [`cached`] | the cached part of a directory |
+//! | [`schedule`] | loads that a mount's options schedule |
+//! | [`usage`], [`price`] | counters of reads and of requests to stores, and their price |
+//! | [`clock`] | times in Unix milliseconds |
 //! | [`error`] | [`ErrorKind`]: what the caller should do about a failure |
 //! | [`refusal`] | [`Refusal`]: why a change of the namespace is refused, one errno each |
 
 pub mod backoff;
 pub mod block;
+pub mod cached;
 pub mod change;
 pub mod checksum;
+pub mod clock;
 pub mod cluster;
 pub mod credentials;
 pub mod error;
 pub mod id;
+pub mod job;
 pub mod lock;
 pub mod metadata;
 pub mod mount;
+pub mod price;
 pub mod profile;
 pub mod refusal;
 pub mod ring;
+pub mod schedule;
 pub mod special;
 pub mod text;
 pub mod trial;
+pub mod usage;
 pub mod version;
 #[cfg(feature = "wire")]
 pub mod wire;
+pub mod work;
 
 pub use block::{BlockSize, BlockSpan};
 pub use change::{ChangeLog, PathChange};

@@ -9,9 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::credentials::{ANONYMOUS_READ_OPTION, NODES_ONLY_OPTION};
 use crate::mount::MountTableError;
+use crate::price::PRICE_OPTIONS;
 use crate::profile::{
-    CACHE_QUOTA_OPTION, CACHE_TTL_OPTION, CACHE_WRITES_OPTION, PROFILE_OPTION, Profile,
+    CACHE_IDLE_OPTION, CACHE_QUOTA_OPTION, CACHE_TTL_OPTION, CACHE_WRITES_OPTION, PROFILE_OPTION,
+    Profile,
 };
+use crate::schedule::{LOAD_PATH_OPTION, LOAD_SCHEDULE_OPTION};
 
 /// Mount option that selects a [`MetadataMode`].
 pub const MODE_OPTION: &str = "metadata";
@@ -117,6 +120,9 @@ impl MetadataOptions {
             TTL_OPTION,
             PROFILE_OPTION,
             CACHE_TTL_OPTION,
+            CACHE_IDLE_OPTION,
+            LOAD_SCHEDULE_OPTION,
+            LOAD_PATH_OPTION,
             CACHE_WRITES_OPTION,
             CACHE_QUOTA_OPTION,
             NODES_ONLY_OPTION,
@@ -124,7 +130,9 @@ impl MetadataOptions {
         ];
         options
             .iter()
-            .filter(|(key, _)| !ours.contains(&key.as_str()))
+            .filter(|(key, _)| {
+                !ours.contains(&key.as_str()) && !PRICE_OPTIONS.contains(&key.as_str())
+            })
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect()
     }

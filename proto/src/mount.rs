@@ -9,7 +9,9 @@ use crate::credentials::{CredentialScope, allows_anonymous_read, is_nodes_only, 
 use crate::error::ErrorKind;
 use crate::id::MountId;
 use crate::metadata::MetadataOptions;
-use crate::profile::{Profile, cache_quota, cache_ttl, caches_writes};
+use crate::price::Prices;
+use crate::profile::{Profile, cache_idle, cache_quota, cache_ttl, caches_writes};
+use crate::schedule::LoadSchedule;
 
 /// An absolute, normalized path of the Millpond namespace.
 ///
@@ -62,6 +64,25 @@ impl MountPath {
     /// Returns the path as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Returns the path of the namespace that lies at `below`, a relative path or an empty one.
+    pub fn join(&self, below: &str) -> String {
+        match (self.as_str(), below) {
+            (own, "") => own.to_owned(),
+            ("/", below) => format!("/{below}"),
+            (own, below) => format!("{own}/{below}"),
+        }
+    }
+
+    /// Reports whether the normalized `path` is this path or lies below it.
+    pub fn covers(&self, path: &str) -> bool {
+        self.strip(path).is_some()
+    }
+
+    /// Reports whether one of the two paths covers the other.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.covers(other.as_str()) || other.covers(self.as_str())
     }
 
     /// Returns the part of `path` below this mount path, without a leading `/`; `None` if `path` is not below it.
@@ -146,6 +167,9 @@ pub fn check_options(options: &BTreeMap<String, String>) -> Result<(), MountTabl
     Profile::from_options(options)?;
     MetadataOptions::from_options(options)?;
     cache_ttl(options)?;
+    cache_idle(options)?;
+    LoadSchedule::from_options(options)?;
+    Prices::from_options(options)?;
     cache_quota(options)?;
     caches_writes(options)?;
     is_nodes_only(options)?;
@@ -348,6 +372,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_path_below_a_mount_is_joined_with_one_slash() {
+        let join = |mount, below| MountPath::parse(mount).unwrap().join(below);
+        assert_eq!([join("/", ""), join("/", "a/b")], ["/", "/a/b"]);
+        assert_eq!([join("/m", ""), join("/m", "a/b")], ["/m", "/m/a/b"]);
+    }
 
     /// Returns a table with mounts at `paths`, numbered from 1.
     fn table(paths: &[&str]) -> MountTable {

@@ -21,12 +21,31 @@ pub const CACHE_TTL_OPTION: &str = "cache_ttl";
 /// # Errors
 /// [`MountTableError::BadOption`] for an invalid time.
 pub fn cache_ttl(options: &BTreeMap<String, String>) -> Result<Option<Duration>, MountTableError> {
-    let Some(text) = options.get(CACHE_TTL_OPTION) else {
+    period(options, CACHE_TTL_OPTION)
+}
+
+/// Mount option: the time after which nodes evict a file that nobody has read.
+pub const CACHE_IDLE_OPTION: &str = "cache_idle";
+
+/// Reads [`CACHE_IDLE_OPTION`]; `None` if unread files stay.
+///
+/// # Errors
+/// [`MountTableError::BadOption`] for an invalid time.
+pub fn cache_idle(options: &BTreeMap<String, String>) -> Result<Option<Duration>, MountTableError> {
+    period(options, CACHE_IDLE_OPTION)
+}
+
+/// Returns the value of `option`, a time above 0; `None` if it is not set.
+fn period(
+    options: &BTreeMap<String, String>,
+    option: &'static str,
+) -> Result<Option<Duration>, MountTableError> {
+    let Some(text) = options.get(option) else {
         return Ok(None);
     };
     let ttl = parse_duration(text).filter(|ttl| !ttl.is_zero());
     ttl.map(Some).ok_or_else(|| MountTableError::BadOption {
-        option: CACHE_TTL_OPTION,
+        option,
         why: format!("{text:?} is not a time such as 90s, 5m, 1h or 7d"),
     })
 }

@@ -5,10 +5,12 @@
 //! `convert.rs` converts.
 
 mod convert;
+mod document;
 // The frames are not protobuf: the bytes of a block follow a fixed header, and nothing copies them into a message.
 pub mod frame;
 pub mod local;
 mod lock;
+pub mod manage;
 pub mod query;
 pub mod status;
 pub mod view_delta;

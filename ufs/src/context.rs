@@ -7,6 +7,7 @@ use prometheus_client::registry::Registry;
 use crate::environment::Environment;
 use crate::layer::SlotPool;
 use crate::metrics::UfsMetrics;
+use crate::usage::StoreUsage;
 
 /// The metrics, environment and limits of a process, for all stores that it opens.
 #[derive(Debug, Clone)]
@@ -53,6 +54,17 @@ impl UfsContext {
             environment: Arc::new(Environment::of_process()),
             concurrency: DEFAULT_CONCURRENCY,
             in_flight: InFlightLimit::default(),
+        }
+    }
+
+    /// Returns the context for a store whose calls are counted in `usage`, too.
+    #[must_use]
+    pub fn counted_in(&self, usage: Arc<StoreUsage>) -> Self {
+        let mut metrics = UfsMetrics::clone(&self.metrics);
+        metrics.store = usage;
+        Self {
+            metrics: Arc::new(metrics),
+            ..self.clone()
         }
     }
 

@@ -85,6 +85,7 @@ pub mod shared_upload;
 pub mod trial;
 pub mod ufs;
 pub mod uri;
+mod usage;
 pub mod write;
 
 pub use context::UfsContext;
@@ -96,6 +97,7 @@ pub use open::open;
 pub use options::{OptionSpec, all_options, known_options};
 pub use ufs::{Ufs, probe, read_to_bytes};
 pub use uri::{Scheme, UfsUri};
+pub use usage::{StoreAccounts, StoreUsage};
 pub use write::{
     Abilities, AttributeChange, Attributes, Condition, PartRules, RenameMode, Space,
     UnfinishedUpload, Upload,

@@ -9,6 +9,9 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use crate::error::{UfsError, UfsOp};
+use crate::usage::StoreUsage;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The metrics of all stores that a process has open.
 ///
@@ -24,8 +27,10 @@ use crate::error::{UfsError, UfsOp};
 /// | `millpond_ufs_waiting_requests` | | requests that wait for a slot or for the rate budget of their mount |
 /// | `millpond_ufs_refused_attempts_total` | | attempts that a store refused (429, 503) or left unanswered, retried ones included |
 /// | `millpond_ufs_backoffs_total` | | reductions of a limit because of refusals |
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct UfsMetrics {
+    /// The counters of the one store that is opened with this value.
+    pub(crate) store: Arc<StoreUsage>,
     requests: Family<CallLabels, Counter>,
     read_bytes: Counter,
     written_bytes: Counter,
@@ -65,6 +70,7 @@ impl UfsMetrics {
     /// Creates the metrics and registers them under `millpond_ufs_`.
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = Self {
+            store: Arc::default(),
             requests: Family::default(),
             read_bytes: Counter::default(),
             written_bytes: Counter::default(),
@@ -213,6 +219,7 @@ impl UfsMetrics {
 
     /// Counts a finished call and records its duration.
     pub(crate) fn observe(&self, op: UfsOp, outcome: UfsOutcome, seconds: f64) {
+        self.store.count_call(op, Duration::from_secs_f64(seconds));
         self.requests
             .get_or_create(&CallLabels { op, outcome })
             .inc();
@@ -223,10 +230,12 @@ impl UfsMetrics {
 
     pub(crate) fn add_read_bytes(&self, bytes: u64) {
         self.read_bytes.inc_by(bytes);
+        self.store.count_bytes(bytes, 0);
     }
 
     pub(crate) fn add_written_bytes(&self, bytes: u64) {
         self.written_bytes.inc_by(bytes);
+        self.store.count_bytes(0, bytes);
     }
 
     pub(crate) fn add_hidden_names(&self, names: u64) {

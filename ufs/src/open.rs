@@ -52,6 +52,10 @@ pub fn open<'a>(
         };
         let shape = StoreShape::from_options(&options)?;
         let metrics = Arc::clone(&context.metrics);
+        let has_rates = rates.bytes.is_some() || rates.requests.is_some();
+        metrics
+            .store
+            .set_limited(has_rates || concurrency < context.concurrency);
         let limiter =
             RequestLimiter::new(concurrency as u32, &context.in_flight, Arc::clone(&metrics));
 

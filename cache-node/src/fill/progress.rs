@@ -134,6 +134,7 @@ impl Fill {
         FillReader {
             progress: self.progress.subscribe(),
             fill: Arc::clone(self),
+            is_starter: false,
         }
     }
 }
@@ -143,6 +144,7 @@ impl Fill {
 pub struct FillReader {
     fill: Arc<Fill>,
     progress: watch::Receiver<FillProgress>,
+    is_starter: bool,
 }
 
 /// A part of a block that has arrived.
@@ -157,6 +159,17 @@ pub struct FillChunk {
 }
 
 impl FillReader {
+    /// Marks the reader as that of the request which started the fill.
+    pub(super) const fn for_starter(mut self) -> Self {
+        self.is_starter = true;
+        self
+    }
+
+    /// Reports whether this reader's request started the fill, and the fill reads the store. One reader of a fill does so.
+    pub fn caused_store_read(&self) -> bool {
+        self.is_starter && self.fill.reads_ufs()
+    }
+
     /// Waits until the bytes from `at` to the end of their page have arrived. Returns them, together with all later
     /// bytes that have arrived too, at most up to `end`. The chunk ends at a page boundary or at `end`. `at` must be
     /// below `end`, and `end` within the block.

@@ -22,6 +22,7 @@ use crate::data_dir::NodeDataDir;
 use crate::error::NodeError;
 use crate::memory::MemoryPlan;
 use crate::metrics::NodeMetrics;
+use crate::quotas::Quotas;
 
 use super::disk_dirs::{self, DiskTierDir};
 
@@ -257,4 +258,16 @@ fn listen(
 fn incarnation() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.map_or(0, |d| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX))
+}
+
+/// Returns empty quota accounts with the catalog that is saved in the data directory `dir`.
+pub(super) async fn load_catalog(dir: std::path::PathBuf) -> anyhow::Result<Arc<Quotas>> {
+    let loaded = tokio::task::spawn_blocking(move || {
+        let quotas = Quotas::default();
+        if let Err(error) = quotas.catalog.load(&dir) {
+            tracing::warn!(%error, "cannot load the catalog of cached files: quotas, pins and idle times find their blocks only when they are read");
+        }
+        Arc::new(quotas)
+    });
+    Ok(loaded.await?)
 }

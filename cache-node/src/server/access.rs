@@ -37,6 +37,7 @@ impl NodeService {
             | NodeOp::List
             | NodeOp::Forget
             | NodeOp::Watch
+            | NodeOp::Manage
             | NodeOp::Store => Ok(()),
         }
     }

@@ -59,6 +59,7 @@ impl NodeService {
         range: CachedRange,
         reply: Reply,
     ) -> Result<(), NetError> {
+        let tier = range.tier();
         let len = match range {
             CachedRange::Bytes(Hit {
                 data,
@@ -75,6 +76,7 @@ impl NodeService {
             }
         };
         self.metrics.served_bytes.inc_by(len);
+        self.usage.count_read(tier, len);
         Ok(())
     }
 }

@@ -14,10 +14,13 @@ impl NodeService {
         if request.damaged {
             return self.recheck_damaged(request).await;
         }
+        self.quotas.catalog.touch(request.block.file);
         // The file is preferred even if the block is in memory. The client reads its pages from the kernel's page
         // cache, which costs less than sending them, and need not ask again for the same block.
         if let Some(shared) = self.store.open_file(&request.block).await {
             self.metrics.count_served(Tier::Disk);
+            // The client reads the file itself, and does not say how much of it.
+            self.usage.count_read(Tier::Disk, shared.len.into());
             return Some(SharedBlock::File {
                 file: shared.file,
                 start: shared.start,
@@ -44,6 +47,7 @@ impl NodeService {
     /// Returns the answer with the bytes of `hit`, and counts it.
     fn answer_with_bytes(&self, hit: Hit) -> SharedBlock {
         self.metrics.count_served(hit.tier);
+        self.usage.count_read(hit.tier, hit.data.len() as u64);
         self.metrics.served_bytes.inc_by(hit.data.len() as u64);
         SharedBlock::Bytes {
             data: hit.data,

@@ -12,7 +12,7 @@ use millpond_net::tls::PeerIdentity;
 use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::NodeRequest;
 use millpond_proto::wire::query::{PathInMount, PathQuery, encode};
-use millpond_proto::{ErrorKind, Mount, PathChange};
+use millpond_proto::{ErrorKind, PathChange};
 
 use super::access::check_path_access;
 use super::{NodeService, RequestRefusal, send_answer};
@@ -78,11 +78,11 @@ impl NodeService {
                     check_path_access(caller, &change.path)?;
                 }
                 for change in &changes {
-                    self.metadata.forget(change, origin, publish);
+                    self.metadata.forget_announced(change, origin, publish);
                 }
                 encode_answer(&())
             }
-            PathQuery::Store { .. } => {
+            PathQuery::Store { .. } | PathQuery::Manage(_) => {
                 let message = "the request does not match its operation";
                 Err(RequestRefusal::new(ErrorKind::Invalid, message))
             }
@@ -110,7 +110,7 @@ impl NodeService {
         check_path_access(caller, mount.path.as_str())?;
         let ufs = self.open_ufs(&mount).await?;
         Ok(ResolvedPath {
-            path: namespace_path(&mount, &at.below),
+            path: mount.path.join(&at.below),
             below: at.below.clone(),
             ufs,
         })
@@ -127,39 +127,7 @@ fn may_hear_of(caller: &PeerIdentity, change: &PathChange) -> bool {
             .any(|mount| change.concerns(mount.as_str()))
 }
 
-/// Returns the path in the namespace of `below`, which is a path below `mount`.
-fn namespace_path(mount: &Mount, below: &str) -> String {
-    match (mount.path.as_str(), below) {
-        (root, "") => root.to_owned(),
-        ("/", below) => format!("/{below}"),
-        (root, below) => format!("{root}/{below}"),
-    }
-}
-
 /// Encodes an answer.
-fn encode_answer<T: Serialize>(answer: &T) -> Result<Vec<u8>, RequestRefusal> {
+pub(super) fn encode_answer<T: Serialize>(answer: &T) -> Result<Vec<u8>, RequestRefusal> {
     encode(answer).map_err(|error| RequestRefusal::new(ErrorKind::Internal, error.to_string()))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use millpond_proto::{MountId, MountPath};
-
-    use super::*;
-
-    #[test]
-    fn a_path_below_a_mount_has_a_path_in_the_namespace() {
-        let mount = |path| Mount {
-            id: MountId(1),
-            path: MountPath::parse(path).unwrap(),
-            ufs: "memory:///x".to_owned(),
-            options: BTreeMap::new(),
-        };
-        assert_eq!(namespace_path(&mount("/"), ""), "/");
-        assert_eq!(namespace_path(&mount("/"), "a/b"), "/a/b");
-        assert_eq!(namespace_path(&mount("/m"), ""), "/m");
-        assert_eq!(namespace_path(&mount("/m"), "a/b"), "/m/a/b");
-    }
 }

@@ -17,7 +17,7 @@ use millpond_proto::{ErrorKind, MemberState, NodeId};
 use millpond_store::{Block, Policy};
 
 use super::validation::{BlockRange, RequestRefusal};
-use super::{BlockOrigin, MOUNT_PATIENCE, NodeService, mount_policy, mount_ttl};
+use super::{BlockOrigin, MOUNT_PATIENCE, NodeService, mount_ttl};
 use crate::metrics::PutOutcome;
 use crate::quotas::Allowance;
 
@@ -117,14 +117,14 @@ impl NodeService {
         &self,
         request: &NodeRequest,
     ) -> Result<RetentionRules, RequestRefusal> {
-        let BlockOrigin { mount, .. } = self.verified_origin(request).await?;
+        let BlockOrigin { mount, source, .. } = self.verified_origin(request).await?;
         if !caches_writes(&mount.options).unwrap_or_default() {
             let message = format!("{} is not mounted with cache_writes=true", mount.path);
             return Err(RequestRefusal::new(ErrorKind::Denied, message));
         }
         let placement = self.view.load();
         Ok(RetentionRules {
-            policy: mount_policy(&mount),
+            policy: self.pins.policy(&mount, &source.path),
             ttl: mount_ttl(&mount),
             allowance: self.quotas.allowance(&mount, placement.view(), self.me),
         })

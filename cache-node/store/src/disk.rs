@@ -50,6 +50,7 @@ use tokio::time::timeout;
 
 use crate::admission::{Admission, RefusalReason};
 use crate::block::{Block, Hit};
+use crate::policy::Policy;
 use crate::stats::{DiskCounters, DiskHealth, StoreStats};
 
 pub use encrypted::DiskKey;
@@ -279,6 +280,21 @@ impl DiskTier {
             reads: monitor.state(DiskAccess::Read),
             writes: monitor.state(DiskAccess::Write),
         }
+    }
+
+    /// Reports whether the tier has the block as a pinned one. Never waits.
+    pub(crate) fn is_pinned(&self, id: &BlockId) -> bool {
+        self.inner.blocks.index.is_pinned(id)
+    }
+
+    /// Counts a use of the block without reading it. Never waits.
+    pub(crate) fn touch(&self, id: &BlockId) {
+        self.inner.blocks.index.get_ready(id);
+    }
+
+    /// Gives a block another policy, and reports whether that changed it. Blocks the thread for one `chmod`.
+    pub(crate) fn set_policy(&self, id: &BlockId, policy: Policy) -> bool {
+        self.contains(id) && self.inner.blocks.set_policy(id, policy)
     }
 
     /// Removes a block and its file. Blocks the thread for one unlink.

@@ -179,6 +179,36 @@ impl<V> HeldBlocks<V> {
         evicted
     }
 
+    /// Reports whether the block is pinned.
+    pub(crate) fn is_pinned(&self, id: &BlockId) -> bool {
+        self.pinned.contains_key(id)
+    }
+
+    /// Makes a held block a pinned one, or the other way round. Does nothing if the block is neither.
+    pub(crate) fn set_pinned(&mut self, id: &BlockId, pin: bool) {
+        let (from, to) = match pin {
+            true => (&mut self.blocks, &mut self.pinned),
+            false => (&mut self.pinned, &mut self.blocks),
+        };
+        if let Some(mut held) = from.remove(id) {
+            held.last_used = self.clock;
+            to.insert(*id, held);
+        }
+    }
+
+    /// Reports whether a block of `weight` bytes fits into `room` without the eviction of a pinned block.
+    pub(crate) fn fits_beside_pinned(&self, weight: u64, room: u64) -> bool {
+        let mut excess = self.bytes.saturating_add(weight).saturating_sub(room);
+        let mut evictable = self.blocks.values();
+        while excess > 0 {
+            match evictable.next() {
+                Some(held) => excess = excess.saturating_sub(held.weight),
+                None => return false,
+            }
+        }
+        true
+    }
+
     /// Removes a block and returns its value.
     pub(crate) fn remove(&mut self, id: &BlockId) -> Option<V> {
         let held = self.blocks.remove(id).or_else(|| self.pinned.remove(id))?;

@@ -122,6 +122,21 @@ impl MemoryTier {
             || inner.cache.contains(id)
     }
 
+    /// Reports whether the tier has the block as a pinned one. Does not count as a use.
+    pub fn is_pinned(&self, id: &BlockId) -> bool {
+        self.inner.holds_any() && self.inner.held_shard(id).lock().is_pinned(id)
+    }
+
+    /// Gives a block another policy. Returns false if the tier lacks the block, or it has that policy.
+    pub fn set_policy(&self, id: &BlockId, policy: Policy) -> bool {
+        let Some(block) = self.get(id).filter(|block| block.policy != policy) else {
+            return false;
+        };
+        self.remove(id);
+        self.insert(*id, block.with_policy(policy));
+        true
+    }
+
     /// Stores a block and evicts others if there is no room.
     pub fn insert(&self, id: BlockId, block: Block) -> Admission {
         let inner = &self.inner;

@@ -3,7 +3,9 @@
 use millpond_proto::Profile;
 
 /// The treatment of a block by a full tier.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(
+    Debug, Default, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub enum Policy {
     /// S3-FIFO: blocks that are used again stay, blocks that are read once are evicted.
     #[default]

@@ -43,8 +43,24 @@ impl Quota {
         if len > room || policy == Policy::Hold && !has_room {
             return None;
         }
-        let gone = self.blocks.insert(block, len, (), room);
+        let gone = match policy {
+            Policy::Pin => self.blocks.pin(block, len, (), room),
+            _ if self.blocks.fits_beside_pinned(len, room) => {
+                self.blocks.insert(block, len, (), room)
+            }
+            _ => return None,
+        };
         Some(gone.into_iter().map(|(id, ())| id).collect())
+    }
+
+    /// Records whether a block is pinned. Only other pinned blocks, or a smaller quota, displace a pinned one.
+    pub fn set_pinned(&mut self, block: &BlockId, pin: bool) {
+        self.blocks.set_pinned(block, pin);
+    }
+
+    /// Takes a block out of the account, because it was removed from the tiers.
+    pub fn remove(&mut self, block: &BlockId) {
+        self.blocks.remove(block);
     }
 
     /// Counts the use of a stored block, and adds it if it is not in the account yet.

@@ -1,5 +1,6 @@
 //! The block store of a process: the memory tier first, then the disk tier.
 
+mod change;
 mod expiry;
 mod write_buffer;
 

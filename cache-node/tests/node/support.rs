@@ -45,6 +45,11 @@ pub(crate) fn node_service(
         peek_misses: PeekMisses::default(),
         heat: Heat::default(),
         quotas: Arc::default(),
+        pins: Default::default(),
+        // No test of this service stores a list.
+        lists: millpond_cache_node::jobs::ListStore::new("/nonexistent".as_ref()),
+        usage: Default::default(),
+        stalls: Default::default(),
         stores: CallServer::default(),
     }
 }

@@ -7,8 +7,8 @@ use millpond_process::logging::{self, LogArgs, LogConfig};
 use millpond_process::shutdown;
 
 use crate::{
-    audit, cert, coordinators, dev, dev_process, fs, gateway, gc, info, keys, locks, mount, mounts,
-    nodes, reference, ring, stats, status, token,
+    audit, cert, coordinators, dev, dev_process, explain, fs, gateway, gc, info, jobs, keys, locks,
+    mount, mounts, nodes, reference, ring, stats, status, token, top,
 };
 
 /// A distributed block cache between object stores and GPU hosts
@@ -33,6 +33,20 @@ enum MillpondCommand {
     Gateway(Box<gateway::GatewayArgs>),
     Stats(stats::StatsArgs),
     Info(info::InfoArgs),
+    Load(jobs::LoadArgs),
+    Free(jobs::FreeArgs),
+    Pin(jobs::PinArgs),
+    Unpin(jobs::UnpinArgs),
+    Job(jobs::JobArgs),
+    /// Sum up file sizes below a path, or show how much of it is cached
+    Du {
+        #[command(flatten)]
+        cluster: crate::connect::ClusterArgs,
+        #[command(flatten)]
+        args: fs::du::DuArgs,
+    },
+    Top(top::TopArgs),
+    Explain(explain::ExplainArgs),
     Mounts(mounts::MountsArgs),
     Node(nodes::NodesArgs),
     Coordinators(coordinators::CoordinatorsArgs),
@@ -60,7 +74,7 @@ pub(crate) async fn run(cli: MillpondCli) -> anyhow::Result<()> {
         // These run until a signal comes, and initialise their logs from their own settings.
         MillpondCommand::DevCoordinator(args) => Box::pin(dev_process::coordinator(*args)).await,
         MillpondCommand::DevNode(args) => dev_process::node(*args).await,
-        MillpondCommand::Mount(args) => mount::run(*args).await,
+        MillpondCommand::Mount(args) => Box::pin(mount::run(*args)).await,
         MillpondCommand::Gateway(args) => gateway::run(*args, &log).await,
         MillpondCommand::Dev(args) => {
             init_log(&log)?;
@@ -74,7 +88,7 @@ pub(crate) async fn run(cli: MillpondCli) -> anyhow::Result<()> {
         short => {
             // Commands are cancelled by dropping them, so that their destructors remove temporary files and mounts.
             init_log(&log)?;
-            let is_endless = matches!(short, MillpondCommand::Stats(_));
+            let is_endless = matches!(short, MillpondCommand::Stats(_) | MillpondCommand::Top(_));
             tokio::select! {
                 result = Box::pin(run_short(short)) => ignore_closed_pipe(result),
                 () = shutdown::signal() => match is_endless {
@@ -92,6 +106,14 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         MillpondCommand::Umount(args) => mount::run_umount(args).await,
         MillpondCommand::Stats(args) => stats::run(args).await,
         MillpondCommand::Info(args) => info::run(args).await,
+        MillpondCommand::Load(args) => jobs::load(args).await,
+        MillpondCommand::Free(args) => jobs::free(args).await,
+        MillpondCommand::Pin(args) => jobs::pin(args).await,
+        MillpondCommand::Unpin(args) => jobs::unpin(args).await,
+        MillpondCommand::Job(args) => jobs::run(args).await,
+        MillpondCommand::Du { cluster, args } => fs::du::run(args, &cluster).await,
+        MillpondCommand::Top(args) => top::run(args).await,
+        MillpondCommand::Explain(args) => explain::run(args).await,
         MillpondCommand::Mounts(args) => mounts::run(args).await,
         MillpondCommand::Node(args) => nodes::run(args).await,
         MillpondCommand::Coordinators(args) => coordinators::run(args).await,

@@ -163,6 +163,9 @@ async fn wait_for_signal(
         None => notice("\nmount        none"),
     }
     notice(format!("coordinator  {coordinator}"));
+    if let Some((_, admin)) = cluster.admins().first() {
+        notice(format!("dashboard    http://{admin}/"));
+    }
     for (name, admin) in cluster.admins() {
         notice(format!("metrics      http://{admin}/metrics  ({name})"));
     }

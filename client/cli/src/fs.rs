@@ -3,7 +3,7 @@
 mod cat;
 mod change;
 mod cp;
-mod du;
+pub(crate) mod du;
 mod entry;
 mod find;
 mod glob;

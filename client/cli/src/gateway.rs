@@ -75,6 +75,8 @@ pub(crate) struct GatewayArgs {
     /// Hold no store credentials: cache nodes access the stores for this gateway
     #[arg(long)]
     nodes_only: bool,
+    #[command(flatten)]
+    label: crate::label::LabelArgs,
     /// Memory limit of the gateway [default: 1/8 of the host's memory, 64MiB to 1GiB]
     #[arg(long, value_name = "SIZE")]
     memory_limit: Option<Size>,
@@ -224,6 +226,7 @@ impl GatewayArgs {
                 .clone()
                 .map(|dir| (dir, self.cache_size.bytes())),
             nodes_only: self.nodes_only,
+            label: self.label.joined().unwrap_or_default(),
             read_only: self.read_only,
             staging_size: self.staging_size.bytes(),
             ..ClientConfig::default()

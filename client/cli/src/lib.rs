@@ -12,6 +12,9 @@
 //! | `stats`, `info` | activity of a mount; details of one file |
 //! | `mounts` | the mount table |
 //! | `fs` | commands that read and change files without a mount |
+//! | `jobs`, `namespace_paths` | `load`, `free`, `pin`, `unpin` and `job`; their paths, which may be on a mount |
+//! | `top`, `label` | usage and cost; the flag that names a client there |
+//! | `explain` | the reason for slow reads |
 //! | `gc` | unfinished uploads in a store |
 //! | `status`, `ring`, `audit`, `locks` | the state of a cluster, its latest changes and its file locks |
 //! | `nodes`, `coordinators`, `token`, `cert` | administration of a cluster |
@@ -26,15 +29,19 @@ mod connect;
 mod coordinators;
 mod dev;
 mod dev_process;
+mod explain;
 mod fs;
 mod gateway;
 mod gc;
 mod info;
+mod jobs;
 mod keys;
+mod label;
 mod local_mount;
 mod locks;
 mod mount;
 mod mounts;
+mod namespace_paths;
 mod nodes;
 mod options;
 mod output;
@@ -44,6 +51,7 @@ mod stats;
 mod status;
 mod terminate;
 mod token;
+mod top;
 
 /// Part of the memory limit of `millpond mount` that is not for data.
 pub use mount::BESIDE_DATA as MEMORY_BESIDE_DATA;

@@ -131,6 +131,8 @@ pub(crate) struct MountArgs {
     /// Cache nodes in the same zone are asked first.
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
+    #[command(flatten)]
+    label: crate::label::LabelArgs,
     /// Directory for the certificate and the last view of the cluster [default: one per mount point]
     ///
     /// The default is below /var/lib/millpond/mount for root, else below ~/.local/share/millpond/mount.

@@ -112,6 +112,19 @@ pub(crate) fn or_dash(text: &str) -> String {
     }
 }
 
+/// Escapes control characters.
+pub(crate) fn printable(name: &str) -> String {
+    // A name from a store could otherwise move the cursor of a terminal, or send commands to it.
+    let mut text = String::with_capacity(name.len());
+    for c in name.chars() {
+        match c.is_control() {
+            true => text.extend(c.escape_default()),
+            false => text.push(c),
+        }
+    }
+    text
+}
+
 /// Prints a message on stderr.
 pub(crate) fn notice(text: impl AsRef<str>) {
     // A closed stderr is no reason to fail.

@@ -13,8 +13,10 @@ mod cli {
     mod crash;
     mod deploy;
     mod dev;
+    mod explain;
     mod files;
     mod gateway;
+    mod jobs;
     mod killed;
     mod limits;
     mod locks;
@@ -23,13 +25,17 @@ mod cli {
     mod mounted;
     mod prefetch;
     mod released;
+    mod retention;
     mod stopped;
+    mod usage;
     mod support {
         pub(super) mod cluster;
+        pub(super) mod lake;
         pub(super) mod locker;
         pub(super) mod map;
         pub(super) mod mount_fixture;
         pub(super) mod released_names;
+        pub(super) mod slow;
     }
     mod transfer;
 }

@@ -24,6 +24,8 @@ pub struct FuseMetrics {
     durations: [Histogram; OPS],
     /// Finer histograms than `durations`, for `.millpond/stats`.
     latencies: [LatencyHistogram; OPS],
+    /// The sum of the durations of each operation, in microseconds.
+    total_us: [Counter; OPS],
     /// Reads that took [`STALL`] or longer.
     stalls: Counter,
     read_bytes: Counter,
@@ -236,6 +238,7 @@ impl FuseMetrics {
             requests: ALL_OPS.map(|op| ALL_OUTCOMES.map(|outcome| counter(op, outcome))),
             durations: ALL_OPS.map(|op| durations.get_or_create(&OpLabels { op }).clone()),
             latencies: ALL_OPS.map(|_| LatencyHistogram::new()),
+            total_us: ALL_OPS.map(|_| Counter::default()),
             stalls,
             read_bytes,
             written_bytes,
@@ -273,6 +276,7 @@ impl FuseMetrics {
                 requests: self.requests_of(op),
                 errors: self.requests[op as usize][FuseOutcome::Error as usize].get(),
                 p50_us: latency_us.quantile(0.5),
+                total_us: self.total_us[op as usize].get(),
                 p99_us: latency_us.quantile(0.99),
                 latency_us,
             };
@@ -322,6 +326,8 @@ pub struct OperationStats {
     pub requests: u64,
     /// Number of failed requests.
     pub errors: u64,
+    /// The sum of their durations, in microseconds.
+    pub total_us: u64,
     /// Median latency in microseconds. `None` without requests.
     pub p50_us: Option<u64>,
     /// 99th percentile of the latency in microseconds. `None` without requests.
@@ -346,6 +352,7 @@ impl OpTimer {
         self.metrics.requests[op][outcome as usize].inc();
         self.metrics.durations[op].observe(took.as_secs_f64());
         self.metrics.latencies[op].note(took);
+        self.metrics.total_us[op].inc_by(took.as_micros() as u64);
         if self.op == FuseOp::Read && took >= STALL {
             self.metrics.stalls.inc();
         }

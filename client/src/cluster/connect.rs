@@ -24,6 +24,7 @@ use tokio::time::sleep;
 use crate::cluster::ClusterService;
 use crate::cluster::peers::Peers;
 use crate::cluster::snapshot::Snapshot;
+use crate::cluster::usage_reports;
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::metrics::ClientMetrics;
@@ -74,6 +75,9 @@ pub(crate) async fn connect(
     let service = start(config, &identity, watch, registry).await?;
     let renewal = renew_certificate(Arc::downgrade(&service), control, dir, identity);
     service.tasks.start(renewal);
+    service
+        .tasks
+        .start(usage_reports::report_at_intervals(Arc::downgrade(&service)));
     Ok(service)
 }
 
@@ -259,22 +263,14 @@ pub(crate) async fn standalone(
     })?;
     let snapshot = Snapshot::standalone(uri, options, config.block_size);
     let ufs_context = UfsContext::new(Arc::new(ufs_metrics));
-    let root = MountId(0);
-    if let Some(store) = snapshot.store(root) {
-        let ufs = store.open(&ufs_context, &Weak::new()).await?;
-        let has_files = millpond_ufs::probe(&*ufs).await?;
-        let parsed = UfsUri::parse(uri).ok().filter(|_| !has_files);
-        if let Some(empty) = parsed.and_then(|uri| uri.empty_prefix()) {
-            tracing::warn!("{empty}");
-        }
+    let service = ClusterService::new(config, metrics, ufs_context, None, snapshot);
+    let ufs = service.open_store(&service.snapshot(), MountId(0)).await?;
+    let has_files = millpond_ufs::probe(&*ufs).await?;
+    let parsed = UfsUri::parse(uri).ok().filter(|_| !has_files);
+    if let Some(empty) = parsed.and_then(|uri| uri.empty_prefix()) {
+        tracing::warn!("{empty}");
     }
-    Ok(ClusterService::new(
-        config,
-        metrics,
-        ufs_context,
-        None,
-        snapshot,
-    ))
+    Ok(service)
 }
 
 /// Makes the directory `dir`, accessible to this user only.

@@ -83,6 +83,11 @@ impl Snapshot {
         })))
     }
 
+    /// Returns the view with its ring.
+    pub(crate) fn routing(&self) -> &Routing {
+        &self.routing
+    }
+
     /// Returns the view.
     pub(crate) fn view(&self) -> &Arc<ClusterView> {
         &self.routing.view

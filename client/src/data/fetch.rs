@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `in_flight` | the fetches in flight, by which each byte is fetched once |
 //! | `race` | the race of the sources of one range: owner, next replica, store |
+//! | `race_timing` | the hops at which a race spent its time |
 //! | `bypass` | which of them is asked first |
 //! | `store_read`, `combined` | requests to the store; one request for many pieces |
 //! | `beginning` | the first bytes of a range, ahead of the others |
@@ -14,6 +15,7 @@ mod bypass;
 mod combined;
 pub(crate) mod in_flight;
 mod race;
+mod race_timing;
 pub(crate) mod retained;
 mod store_read;
 
@@ -27,6 +29,7 @@ use millpond_ufs::Ufs;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::accounts::ReadAccount;
 use crate::cluster::pace::Pace;
 use crate::data::DataService;
 use crate::data::disk::LocalDisk;
@@ -34,6 +37,7 @@ use crate::data::memory::{Extent, PieceData, StreamId, TierReservation};
 use crate::data::readahead::PAGE;
 use crate::error::ClientError;
 use crate::pieces::Piece;
+use crate::read_times::Hop;
 use crate::retry::StoreRetries;
 use crate::sources::Origin;
 use combined::CombinedFetch;
@@ -55,6 +59,8 @@ pub(crate) struct OpenFile {
     pub(crate) version: FileVersion,
     pub(crate) size: u64,
     pub(crate) id: FileId,
+    /// The account in which its reads count.
+    pub(crate) account: Arc<ReadAccount>,
     /// The measured speed of the store.
     pub(crate) pace: Arc<Mutex<Pace>>,
     /// The bytes of this version on local disk, if the store was about to lose them.
@@ -425,7 +431,8 @@ async fn fetch_part(
     mode: FetchMode,
     ahead: bool,
 ) -> Fetched {
-    let deadline = Instant::now() + service.cluster.inner_deadline();
+    let asked = Instant::now();
+    let deadline = asked + service.cluster.inner_deadline();
     let permit = match ahead {
         true => None,
         false => {
@@ -438,12 +445,17 @@ async fn fetch_part(
         }
     };
     let started = Instant::now();
+    let hops = &service.cluster.hops;
+    hops.add(Hop::ClientMemory, started - asked);
     let on_disk = match &service.disk {
         Some(disk) => disk.read(file.id, part.in_file()).await,
         None => None,
     };
     let (data, origin) = match on_disk {
-        Some(data) => (data, Origin::Disk),
+        Some(data) => {
+            hops.add(Hop::ClientDisk, started.elapsed());
+            (data, Origin::Disk)
+        }
         None => fetch_with_retries(service, file, &part, mode, deadline).await?,
     };
     service

@@ -12,6 +12,7 @@ use crate::data::disk::LocalDisk;
 use crate::data::location::{FileLocation, LocationReport};
 use crate::error::ClientError;
 use crate::metrics::disk::DiskStats;
+use crate::read_times::ReadTimes;
 use crate::reading::prefetch::PrefetchProgress;
 use crate::sources::SourceBytes;
 
@@ -45,6 +46,8 @@ pub struct ClientStats {
     pub prefetch: PrefetchProgress,
     /// The local disk tier; all 0 without one.
     pub disk: DiskStats,
+    /// The time that reads spent at each hop.
+    pub times: ReadTimes,
 }
 
 /// The present use of a client's memory, in bytes.
@@ -79,7 +82,11 @@ impl FileSystem {
         let metrics = &cluster.metrics;
         let peers = cluster.peers.as_ref();
         let bypassed_nodes = peers.map(Peers::bypassed_nodes).unwrap_or_default();
+        let mut times = cluster.hops.times();
+        times.waited_us = cluster.accounts.wait_us();
+        times.metadata.store_us += cluster.accounts.stores.metadata_time().as_micros() as u64;
         ClientStats {
+            times,
             read_bytes: metrics.sources(),
             ufs_bytes: metrics.ufs_read_bytes.get(),
             peer_bytes: metrics.peer_read_bytes.get(),

@@ -38,6 +38,11 @@ pub struct ListingPage {
 }
 
 impl ListingPage {
+    /// Returns the time at which the store was asked for the listing.
+    pub(crate) const fn asked_at(&self) -> Instant {
+        self.asked_at
+    }
+
     /// Returns the entries; at least one.
     pub fn entries(&self) -> &[DirEntry] {
         &self.entries

@@ -268,11 +268,17 @@ impl MetadataService {
             )
         };
         let answer = async {
+            let started = Instant::now();
             let response = peers
                 .client
                 .request(peer, &request, deadline.into())
                 .await?;
             peers.report_epoch(response.head.epoch);
+            if matches!(op, NodeOp::Stat | NodeOp::List) {
+                self.cluster
+                    .hops
+                    .add_metadata(started.elapsed(), response.head.effort);
+            }
             response.read_data().await
         };
         let error = match answer.await {

@@ -10,7 +10,7 @@ use crate::cluster::namespace;
 use crate::metadata::cache::PathState;
 use crate::metrics::CacheOutcome;
 use crate::reading::ReadService;
-use crate::sources::SourceBytes;
+use crate::sources::{Origin, OriginBytes};
 
 /// One version of an object, with everything that a response needs.
 #[derive(Debug)]
@@ -37,13 +37,19 @@ impl ReadService {
         let info = self.metadata.cached_object_info(path, &attr);
         let info = info.filter(|info| info.metadata.version == attr.version)?;
         let piece = self.data.layout.piece_at(attr.file_id?, attr.size, 0);
-        let mut counted = SourceBytes::default();
+        let mut counted = OriginBytes::default();
         let content = self.data.memory.read(&piece.id, 0..piece.len)?;
         let data = content.hand_out(&mut counted);
         self.cluster.metrics.count_metadata(CacheOutcome::Hit);
-        self.cluster.metrics.count_read(counted);
+        let snapshot = self.cluster.snapshot();
+        let mount = snapshot.view().mounts.by_id(attr.mount?)?;
+        let account = self
+            .cluster
+            .accounts
+            .of_file(mount.id, path, mount.path.strip(path)?);
+        self.cluster.count_read(&account, counted);
         // Bytes that are read for the first time were fetched ahead, and the next files must follow.
-        if counted.memory < attr.size {
+        if counted.of(Origin::Memory) < attr.size {
             self.note_open(path, attr.size);
         }
         Some(CachedObject { attr, info, data })

@@ -19,8 +19,9 @@ use crate::data::memory::{PieceData, StreamId};
 use crate::data::readahead::{Streams, WindowLimits};
 use crate::error::ClientError;
 use crate::pieces::{PieceSpan, TRANSFER};
+use crate::read_times::Hop;
 use crate::reading::ReadService;
-use crate::sources::{Origin, SourceBytes};
+use crate::sources::{Origin, OriginBytes};
 
 /// Pieces that one read fetches at a time.
 const AT_ONCE: usize = 8;
@@ -103,7 +104,7 @@ impl FileHandle {
         if len > LONGEST_TRY {
             return None;
         }
-        let mut counted = SourceBytes::default();
+        let mut counted = OriginBytes::default();
         let data = match self.read_memory(offset, len, &mut counted) {
             Some(data) => data,
             None => {
@@ -113,14 +114,14 @@ impl FileHandle {
                 data
             }
         };
-        self.service.cluster.metrics.count_read(counted);
+        self.service.cluster.count_read(&self.file.account, counted);
         self.service.note_read(&self.file, offset);
         self.advance_stream(offset, len);
         Some(data)
     }
 
     /// Returns `len` bytes at `offset` if all of them are in the memory tier.
-    fn read_memory(&self, offset: u64, len: u32, counted: &mut SourceBytes) -> Option<Bytes> {
+    fn read_memory(&self, offset: u64, len: u32, counted: &mut OriginBytes) -> Option<Bytes> {
         let mut spans = self.plan(offset, len);
         let first = self.in_memory(spans.next()?)?;
         Some(match spans.next() {
@@ -184,16 +185,34 @@ impl FileHandle {
         len: u32,
         mode: FetchMode,
     ) -> Result<Bytes, ClientError> {
-        let deadline = Instant::now() + self.service.cluster.config.deadline;
+        let started = Instant::now();
+        let read = self.read_until(offset, len, mode, started).await;
+        self.file.account.count_wait(started.elapsed());
+        read
+    }
+
+    /// Returns the bytes of a read that `started` then, or fails at the client's deadline.
+    async fn read_until(
+        &self,
+        offset: u64,
+        len: u32,
+        mode: FetchMode,
+        started: Instant,
+    ) -> Result<Bytes, ClientError> {
+        let deadline = started + self.service.cluster.config.deadline;
         let mut spans = self.plan(offset, len);
-        let mut counted = SourceBytes::default();
+        let mut counted = OriginBytes::default();
         let first = spans.next();
         if let Some(span) = first
             && !self.service.data.memory.holds_any(&span.piece.id)
             && let Some(data) = self.read_disk(offset, len).await
         {
+            self.service
+                .cluster
+                .hops
+                .add(Hop::ClientDisk, started.elapsed());
             counted.add(Origin::Disk, data.len() as u64);
-            self.service.cluster.metrics.count_read(counted);
+            self.service.cluster.count_read(&self.file.account, counted);
             return Ok(data);
         }
         let second = spans.next();
@@ -215,7 +234,7 @@ impl FileHandle {
                 gathered.await?
             }
         };
-        self.service.cluster.metrics.count_read(counted);
+        self.service.cluster.count_read(&self.file.account, counted);
         Ok(data)
     }
 
@@ -227,7 +246,7 @@ impl FileHandle {
         total: usize,
         mode: FetchMode,
         deadline: Instant,
-        counted: &mut SourceBytes,
+        counted: &mut OriginBytes,
     ) -> Result<Bytes, ClientError> {
         let fetch = |span: PieceSpan| {
             let (service, file) = (Arc::clone(&self.service), Arc::clone(&self.file));

@@ -175,6 +175,7 @@ impl ReadService {
         let store = self.cluster.snapshot().store(mount);
         let pace = store.map(|store| Arc::clone(&store.pace));
         Ok(OpenFile {
+            account: self.cluster.accounts.of_file(mount, path, &below),
             path: path.to_owned(),
             pace: pace.unwrap_or_default(),
             ufs,

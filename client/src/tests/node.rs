@@ -88,6 +88,7 @@ impl BlockService for Shared {
             | NodeOp::Watch
             | NodeOp::Local
             | NodeOp::Put
+            | NodeOp::Manage
             | NodeOp::Store => reply.fail(ErrorKind::Unsupported, "not here").await,
         }
     }

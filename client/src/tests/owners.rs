@@ -145,6 +145,11 @@ impl RealNode {
             peek_misses: PeekMisses::default(),
             heat: Heat::default(),
             quotas: Arc::default(),
+            pins: Default::default(),
+            // No test here stores a list.
+            lists: millpond_cache_node::jobs::ListStore::new("/nonexistent".as_ref()),
+            usage: Default::default(),
+            stalls: Default::default(),
             stores: CallServer::default(),
             metrics,
         };

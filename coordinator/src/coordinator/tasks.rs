@@ -7,6 +7,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 
+use super::job_scheduler::schedule_jobs;
 use super::startup::use_authority;
 use crate::authority::Authority;
 use crate::engine::ClusterOp;
@@ -37,13 +38,14 @@ const REPORT_LEADERLESS_AFTER: Duration = Duration::from_secs(10);
 /// Serves nodes, clients and other coordinators on the connections of `incoming`.
 pub(super) async fn serve_calls(context: Arc<CoordinatorContext>, incoming: IncomingConnections) {
     let stop = context.stop.clone();
-    let service = ControlService::new(Arc::clone(&context)).into_server();
+    let service = ControlService::new(Arc::clone(&context));
     let served = Server::builder()
         .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
         // A host that loses its power closes no connection. Only the pings show that it is gone.
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))
-        .add_service(service)
+        .add_service(service.clone().into_server())
+        .add_service(service.into_cache_server())
         .add_service(GroupService::new_server(Arc::clone(&context)))
         .serve_with_incoming_shutdown(incoming, stop.cancelled())
         .await;
@@ -64,6 +66,7 @@ pub(super) fn start_cluster_tasks(
     tasks.spawn(declare_dead_nodes(Arc::clone(context), death_timeout));
     tasks.spawn(end_expired_leases(Arc::clone(context)));
     tasks.spawn(announce_address(Arc::clone(context)));
+    tasks.spawn(schedule_jobs(Arc::clone(context)));
 }
 
 /// Follows the certificate authority in the replicated state, which an operator may replace: signs certificates with

@@ -9,9 +9,10 @@ use millpond_proto::{BlockSize, ClusterId, LockCall, MountPath, NodeId};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::audit::CommandOrigin;
+use super::jobs::JobOp;
 
 /// Latest format of commands and snapshots that this release reads and writes.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 /// Environment variable that makes a debug build behave like the next release: its format is one higher, and
 /// `UpdateMount` needs that format. A test upgrades a running group with it (`bench/tests/bench/upgrade.rs`). Release
@@ -216,6 +217,8 @@ pub enum ClusterOp {
         /// The session.
         session: u64,
     },
+    /// Changes the cache jobs.
+    Job(JobOp),
     /// Adds a mount.
     AddMount(NewMount),
     /// Changes the options of a mount.
@@ -235,6 +238,7 @@ impl ClusterOp {
             Self::Batch(all) => all.iter().map(Self::first_format).max().unwrap_or(1),
             // The upgrade test takes this command for one that the next release adds.
             Self::UpdateMount(_) if simulates_next_release() => FORMAT + 1,
+            Self::Job(_) => 3,
             Self::DiskSecret(_) => 2,
             Self::CreateToken(token) if token.role == TokenRole::S3 => 2,
             _ => 1,

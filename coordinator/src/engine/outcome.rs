@@ -1,5 +1,6 @@
 //! The result of a command: an answer or a refusal, and its effects.
 
+use millpond_proto::job::Job;
 use millpond_proto::mount::MountTableError;
 use millpond_proto::{ClusterId, Epoch, ErrorKind, LockAnswer, MemberState, Mount, NodeId};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,8 @@ pub enum CommandAnswer {
     Mount(Mount),
     /// The answers to lock calls, in the order of the calls.
     Locks(Vec<LockAnswer>),
+    /// The job after the change.
+    Job(Box<Job>),
 }
 
 /// An event that follows from a command.
@@ -221,6 +224,14 @@ pub enum CommandRefused {
         /// The message of the mount table.
         message: String,
     },
+    /// The table of jobs refuses the change.
+    #[error("{message}")]
+    Job {
+        /// The kind of the error.
+        kind: ErrorKind,
+        /// The cause and the remedy.
+        message: String,
+    },
     /// An option to be removed is not set.
     #[error("cannot unset option {option:?} of the mount at {path}: it is not set")]
     OptionNotSet {
@@ -250,7 +261,7 @@ impl CommandRefused {
             Self::BadToken => ErrorKind::Denied,
             Self::NoSuchToken { .. } | Self::NoSuchNode { .. } => ErrorKind::NotFound,
             Self::Full { .. } | Self::TooManyTokens | Self::TooManyLockClients => ErrorKind::Busy,
-            Self::Mount { kind, .. } => *kind,
+            Self::Mount { kind, .. } | Self::Job { kind, .. } => *kind,
         }
     }
 }

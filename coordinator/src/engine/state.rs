@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::audit::AuditTrail;
 use super::command::{ClusterCommand, ClusterOp, SecretText, known_format};
+use super::jobs::JobTable;
 use super::locks::LockRegistry;
 use super::operator_settings::OperatorSettings;
 use super::outcome::{AppliedCommand, CommandAnswer, CommandRefused, Effect};
@@ -48,6 +49,8 @@ pub struct ClusterState {
     pub(super) had_access_key: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     disk_secret: Option<SecretText>,
+    #[serde(default, skip_serializing_if = "JobTable::is_unused")]
+    pub(super) jobs: JobTable,
 }
 
 /// The properties of a cluster that are fixed at its first start.
@@ -91,6 +94,7 @@ impl Default for ClusterState {
             audit: AuditTrail::new(),
             had_access_key: false,
             disk_secret: None,
+            jobs: JobTable::default(),
         }
     }
 }
@@ -221,10 +225,16 @@ impl ClusterState {
                 self.close_locks(*session, effects);
                 Ok(CommandAnswer::Done)
             }
+            ClusterOp::Job(op) => self.change_jobs(op, effects),
             ClusterOp::AddMount(mount) => self.add_mount(mount, effects),
             ClusterOp::UpdateMount(change) => self.update_mount(change, effects),
             ClusterOp::RemoveMount { path } => self.remove_mount(path, effects),
         }
+    }
+
+    /// Returns the latest format among the commands that were applied.
+    pub const fn format(&self) -> u32 {
+        self.format
     }
 
     /// Returns the cluster's id and block size.

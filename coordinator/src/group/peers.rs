@@ -8,6 +8,7 @@ use arc_swap::ArcSwapOption;
 use millpond_net::NetError;
 use millpond_net::ca::ClusterCa;
 use millpond_net::tls::{self, PeerRole};
+use millpond_proto::wire::pb::cache_client::CacheClient;
 use millpond_proto::wire::pb::control_client::ControlClient;
 use millpond_proto::wire::pb::group_client::GroupClient;
 use millpond_proto::wire::{pb, status};
@@ -128,6 +129,14 @@ impl CoordinatorPeers {
         Ok(client.max_decoding_message_size(MAX_MESSAGE))
     }
 
+    /// Returns a client for the `Cache` service of the coordinator at `addr`.
+    ///
+    /// # Errors
+    /// [`PeerError::Address`] when `addr` is not valid.
+    pub fn cache_client(&self, addr: &str) -> Result<CacheClient<Channel>, PeerError> {
+        Ok(CacheClient::new(self.channel(addr)?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
     /// Returns a client for the `Group` service of the coordinator at `addr`.
     fn group_client(&self, addr: &str) -> Result<GroupClient<Channel>, PeerError> {
         let client = GroupClient::new(self.channel(addr)?);
@@ -142,6 +151,11 @@ impl CoordinatorPeers {
         // applying all later ones, and the log cannot take the entry back.
         let formats = self.formats.lock();
         formats.get(&id).is_some_and(|known| *known >= format)
+    }
+
+    /// Records the latest formats of commands that coordinators read, by their ids.
+    pub fn record_formats(&self, formats: impl IntoIterator<Item = (u64, u32)>) {
+        self.formats.lock().extend(formats);
     }
 
     /// Asks the coordinator at `addr` to stand for election until it leads.
@@ -197,7 +211,18 @@ impl RaftTransport for CoordinatorPeers {
         body: Vec<u8>,
         limit: Duration,
     ) -> Result<Vec<u8>, PeerError> {
+        // The next leader needs them, and may never hear from a coordinator that has died by then.
+        let formats = match kind {
+            pb::ConsensusKind::Append => self
+                .formats
+                .lock()
+                .iter()
+                .map(|(id, format)| (*id, *format))
+                .collect(),
+            _ => std::collections::BTreeMap::new(),
+        };
         let request = pb::ConsensusRequest {
+            formats,
             target,
             kind: kind.into(),
             body,

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use super::RaftTypes;
 use super::db::{DbError, LogDatabase, META, from_json, to_json};
+use crate::engine::jobs::JobTable;
 use crate::engine::tokens::TokenRecord;
 use crate::engine::{
     AppliedCommand, AuditTrail, ClusterState, Effect, LockRegistry, RequestedWeights, SecretText,
@@ -55,6 +56,10 @@ pub struct PublishedState {
     pub requested_weights: Arc<RequestedWeights>,
     /// The addresses of all coordinators.
     pub coordinators: Arc<[String]>,
+    /// The cache jobs and pins.
+    pub jobs: Arc<JobTable>,
+    /// The latest format among the commands that made the state.
+    pub format: u32,
 }
 
 impl PublishedState {
@@ -67,6 +72,8 @@ impl PublishedState {
         let coordinators = membership.nodes().map(|(_, node)| node.addr.clone());
         Self {
             coordinators: coordinators.collect(),
+            jobs: Arc::new(state.jobs().clone()),
+            format: state.format(),
             view: state.view().map(Arc::new),
             ca_pem: state.ca_pem().map(Arc::from),
             had_access_key: state.had_access_key(),

@@ -16,11 +16,14 @@ use crate::engine::{
     AppliedCommand, ClusterCommand, ClusterOp, CommandAnswer, CommandOrigin, CommandRefused, Effect,
 };
 use crate::group::CoordinatorPeers;
+use crate::job_board::JobBoard;
 use crate::liveness::NodeLiveness;
 use crate::lock_leases::LockLeases;
+use crate::measurements::Measurements;
 use crate::metrics::CoordinatorMetrics;
 use crate::raft::{Consensus, GroupMember};
 use crate::store_trials::StoreTrials;
+use crate::usage_ledger::UsageLedger;
 
 /// The parts of a running coordinator that its calls and background tasks share.
 #[derive(Debug)]
@@ -37,6 +40,12 @@ pub struct CoordinatorContext {
     pub leases: Mutex<LockLeases>,
     /// Requests to cache nodes to try a store.
     pub trials: StoreTrials,
+    /// The progress of running jobs.
+    pub job_board: Mutex<JobBoard>,
+    /// Requests to cache nodes to measure the cached part of a path.
+    pub measurements: Measurements,
+    /// The sums of the usage reports.
+    pub usage: Arc<Mutex<UsageLedger>>,
     /// The latest change of the view, encoded for watchers.
     pub last_view_change: LatestViewChange,
     /// The capacity of the first node that joined while there was no other. Nodes that join at the same time get their
@@ -91,8 +100,10 @@ impl CoordinatorContext {
     /// Checks that all coordinators of the group can read a command of `format`. One that cannot read an entry of the
     /// log can apply no later one either.
     fn check_understood(&self, format: u32) -> Result<(), ProposalError> {
-        // Every release reads format 1. A coordinator that does not lead gets a clearer error from the consensus.
-        if format == 1 || !self.consensus.is_leader() {
+        // A format that the log has already is no new hurdle. A coordinator that does not lead gets a clearer error from the
+        // consensus.
+        let in_log = self.consensus.published().borrow().format.max(1);
+        if format <= in_log || !self.consensus.is_leader() {
             return Ok(());
         }
         let own = self.consensus.id();

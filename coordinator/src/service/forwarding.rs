@@ -66,6 +66,11 @@ impl RemoteLeader {
         self
     }
 
+    /// Returns the leader's address.
+    pub(super) fn addr(&self) -> &str {
+        &self.addr
+    }
+
     /// Forwards `request` to the leader, and returns its answer.
     pub(super) async fn forward<Q, A, F>(
         self,

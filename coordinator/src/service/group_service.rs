@@ -64,6 +64,13 @@ impl Group for GroupService {
             );
             return Err(grpc_status(ErrorKind::Unavailable, message));
         }
+        let of_others = request
+            .formats
+            .iter()
+            .filter(|(id, _)| **id != consensus.id());
+        self.context
+            .peers
+            .record_formats(of_others.map(|(id, format)| (*id, *format)));
         let body = consensus.receive(request.kind(), &request.body).await;
         match body {
             Ok(body) => Ok(Response::new(pb::ConsensusResponse {

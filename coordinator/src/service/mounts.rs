@@ -93,9 +93,12 @@ impl ControlService {
     async fn propose_mount_change(&self, change: ClusterCommand) -> Result<Mount, CallFailure> {
         match self.context.propose(change).await? {
             CommandAnswer::Mount(mount) => Ok(mount),
-            CommandAnswer::Done | CommandAnswer::Joined(_) | CommandAnswer::Locks(_) => Err(
-                CallFailure::internal("a mount command was answered with something else"),
-            ),
+            CommandAnswer::Done
+            | CommandAnswer::Joined(_)
+            | CommandAnswer::Locks(_)
+            | CommandAnswer::Job(_) => Err(CallFailure::internal(
+                "a mount command was answered with something else",
+            )),
         }
     }
 

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::audit::audited;
 use super::failure::CallFailure;
+use super::rights::now_ms;
 use super::{ControlService, validation};
 use crate::engine::members::{check_incarnation, not_live_refusal};
 use crate::engine::{ClusterOp, CommandAnswer, CommandRefused, is_live};
@@ -92,6 +93,9 @@ impl ControlService {
             let mut liveness = self.context.liveness.lock();
             liveness.record_heartbeat(node, incarnation, stats, now);
             liveness.record_release(node, &request.release);
+            if request.clock_ms > 0 {
+                liveness.record_clock(node, request.clock_ms.wrapping_sub(now_ms()) as i64);
+            }
             member.state == MemberState::Joining && !liveness.rejoin_delay(node, now).is_zero()
         };
         let mut version = view.version;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use millpond_net::control::JoinToken;
 use millpond_net::tls::{PeerIdentity, PeerRole};
+use millpond_proto::clock::unix_ms;
 use millpond_proto::{ErrorKind, NodeId};
 use ring::digest::{SHA256, digest};
 use tonic::Request;
@@ -40,7 +41,7 @@ pub(super) enum Right {
     Lock,
     /// To list file locks and their clients.
     SeeLocks,
-    /// To list tokens and the audit.
+    /// To list tokens, jobs, usage and the audit.
     Inspect,
     /// To change the cluster.
     Change,
@@ -111,6 +112,12 @@ impl ControlService {
                 Err(denied(format!("{who} may not {what}: {remedy}")))
             }
         }
+    }
+
+    /// Reports whether the sender of `request` may see jobs and usage, and whether it may change the cluster.
+    pub(crate) fn may_inspect_and_change<T>(&self, request: &Request<T>) -> (bool, bool) {
+        let may = |right| self.authorize(request, right).is_ok();
+        (may(Right::Inspect), may(Right::Change))
     }
 
     /// Checks the right of a caller without TLS: users of this host who need no token have every right, others only
@@ -301,6 +308,5 @@ pub(super) fn sha256(text: &str) -> String {
 
 /// Returns the Unix time in milliseconds.
 pub(super) fn now_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
+    unix_ms(std::time::SystemTime::now())
 }

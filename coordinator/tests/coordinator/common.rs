@@ -42,6 +42,7 @@ pub(crate) fn join(dir: u8, incarnation: u64) -> pb::JoinRequest {
 /// Returns a heartbeat with statistics.
 pub(crate) fn heartbeat(node: u64, incarnation: u64) -> pb::HeartbeatRequest {
     pb::HeartbeatRequest {
+        clock_ms: 0,
         node_id: node,
         incarnation,
         stats: Some(pb::NodeStats {

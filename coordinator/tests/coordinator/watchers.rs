@@ -42,6 +42,7 @@ async fn join_node(mut client: Client, number: usize, csr_pem: String) {
     };
     let joined = client.join(join).await.unwrap().into_inner();
     let beat = pb::HeartbeatRequest {
+        clock_ms: 0,
         node_id: joined.node_id,
         incarnation: 1,
         ..pb::HeartbeatRequest::default()

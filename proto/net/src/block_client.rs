@@ -7,6 +7,7 @@
 mod breaker;
 mod liveness;
 mod local;
+mod manage;
 mod peer;
 mod put;
 mod response;
@@ -188,11 +189,16 @@ impl BlockClient {
     ) -> Result<Response, NetError> {
         let shared = &self.shared;
         let state = shared.peer(peer);
+        let started = Instant::now();
         if let Some(local) = state.answer_locally(shared, request, deadline).await {
             return Ok(local);
         }
         // Whatever the socket cannot answer goes over the network, so that callers see no difference.
-        let result = state.request(shared, request, deadline).await;
+        let local_wait = started.elapsed();
+        let mut result = state.request(shared, request, deadline).await;
+        if let Ok(response) = &mut result {
+            response.local_wait = local_wait;
+        }
         if let Err(error) = &result {
             shared
                 .metrics

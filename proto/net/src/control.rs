@@ -10,6 +10,7 @@ mod client;
 mod routing;
 mod token;
 mod types;
+mod usage_reporter;
 mod view_file;
 mod watch;
 
@@ -23,4 +24,5 @@ pub use types::{
     JoinRequest, LockInfo, MountChecks, MountResult, NodeStatus, NodeUpdate, StoreTrial, TokenInfo,
     TokenRequest,
 };
+pub use usage_reporter::{UsageReporter, UsageTotals};
 pub use watch::{ViewWatch, WatchConfig};

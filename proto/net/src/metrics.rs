@@ -388,6 +388,8 @@ label_enum! {
         Put = "put",
         /// A call of a store on behalf of a client.
         Store = "store",
+        /// A call that inspects or changes the cache.
+        Manage = "manage",
     }
 }
 
@@ -405,6 +407,7 @@ impl From<NodeOp> for OpLabel {
             NodeOp::Local => Self::Local,
             NodeOp::Put => Self::Put,
             NodeOp::Store => Self::Store,
+            NodeOp::Manage => Self::Manage,
         }
     }
 }

@@ -68,6 +68,19 @@ impl AdminServer {
         registry: Arc<Mutex<Registry>>,
         ready: Readiness,
     ) -> BoxFuture<'static, Result<Self, ProcessError>> {
+        Self::start_with(addr, registry, ready, Router::new())
+    }
+
+    /// Does the same as [`start`](Self::start), and serves `routes`, too. They can ask for the caller's address.
+    ///
+    /// # Errors
+    /// [`ProcessError::Listen`] if the address cannot be used.
+    pub fn start_with(
+        addr: SocketAddr,
+        registry: Arc<Mutex<Registry>>,
+        ready: Readiness,
+        routes: Router,
+    ) -> BoxFuture<'static, Result<Self, ProcessError>> {
         Box::pin(async move {
             let failed = |source| ProcessError::Listen {
                 addr: addr.to_string(),
@@ -81,7 +94,12 @@ impl AdminServer {
             let stop = CancellationToken::new();
             let stopped = stop.clone().cancelled_owned();
             let task = TaskTracker::new().spawn(async move {
-                let serve = axum::serve(listener, router(registry, ready));
+                let serve = axum::serve(
+                    listener,
+                    router(registry, ready)
+                        .merge(routes)
+                        .into_make_service_with_connect_info::<SocketAddr>(),
+                );
                 if let Err(error) = serve.with_graceful_shutdown(stopped).await {
                     tracing::error!(%error, "admin endpoint failed");
                 }

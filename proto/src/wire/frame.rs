@@ -9,11 +9,12 @@
 //!           3  op u8                        3  status u8 (0 = ok, else wire::status code)
 //!           4  flags u16                    4  tier u8
 //!           6  body length u16              5  number of owners that serve the block u8
-//!                                           6  reserved u16
+//!                                           6  flags u8: 1 = the request started a fill
+//!                                           7  percent of a fill's time spent at limits u8
 //!           8  epoch u64                    8  epoch u64
 //!          16  file id, 16 bytes           16  data length u32
 //!          32  block index u64             20  trailer length u32
-//!          40  offset u32                  24  reserved u64
+//!          40  offset u32                  24  time at the node, its stall: 2 u32 of µs
 //!          44  length u32                  32  data, then trailer
 //!          48  file size u64
 //!          56  deadline in ms u32
@@ -102,6 +103,8 @@ pub enum NodeOp {
     Put,
     /// Makes the node call a store on behalf of a client without credentials.
     Store,
+    /// Inspects or changes the node's cache, see [`manage`](mod@super::manage).
+    Manage,
 }
 
 /// The place from which the answering node took the data.
@@ -223,6 +226,21 @@ pub struct ResponseHead {
     // Checksums come after the data because a node that fills a block sends bytes as they arrive, before it can know
     // their checksums.
     pub trailer_len: u32,
+    /// The node's account of the request. All 0 from releases that give none.
+    pub effort: NodeEffort,
+}
+
+/// A node's account of one request, from which clients tell where reads spend their time.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct NodeEffort {
+    /// Microseconds from the arrival of the request to the head of the response.
+    pub busy_us: u32,
+    /// Microseconds for which the node's process got no processor just before it took the request.
+    pub stalled_us: u32,
+    /// For data from the store: the share of the store's recent time that calls waited for Millpond's own limits.
+    pub limited_percent: u8,
+    /// True if this request made the node read the block from the store.
+    pub started_fill: bool,
 }
 
 /// The error for a frame that cannot be decoded or encoded.
@@ -364,6 +382,10 @@ impl ResponseHead {
         };
         out[4] = self.tier.code();
         out[5] = self.owners;
+        out[6] = self.effort.started_fill.into();
+        out[7] = self.effort.limited_percent;
+        out[24..28].copy_from_slice(&self.effort.busy_us.to_le_bytes());
+        out[28..32].copy_from_slice(&self.effort.stalled_us.to_le_bytes());
         out[8..16].copy_from_slice(&self.epoch.0.to_le_bytes());
         out[16..20].copy_from_slice(&self.data_len.to_le_bytes());
         out[20..24].copy_from_slice(&self.trailer_len.to_le_bytes());
@@ -391,6 +413,12 @@ impl ResponseHead {
             epoch: Epoch(fields.u64(8)),
             data_len: fields.u32(16),
             trailer_len,
+            effort: NodeEffort {
+                busy_us: fields.u32(24),
+                stalled_us: fields.u32(28),
+                limited_percent: bytes[7].min(100),
+                started_fill: bytes[6] & 1 != 0,
+            },
         })
     }
 }
@@ -399,7 +427,9 @@ impl NodeOp {
     /// Reports whether the request's body is a [`PathQuery`] instead of a [`BlockSource`].
     pub const fn is_about_paths(self) -> bool {
         match self {
-            Self::Stat | Self::List | Self::Forget | Self::Watch | Self::Store => true,
+            Self::Stat | Self::List | Self::Forget | Self::Watch | Self::Store | Self::Manage => {
+                true
+            }
             Self::Read | Self::Peek | Self::Probe | Self::Stats | Self::Local | Self::Put => false,
         }
     }
@@ -420,6 +450,7 @@ impl NodeOp {
             Self::Local => 9,
             Self::Put => 10,
             Self::Store => 11,
+            Self::Manage => 12,
         }
     }
 
@@ -437,6 +468,7 @@ impl NodeOp {
             9 => Ok(Self::Local),
             10 => Ok(Self::Put),
             11 => Ok(Self::Store),
+            12 => Ok(Self::Manage),
             _ => Err(FrameError::Field("op")),
         }
     }
@@ -603,6 +635,12 @@ mod tests {
                 epoch: Epoch(u64::MAX),
                 data_len: 1 << 26,
                 trailer_len: MAX_TRAILER_LEN,
+                effort: NodeEffort {
+                    busy_us: 1,
+                    stalled_us: 2,
+                    limited_percent: 3,
+                    started_fill: true,
+                },
             };
             assert_eq!(ResponseHead::decode(&head.encode()), Ok(head));
         }
@@ -617,6 +655,7 @@ mod tests {
             epoch: Epoch(0),
             data_len: 0,
             trailer_len: 0,
+            effort: NodeEffort::default(),
         };
         let mut bytes = head.encode();
         bytes[2] = 9;

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::frame::FrameError;
+use super::manage::CacheCall;
 use crate::change::PathChange;
 use crate::id::{BlockId, FileId, MountId};
 use crate::special::SpecialFile;
@@ -69,6 +70,8 @@ pub enum PathQuery {
         /// The call, encoded by `millpond-ufs`.
         call: Vec<u8>,
     },
+    /// Inspects or changes the node's cache.
+    Manage(CacheCall),
 }
 
 /// A path in the store behind a mount.

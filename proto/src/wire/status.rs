@@ -36,6 +36,21 @@ pub const fn from_grpc(code: Code) -> ErrorKind {
     }
 }
 
+/// Returns the HTTP status with which the REST API reports `kind`.
+pub const fn to_http(kind: ErrorKind) -> u16 {
+    match kind {
+        ErrorKind::Invalid => 400,
+        ErrorKind::Denied => 403,
+        ErrorKind::NotFound => 404,
+        ErrorKind::Stale => 409,
+        ErrorKind::Busy => 429,
+        ErrorKind::Corrupt | ErrorKind::Internal => 500,
+        ErrorKind::Unsupported => 501,
+        ErrorKind::Unavailable => 503,
+        ErrorKind::Timeout => 504,
+    }
+}
+
 /// Returns a gRPC status for `kind` with `message`.
 pub fn grpc_status(kind: ErrorKind, message: impl Into<String>) -> Status {
     Status::new(to_grpc(kind), message)

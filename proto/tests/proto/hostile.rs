@@ -221,6 +221,7 @@ fn requests() -> impl Strategy<Value = NodeRequest> {
                 PathQuery::Forget { .. } => NodeOp::Forget,
                 PathQuery::Watch { .. } => NodeOp::Watch,
                 PathQuery::Store { .. } => NodeOp::Store,
+                PathQuery::Manage(_) => NodeOp::Manage,
             };
             (op, None, Some(query))
         }),
@@ -320,6 +321,7 @@ fn messages() -> impl Strategy<Value = Vec<u8>> {
             },
             tier: Tier::Disk,
             owners: 1,
+            effort: Default::default(),
             epoch: Epoch(epoch),
             data_len,
             trailer_len: u32::from(trailer % 4096),

@@ -294,19 +294,20 @@ impl AdmittedRead {
 }
 
 /// Counts one waiting call in the metrics, as long as it lives.
-struct WaitingCall<'a>(&'a UfsMetrics);
+struct WaitingCall<'a>(&'a UfsMetrics, Instant);
 
 impl<'a> WaitingCall<'a> {
     /// Counts a call that begins to wait.
     fn begin(metrics: &'a UfsMetrics) -> Self {
         metrics.waiting_changed(1);
-        Self(metrics)
+        Self(metrics, Instant::now())
     }
 }
 
 impl Drop for WaitingCall<'_> {
     fn drop(&mut self) {
         self.0.waiting_changed(-1);
+        self.0.store.count_wait(self.1.elapsed());
     }
 }
 

@@ -103,6 +103,41 @@ pub(super) const COMMON: &[OptionSpec] = &[
         "Most bytes of the mount that all cache nodes keep together, such as 500GiB or 2TB.",
     ),
     plain(
+        "cache_idle",
+        "no limit",
+        "Time after which cache nodes drop the unpinned blocks of a file that nobody has read, such as 12h or 7d.",
+    ),
+    plain(
+        "load_schedule",
+        "none",
+        "Loads the mount at once, and again after an interval such as 6h, or daily at a time in UTC such as 02:30.",
+    ),
+    plain(
+        "load_path",
+        "the whole mount",
+        "Directory below the mount that `load_schedule` loads.",
+    ),
+    plain(
+        "price_per_1000_reads",
+        "none",
+        "Price of 1,000 requests that read, such as 0.0004.",
+    ),
+    plain(
+        "price_per_1000_lists",
+        "none",
+        "Price of 1,000 requests that list or look up names, such as 0.005.",
+    ),
+    plain(
+        "price_per_1000_writes",
+        "none",
+        "Price of 1,000 requests that write, such as 0.005.",
+    ),
+    plain(
+        "price_per_gb",
+        "none",
+        "Price of 10^9 bytes that are read from the store, such as 0.09.",
+    ),
+    plain(
         "nodes_only",
         "false",
         "Gives the credentials to the cache nodes alone, through which clients then reach the \

@@ -13,6 +13,7 @@ use tracing::{debug, warn};
 
 use crate::admission::{Admission, RefusalReason};
 use crate::block::{Block, Hit, has_expired};
+use crate::policy::Policy;
 use crate::stats::{AtomicCounter, DiskCounters};
 
 use super::DiskConfig;
@@ -276,6 +277,41 @@ impl BlockDir {
     fn next_tmp_path(&self) -> PathBuf {
         let number = self.next_tmp_number.fetch_add(1, Ordering::Relaxed);
         self.layout.tmp_path(number)
+    }
+
+    /// Gives a complete block another policy, in the index and in its file. Returns false if the directory lacks the block,
+    /// or it has that policy.
+    pub(super) fn set_policy(&self, id: &BlockId, policy: Policy) -> bool {
+        let _operation = self.monitor.start(DiskAccess::Write);
+        let _names = self.names.lock();
+        let Some(old) = self.index.get_ready(id).filter(|old| old.policy != policy) else {
+            return false;
+        };
+        // The file passes to a new entry. Reads that hold the old one still succeed.
+        self.index.remove(id);
+        old.mark_gone();
+        let with_policy = |policy| {
+            Arc::new(BlockEntry::new(
+                old.len,
+                old.size,
+                policy,
+                old.expires_at,
+                BlockFileState::Ready,
+            ))
+        };
+        // Held blocks may leave no room. The block is then treated like any other instead of being lost.
+        for policy in [policy, Policy::ScanResistant] {
+            let (inserted, evicted) = self.index.insert(*id, &with_policy(policy));
+            self.remove_evicted(evicted);
+            if inserted {
+                let mode = format::file_mode(policy, old.expires_at);
+                if let Err(error) = self.files.set_mode(&self.layout.block_path(id), mode) {
+                    debug!(block = %id, %error, "the block's new policy will not survive a restart");
+                }
+                break;
+            }
+        }
+        true
     }
 
     /// Removes a block on request.

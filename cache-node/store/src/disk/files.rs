@@ -92,6 +92,12 @@ impl DiskFiles {
         fs::rename(from, to)
     }
 
+    /// Sets the permission bits of a file.
+    pub(super) fn set_mode(&self, path: &Path, mode: u32) -> io::Result<()> {
+        self.before(FileOp::Write, path)?;
+        fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode))
+    }
+
     /// Removes a file.
     pub(super) fn remove(&self, path: &Path) -> io::Result<()> {
         self.before(FileOp::Remove, path)?;

@@ -84,7 +84,7 @@ pub(super) fn create(
     block: &Block,
     fill: impl FnOnce(&mut OpenBlockFile<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut file = files.create(path, file_mode(block))?;
+    let mut file = files.create(path, file_mode(block.policy, block.expires_at))?;
     fill(&mut file)?;
     match block.expires_at {
         // With the mount option `relatime` the kernel does not change an access time that lies in the future.
@@ -95,13 +95,13 @@ pub(super) fn create(
 
 /// Returns the permission bits that record the block's policy, and whether it expires. With them a scan need not open
 /// the file.
-const fn file_mode(block: &Block) -> u32 {
-    let policy = match block.policy {
+pub(super) const fn file_mode(policy: Policy, expires_at: Option<SystemTime>) -> u32 {
+    let policy = match policy {
         Policy::ScanResistant => 0o600,
         Policy::Hold => 0o400,
         Policy::Pin => PINNED_MODE,
     };
-    match block.expires_at {
+    match expires_at {
         Some(_) => policy | EXPIRING_BIT,
         None => policy,
     }

@@ -149,6 +149,11 @@ impl BlockIndex {
         self.held.lock().blocks.peek(id).is_some() || self.cache.contains(id)
     }
 
+    /// Reports whether the block is pinned. Does not count as a use.
+    pub(super) fn is_pinned(&self, id: &BlockId) -> bool {
+        self.held.lock().blocks.is_pinned(id)
+    }
+
     /// Adds a block that has no entry yet, and evicts others if necessary. Returns `false` if the block was not added,
     /// because held blocks leave no room for it. Also returns the evicted entries, whose files the caller must remove.
     pub(super) fn insert(&self, id: BlockId, entry: &Arc<BlockEntry>) -> (bool, EvictedBlocks) {

@@ -1,18 +1,21 @@
-//! The `millpond fs du` command.
+//! The command `millpond du`, which is also `millpond fs du`.
 
+mod cached;
+
+use crate::output::printable;
 use futures::TryStreamExt;
 use millpond_client::FileSystem;
 use serde::Serialize;
 
-use super::entry::printable;
 use super::glob;
 use super::walk::walk;
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::{self, PrintArgs, human};
 
-/// Sum up file sizes below a path, for each directory
+/// Sum up file sizes below a path, or show how much of it is cached
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
+  millpond du --cached /data/train
   millpond fs du /data
   millpond fs du -s --bytes /data/train
   millpond fs du / --uri s3://bucket/prefix -o json")]
@@ -20,6 +23,9 @@ pub(crate) struct DuArgs {
     /// Directories and files
     #[arg(default_value = "/", value_name = "PATH")]
     paths: Vec<String>,
+    /// Show how much of each PATH the cache nodes have, by tier and node; PATH may be on a mount of this host
+    #[arg(long, conflicts_with_all = ["uri", "options"])]
+    cached: bool,
     /// Print only the total of each PATH
     #[arg(short, long)]
     summarize: bool,
@@ -42,7 +48,10 @@ struct DirectoryUsage {
 }
 
 /// Runs `millpond fs du`.
-pub(super) async fn run(args: DuArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: DuArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    if args.cached {
+        return cached::run(&args.paths, cluster, args.bytes, args.output).await;
+    }
     let (session, paths) = glob::open_matching(&args.target, cluster, &args.paths).await?;
     let usage = async {
         let mut usage = Vec::new();

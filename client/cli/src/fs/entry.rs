@@ -1,5 +1,6 @@
 //! The output format of files and directories.
 
+use crate::output::printable;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use millpond_client::{Attr, FileKind};
@@ -82,19 +83,6 @@ pub(super) fn format_time(time: SystemTime) -> Option<String> {
     // `humantime` panics on such times.
     time.duration_since(UNIX_EPOCH).ok()?;
     Some(humantime::format_rfc3339_seconds(time).to_string())
-}
-
-/// Escapes control characters.
-pub(super) fn printable(name: &str) -> String {
-    // A name from a store could otherwise move the cursor of a terminal, or send commands to it.
-    let mut text = String::with_capacity(name.len());
-    for c in name.chars() {
-        match c.is_control() {
-            true => text.extend(c.escape_default()),
-            false => text.push(c),
-        }
-    }
-    text
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The `millpond fs find` command.
 
+use crate::output::printable;
 use std::str::FromStr;
 
 use clap::ValueEnum;
@@ -9,7 +10,7 @@ use millpond_process::config::BadSize;
 use millpond_process::{Size, UsageError};
 use millpond_proto::SpecialFile;
 
-use super::entry::{FileRow, printable};
+use super::entry::FileRow;
 use super::glob;
 use super::walk::walk;
 use crate::connect::{ClusterArgs, StoreUriArgs};

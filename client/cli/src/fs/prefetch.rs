@@ -10,15 +10,14 @@ mod by_nodes;
 mod progress;
 mod through_mount;
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use millpond_process::UsageError;
-use millpond_proto::text::decode_lossy;
 
 use crate::connect::ClusterArgs;
 use crate::local_mount::LocalMount;
+use crate::namespace_paths::read_list;
 use crate::output::{self, PrintArgs};
 
 /// Load files into a cache before programs read them
@@ -83,7 +82,7 @@ fn common_mount(paths: &[PathBuf]) -> anyhow::Result<Option<LocalMount>> {
 
 /// Replaces the mount's hint list by the paths in `file`.
 fn send_hint_list(mount: &LocalMount, file: &Path, args: PrintArgs) -> anyhow::Result<()> {
-    let list = read_list(file)?;
+    let list = read_list(file)?.into_bytes();
     mount.prefetch(&list)?;
     let lines = list.split(|byte| *byte == b'\n');
     let files = lines
@@ -98,19 +97,4 @@ fn send_hint_list(mount: &LocalMount, file: &Path, args: PrintArgs) -> anyhow::R
         mount.dir().display()
     );
     Ok(output::line(text)?)
-}
-
-/// Reads a list of paths from `file`, or from standard input if it is `-`.
-fn read_list(file: &Path) -> anyhow::Result<Vec<u8>> {
-    let list = match file == Path::new("-") {
-        true => {
-            let mut list = Vec::new();
-            std::io::stdin().lock().read_to_end(&mut list)?;
-            list
-        }
-        false => std::fs::read(file)
-            .with_context(|| format!("cannot read the list {}", file.display()))?,
-    };
-    // Editors may save a list as UTF-16, and a damaged name must not spoil the others.
-    Ok(decode_lossy(&list).into_owned().into_bytes())
 }

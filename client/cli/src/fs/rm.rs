@@ -1,5 +1,6 @@
 //! The `millpond fs rm` command.
 
+use crate::output::printable;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use millpond_process::UsageError;
 use millpond_proto::{ErrorKind, Refusal};
 use serde::Serialize;
 
-use super::entry::printable;
 use super::glob;
 use super::tree_path::FileTree;
 use crate::connect::{ClusterArgs, StoreUriArgs};

@@ -1,10 +1,11 @@
 //! The `millpond fs stat` command.
 
+use crate::output::printable;
 use millpond_client::{Attr, FileKind};
 use millpond_proto::ErrorKind;
 use serde::Serialize;
 
-use super::entry::{FileRow, printable};
+use super::entry::FileRow;
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::{self, PrintArgs, human};
 

@@ -80,6 +80,7 @@ impl CombinedFetch {
         let begun = tokio::time::timeout_at(deadline, begun).await;
         let mut reading = begun.map_err(|_| late())??;
         let mut rest = Bytes::new();
+        let mut counted_until = started;
         // Finished parts are taken off the end, which moves none of the others.
         self.parts.reverse();
         let delivery = async {
@@ -94,6 +95,11 @@ impl CombinedFetch {
                     .cluster
                     .metrics
                     .observe_fetch(Origin::Ufs, started.elapsed());
+                let took = std::mem::replace(&mut counted_until, Instant::now()).elapsed();
+                service
+                    .cluster
+                    .hops
+                    .add_store(took, file.account.store.limited_percent());
                 ticket.finish(Ok(cache(
                     service,
                     file,

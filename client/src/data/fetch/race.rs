@@ -22,11 +22,12 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use millpond_net::NetError;
 use millpond_net::block_client::PeerAddr;
-use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
+use millpond_proto::wire::frame::{NodeEffort, NodeOp, NodeRequest, Tier};
 use millpond_proto::{Epoch, ErrorKind, NodeId};
 use tokio::time::{Instant, sleep_until};
 
 use super::bypass::BypassDecision;
+use super::race_timing::RaceTiming;
 use super::{FetchMode, OpenFile, PieceRange, store_read};
 use crate::cluster::bypass::FirstSource;
 use crate::cluster::peers::Peers;
@@ -35,6 +36,7 @@ use crate::data::DataService;
 use crate::data::budget::MemoryPermit;
 use crate::error::ClientError;
 use crate::metrics::Fallback;
+use crate::read_times::TimedAnswer;
 use crate::sources::Origin;
 
 /// Longest wait for the answer to a probe.
@@ -66,7 +68,7 @@ pub(super) async fn run(
 ) -> Result<(Bytes, Origin), ClientError> {
     let snapshot = service.cluster.snapshot();
     let mut sources = VecDeque::new();
-    let (mut bypass, mut first_is_replica) = (None, false);
+    let (mut bypass, mut first_is_replica, mut first_node) = (None, false, None);
     if let Some(peers) = &service.cluster.peers {
         if snapshot.has_no_nodes() {
             service.cluster.metrics.count_fallback(Fallback::NoNodes);
@@ -81,6 +83,7 @@ pub(super) async fn run(
             |owner: &PeerAddr| BypassDecision::choose(service, peers, file, part, owner.id);
         bypass = owners.peers.first().map(choose);
         first_is_replica = owners.first_is_replica;
+        first_node = owners.peers.first().map(|peer| peer.id);
         let nodes = owners.peers.into_iter();
         sources.extend(nodes.map(|peer| RaceSource::Node(peers, peer)));
     }
@@ -111,6 +114,7 @@ pub(super) async fn run(
         postponed: 0,
         verdict: None,
         permits: Vec::new(),
+        timing: RaceTiming::new(first_node),
     };
     race.run().await
 }
@@ -130,8 +134,8 @@ enum RaceEvent<'a> {
 /// The answer of a node to a probe.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ProbeAnswer {
-    /// The node responds, and holds the block.
-    Holds,
+    /// The node responds, and holds the block in this tier.
+    Holds(Tier),
     /// The node responds, and does not hold the block yet.
     Responds,
     /// The node cannot be reached.
@@ -161,6 +165,10 @@ struct NodeAnswer<'a> {
     load: u32,
     /// Number of owners that serve the block, as the node says.
     owners: u8,
+    /// The node's account of the request.
+    effort: NodeEffort,
+    /// The part of `first` that was lost on the way for nodes of this host.
+    local_wait: Duration,
     result: Result<(Bytes, Tier, Epoch), NetError>,
 }
 
@@ -223,6 +231,7 @@ struct Race<'a> {
     verdict: Option<ClientError>,
     /// Memory for the transfers beside the first one.
     permits: Vec<MemoryPermit>,
+    timing: RaceTiming,
 }
 
 impl<'a> Race<'a> {
@@ -252,6 +261,9 @@ impl<'a> Race<'a> {
                         if let Some(bypass) = &self.bypass && self.owner != OwnerState::Idle {
                             bypass.node_overtaken(self.owner == OwnerState::Holds);
                         }
+                        let is_bypass = matches!(self.choice(), FirstSource::Bypass { .. });
+                        let node_is_late = is_bypass || self.owner != OwnerState::Idle;
+                        self.timing.store_won(&self.service.cluster.hops, &self.file.account, node_is_late);
                         return Ok((data, Origin::Ufs));
                     }
                     RaceEvent::Ufs(Err(error)) => self.ufs_failed(error),
@@ -298,6 +310,7 @@ impl<'a> Race<'a> {
                     FirstSource::Node | FirstSource::Trial { .. } => self.alarm = None,
                 }
                 self.ufs_runs = true;
+                self.timing.store_asked();
                 self.running.push(Box::pin(self.read_from_ufs()));
             }
             None => self.alarm = None,
@@ -358,11 +371,13 @@ impl<'a> Race<'a> {
         let under_way = peers.start_request(peer.id);
         async move {
             let started = Instant::now();
-            let (mut first, mut owners) = (Duration::ZERO, 0);
+            let (mut first, mut owners, mut effort) = (Duration::ZERO, 0, NodeEffort::default());
+            let mut local_wait = Duration::ZERO;
             let result = async {
                 let response = peers.client.request(&peer, &request, deadline).await?;
                 first = started.elapsed();
-                owners = response.head.owners;
+                local_wait = response.local_wait;
+                (owners, effort) = (response.head.owners, response.head.effort);
                 let (tier, epoch) = (response.head.tier, response.head.epoch);
                 let data = response.read_data().await?;
                 Ok((data.bytes, tier, epoch))
@@ -374,6 +389,8 @@ impl<'a> Race<'a> {
                 result: result.await,
                 load: under_way.average_load(),
                 owners,
+                effort,
+                local_wait,
                 first,
                 took: started.elapsed(),
             })
@@ -419,9 +436,24 @@ impl<'a> Race<'a> {
                     .metrics
                     .peer_read_bytes
                     .inc_by(data.len() as u64);
+                let answer = TimedAnswer {
+                    tier,
+                    effort: end.effort,
+                    local_wait: end.local_wait,
+                    first: end.first,
+                    took: end.took,
+                };
+                self.timing
+                    .node_won(&self.service.cluster.hops, end.node, answer);
+                if end.effort.started_fill {
+                    let block_size = self.service.layout.block_size();
+                    let len = block_size.block_len(self.part.block().index, self.file.size);
+                    self.file.account.count_fill(len.into());
+                }
                 let origin = match tier {
                     Tier::Ufs => Origin::Ufs,
-                    Tier::Memory | Tier::Disk | Tier::Peer | Tier::None => Origin::Peer,
+                    Tier::Disk => Origin::NodeDisk,
+                    Tier::Memory | Tier::Peer | Tier::None => Origin::NodeMemory,
                 };
                 Some((data, origin))
             }
@@ -501,7 +533,9 @@ impl<'a> Race<'a> {
         let (request, asked, deadline) = (self.request(NodeOp::Probe), peer.clone(), self.deadline);
         let probe = Box::pin(async move {
             match peers.client.request(&asked, &request, deadline).await {
-                Ok(response) if response.head.tier != Tier::None => ProbeAnswer::Holds,
+                Ok(response) if response.head.tier != Tier::None => {
+                    ProbeAnswer::Holds(response.head.tier)
+                }
                 Ok(_) => ProbeAnswer::Responds,
                 // Any answer shows that the node responds, even a refusal.
                 Err(NetError::Refused { .. } | NetError::Reset { .. }) => ProbeAnswer::Responds,
@@ -524,7 +558,11 @@ impl<'a> Race<'a> {
             return self.give_up(peers, peer.id, was_suspect);
         }
         peers.record_response(peer.id);
-        if answer == ProbeAnswer::Holds && self.owner == OwnerState::Asked && self.asked == 1 {
+        if let ProbeAnswer::Holds(tier) = answer
+            && self.owner == OwnerState::Asked
+            && self.asked == 1
+        {
+            self.timing.holds_in = tier;
             self.owner = OwnerState::Holds;
         }
         self.set_alarm(peers.hedge_after(&peer), Measure::JoinStore(Fallback::Slow));

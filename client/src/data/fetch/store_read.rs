@@ -113,6 +113,7 @@ async fn first_bytes(file: &OpenFile, range: Range<u64>) -> Result<(Bytes, ByteS
         let bytes = retained::read(file, retained, range).await?;
         return Ok((bytes, futures::stream::empty().boxed()));
     }
+    file.account.count_direct(range.end - range.start);
     let mut stream = file.ufs.read(&file.below, &file.version, range).await?;
     loop {
         match stream.next().await.transpose()? {

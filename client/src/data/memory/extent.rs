@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 
-use crate::sources::{Origin, SourceBytes};
+use crate::sources::{Origin, OriginBytes};
 
 /// A contiguous part of a piece in memory, with its origin. Never empty.
 ///
@@ -56,7 +56,7 @@ impl Extent {
 
     /// Returns the bytes `range` of the piece, and adds them to `counted` by origin. The extent must cover them all,
     /// and they share its memory.
-    pub(crate) fn hand_out(&self, range: Range<u32>, counted: &mut SourceBytes) -> Bytes {
+    pub(crate) fn hand_out(&self, range: Range<u32>, counted: &mut OriginBytes) -> Bytes {
         self.count(range.end - range.start, counted);
         self.data.slice(self.within(range))
     }
@@ -66,7 +66,7 @@ impl Extent {
         &self,
         range: Range<u32>,
         out: &mut BytesMut,
-        counted: &mut SourceBytes,
+        counted: &mut OriginBytes,
     ) {
         self.count(range.end - range.start, counted);
         out.extend_from_slice(&self.data[self.within(range)]);
@@ -78,7 +78,7 @@ impl Extent {
     }
 
     /// Adds `len` bytes that are handed out to `counted`: under their origin the first time, as read from memory later.
-    fn count(&self, len: u32, counted: &mut SourceBytes) {
+    fn count(&self, len: u32, counted: &mut OriginBytes) {
         let mut first = 0;
         // Most extents are read many times. After the first reads this costs no write to shared memory.
         if self.fresh.load(Ordering::Relaxed) > 0 {
@@ -140,7 +140,7 @@ impl PieceData {
     }
 
     /// Returns the bytes, contiguous, and counts them as read. They are shared if they lie in one extent.
-    pub(crate) fn hand_out(&self, counted: &mut SourceBytes) -> Bytes {
+    pub(crate) fn hand_out(&self, counted: &mut OriginBytes) -> Bytes {
         if self.more.is_empty() {
             return self.first.hand_out(self.range.clone(), counted);
         }
@@ -150,7 +150,7 @@ impl PieceData {
     }
 
     /// Copies the bytes into `out`, and counts them as read.
-    pub(crate) fn copy_out(&self, out: &mut BytesMut, counted: &mut SourceBytes) {
+    pub(crate) fn copy_out(&self, out: &mut BytesMut, counted: &mut OriginBytes) {
         for (extent, range) in self.spans() {
             extent.copy_out(range, out, counted);
         }

@@ -4,7 +4,7 @@ use millpond_proto::{BlockId, FileId};
 use proptest::prelude::*;
 
 use super::*;
-use crate::sources::SourceBytes;
+use crate::sources::OriginBytes;
 
 const MIB: u32 = 1 << 20;
 
@@ -127,7 +127,7 @@ fn reserved_memory_is_free_and_limited() {
 fn a_piece_larger_than_the_tier_is_returned_and_not_cached() {
     let memory = LocalMemory::new(1 << 10);
     let extent = memory.insert(id(0), 0, zeros(MIB), Origin::Ufs, None);
-    let mut counted = SourceBytes::default();
+    let mut counted = OriginBytes::default();
     assert_eq!(extent.hand_out(10..14, &mut counted).len(), 4);
     drop(extent);
     assert!(!memory.holds_any(&id(0)));
@@ -194,15 +194,15 @@ proptest! {
     #[test]
     fn each_byte_is_credited_to_its_origin_once(reads in proptest::collection::vec(1u32..=1000, 0..20)) {
         let memory = LocalMemory::new(1 << 20);
-        let extent = memory.insert(id(0), 0, zeros(1000), Origin::Peer, None);
-        let mut counted = SourceBytes::default();
+        let extent = memory.insert(id(0), 0, zeros(1000), Origin::NodeMemory, None);
+        let mut counted = OriginBytes::default();
         for len in &reads {
             extent.hand_out(1000 - len..1000, &mut counted);
         }
         let total: u64 = reads.iter().map(|len| u64::from(*len)).sum();
         prop_assert_eq!(counted.total(), total);
-        prop_assert_eq!(counted.peer, total.min(1000));
-        prop_assert_eq!(counted.memory, total.saturating_sub(1000));
+        prop_assert_eq!(counted.of(Origin::NodeMemory), total.min(1000));
+        prop_assert_eq!(counted.of(Origin::Memory), total.saturating_sub(1000));
     }
 
     #[test]
@@ -232,7 +232,7 @@ proptest! {
             let parts = memory.read(&id(n), wanted.clone());
             prop_assert_eq!(parts.is_some(), expected.is_empty());
             if let Some(parts) = parts {
-                let mut counted = SourceBytes::default();
+                let mut counted = OriginBytes::default();
                 let bytes = parts.hand_out(&mut counted);
                 let right: Vec<u8> = wanted.map(|at| byte(n, at)).collect();
                 prop_assert_eq!(&bytes, &right);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
 use millpond_proto::backoff::{Backoff, jittered};
-use millpond_proto::wire::frame::{NodeOp, NodeRequest, ResponseHead, Tier};
+use millpond_proto::wire::frame::{NodeEffort, NodeOp, NodeRequest, ResponseHead, Tier};
 use millpond_proto::wire::local::{LocalOffer, LocalRequest};
 use millpond_proto::wire::query;
 use millpond_proto::{BlockId, Epoch, FileId};
@@ -287,6 +287,11 @@ impl PeerState {
             outcome: Ok(()),
             tier,
             owners: 0,
+            // No network is involved, so all of the time is the node's.
+            effort: NodeEffort {
+                busy_us: u32::MAX,
+                ..NodeEffort::default()
+            },
             epoch,
             data_len: request.len,
             trailer_len: data.checksums.len() as u32 * 4,

@@ -300,9 +300,12 @@ impl PeerState {
             NodeOp::Probe | NodeOp::Put => head.data_len == 0,
             NodeOp::Stats => head.data_len <= MAX_STATS_LEN,
             NodeOp::Local => head.data_len <= MAX_OFFER_LEN,
-            NodeOp::Stat | NodeOp::List | NodeOp::Forget | NodeOp::Watch | NodeOp::Store => {
-                head.data_len <= MAX_ANSWER_LEN
-            }
+            NodeOp::Stat
+            | NodeOp::List
+            | NodeOp::Forget
+            | NodeOp::Watch
+            | NodeOp::Store
+            | NodeOp::Manage => head.data_len <= MAX_ANSWER_LEN,
         };
         if fits {
             Ok(())

@@ -23,6 +23,8 @@ use crate::tcp::Encryption;
 pub struct Response {
     /// The head: the tier and length of the data, and the peer's epoch.
     pub head: ResponseHead,
+    /// Time that was first spent in vain at the Unix socket or on a file of the node, as happens when its disk is slow.
+    pub local_wait: Duration,
     op: NodeOp,
     block: BlockId,
     offset: u32,
@@ -90,6 +92,7 @@ impl Response {
     ) -> Self {
         Self {
             head,
+            local_wait: Duration::ZERO,
             op: request.op,
             block: request.block,
             offset: request.offset,

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_proto::checksum::page_checksums;
-use millpond_proto::wire::frame::{FrameError, NodeOp, NodeRequest, REQUEST_HEADER_LEN, Tier};
+use millpond_proto::wire::frame::{
+    FrameError, NodeEffort, NodeOp, NodeRequest, REQUEST_HEADER_LEN, Tier,
+};
 use millpond_proto::wire::query;
 use millpond_proto::{BlockSize, ErrorKind};
 use quinn::{Connection, Incoming, VarInt};
@@ -148,12 +150,15 @@ impl<S: BlockService> RequestStream<S> {
             None | Some(0) => limits.longest_deadline,
             Some(ms) => Duration::from_millis(u64::from(ms)).min(limits.longest_deadline),
         };
+        let arrived = Instant::now();
         ReplyContext {
+            arrived,
+            effort: NodeEffort::default(),
             op: request.map(|request| request.op),
             offset: request.map_or(0, |request| request.offset),
             epoch: self.shared.service.epoch(),
             owners: 0,
-            deadline: Instant::now() + wait,
+            deadline: arrived + wait,
             slow_reader_timeout: limits.slow_reader_timeout,
             longest_wait: limits.longest_wait,
             memory: Arc::clone(&self.shared.memory),

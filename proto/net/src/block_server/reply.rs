@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_proto::checksum::piece_count;
-use millpond_proto::wire::frame::{MAX_TRAILER_LEN, NodeOp, ResponseHead, Tier};
+use millpond_proto::wire::frame::{MAX_TRAILER_LEN, NodeEffort, NodeOp, ResponseHead, Tier};
 use millpond_proto::wire::status;
 use millpond_proto::{Epoch, ErrorKind};
 use parking_lot::Mutex;
@@ -45,6 +45,10 @@ pub(super) struct ReplyContext {
     pub(super) epoch: Epoch,
     /// Number of owners that serve the block, see [`ResponseHead::owners`].
     pub(super) owners: u8,
+    /// The time at which the request was read.
+    pub(super) arrived: Instant,
+    /// The service's account of the request. The busy time is added when the head is sent.
+    pub(super) effort: NodeEffort,
     pub(super) deadline: Instant,
     pub(super) slow_reader_timeout: Duration,
     pub(super) longest_wait: Duration,
@@ -73,6 +77,11 @@ impl Reply {
     /// Sets the number of owners that serve the block, which tells the client to spread its reads.
     pub const fn set_owner_count(&mut self, owners: u8) {
         self.context.owners = owners;
+    }
+
+    /// Returns the account of the request that the head will carry, for the service to fill in.
+    pub const fn effort(&mut self) -> &mut NodeEffort {
+        &mut self.context.effort
     }
 
     /// Reports whether the response can take its data from a file, as [`head_of_file`](Self::head_of_file) does. That
@@ -119,6 +128,7 @@ impl Reply {
             outcome: Ok(()),
             tier: Tier::None,
             owners: 0,
+            effort: NodeEffort::default(),
             epoch: self.context.epoch,
             data_len: 0,
             trailer_len: 0,
@@ -162,6 +172,11 @@ impl Reply {
             outcome: Ok(()),
             tier,
             owners: self.context.owners,
+            effort: NodeEffort {
+                busy_us: u32::try_from(self.context.arrived.elapsed().as_micros())
+                    .unwrap_or(u32::MAX),
+                ..self.context.effort
+            },
             epoch: self.context.epoch,
             data_len,
             trailer_len: pieces * 4,
@@ -202,6 +217,7 @@ impl Reply {
             outcome: Err(kind),
             tier: Tier::None,
             owners: 0,
+            effort: NodeEffort::default(),
             epoch: self.context.epoch,
             data_len: 0,
             trailer_len: message.len() as u32,

@@ -1,5 +1,6 @@
 //! Calls to the coordinators, each sent to whichever of them answers.
 
+mod cache;
 mod certificates;
 mod coordinators;
 mod locks;
@@ -40,13 +41,21 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(400);
 const MAX_VIEW_LEN: usize = 64 << 20;
 
 /// The gRPC client of one coordinator.
-type Stub = pb::control_client::ControlClient<InterceptedService<Channel, TokenInterceptor>>;
+type Stub = pb::control_client::ControlClient<Connection>;
+
+/// The connection to one coordinator, which all its gRPC services share.
+type Connection = InterceptedService<Channel, TokenInterceptor>;
+
+/// Returns the client of the `Control` service on `connection`.
+fn control_stub(connection: Connection) -> Stub {
+    Stub::new(connection).max_decoding_message_size(MAX_VIEW_LEN)
+}
 
 /// The gRPC clients of all coordinators.
 struct Stubs {
     /// The addresses of the clients in `all`.
     addrs: Arc<Vec<String>>,
-    all: Vec<(String, Stub)>,
+    all: Vec<(String, Connection)>,
 }
 
 /// Timeouts of a [`ControlClient`].
@@ -225,8 +234,8 @@ impl ControlClient {
             changes: true,
             credentials: pb::Credentials::from(credentials).into(),
         };
-        self.try_each("watch", |mut stub: Stub| async move {
-            stub.watch(request).await
+        self.try_each("watch", |connection| async move {
+            control_stub(connection).watch(request).await
         })
         .await
         .map_err(|failed| failed.into_error(self, "watch", Duration::ZERO))
@@ -245,9 +254,23 @@ impl ControlClient {
         R: Clone + Send + Sync,
         F: Future<Output = Result<Response<T>, Status>> + Send,
     {
+        self.call_service(doing, |connection| {
+            call(control_stub(connection), request.clone())
+        })
+        .await
+    }
+
+    /// Does the same as [`call`](Self::call) for any service of the coordinators.
+    async fn call_service<T, F>(
+        &self,
+        doing: &'static str,
+        attempt: impl Fn(Connection) -> F + Sync,
+    ) -> Result<T, NetError>
+    where
+        F: Future<Output = Result<Response<T>, Status>> + Send,
+    {
         let start = Instant::now();
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
-        let attempt = |stub| call(stub, request.clone());
         loop {
             let failed = match self.try_each(doing, &attempt).await {
                 Ok((_, response)) => return Ok(response),
@@ -266,7 +289,7 @@ impl ControlClient {
     async fn try_each<T, F>(
         &self,
         doing: &'static str,
-        call: impl Fn(Stub) -> F + Sync,
+        call: impl Fn(Connection) -> F + Sync,
     ) -> Result<(String, T), RoundFailure>
     where
         F: Future<Output = Result<Response<T>, Status>> + Send,
@@ -360,8 +383,7 @@ impl Stubs {
     ) -> Result<Self, NetError> {
         let stub = |addr: &String| {
             let (channel, bearer) = access.channel(addr, config)?;
-            let stub = Stub::new(InterceptedService::new(channel, bearer));
-            Ok((addr.clone(), stub.max_decoding_message_size(MAX_VIEW_LEN)))
+            Ok((addr.clone(), InterceptedService::new(channel, bearer)))
         };
         let all = addrs.iter().map(stub).collect::<Result<_, NetError>>()?;
         Ok(Self { addrs, all })

@@ -219,6 +219,8 @@ pub struct ClusterStatus {
     // Coordinators name a leader only after a majority has confirmed it. One that is cut off may still believe that it
     // leads.
     pub leader: String,
+    /// The clock of the coordinator that answered, in Unix milliseconds; `None` from an earlier release.
+    pub clock_ms: Option<u64>,
 }
 
 /// A member of the group of coordinators.
@@ -371,6 +373,8 @@ pub struct NodeStatus {
     pub stats: NodeStats,
     /// Release of the node; empty if it is not known.
     pub release: String,
+    /// Milliseconds by which the node's clock is ahead of the coordinator's; `None` if that is not known.
+    pub clock_ahead_ms: Option<i64>,
 }
 
 impl TryFrom<pb::StatusResponse> for ClusterStatus {
@@ -382,11 +386,13 @@ impl TryFrom<pb::StatusResponse> for ClusterStatus {
             heartbeat_age: node.heartbeat_age_ms.map(Duration::from_millis),
             stats: node.stats.unwrap_or_default().into(),
             release: node.release,
+            clock_ahead_ms: node.clock_ahead_ms,
         });
         Ok(Self {
             view: view(response.view)?,
             nodes: nodes.collect(),
             leader: response.leader,
+            clock_ms: (response.clock_ms > 0).then_some(response.clock_ms),
         })
     }
 }

@@ -273,11 +273,13 @@ impl pb::control_server::Control for Service {
 
     async fn status(&self, _: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
         let node = |node_id, heartbeat_age_ms| pb::NodeStatus {
+            clock_ahead_ms: None,
             node_id,
             heartbeat_age_ms,
             ..pb::NodeStatus::default()
         };
         Ok(Response::new(pb::StatusResponse {
+            clock_ms: 0,
             view: Some(self.view.borrow().clone()),
             nodes: vec![node(1, Some(250)), node(2, None)],
             leader: "127.0.0.1:7000".into(),

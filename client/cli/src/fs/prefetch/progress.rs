@@ -1,5 +1,6 @@
 //! The progress and the report of `millpond fs prefetch`.
 
+use crate::output::printable;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,6 @@ use millpond_client::LoadSummary;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::fs::entry::printable;
 use crate::output::{self, PrintArgs, human};
 
 /// Number of failures that the report lists. Each failure is also printed when it happens.

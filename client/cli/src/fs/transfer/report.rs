@@ -1,5 +1,6 @@
 //! The progress and the report of a copy.
 
+use crate::output::printable;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
@@ -8,7 +9,6 @@ use millpond_proto::SpecialFile;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::fs::entry::printable;
 use crate::fs::tree_path::TreePath;
 use crate::output::{self, PrintArgs, human};
 

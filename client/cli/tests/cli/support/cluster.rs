@@ -155,11 +155,27 @@ impl Cluster {
 
     /// Starts a node that is told only the address of the coordinator `join`.
     pub(crate) fn node(&mut self, name: &'static str, join: usize) {
-        let mut child = Command::new(MILLPOND)
+        self.node_by(
+            name,
+            join,
+            Command::new(MILLPOND),
+            &["--listen", "127.0.0.1:0", "--disk-capacity", "64MiB"],
+        );
+    }
+
+    /// Starts a node with `millpond`, a command for the program. `flags` must name its address and its disk capacity.
+    pub(crate) fn node_by(
+        &mut self,
+        name: &'static str,
+        join: usize,
+        mut millpond: Command,
+        flags: &[&str],
+    ) {
+        let mut child = millpond
             .args(["dev-node", "--join", &self.addrs[join], "--data-dir"])
             .arg(self.path(name))
-            .args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"])
-            .args(["--memory", "256MiB", "--disk-capacity", "64MiB"])
+            .args(["--admin", "127.0.0.1:0", "--memory", "256MiB"])
+            .args(flags)
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -230,7 +246,7 @@ impl Drop for Cluster {
 }
 
 /// Returns `n` free addresses, outside of the range from which the kernel chooses ports.
-fn free_addrs(n: usize) -> Vec<String> {
+pub(crate) fn free_addrs(n: usize) -> Vec<String> {
     // Counted for the whole program, so that two tests never get the same port.
     static TRIED: AtomicU32 = AtomicU32::new(0);
     let first = 20_000 + std::process::id() % 8_000;

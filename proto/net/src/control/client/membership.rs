@@ -1,8 +1,10 @@
 //! Calls of cache nodes about their membership, and of operators about cache nodes.
 
 use futures::future::BoxFuture;
+use millpond_proto::clock::unix_ms;
 use millpond_proto::wire::pb;
 use millpond_proto::{Finding, NodeId, NodeStats};
+use std::time::SystemTime;
 
 use super::ControlClient;
 use crate::NetError;
@@ -47,6 +49,7 @@ impl ControlClient {
                 incarnation,
                 stats: Some(stats.into()),
                 release: env!("CARGO_PKG_VERSION").to_owned(),
+                clock_ms: unix_ms(SystemTime::now()),
             };
             let response = self
                 .call("heartbeat", request, |mut stub, request| async move {

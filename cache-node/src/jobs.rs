@@ -1,0 +1,27 @@
+//! Runs the cache jobs that the leading coordinator gives to this node.
+//!
+//! The node that runs a job lists its files, and tells the owners of their blocks what to do. No file data passes through
+//! it. Every step can be repeated, so another node takes a job over by starting it again.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `worker` | the exchange with the coordinators, which starts and stops jobs |
+//! | `run` | the steps of one job |
+//! | `listing`, `manifest` | finds the files; keeps them on disk for the passes over them |
+//! | `load`, `change` | the passes that load blocks, and those that free, pin or unpin them |
+//! | `nodes` | calls to nodes that may be dying |
+//! | `progress` | counts, rate and failures |
+//! | `lists` | the lists of paths that this node keeps |
+
+mod change;
+mod listing;
+mod lists;
+mod load;
+mod manifest;
+mod nodes;
+mod progress;
+mod run;
+mod worker;
+
+pub use lists::ListStore;
+pub(crate) use worker::JobWorker;

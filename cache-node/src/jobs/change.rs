@@ -1,0 +1,95 @@
+//! The pass of a job that frees, pins or unpins blocks.
+
+use std::io;
+
+use futures::TryStreamExt as _;
+use futures::future::join_all;
+use millpond_client::nodes_to_ask;
+use millpond_proto::error::error_chain;
+use millpond_proto::wire::manage::{BlockChange, CacheCall};
+use millpond_proto::{BlockId, MountPath};
+
+use super::manifest::{BlockInPass, Manifest};
+use super::run::JobRun;
+
+/// Number of batches that are changed at a time.
+const BATCHES_AT_ONCE: usize = 4;
+
+impl JobRun {
+    /// Makes `change` to all blocks of `manifest`, at each node that may have them.
+    pub(super) async fn change_all(
+        &self,
+        manifest: &Manifest,
+        change: BlockChange,
+    ) -> io::Result<()> {
+        let batches = manifest.batches(self.nodes.view.load().view().block_size);
+        batches
+            .try_for_each_concurrent(BATCHES_AT_ONCE, |batch| async move {
+                self.change_batch(&batch, change).await;
+                Ok(())
+            })
+            .await
+    }
+
+    /// Makes `change` to the blocks of one batch.
+    async fn change_batch(&self, batch: &[BlockInPass], change: BlockChange) {
+        let (placement, mount) = (self.nodes.view.load(), batch[0].of.file.source.mount);
+        let ids: Vec<BlockId> = batch.iter().map(|block| block.id).collect();
+        let calls = nodes_to_ask(placement.view(), placement.ring(), &ids)
+            .into_iter()
+            .map(|(node, positions)| {
+                let call = CacheCall::Change {
+                    mount,
+                    blocks: positions.iter().map(|at| ids[*at]).collect(),
+                    change,
+                };
+                async move { (positions, self.nodes.call::<Vec<bool>>(node, &call).await) }
+            });
+        let mut changed = vec![false; batch.len()];
+        for (positions, answer) in join_all(calls).await {
+            match answer {
+                Ok(answer) => positions
+                    .into_iter()
+                    .zip(answer.unwrap_or_default())
+                    .for_each(|(at, here)| changed[at] |= here),
+                Err(error) => {
+                    let reason = error_chain(&error);
+                    positions
+                        .into_iter()
+                        .for_each(|at| self.fail_block(&batch[at], &reason));
+                }
+            }
+        }
+        for (block, changed) in batch.iter().zip(changed) {
+            self.progress
+                .update(|progress| progress.changed_bytes += if changed { block.len } else { 0 });
+            self.finish_block(block);
+        }
+    }
+
+    /// Makes `change` to the blocks that nodes know at and below `path` and no listing shows: those of replaced and deleted
+    /// files. Returns the number of bytes that changed.
+    pub(super) async fn sweep(&self, path: &MountPath, change: BlockChange) -> u64 {
+        let call = CacheCall::Sweep {
+            path: path.clone(),
+            change,
+        };
+        let mut bytes = 0;
+        for answer in join_all(
+            self.nodes
+                .all()
+                .into_iter()
+                .map(|node| self.nodes.call::<u64>(node, &call)),
+        )
+        .await
+        {
+            match answer {
+                Ok(changed) => bytes += changed.unwrap_or_default(),
+                Err(error) => self.progress.fail(path.as_str(), &error_chain(&error)),
+            }
+        }
+        self.progress
+            .update(|progress| progress.changed_bytes += bytes);
+        bytes
+    }
+}

@@ -1,0 +1,333 @@
+//! The passes of a job that loads blocks: one that makes their owners fill them, and one that checks that all are cached.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures::TryStreamExt as _;
+use futures::future::join_all;
+use millpond_proto::error::error_chain;
+use millpond_proto::job::JobPhase;
+use millpond_proto::wire::frame::Tier;
+use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence};
+use millpond_proto::{BlockId, ErrorKind, NodeId};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::manifest::{BlockInPass, Manifest};
+use super::run::JobRun;
+
+/// Number of batches that are worked on at a time, so that the slowest block of one does not idle the nodes.
+const BATCHES_AT_ONCE: usize = 3;
+/// Fills that a job has in flight at one node, if its blocks are small. Readers need the rest of the node's requests.
+const SLOTS_PER_NODE: u32 = 64;
+/// A block takes one more slot for so many bytes.
+const BYTES_PER_SLOT: u64 = 1 << 20;
+/// Most times that the blocks are loaded, if the ring changes each time.
+const MAX_ROUNDS: u32 = 10;
+/// Attempts for a block whose store fails in a way that may pass.
+const STORE_ATTEMPTS: u32 = 3;
+/// Number of such failures in a row after which the job stops asking the store.
+const HOPELESS_AFTER: u32 = 1000;
+/// Pause before a block is asked for again. A node that refuses because it is shutting down has left the ring by then.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The purpose of a pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// Loads the missing blocks, and counts the progress.
+    First,
+    /// Loads the blocks that a change of the ring has lost or moved.
+    Repair,
+    /// Finds the blocks that their nodes did not keep.
+    Check,
+}
+
+/// The loading of one job.
+pub(super) struct Loader<'a> {
+    job: &'a JobRun,
+    slots: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
+    /// Time at which the rate limit allows the next block.
+    due: Mutex<Instant>,
+    /// Number of fills in a row that failed at the store.
+    store_failures: AtomicU32,
+    /// The ring for which the blocks are loaded in this round.
+    ring: Mutex<RingState>,
+}
+
+/// The epoch, and the processes of the nodes. A node that restarts keeps its place, and loses its memory.
+type RingState = (u64, Vec<u64>);
+
+impl<'a> Loader<'a> {
+    pub(super) fn new(job: &'a JobRun) -> Self {
+        Self {
+            job,
+            slots: Mutex::default(),
+            due: Mutex::new(Instant::now()),
+            store_failures: AtomicU32::new(0),
+            ring: Mutex::default(),
+        }
+    }
+
+    /// Loads all blocks of `manifest`, until a check finds them on a ring that has not changed since they were loaded.
+    pub(super) async fn load_all(&self, manifest: &Manifest) -> io::Result<()> {
+        for round in 0..MAX_ROUNDS {
+            *self.ring.lock() = self.ring_state();
+            self.pass(
+                manifest,
+                if round == 0 {
+                    Pass::First
+                } else {
+                    Pass::Repair
+                },
+            )
+            .await?;
+            self.job
+                .progress
+                .update(|progress| progress.phase = JobPhase::Checking);
+            self.pass(manifest, Pass::Check).await?;
+            if !self.has_ring_changed() {
+                return Ok(());
+            }
+        }
+        Err(io::Error::other(
+            "nodes keep joining and leaving; retry the job when `millpond status` shows a steady ring",
+        ))
+    }
+
+    fn ring_state(&self) -> RingState {
+        let placement = self.job.nodes.view.load();
+        (
+            placement.epoch().0,
+            placement
+                .view()
+                .serving()
+                .map(|member| member.incarnation)
+                .collect(),
+        )
+    }
+
+    fn has_ring_changed(&self) -> bool {
+        *self.ring.lock() != self.ring_state()
+    }
+
+    /// Goes over all blocks once.
+    async fn pass(&self, manifest: &Manifest, pass: Pass) -> io::Result<()> {
+        let batches = manifest.batches(self.job.nodes.view.load().view().block_size);
+        batches
+            .try_for_each_concurrent(BATCHES_AT_ONCE, |mut batch| async move {
+                if pass != Pass::First {
+                    batch.retain(|block| {
+                        block.of.has_failed() || !self.job.progress.has_failed(&block.of.file.path)
+                    });
+                }
+                let holders = self.find_holders(&batch, pass).await;
+                join_all(
+                    batch
+                        .iter()
+                        .zip(holders)
+                        .map(|(block, holders)| self.work_on(block, holders, pass)),
+                )
+                .await;
+                Ok(())
+            })
+            .await
+    }
+
+    /// Returns the nodes that should have `block`, the first owner first.
+    fn owners(&self, block: &BlockId) -> Vec<NodeId> {
+        let owners = self
+            .job
+            .nodes
+            .view
+            .load()
+            .ring()
+            .owners(block, self.job.spec.replicas.into());
+        owners.as_slice().to_vec()
+    }
+
+    /// Returns for each block those of its owners that have it. Outside of a check, also pins or renews these copies.
+    async fn find_holders(&self, batch: &[BlockInPass], pass: Pass) -> Vec<Vec<NodeId>> {
+        let mut by_owner: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        for (at, block) in batch.iter().enumerate() {
+            self.owners(&block.id)
+                .into_iter()
+                .for_each(|owner| by_owner.entry(owner).or_default().push(at));
+        }
+        let ids = |positions: &[usize]| positions.iter().map(|at| batch[*at].id).collect();
+        let asked = by_owner.into_iter().map(|(node, positions)| async move {
+            // A node that fails here has nothing, as far as is known. Loading its blocks then shows the reason.
+            let found = self
+                .job
+                .nodes
+                .call::<Vec<Presence>>(node, &CacheCall::Locate(ids(&positions)))
+                .await;
+            let found = positions
+                .into_iter()
+                .zip(found.ok().flatten().unwrap_or_default());
+            let held: Vec<usize> = found
+                .filter(|(_, here)| here.tier != Tier::None)
+                .map(|(at, _)| at)
+                .collect();
+            if pass != Pass::Check && !held.is_empty() {
+                let change = if self.job.spec.pin {
+                    BlockChange::Pin
+                } else {
+                    BlockChange::Renew
+                };
+                let call = CacheCall::Change {
+                    mount: batch[0].of.file.source.mount,
+                    blocks: ids(&held),
+                    change,
+                };
+                if self.job.nodes.call::<Vec<bool>>(node, &call).await.is_err() {
+                    return (node, Vec::new());
+                }
+            }
+            (node, held)
+        });
+        let mut holders = vec![Vec::new(); batch.len()];
+        for (node, held) in join_all(asked).await {
+            held.into_iter().for_each(|at| holders[at].push(node));
+        }
+        holders
+    }
+
+    /// Does the work of `pass` for a block that `holders` have, and counts it.
+    async fn work_on(&self, block: &BlockInPass, holders: Vec<NodeId>, pass: Pass) {
+        let result = match pass {
+            Pass::First | Pass::Repair => self.load_block(block, holders).await,
+            Pass::Check if self.owners(&block.id).iter().all(|owner| holders.contains(owner)) || self.has_ring_changed() => Ok(()),
+            Pass::Check => Err(
+                "the cache did not keep all of it: there is no room in the nodes or in the mount's cache_quota, or its cache_ttl has passed"
+                    .to_owned(),
+            ),
+        };
+        match (result, pass) {
+            (Ok(()), Pass::First) => self.job.finish_block(block),
+            (Ok(()), _) => {}
+            (Err(reason), Pass::First) => self.job.fail_block(block, &reason),
+            (Err(reason), _) => {
+                // The first pass has counted the block and its file as done.
+                let is_first = block.of.fail();
+                self.job.progress.fail(&block.of.file.path, &reason);
+                self.job.progress.update(|progress| {
+                    progress.done_bytes = progress.done_bytes.saturating_sub(block.len);
+                    progress.done_files = progress.done_files.saturating_sub(is_first.into());
+                });
+            }
+        }
+    }
+
+    /// Makes each owner of a block fill it, one after the other, so that only the first reads the store. Returns the reason
+    /// of a failure.
+    async fn load_block(
+        &self,
+        block: &BlockInPass,
+        mut holders: Vec<NodeId>,
+    ) -> Result<(), String> {
+        let mut attempts = 0;
+        loop {
+            let owners = self.owners(&block.id);
+            if owners.is_empty() {
+                // All nodes are cordoned or restarting. The job can be cancelled meanwhile.
+                sleep(PAUSE).await;
+                continue;
+            }
+            let Some(owner) = owners.into_iter().find(|owner| !holders.contains(owner)) else {
+                return Ok(());
+            };
+            let (kind, reason) = match self.fill(block, owner, holders.first().copied()).await {
+                Ok(is_filled) => {
+                    holders.extend(is_filled.then_some(owner));
+                    continue;
+                }
+                Err(failure) => failure,
+            };
+            attempts += 1;
+            if !matches!(
+                kind,
+                ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Corrupt
+            ) || attempts >= STORE_ATTEMPTS
+            {
+                return Err(reason);
+            }
+            self.store_failures.fetch_add(1, Relaxed);
+            sleep(PAUSE * attempts).await;
+        }
+    }
+
+    /// Makes `owner` fill a block, from `holder` or else from the store. Returns false if the owner is gone.
+    async fn fill(
+        &self,
+        block: &BlockInPass,
+        owner: NodeId,
+        holder: Option<NodeId>,
+    ) -> Result<bool, (ErrorKind, String)> {
+        let new_slots = || Arc::new(Semaphore::new(SLOTS_PER_NODE as usize));
+        let slots = Arc::clone(self.slots.lock().entry(owner).or_insert_with(new_slots));
+        let _slots = slots
+            .acquire_many((1 + block.len / BYTES_PER_SLOT).min((SLOTS_PER_NODE / 2).into()) as u32)
+            .await;
+        if block.of.has_failed() {
+            return Err((
+                ErrorKind::Invalid,
+                "another block of the file has failed".to_owned(),
+            ));
+        }
+        if self.store_failures.load(Relaxed) >= HOPELESS_AFTER {
+            return Err((
+                ErrorKind::Invalid,
+                format!("not tried, because {HOPELESS_AFTER} requests in a row have failed"),
+            ));
+        }
+        if !self.owners(&block.id).contains(&owner) {
+            return Ok(false);
+        }
+        if holder.is_none() {
+            self.wait_for_rate(block.len).await;
+        }
+        let file = &block.of.file;
+        let call = CacheCall::Fill {
+            block: block.id,
+            source: file.source.clone(),
+            file_size: file.size,
+            pin: self.job.spec.pin,
+            holder,
+        };
+        match self.job.nodes.call::<Tier>(owner, &call).await {
+            Ok(from) => {
+                if from == Some(Tier::Ufs) {
+                    self.store_failures.store(0, Relaxed);
+                    self.job
+                        .progress
+                        .update(|progress| progress.changed_bytes += block.len);
+                }
+                Ok(from.is_some())
+            }
+            Err(error) if error.kind() == ErrorKind::Stale => Err((
+                ErrorKind::Stale,
+                "the file was replaced after it was listed; a retry loads its new version"
+                    .to_owned(),
+            )),
+            Err(error) => Err((error.kind(), error_chain(&error))),
+        }
+    }
+
+    /// Waits until the job's rate limit allows `bytes` more from the store.
+    async fn wait_for_rate(&self, bytes: u64) {
+        let Some(rate) = self.job.spec.max_rate else {
+            return;
+        };
+        let due = {
+            let mut due = self.due.lock();
+            *due = Instant::now().max(*due)
+                + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
+            *due
+        };
+        sleep_until(due).await;
+    }
+}

@@ -1,0 +1,115 @@
+//! Calls of a job to nodes. A node that does not answer is waited for, until it is back or has left the ring.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use millpond_net::NetError;
+use millpond_net::block_client::{BlockClient, PeerAddr};
+use millpond_proto::wire::manage::CacheCall;
+use millpond_proto::{ErrorKind, NodeId};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+
+use crate::view::{CurrentView, answers_requests};
+
+/// Longest wait for one answer.
+const CALL_PATIENCE: Duration = Duration::from_secs(60);
+/// Time for which a node may be unreachable or busy, although it is in the ring, before its calls fail.
+const NODE_PATIENCE: Duration = Duration::from_secs(120);
+/// Pause before a call is repeated.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// The nodes, as one job reaches them.
+#[derive(Debug)]
+pub(super) struct JobNodes {
+    peers: BlockClient,
+    pub(super) view: Arc<CurrentView>,
+    /// For each node whose last call failed, the time of the first such call.
+    failing_since: Mutex<HashMap<NodeId, Instant>>,
+}
+
+impl JobNodes {
+    pub(super) fn new(peers: BlockClient, view: Arc<CurrentView>) -> Self {
+        Self {
+            peers,
+            view,
+            failing_since: Mutex::default(),
+        }
+    }
+
+    /// Returns the nodes that may have blocks.
+    pub(super) fn all(&self) -> Vec<NodeId> {
+        let placement = self.view.load();
+        let members = placement.view().members.iter().map(|member| member.id);
+        members
+            .filter(|node| answers_requests(placement.view(), *node))
+            .collect()
+    }
+
+    /// Sends `call` to `node`, again and again while the node is unreachable or busy. Returns `None` if the node is gone.
+    ///
+    /// # Errors
+    /// The node refused the call, or has been unreachable for too long.
+    pub(super) async fn call<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        call: &CacheCall,
+    ) -> Result<Option<T>, NetError> {
+        loop {
+            let error = match self.call_once(node, call, CALL_PATIENCE).await {
+                Err(error) if is_node_fault(&error) => error,
+                answered => {
+                    self.failing_since.lock().remove(&node);
+                    return answered;
+                }
+            };
+            let since = *self
+                .failing_since
+                .lock()
+                .entry(node)
+                .or_insert_with(Instant::now);
+            if since.elapsed() > NODE_PATIENCE {
+                return Err(error);
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Sends `call` to `node` once. Returns `None` if the node is gone.
+    pub(super) async fn call_once<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        call: &CacheCall,
+        patience: Duration,
+    ) -> Result<Option<T>, NetError> {
+        let placement = self.view.load();
+        let Some(member) = placement
+            .view()
+            .member(node)
+            .filter(|_| answers_requests(placement.view(), node))
+        else {
+            return Ok(None);
+        };
+        let peer = PeerAddr {
+            id: node,
+            addr: member.addr.clone(),
+        };
+        self.peers
+            .manage(&peer, call.clone(), patience)
+            .await
+            .map(Some)
+    }
+}
+
+/// Reports whether a call failed because of its node, and not because of its content or a store.
+const fn is_node_fault(error: &NetError) -> bool {
+    !matches!(error, NetError::Refused { .. } | NetError::Encode(_))
+        || matches!(
+            error,
+            NetError::Refused {
+                kind: ErrorKind::Busy,
+                ..
+            }
+        )
+}

@@ -1,0 +1,333 @@
+//! Exchanges reports and work with the leading coordinator, and starts and stops jobs and measurements as it says.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use millpond_client::FileSystem;
+use millpond_net::block_client::BlockClient;
+use millpond_net::control::ControlClient;
+use millpond_proto::ErrorKind;
+use millpond_proto::cached::CachedQuery;
+use millpond_proto::error::error_chain;
+use millpond_proto::job::{Job, JobId, ListId};
+use millpond_proto::work::{JobReport, Measured, WorkOrder, WorkReport};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument as _, debug, info, info_span};
+
+use super::nodes::JobNodes;
+use super::progress::ProgressCounter;
+use super::run::JobRun;
+use crate::config::NodeConfig;
+use crate::own_client::JobClient;
+use crate::server::NodeService;
+use crate::view::{Placement, answers_requests};
+
+/// Pause after an exchange that failed.
+const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+/// Pause after a coordinator of a release without jobs has answered.
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(10);
+/// Time without work after which the client for listings is closed.
+const CLIENT_IDLE: Duration = Duration::from_secs(30);
+/// Longest time for opening that client.
+const CLIENT_PATIENCE: Duration = Duration::from_secs(30);
+/// Longest wait for the cluster view that has a job's mounts.
+const VIEW_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The jobs and measurements of one node.
+pub(crate) struct JobWorker {
+    service: Arc<NodeService>,
+    peers: BlockClient,
+    control: ControlClient,
+    client: Arc<JobClient>,
+    /// The version of the last order; `None` before the first.
+    version: Option<u64>,
+    view_version: u64,
+    jobs: BTreeMap<JobId, RunningJob>,
+    /// The measurements by number, with their results once they have ended.
+    measurements: BTreeMap<u64, Option<Measured>>,
+    tasks: JoinSet<Ended>,
+}
+
+/// A job of this node. It stays until the coordinators have recorded its end.
+struct RunningJob {
+    attempt: u32,
+    progress: Arc<ProgressCounter>,
+    task: AbortHandle,
+    /// The last report, once the job has ended.
+    outcome: Option<JobReport>,
+}
+
+/// The result of a task.
+enum Ended {
+    Job(JobReport),
+    Measurement(u64, Measured),
+}
+
+impl JobWorker {
+    /// Returns the worker of the node with `config`.
+    pub(crate) fn new(
+        service: Arc<NodeService>,
+        peers: BlockClient,
+        control: ControlClient,
+        config: NodeConfig,
+    ) -> Self {
+        Self {
+            service,
+            peers,
+            client: Arc::new(JobClient::new(config, control.clone())),
+            control,
+            version: None,
+            view_version: 0,
+            jobs: BTreeMap::new(),
+            measurements: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        }
+    }
+
+    /// Works until `stop` is cancelled. The coordinators then give unfinished jobs to other nodes.
+    pub(crate) fn run(mut self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            stop.run_until_cancelled(self.work()).await;
+            self.tasks.shutdown().await;
+            self.client.close().await;
+        })
+    }
+
+    /// Exchanges reports and work. Never returns.
+    async fn work(&mut self) {
+        let mut busy = Instant::now();
+        loop {
+            if !self.tasks.is_empty() {
+                busy = Instant::now();
+            } else if busy.elapsed() > CLIENT_IDLE {
+                self.client.close().await;
+            }
+            let report = self.report();
+            let answer = tokio::select! {
+                answer = self.control.exchange_work(&report) => answer,
+                // The leader is holding the exchange open. An end is reported at once, in a new one.
+                Some(ended) = self.tasks.join_next() => { self.record(ended); continue }
+            };
+            match answer {
+                Ok(answer) => {
+                    self.measurements.retain(|_, result| result.is_none());
+                    if let Some(order) = answer.order {
+                        self.follow(order).await;
+                    }
+                    for (number, query) in answer.measure {
+                        self.start_measurement(number, query);
+                    }
+                }
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    self.service.pins.replace(&[]);
+                    sleep(UNSUPPORTED_PAUSE).await;
+                }
+                Err(error) => {
+                    debug!(%error, "no coordinator takes the report on jobs");
+                    sleep(FAILURE_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Returns the state of all jobs and measurements.
+    fn report(&self) -> WorkReport {
+        let jobs = self.jobs.iter().map(|(id, job)| {
+            job.outcome.clone().unwrap_or_else(|| JobReport {
+                id: *id,
+                attempt: job.attempt,
+                progress: job.progress.snapshot(Instant::now()),
+                ended: false,
+                failed_list: None,
+            })
+        });
+        let measurements = || self.measurements.iter();
+        WorkReport {
+            node: self.service.me,
+            version: self.version,
+            jobs: jobs.collect(),
+            measuring: measurements()
+                .filter(|(_, result)| result.is_none())
+                .map(|(number, _)| *number)
+                .collect(),
+            measured: measurements()
+                .filter_map(|(number, result)| Some((*number, result.clone()?)))
+                .collect(),
+        }
+    }
+
+    /// Keeps the result of a task for the next report.
+    fn record(&mut self, ended: Result<Ended, tokio::task::JoinError>) {
+        match ended {
+            Ok(Ended::Measurement(number, result)) => {
+                drop(self.measurements.insert(number, Some(result)))
+            }
+            Ok(Ended::Job(report)) => {
+                if let Some(job) = self
+                    .jobs
+                    .get_mut(&report.id)
+                    .filter(|job| job.attempt == report.attempt)
+                {
+                    job.outcome = Some(report);
+                }
+            }
+            // A cancelled task belongs to no job any more. One that panicked must not leave its job running for ever.
+            Err(error) => {
+                if let Some((id, job)) = self
+                    .jobs
+                    .iter_mut()
+                    .find(|(_, job)| job.task.id() == error.id())
+                {
+                    job.progress.fail("", &format!("{error}; this is a bug"));
+                    job.outcome = Some(final_report(*id, job.attempt, &job.progress, None));
+                }
+            }
+        }
+    }
+
+    /// Takes the pins of `order`, starts its new jobs, and stops all others.
+    async fn follow(&mut self, order: WorkOrder) {
+        (self.version, self.view_version) = (Some(order.version), order.view_version);
+        self.service.pins.replace(&order.pins);
+        self.jobs.retain(|id, running| {
+            let is_wanted = order
+                .jobs
+                .iter()
+                .any(|job| job.id == *id && job.attempt == running.attempt);
+            if !is_wanted {
+                running.task.abort();
+            }
+            is_wanted
+        });
+        for job in order.jobs {
+            if !self.jobs.contains_key(&job.id) {
+                self.start_job(job);
+            }
+        }
+        self.service.lists.delete_unused(&order.lists).await;
+    }
+
+    /// Runs `job` in a task.
+    fn start_job(&mut self, job: Job) {
+        let Job {
+            id,
+            attempt,
+            spec,
+            failed_list,
+            ..
+        } = job;
+        let progress = Arc::new(ProgressCounter::new(job.progress));
+        let nodes = JobNodes::new(self.peers.clone(), Arc::clone(&self.service.view));
+        let (files, dir, counter) = (
+            self.files(),
+            self.client.data_dir().to_owned(),
+            Arc::clone(&progress),
+        );
+        let run = async move {
+            info!(kind = %spec.kind, paths = spec.describe_paths(), attempt, "job started");
+            let failed_list = match files.await {
+                Ok(files) => {
+                    let run = JobRun {
+                        spec,
+                        files,
+                        nodes,
+                        progress: Arc::clone(&counter),
+                        dir,
+                    };
+                    Box::pin(run.run(failed_list)).await
+                }
+                Err(reason) => {
+                    counter.fail("", &reason);
+                    None
+                }
+            };
+            let report = final_report(id, attempt, &counter, failed_list);
+            info!(
+                files = report.progress.done_files,
+                failed = report.progress.failed_paths,
+                "job ended"
+            );
+            Ended::Job(report)
+        };
+        let task = self.tasks.spawn(run.instrument(info_span!("job", %id)));
+        self.jobs.insert(
+            id,
+            RunningJob {
+                attempt,
+                progress,
+                task,
+                outcome: None,
+            },
+        );
+    }
+
+    /// Measures the cached part of a path in a task.
+    fn start_measurement(&mut self, number: u64, query: CachedQuery) {
+        let files = self.files();
+        self.measurements.insert(number, None);
+        self.tasks.spawn(async move {
+            let measured = async {
+                let files = files
+                    .await
+                    .map_err(|reason| (ErrorKind::Unavailable, reason))?;
+                files
+                    .measure_cached(&query)
+                    .await
+                    .map_err(|error| (error.kind(), error_chain(&error)))
+            };
+            Ended::Measurement(number, measured.await)
+        });
+    }
+
+    /// Returns the client for listings, once it and the node know the mounts that the leader knew.
+    fn files(&self) -> BoxFuture<'static, Result<FileSystem, String>> {
+        let (client, view, ordered) = (
+            Arc::clone(&self.client),
+            Arc::clone(&self.service.view),
+            self.view_version,
+        );
+        let me = self.service.me;
+        Box::pin(async move {
+            // A node that has just restarted gets its job again before it is in the ring.
+            let is_current = |placement: &Placement| {
+                (placement.view().version >= ordered && answers_requests(placement.view(), me))
+                    .then_some(())
+            };
+            view.wait_for(VIEW_PATIENCE, is_current).await;
+            let started = Instant::now();
+            let files = loop {
+                match client.open().await {
+                    Ok(files) => break files,
+                    // The coordinators may be electing a leader.
+                    Err(_) if started.elapsed() < CLIENT_PATIENCE => sleep(FAILURE_PAUSE).await,
+                    Err(error) => return Err(format!("the node cannot list files: {error:#}")),
+                }
+            };
+            let (wanted, since) = (view.load().view().version, Instant::now());
+            while files.view().version < wanted && since.elapsed() < VIEW_PATIENCE {
+                sleep(Duration::from_millis(10)).await;
+            }
+            Ok(files)
+        })
+    }
+}
+
+/// Returns the last report of an attempt.
+fn final_report(
+    id: JobId,
+    attempt: u32,
+    progress: &ProgressCounter,
+    failed_list: Option<ListId>,
+) -> JobReport {
+    JobReport {
+        id,
+        attempt,
+        progress: progress.outcome(),
+        ended: true,
+        failed_list,
+    }
+}

@@ -1,0 +1,284 @@
+//! Applies pins, profiles and idle times to the blocks that are already cached, and keeps the catalog small and saved.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use futures::future::BoxFuture;
+use millpond_proto::clock::unix_ms;
+use millpond_proto::profile::cache_idle;
+use millpond_proto::wire::frame::Tier;
+use millpond_proto::wire::manage::BlockChange;
+use millpond_proto::{BlockId, BlockSize, FileId, MountId, MountPath, MountTable};
+use millpond_store::{BlockStore, Policy};
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::catalog::{CatalogEntry, blocks_of};
+use crate::pins::{PinSet, mount_policy};
+use crate::server::NodeService;
+
+/// Shortest and longest pause between two searches for idle files. It is a tenth of the shortest idle time.
+const IDLE_CHECKS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
+/// Pause between two saves of the catalog, for each started 100,000 files.
+const SAVE_EVERY: Duration = Duration::from_secs(30);
+/// Number of files above twice their number after the last pruning at which the next one is due.
+const PRUNE_SLACK: usize = 4096;
+/// Time after a read for which a file stays in the catalog without a block. Its first block may still be on its way.
+const FILL_TIME: Duration = Duration::from_secs(60);
+/// Number of blocks that are changed at a time.
+const BATCH: usize = 1024;
+
+/// A cached block with its length.
+type SizedBlock = (BlockId, u32);
+
+/// Keeps the cached blocks in line with the pins and the mount table, in the background.
+pub(crate) struct RetentionKeeper {
+    pub(crate) service: Arc<NodeService>,
+    /// The data directory.
+    pub(crate) dir: PathBuf,
+}
+
+impl RetentionKeeper {
+    /// Works until `stop` is cancelled, and then saves the catalog.
+    pub(crate) fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            stop.run_until_cancelled(self.keep()).await;
+            self.save().await;
+        })
+    }
+
+    /// Applies each change of pins and mounts at once, and does the periodic work. Never returns.
+    async fn keep(&self) {
+        let (service, catalog) = (&self.service, &self.service.quotas.catalog);
+        let mut pins = service.pins.subscribe();
+        let (mut applied, mut saved, mut pruned_to) = (None, Instant::now(), 0);
+        loop {
+            let mounts = service.view.load().view().mounts.clone();
+            let known = pins.borrow_and_update().clone();
+            // While the pins are not known, pinned files would look like ordinary ones.
+            if let Some(known) = known {
+                let rules = (mounts.clone(), known);
+                if applied.as_ref() != Some(&rules) {
+                    service
+                        .apply_rules(rules.0.clone(), Arc::clone(&rules.1))
+                        .await;
+                    applied = Some(rules);
+                }
+            }
+            let idle_times = idle_times(&mounts);
+            let shortest = idle_times.iter().map(|(_, idle)| *idle / 10).min();
+            if shortest.is_some() {
+                service.evict_idle(idle_times).await;
+            }
+            if catalog.file_count() > 2 * pruned_to + PRUNE_SLACK {
+                service.prune_catalog().await;
+                pruned_to = catalog.file_count();
+            }
+            if saved.elapsed() >= SAVE_EVERY * (1 + catalog.file_count() / 100_000) as u32 {
+                self.save().await;
+                saved = Instant::now();
+            }
+            let pause = shortest
+                .unwrap_or(Duration::MAX)
+                .clamp(IDLE_CHECKS.0, IDLE_CHECKS.1);
+            tokio::select! {
+                _ = service.view.wait_for(pause, |now| (now.view().mounts != mounts).then_some(())) => {}
+                _ = pins.changed() => {}
+            }
+        }
+    }
+
+    /// Saves the catalog.
+    async fn save(&self) {
+        let (service, dir) = (Arc::clone(&self.service), self.dir.clone());
+        if let Ok(Err(error)) = spawn_blocking(move || service.quotas.catalog.save(&dir)).await {
+            warn!(dir = %self.dir.display(), %error, "cannot save the catalog of cached files");
+        }
+    }
+}
+
+/// Returns the mounts that have an idle time, with that time.
+fn idle_times(mounts: &MountTable) -> Vec<(MountId, Duration)> {
+    let limited = mounts
+        .iter()
+        .filter_map(|mount| Some((mount.id, cache_idle(&mount.options).ok()??)));
+    limited.collect()
+}
+
+impl NodeService {
+    /// Changes these blocks of `mount`, as far as they are cached. Returns for each block whether it changed.
+    pub(crate) async fn change_blocks(
+        &self,
+        mount: MountId,
+        blocks: &[BlockId],
+        change: BlockChange,
+    ) -> Vec<bool> {
+        if matches!(change, BlockChange::Pin | BlockChange::Renew) {
+            for block in blocks {
+                self.quotas.catalog.touch(block.file);
+            }
+        }
+        match change {
+            BlockChange::Renew => vec![false; blocks.len()],
+            BlockChange::Free => {
+                self.quotas.remove(blocks);
+                self.store.remove_all(blocks).await
+            }
+            BlockChange::Pin => self.set_policy(blocks, Policy::Pin).await,
+            BlockChange::Unpin => {
+                let policy = self
+                    .view
+                    .load()
+                    .view()
+                    .mounts
+                    .by_id(mount)
+                    .map(mount_policy);
+                self.set_policy(blocks, policy.unwrap_or_default()).await
+            }
+        }
+    }
+
+    /// Changes the cached blocks of all files in the catalog at and below `path`. Returns the number of bytes that changed.
+    pub(crate) async fn sweep(&self, path: MountPath, change: BlockChange) -> u64 {
+        let mounts = self.view.load().view().mounts.clone();
+        let found = self.find_blocks(move |entry| {
+            let mount = mounts.by_id(entry.mount)?;
+            path.covers(&mount.path.join(&entry.below))
+                .then_some(entry.mount)
+        });
+        let mut bytes = 0;
+        for (mount, blocks) in found.await {
+            let ids: Vec<BlockId> = blocks.iter().map(|(id, _)| *id).collect();
+            let changed = self
+                .change_blocks(mount, &ids, change)
+                .await
+                .into_iter()
+                .zip(blocks);
+            bytes += changed
+                .filter(|(changed, _)| *changed)
+                .map(|(_, (_, len))| u64::from(len))
+                .sum::<u64>();
+        }
+        bytes
+    }
+
+    /// Gives the blocks of each file the policy that `mounts` and `pins` prescribe, if that has changed.
+    async fn apply_rules(&self, mounts: MountTable, pins: Arc<PinSet>) {
+        let found = self.find_blocks(move |entry| {
+            // The blocks of a removed mount must not stay pinned for ever.
+            let mount = mounts.by_id(entry.mount);
+            let rule = mount.map_or_else(Policy::default, |mount| pins.policy(mount, &entry.below));
+            let before = entry.rule.replace(rule);
+            // A job may have pinned the file by a list. Only the end of a pin or of the mount undoes that.
+            let keeps_pins = mount.is_some() && before != Some(Policy::Pin) && rule != Policy::Pin;
+            (before != Some(rule) || mount.is_none()).then_some((rule, keeps_pins))
+        });
+        for ((rule, keeps_pins), blocks) in found.await {
+            let ids = blocks.into_iter().map(|(id, _)| id);
+            let ids: Vec<BlockId> = ids
+                .filter(|id| !(keeps_pins && self.store.is_pinned(id)))
+                .collect();
+            self.set_policy(&ids, rule).await;
+        }
+    }
+
+    /// Removes the unpinned blocks of the files that nobody has read for the idle time of their mount.
+    async fn evict_idle(&self, idle_times: Vec<(MountId, Duration)>) {
+        let now_ms = unix_ms(SystemTime::now());
+        let found = self.find_blocks(move |entry| {
+            let (mount, idle) = idle_times.iter().find(|(mount, _)| *mount == entry.mount)?;
+            let is_idle = Duration::from_millis(now_ms.saturating_sub(entry.read_ms)) >= *idle;
+            (is_idle && entry.rule != Some(Policy::Pin)).then_some(*mount)
+        });
+        let mut evicted = 0;
+        for (mount, blocks) in found.await {
+            let ids = blocks.into_iter().map(|(id, _)| id);
+            let ids: Vec<BlockId> = ids.filter(|id| !self.store.is_pinned(id)).collect();
+            self.change_blocks(mount, &ids, BlockChange::Free).await;
+            evicted += ids.len();
+        }
+        if evicted > 0 {
+            info!(
+                blocks = evicted,
+                "evicted files that nobody has read for the cache_idle of their mount"
+            );
+            self.prune_catalog().await;
+        }
+    }
+
+    /// Forgets the files that have no cached block.
+    async fn prune_catalog(&self) {
+        let (quotas, store) = (Arc::clone(&self.quotas), self.store.clone());
+        let block_size = self.view.load().view().block_size;
+        let before_ms = unix_ms(SystemTime::now() - FILL_TIME);
+        let pruned = spawn_blocking(move || {
+            for (file, size) in quotas
+                .catalog
+                .select(|file, entry| Some((file, entry.size)))
+            {
+                if cached_blocks(&store, file, size, block_size)
+                    .next()
+                    .is_none()
+                {
+                    quotas.catalog.forget(file, before_ms);
+                }
+            }
+        });
+        // Fails only if the task panics.
+        let _ = pruned.await;
+    }
+
+    /// Gives blocks a policy in the tiers and in the quota accounts. Returns for each block whether it changed.
+    async fn set_policy(&self, blocks: &[BlockId], policy: Policy) -> Vec<bool> {
+        self.quotas.set_pinned(blocks, policy == Policy::Pin);
+        self.store.set_policy(blocks, policy).await
+    }
+
+    /// Returns the cached blocks of the files for which `pick` returns a value, in batches with the same value.
+    async fn find_blocks<T: Copy + PartialEq + Send + 'static>(
+        &self,
+        mut pick: impl FnMut(&mut CatalogEntry) -> Option<T> + Send + 'static,
+    ) -> Vec<(T, Vec<SizedBlock>)> {
+        let (quotas, store) = (Arc::clone(&self.quotas), self.store.clone());
+        let block_size = self.view.load().view().block_size;
+        let found = spawn_blocking(move || {
+            let (mut full, mut open) = (Vec::new(), Vec::<(T, Vec<SizedBlock>)>::new());
+            for (value, file, size) in quotas
+                .catalog
+                .select(|file, entry| Some((pick(entry)?, file, entry.size)))
+            {
+                for block in cached_blocks(&store, file, size, block_size) {
+                    let at = open
+                        .iter()
+                        .position(|(of, _)| *of == value)
+                        .unwrap_or_else(|| {
+                            open.push((value, Vec::new()));
+                            open.len() - 1
+                        });
+                    open[at].1.push(block);
+                    if open[at].1.len() == BATCH {
+                        full.push(open.swap_remove(at));
+                    }
+                }
+            }
+            full.extend(open);
+            full
+        });
+        // Fails only if the task panics.
+        found.await.unwrap_or_default()
+    }
+}
+
+/// Returns the blocks of `file` that `store` has.
+fn cached_blocks(
+    store: &BlockStore,
+    file: FileId,
+    size: u64,
+    block_size: BlockSize,
+) -> impl Iterator<Item = SizedBlock> {
+    let cached =
+        blocks_of(file, size, block_size).filter(|block| store.locate(block) != Tier::None);
+    cached.map(move |block| (block, block_size.block_len(block.index, size)))
+}

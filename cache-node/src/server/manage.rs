@@ -1,0 +1,170 @@
+//! Answers the calls with which jobs and commands inspect and change the cache.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use millpond_net::NetError;
+use millpond_net::block_server::Reply;
+use millpond_net::tls::{PeerIdentity, PeerRole};
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
+use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence};
+use millpond_proto::wire::query::{PathAttr, PathQuery};
+use millpond_proto::{BlockId, ErrorKind, MountId, NodeId};
+use millpond_store::Policy;
+
+use super::paths::encode_answer;
+use super::validation::BlockRange;
+use super::{NodeService, RequestRefusal, send_answer};
+use crate::fill::JoinedFill;
+
+impl NodeService {
+    /// Answers a [`CacheCall`].
+    pub(super) async fn manage(
+        &self,
+        caller: &PeerIdentity,
+        request: NodeRequest,
+        reply: Reply,
+    ) -> Result<(), NetError> {
+        let answer = match request.query {
+            Some(PathQuery::Manage(call)) => self.run_cache_call(caller, call).await,
+            _ => Err(RequestRefusal::new(
+                ErrorKind::Invalid,
+                "the request does not match its operation",
+            )),
+        };
+        send_answer(reply, answer.map(Bytes::from)).await
+    }
+
+    /// Carries out `call`, and returns its encoded answer.
+    async fn run_cache_call(
+        &self,
+        caller: &PeerIdentity,
+        call: CacheCall,
+    ) -> Result<Vec<u8>, RequestRefusal> {
+        // Nodes act only on jobs, and the coordinators accept those only from operators.
+        let is_for_clients = matches!(call, CacheCall::Locate(_) | CacheCall::PutList { .. });
+        if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
+            let message = format!(
+                "{caller} may not change the cache: that takes a job, such as `millpond free`"
+            );
+            return Err(RequestRefusal::new(ErrorKind::Denied, message));
+        }
+        match call {
+            CacheCall::Locate(blocks) => encode_answer(
+                &blocks
+                    .iter()
+                    .map(|block| self.presence(block))
+                    .collect::<Vec<_>>(),
+            ),
+            CacheCall::Fill {
+                block,
+                source,
+                file_size,
+                pin,
+                holder,
+            } => {
+                let request = NodeRequest {
+                    len: 1,
+                    file_size,
+                    source: Some(source),
+                    ..NodeRequest::new(NodeOp::Read, self.view.load().epoch(), block)
+                };
+                encode_answer(&self.load_block(&request, pin, holder).await?)
+            }
+            CacheCall::Change {
+                mount,
+                blocks,
+                change,
+            } => encode_answer(&self.change_blocks(mount, &blocks, change).await),
+            CacheCall::Sweep { path, change } => encode_answer(&self.sweep(path, change).await),
+            CacheCall::Remember {
+                mount,
+                age_ms,
+                entries,
+            } => encode_answer(
+                &self
+                    .remember(mount, Duration::from_millis(age_ms), entries)
+                    .await?,
+            ),
+            CacheCall::PutList {
+                id,
+                offset,
+                data,
+                last,
+            } => encode_answer(&self.lists.put(id, offset, data, last).await?),
+            CacheCall::GetList { id, offset } => {
+                encode_answer(&self.lists.piece(id, offset).await?)
+            }
+        }
+    }
+
+    /// Returns the state of a block.
+    fn presence(&self, block: &BlockId) -> Presence {
+        let tier = self.store.locate(block);
+        Presence {
+            tier,
+            pinned: tier != Tier::None && self.store.is_pinned(block),
+        }
+    }
+
+    /// Caches the block of `request`, and returns the tier that it came from. `holder` is asked for it before the store.
+    async fn load_block(
+        &self,
+        request: &NodeRequest,
+        pin: bool,
+        holder: Option<NodeId>,
+    ) -> Result<Tier, RequestRefusal> {
+        let range = BlockRange::from_request(request, self.view.load().view().block_size)?;
+        let mut job = self.fill_job(request, &range).await?;
+        let mount = request
+            .source
+            .as_ref()
+            .map_or(MountId(0), |source| source.mount);
+        if pin {
+            job.policy = Policy::Pin;
+        }
+        if let Some(holder) = holder.filter(|holder| !job.holders.contains(holder)) {
+            job.holders.insert(0, holder);
+        }
+        let from = match self.fills.join(job)? {
+            JoinedFill::Present => self.store.locate(&request.block),
+            JoinedFill::Filling(mut reader) => {
+                reader.finished().await?;
+                if reader.caused_store_read() {
+                    self.usage.count_job_fill(mount, range.block_len().into());
+                }
+                reader.next(0, 1).await?.tier
+            }
+        };
+        self.store.keep_loaded(&request.block).await;
+        if pin && !self.store.is_pinned(&request.block) {
+            // A reader has started the fill, with the policy of the mount.
+            self.change_blocks(mount, &[request.block], BlockChange::Pin)
+                .await;
+        }
+        Ok(from)
+    }
+
+    /// Caches attributes from a listing of `mount` that is `age` old.
+    async fn remember(
+        &self,
+        mount: MountId,
+        age: Duration,
+        entries: Vec<(String, PathAttr)>,
+    ) -> Result<(), RequestRefusal> {
+        let (mount, placement) = (self.known_mount(mount).await?, self.view.load());
+        for (below, attr) in entries {
+            let path = mount.path.join(&below);
+            // Another mount may have been added at or above the path since the listing.
+            if placement
+                .view()
+                .mounts
+                .resolve(&path)
+                .is_some_and(|(found, _)| found.id == mount.id)
+            {
+                self.metadata.remember(&path, attr, age);
+            }
+        }
+        Ok(())
+    }
+}

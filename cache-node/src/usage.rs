@@ -1,0 +1,97 @@
+//! Counts the reads that this node answers, and reports them with its requests to stores.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use millpond_net::control::{ControlClient, UsageReporter, UsageTotals};
+use millpond_proto::MountId;
+use millpond_proto::usage::{Reporter, Usage, UsageKey};
+use millpond_proto::wire::frame::Tier;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::server::NodeService;
+
+/// Longest time for which the last report delays the shutdown.
+const LAST_REPORT: Duration = Duration::from_millis(300);
+
+/// The usage counters of a node, apart from those of its stores.
+#[derive(Debug, Default)]
+pub struct NodeUsage {
+    reads: AtomicU64,
+    memory_bytes: AtomicU64,
+    disk_bytes: AtomicU64,
+    missed_bytes: AtomicU64,
+    /// The blocks that jobs made this node read from the stores.
+    job_fills: Mutex<BTreeMap<MountId, Usage>>,
+}
+
+impl NodeUsage {
+    /// Counts a read of `bytes` that was answered from `tier`.
+    pub(crate) fn count_read(&self, tier: Tier, bytes: u64) {
+        self.reads.fetch_add(1, Relaxed);
+        match tier {
+            Tier::Memory | Tier::Peer | Tier::None => &self.memory_bytes,
+            Tier::Disk => &self.disk_bytes,
+            Tier::Ufs => &self.missed_bytes,
+        }
+        .fetch_add(bytes, Relaxed);
+    }
+
+    /// Counts a block of `bytes` that a job made this node read from the store of `mount`.
+    pub(crate) fn count_job_fill(&self, mount: MountId, bytes: u64) {
+        let fill = Usage {
+            store_reads: 1,
+            store_read_bytes: bytes,
+            ..Usage::default()
+        };
+        self.job_fills.lock().entry(mount).or_default().add(&fill);
+    }
+}
+
+/// Reports the node's usage until `stop` is cancelled, and once more after that.
+pub(crate) fn report(
+    service: Arc<NodeService>,
+    control: ControlClient,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut reporter = UsageReporter::new(Reporter::Node(service.me));
+        stop.run_until_cancelled(async {
+            loop {
+                sleep(reporter.report(&control, totals(&service)).await).await;
+            }
+        })
+        .await;
+        let _ = timeout(LAST_REPORT, reporter.report(&control, totals(&service))).await;
+    })
+}
+
+/// Returns all counters of the node.
+fn totals(service: &NodeService) -> UsageTotals {
+    let usage = &service.usage;
+    let [memory, disk, missed] = [&usage.memory_bytes, &usage.disk_bytes, &usage.missed_bytes]
+        .map(|bytes| bytes.load(Relaxed));
+    let served = Usage {
+        reads: usage.reads.load(Relaxed),
+        read_bytes: memory + disk + missed,
+        node_memory_bytes: memory,
+        node_disk_bytes: disk,
+        missed_bytes: missed,
+        ..Usage::default()
+    };
+    let mut totals: UsageTotals = service.ufs.accounts.totals().into_iter().collect();
+    totals.insert(UsageKey::Served, served);
+    totals.extend(
+        usage
+            .job_fills
+            .lock()
+            .iter()
+            .map(|(mount, fills)| (UsageKey::Fills(*mount), *fills)),
+    );
+    totals
+}

@@ -1,0 +1,135 @@
+//! Changes of blocks that are already stored, as cache jobs make them.
+
+use std::sync::Arc;
+
+use millpond_proto::BlockId;
+use millpond_proto::wire::frame::Tier;
+
+use super::{BlockStore, BlockStoreInner};
+use crate::policy::Policy;
+
+impl BlockStore {
+    /// Reports whether a tier has the block as a pinned one. Does not count as a use.
+    pub fn is_pinned(&self, id: &BlockId) -> bool {
+        self.inner.memory.is_pinned(id) || self.inner.disks.iter().any(|disk| disk.is_pinned(id))
+    }
+
+    /// Waits until a new block is on disk, and counts a use of it.
+    // S3-FIFO gives blocks that were never used a tenth of a full tier. A loaded data set would evict itself from there.
+    pub async fn keep_loaded(&self, id: &BlockId) {
+        self.inner.writes.wait_until_written(id).await;
+        self.inner.memory.get(id);
+        self.inner.disks.iter().for_each(|disk| disk.touch(id));
+    }
+
+    /// Gives these blocks `policy` in all tiers. Returns for each block whether that changed it.
+    pub async fn set_policy(&self, blocks: &[BlockId], policy: Policy) -> Vec<bool> {
+        self.change_each(blocks, move |store, id| {
+            let in_memory = store.memory.set_policy(id, policy);
+            store.disks.iter().fold(in_memory, |changed, disk| {
+                disk.set_policy(id, policy) | changed
+            })
+        })
+        .await
+    }
+
+    /// Removes these blocks from all tiers. Returns for each block whether it was there.
+    pub async fn remove_all(&self, blocks: &[BlockId]) -> Vec<bool> {
+        self.change_each(blocks, |store, id| {
+            store.memory.remove(id);
+            store.disks.remove(id);
+            true
+        })
+        .await
+    }
+
+    /// Calls `change` for each of `blocks` that is stored, all on one blocking thread. Returns its results, and false for the
+    /// other blocks.
+    async fn change_each(
+        &self,
+        blocks: &[BlockId],
+        change: impl Fn(&BlockStoreInner, &BlockId) -> bool + Send + 'static,
+    ) -> Vec<bool> {
+        let mut stored = Vec::with_capacity(blocks.len());
+        for id in blocks {
+            stored.push((self.locate(id) != Tier::None).then_some(*id));
+            // A pending write would undo the change.
+            self.inner.writes.wait_until_written(id).await;
+        }
+        let store = Arc::clone(&self.inner);
+        let changed = tokio::task::spawn_blocking(move || {
+            stored
+                .iter()
+                .map(|id| id.is_some_and(|id| change(&store, &id)))
+                .collect()
+        });
+        // Fails only if the task panics.
+        changed.await.unwrap_or_else(|_| vec![false; blocks.len()])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use millpond_proto::FileId;
+
+    use super::*;
+    use crate::{Block, StoreConfig};
+
+    const BLOCK: usize = 60 << 10;
+
+    fn ids(file: u8, count: u64) -> Vec<BlockId> {
+        (0..count)
+            .map(|index| BlockId::new(FileId([file; 16]), index))
+            .collect()
+    }
+
+    async fn open(dir: &tempfile::TempDir) -> BlockStore {
+        let config = StoreConfig::new(0, Some((dir.path().to_owned(), 100 * (64 << 10))), None);
+        BlockStore::open(config).await.unwrap()
+    }
+
+    async fn load(store: &BlockStore, blocks: &[BlockId]) {
+        for id in blocks {
+            store
+                .insert(*id, Block::new(Bytes::from(vec![7; BLOCK])))
+                .await;
+            store.keep_loaded(id).await;
+        }
+    }
+
+    fn stored(store: &BlockStore, blocks: &[BlockId]) -> usize {
+        blocks
+            .iter()
+            .filter(|id| store.locate(id) != Tier::None)
+            .count()
+    }
+
+    #[tokio::test]
+    async fn a_later_pin_survives_a_restart_and_other_data_until_it_is_undone() {
+        let (dir, pinned) = (tempfile::tempdir().unwrap(), ids(1, 20));
+        let store = open(&dir).await;
+        load(&store, &pinned).await;
+        assert_eq!(store.set_policy(&pinned, Policy::Pin).await, [true; 20]);
+        assert_eq!(store.set_policy(&pinned, Policy::Pin).await, [false; 20]);
+        store.shutdown().await;
+
+        let store = open(&dir).await;
+        load(&store, &ids(2, 300)).await;
+        assert!(pinned.iter().all(|id| store.is_pinned(id)));
+        assert!(store.read(&pinned[0], 0, 10).await.is_some());
+        store.set_policy(&pinned, Policy::ScanResistant).await;
+        load(&store, &ids(3, 600)).await;
+        assert_eq!(stored(&store, &pinned), 0);
+    }
+
+    #[tokio::test]
+    async fn a_load_finds_room_in_a_full_tier_and_can_be_removed() {
+        let (dir, loaded) = (tempfile::tempdir().unwrap(), ids(2, 50));
+        let store = open(&dir).await;
+        load(&store, &ids(1, 200)).await;
+        load(&store, &loaded).await;
+        assert_eq!(store.remove_all(&loaded).await, [true; 50]);
+        assert_eq!(store.remove_all(&loaded).await, [false; 50]);
+    }
+}

@@ -1,0 +1,189 @@
+//! The `millpond explain` command: says at which hop reads spend their time, and what to change.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `through_mount` | measures a mount of this host: its programs' reads, or a sample |
+//! | `through_client` | measures a sample that a client in this process reads |
+//! | `observation` | divides the measured time among the hops |
+//! | `advice` | the sentence for the slowest hop |
+
+mod advice;
+mod observation;
+mod through_client;
+mod through_mount;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::bail;
+use millpond_proto::NodeId;
+use serde::Serialize;
+
+use self::observation::{Hop, Observation};
+use crate::connect::ClusterArgs;
+use crate::local_mount::LocalMount;
+use crate::namespace_paths::PathResolver;
+use crate::output::{self, PrintArgs, human, printable};
+
+/// Most files that a sample is drawn from.
+const SAMPLE_FILES: usize = 2000;
+/// Most bytes that a sample reads of one file.
+const SAMPLE_FILE_BYTES: u64 = 32 << 20;
+/// Most bytes that a sample reads.
+const SAMPLE_BYTES: u64 = 1 << 30;
+/// Length of each read of a sample.
+const SAMPLE_READ: usize = 1 << 20;
+
+/// Say why reads are slow, and what to change
+///
+/// If PATH is on a mount of this host and programs are reading there, their reads are measured. Otherwise the command reads a
+/// sample of the files at PATH, through the mount or from the cluster's namespace. Like any read, that fills the cache.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  millpond explain /mnt/data
+  millpond explain /data/train --duration 10s --json")]
+pub(crate) struct ExplainArgs {
+    /// A mount of this host, or a file or directory on one or in the namespace
+    path: PathBuf,
+    /// Longest time for which reads are measured
+    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]
+    duration: Duration,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    #[command(flatten)]
+    output: PrintArgs,
+}
+
+/// The result of the command.
+#[derive(Debug, Serialize)]
+struct Explanation {
+    path: PathBuf,
+    /// The reads that were measured, in words.
+    measured: &'static str,
+    bytes: u64,
+    seconds: f64,
+    /// The share of the readers' time at each hop, from 0 to 1.
+    shares: BTreeMap<Hop, f64>,
+    slowest: Hop,
+    /// The node that takes most of the time at that hop, if the hop is at nodes or on the way to them.
+    node: Option<NodeId>,
+    advice: String,
+}
+
+/// Runs `millpond explain`.
+pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
+    let (mut observed, measured, cluster) = observe(&args).await?;
+    if observed.bytes == 0 && observed.total() == 0.0 {
+        bail!(
+            "{} has no data to read, and no program reads there",
+            args.path.display()
+        );
+    }
+    if let Some(cluster) = cluster {
+        observed.blame_bypassed_disk(node_with_bypassed_disk(&cluster).await);
+    }
+    let slowest = observed.slowest();
+    let explanation = Explanation {
+        path: args.path,
+        measured,
+        bytes: observed.bytes,
+        seconds: observed.elapsed.as_secs_f64(),
+        shares: observed.shares(),
+        slowest,
+        node: observed.slowest_node(slowest),
+        advice: advice::sentence(&observed, slowest),
+    };
+    match args.output.is_json() {
+        true => output::json(&explanation),
+        false => Ok(print(&explanation)?),
+    }
+}
+
+/// Measures reads. Returns them, their description, and their cluster if they have one.
+async fn observe(
+    args: &ExplainArgs,
+) -> anyhow::Result<(Observation, &'static str, Option<ClusterArgs>)> {
+    let mut resolver = PathResolver::default();
+    let Some((mount, _)) = LocalMount::find(&args.path)? else {
+        let observed =
+            through_client::sample(&args.cluster, &resolver.resolve(&args.path)?, args.duration)
+                .await?;
+        return Ok((
+            observed,
+            "a sample from the namespace",
+            Some(args.cluster.clone()),
+        ));
+    };
+    // A mount without a cluster has no path in a namespace.
+    let in_cluster = resolver
+        .resolve(&args.path)
+        .ok()
+        .map(|path| (resolver.cluster(&args.cluster), path));
+    let cluster = in_cluster.as_ref().map(|(cluster, _)| cluster.clone());
+    let (path, duration) = (args.path.clone(), args.duration);
+    let (mut observed, is_sample) =
+        tokio::task::spawn_blocking(move || through_mount::observe(&mount, &path, duration))
+            .await??;
+    if !is_sample {
+        return Ok((observed, "the reads of programs on the mount", cluster));
+    }
+    // This host has cached the sample, which then says nothing about the nodes. They serve all that does not fit here.
+    if let Some((cluster, path)) = in_cluster.filter(|_| observed.is_local()) {
+        match through_client::sample(&cluster, &path, args.duration).await {
+            Ok(remote) => {
+                observed.extend_to(&remote);
+                return Ok((
+                    observed,
+                    "a sample through the mount, and past its caches",
+                    Some(cluster),
+                ));
+            }
+            Err(error) => output::notice(format!(
+                "this host has cached the sample, and the nodes cannot be measured: {error:#}"
+            )),
+        }
+    }
+    Ok((observed, "a sample through the mount", cluster))
+}
+
+/// Returns a node that reads the store in place of a failing disk; `None` if there is none, or no coordinator says so.
+async fn node_with_bypassed_disk(cluster: &ClusterArgs) -> Option<NodeId> {
+    let status = cluster.control().ok()?.status().await.ok()?;
+    let serves = |node: NodeId| {
+        status
+            .view
+            .member(node)
+            .is_some_and(|member| member.state.serves())
+    };
+    status
+        .nodes
+        .iter()
+        .find(|node| node.stats.disks_not_read > 0 && serves(node.node))
+        .map(|node| node.node)
+}
+
+/// Prints the shares as bars, and the advice.
+fn print(explanation: &Explanation) -> std::io::Result<()> {
+    let Explanation {
+        measured,
+        bytes,
+        seconds,
+        ..
+    } = explanation;
+    let rate = human((*bytes as f64 / seconds.max(1e-6)) as u64);
+    output::line(format!(
+        "{measured}: {} in {seconds:.2} s, {rate}/s\n",
+        human(*bytes)
+    ))?;
+    for (hop, share) in &explanation.shares {
+        let line = format!(
+            "{:<12}{:>4.0} %  {}",
+            hop.name(),
+            100.0 * share,
+            "█".repeat((40.0 * share).round() as usize)
+        );
+        output::line(line.trim_end())?;
+    }
+    output::line(format!("\n{}", printable(&explanation.advice)))
+}

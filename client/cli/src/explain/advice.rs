@@ -1,0 +1,44 @@
+//! The one sentence that says what to change.
+
+use super::observation::{Hop, Observation};
+use crate::output::human;
+
+/// Reads below this size pay more for their way through the kernel than for their bytes.
+const SMALL_READ: u64 = 64 << 10;
+
+/// Returns the advice for reads whose slowest hop is `hop`.
+pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
+    let is_most = |part: f64| part > observed.at(hop) / 2.0;
+    let node = observed.slowest_node(hop);
+    let mean_read = observed.bytes / observed.reads.max(1);
+    let (place, change) = match (hop, node) {
+        (Hop::Kernel, _) if observed.reads > 0 && mean_read < SMALL_READ => (
+            format!("in the kernel, for reads of {} each", human(mean_read)),
+            "read 1 MiB at a time and without O_DIRECT, or pack small files into shards".to_owned(),
+        ),
+        (Hop::Kernel, _) => ("in the kernel, which copies the data".to_owned(), "Millpond keeps up, so read with more threads or processes".to_owned()),
+        (Hop::Mount, _) if is_most(observed.mount_disk) => ("in the mount's disk cache".to_owned(), "put --cache-dir on a faster disk, or mount without it".to_owned()),
+        (Hop::Mount, _) if is_most(observed.mount_memory) => ("in the mount, waiting for memory".to_owned(), "raise its --memory-limit".to_owned()),
+        (Hop::Mount, _) => ("in the mount".to_owned(), "give its process more processor time, by a higher CPU limit or fewer busy programs on this host".to_owned()),
+        (Hop::Network, Some(node)) => (format!("on the network to {node}"), format!("check that link with `millpond doctor`, and meanwhile run `millpond node cordon {node}`")),
+        (Hop::Network, None) => ("on the network to the cache nodes".to_owned(), "run `millpond doctor`, and mount with --transport tcp or with a --cache-dir".to_owned()),
+        (Hop::NodeMemory, Some(node)) => (format!("in the node memory and processor of {node}"), format!("give it more processor time, or run `millpond node cordon {node}`")),
+        (Hop::NodeMemory, None) => ("in node memory and on the nodes' processors".to_owned(), "give the nodes more processor time, or add nodes".to_owned()),
+        (Hop::NodeDisk, Some(node)) => (format!("on the node disk of {node}"), format!("replace that disk, and meanwhile run `millpond node cordon {node}`")),
+        (Hop::NodeDisk, None) => ("on node disks".to_owned(), "give the nodes faster or more disks, or more --memory".to_owned()),
+        (Hop::Store, _) if is_most(observed.store_metadata) => (
+            "at the store, for look-ups and listings".to_owned(),
+            "set the mount's option metadata_ttl=1h, or cache_profile=dataset if its files do not change".to_owned(),
+        ),
+        (Hop::Store, _) if observed.is_standalone => ("at the store".to_owned(), "mount with a --cache-dir that holds the data, and fill it with `millpond fs prefetch`".to_owned()),
+        (Hop::Store, _) => ("at the store, for data that is not cached".to_owned(), "run `millpond load` on the data before it is read".to_owned()),
+        (Hop::RateLimits, _) => (
+            "waiting for Millpond's own rate limits".to_owned(),
+            "raise the mount's option ufs_bandwidth, ufs_requests or concurrency, whichever is set".to_owned(),
+        ),
+    };
+    format!(
+        "Reads spend {:.0} % of their time {place}: {change}.",
+        100.0 * observed.shares()[&hop]
+    )
+}

@@ -1,0 +1,130 @@
+//! The `millpond job` command.
+
+use anyhow::Context as _;
+use millpond_proto::job::{Job, JobId};
+
+use super::{describe, follow};
+use crate::connect::ClusterArgs;
+use crate::output::{self, PrintArgs, human, printable};
+
+/// List, show, cancel and retry the jobs of `load`, `free`, `pin` and `unpin`
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  millpond job ls
+  millpond job show 7 --wait
+  millpond job retry 7")]
+pub(crate) struct JobArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    #[command(subcommand)]
+    command: JobCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum JobCommand {
+    /// List the active jobs and the last 200 others
+    Ls {
+        #[command(flatten)]
+        output: PrintArgs,
+    },
+    /// Show the progress and the failures of a job
+    Show(FollowArgs),
+    /// End a job; its work so far stays
+    Cancel(OneJobArgs),
+    /// Repeat what failed in a job, or go on with a cancelled one
+    Retry(FollowArgs),
+}
+
+/// The flags that name a job.
+#[derive(Debug, clap::Args)]
+struct OneJobArgs {
+    /// Number of the job
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    id: u64,
+    #[command(flatten)]
+    output: PrintArgs,
+}
+
+/// The flags of commands that can wait for a job.
+#[derive(Debug, clap::Args)]
+struct FollowArgs {
+    #[command(flatten)]
+    job: OneJobArgs,
+    /// Show the progress until the job ends, and exit with 1 unless it succeeds
+    #[arg(long)]
+    wait: bool,
+}
+
+/// Runs `millpond job`.
+pub(crate) async fn run(args: JobArgs) -> anyhow::Result<()> {
+    let control = args.cluster.control()?;
+    let (job, format) = match args.command {
+        JobCommand::Ls { output } => return print_list(&control.jobs(None).await?.jobs, output),
+        JobCommand::Show(FollowArgs {
+            job: OneJobArgs { id, output },
+            wait,
+        }) => {
+            let job = control
+                .jobs(Some(JobId(id)))
+                .await?
+                .jobs
+                .pop()
+                .context("the coordinator returned no job")?;
+            if wait {
+                return follow::finish(&control, job, true, output).await;
+            }
+            (job, output)
+        }
+        JobCommand::Cancel(OneJobArgs { id, output }) => {
+            (control.cancel_job(JobId(id)).await?, output)
+        }
+        JobCommand::Retry(FollowArgs { job, wait }) => {
+            return follow::finish(
+                &control,
+                control.retry_job(JobId(job.id)).await?,
+                wait,
+                job.output,
+            )
+            .await;
+        }
+    };
+    match format.is_json() {
+        true => output::json(&job),
+        false => Ok(describe::print(&job)?),
+    }
+}
+
+/// Prints one line for each job.
+fn print_list(jobs: &[Job], format: PrintArgs) -> anyhow::Result<()> {
+    if format.is_json() {
+        return output::json(&jobs);
+    }
+    if jobs.is_empty() {
+        return Ok(output::line("no jobs; `millpond load PATH` starts one")?);
+    }
+    let mut table = output::table(&[
+        ">job", "kind", "paths", "state", ">done", ">bytes", ">files", ">rate", ">left", ">failed",
+    ]);
+    for job in jobs {
+        let progress = &job.progress;
+        table.add_row([
+            job.id.to_string(),
+            job.spec.kind.to_string(),
+            printable(&job.spec.describe_paths()),
+            describe::state(job),
+            describe::share(progress),
+            format!(
+                "{} / {}",
+                human(progress.done_bytes),
+                human(progress.total_bytes)
+            ),
+            format!("{} / {}", progress.done_files, progress.total_files),
+            format!("{}/s", human(progress.bytes_per_second)),
+            progress
+                .seconds_left
+                .map_or_else(|| "-".to_owned(), describe::duration),
+            progress.failed_paths.to_string(),
+        ]);
+    }
+    Ok(output::line(table.to_string())?)
+}

@@ -1,0 +1,162 @@
+//! The paths of a job: from the command line, and from a list.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use millpond_client::encode_list;
+use millpond_process::UsageError;
+use millpond_proto::MountPath;
+use millpond_proto::change::parent;
+use millpond_proto::job::{JobSpec, MAX_JOB_PATH_BYTES, MAX_JOB_PATHS};
+
+use crate::connect::ClusterArgs;
+use crate::namespace_paths::{PathResolver, read_list};
+
+/// The files of a job.
+#[derive(Debug, clap::Args)]
+pub(super) struct TargetArgs {
+    /// Files and directories, in the namespace or on a mount of this host
+    #[arg(value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// File with one path per line, or - for standard input
+    ///
+    /// Relative paths begin at PATH. If all listed paths are below a single PATH, the job covers only them. Empty lines and
+    /// lines that begin with # are skipped.
+    #[arg(long, value_name = "FILE")]
+    list: Option<PathBuf>,
+}
+
+impl TargetArgs {
+    /// Reports whether neither a path nor a list is named.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.paths.is_empty() && self.list.is_none()
+    }
+
+    /// Puts the paths into `spec`. Many are stored on cache nodes as a list. Returns the flags for their cluster.
+    pub(super) async fn add_to(
+        &self,
+        spec: &mut JobSpec,
+        named: &ClusterArgs,
+    ) -> anyhow::Result<ClusterArgs> {
+        if self.is_empty() {
+            return Err(UsageError(format!(
+                "name a path, as in `millpond {} /data/train`, or use --list",
+                spec.kind
+            ))
+            .into());
+        }
+        let mut resolver = PathResolver::default();
+        let mut paths: Vec<MountPath> = self
+            .paths
+            .iter()
+            .map(|path| resolver.resolve(path))
+            .collect::<Result<_, _>>()?;
+        if let Some(file) = &self.list {
+            let listed = parse_list(&read_list(file)?, &paths, &mut resolver)
+                .with_context(|| format!("the list {}", file.display()))?;
+            if matches!(paths.as_slice(), [base] if listed.iter().all(|path| base.covers(path.as_str())))
+            {
+                paths.clear();
+            }
+            paths.extend(listed);
+        }
+        let (paths, cluster) = (without_covered(paths), resolver.cluster(named));
+        if paths.len() <= MAX_JOB_PATHS
+            && paths.iter().map(|path| path.as_str().len()).sum::<usize>() <= MAX_JOB_PATH_BYTES
+        {
+            spec.paths = paths;
+            return Ok(cluster);
+        }
+        let list = encode_list(paths.iter().map(MountPath::as_str))?;
+        let session = cluster.file_system().await?;
+        let shared = session.fs().share_list(&list).await;
+        session.close().await;
+        spec.list = Some(shared.context("cannot store the list of paths on the cache nodes")?);
+        Ok(cluster)
+    }
+}
+
+/// Returns the paths in the lines of `text`. Relative ones begin at the only path of `named`.
+fn parse_list(
+    text: &str,
+    named: &[MountPath],
+    resolver: &mut PathResolver,
+) -> anyhow::Result<Vec<MountPath>> {
+    let lines = (1..)
+        .zip(text.lines())
+        .filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
+    let mut paths = Vec::new();
+    for (number, line) in lines {
+        let path = match (line.starts_with('/'), named) {
+            // The first line shows whether the list is about a mount of this host. Asking for each would take too long.
+            (true, _) if paths.is_empty() => resolver.resolve(Path::new(line)),
+            (true, _) => resolver.resolve_like_last(Path::new(line)),
+            (false, _) if line.contains("://") => resolver.resolve(Path::new(line)),
+            (false, [base]) => {
+                PathResolver::default().resolve_like_last(Path::new(&base.join(line)))
+            }
+            (false, _) => Err(UsageError(format!(
+                "{line:?} is relative: name the directory where it begins as the only PATH"
+            ))
+            .into()),
+        };
+        paths.push(path.with_context(|| format!("line {number}"))?);
+    }
+    match paths.is_empty() {
+        true => Err(UsageError::new("it names no path").into()),
+        false => Ok(paths),
+    }
+}
+
+/// Returns `paths` in their order, without repetitions and without those that lie below another one.
+fn without_covered(paths: Vec<MountPath>) -> Vec<MountPath> {
+    let all: HashSet<&str> = paths.iter().map(MountPath::as_str).collect();
+    let mut seen = HashSet::new();
+    let is_covered = |path: &str| {
+        std::iter::successors(parent(path), |dir| parent(dir)).any(|dir| all.contains(dir))
+    };
+    paths
+        .iter()
+        .filter(|path| seen.insert(path.as_str()) && !is_covered(path.as_str()))
+        .cloned()
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str, named: &[&str]) -> anyhow::Result<Vec<String>> {
+        let named: Vec<_> = named
+            .iter()
+            .map(|path| MountPath::parse(path).unwrap())
+            .collect();
+        let paths = without_covered(parse_list(text, &named, &mut PathResolver::default())?);
+        Ok(paths.iter().map(ToString::to_string).collect())
+    }
+
+    #[test]
+    fn a_list_is_read_as_people_save_it() {
+        let text = "# epoch 3\r\n./b c\r\n\r\na/\r\n/no-such/a/1\r\nb c";
+        assert_eq!(
+            parse(text, &["/no-such"]).unwrap(),
+            ["/no-such/b c", "/no-such/a"]
+        );
+    }
+
+    #[test]
+    fn a_wrong_line_is_named_by_its_number() {
+        for text in [
+            "/no-such/a\nb",
+            "/no-such/a\n/no-such/../b",
+            "/no-such/a\ns3://bucket/key",
+        ] {
+            assert!(
+                format!("{:#}", parse(text, &[]).unwrap_err()).starts_with("line 2: "),
+                "{text}"
+            );
+        }
+        assert!(parse("# nothing\n", &[]).is_err());
+    }
+}

@@ -1,0 +1,100 @@
+//! Turns the paths that users type into paths of the namespace: those on a mount of this host, too.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use millpond_fuse::control::Config;
+use millpond_process::UsageError;
+use millpond_proto::MountPath;
+use millpond_proto::text::decode_lossy;
+use std::io::Read as _;
+
+use crate::connect::{ClusterArgs, namespace_path};
+use crate::local_mount::LocalMount;
+
+/// Resolves paths, and remembers the mount of this host that they are on.
+#[derive(Debug, Default)]
+pub(crate) struct PathResolver {
+    mount: Option<(PathBuf, Config)>,
+}
+
+impl PathResolver {
+    /// Returns `path` in the namespace. A path on a Millpond mount of this host stands for the same file in its cluster.
+    pub(crate) fn resolve(&mut self, path: &Path) -> anyhow::Result<MountPath> {
+        if path.to_string_lossy().contains("://") {
+            let message = format!(
+                "{} is a URI: name the path at which its store is mounted, as `millpond mounts ls` shows it",
+                path.display()
+            );
+            return Err(UsageError(message).into());
+        }
+        // The file need not exist any more, and a link stands for its target.
+        let found = match LocalMount::find(path)? {
+            None => LocalMount::find_for_name(path)?,
+            found => found,
+        };
+        let Some((mount, below)) = found else {
+            return parse(path);
+        };
+        let config = mount.config()?;
+        if config.cluster.is_none() {
+            bail!(
+                "the mount at {} has no cluster; `millpond fs prefetch` fills its own cache",
+                mount.dir().display()
+            );
+        }
+        if self
+            .mount
+            .as_ref()
+            .is_some_and(|(_, known)| known.cluster != config.cluster)
+        {
+            bail!("the paths are on mounts of different clusters");
+        }
+        let resolved = parse(&Path::new(&config.subtree).join(below))?;
+        self.mount = Some((mount.dir().to_owned(), config));
+        Ok(resolved)
+    }
+
+    /// Does the same as [`resolve`](Self::resolve) by the text alone, for paths on the mount that the last one was on.
+    pub(crate) fn resolve_like_last(&self, path: &Path) -> anyhow::Result<MountPath> {
+        match self
+            .mount
+            .as_ref()
+            .and_then(|(dir, config)| Some((path.strip_prefix(dir).ok()?, config)))
+        {
+            Some((below, config)) => parse(&Path::new(&config.subtree).join(below)),
+            None => parse(path),
+        }
+    }
+
+    /// Returns the flags for the cluster of the resolved paths: that of their mount, or else `named`.
+    pub(crate) fn cluster(&self, named: &ClusterArgs) -> ClusterArgs {
+        match &self.mount {
+            Some((_, config)) => ClusterArgs {
+                coordinator: config.coordinators.clone(),
+                ..named.clone()
+            },
+            None => named.clone(),
+        }
+    }
+}
+
+/// Reads a list of paths from `file`, or from standard input if it is `-`.
+pub(crate) fn read_list(file: &Path) -> anyhow::Result<String> {
+    let list = match file == Path::new("-") {
+        true => {
+            let mut list = Vec::new();
+            std::io::stdin().lock().read_to_end(&mut list)?;
+            list
+        }
+        false => std::fs::read(file)
+            .with_context(|| format!("cannot read the list {}", file.display()))?,
+    };
+    // Editors may save a list as UTF-16, and a damaged name must not spoil the others.
+    Ok(decode_lossy(&list).into_owned())
+}
+
+/// Returns `path` as a path of the namespace.
+fn parse(path: &Path) -> anyhow::Result<MountPath> {
+    Ok(MountPath::parse(&namespace_path(path)?).map_err(|error| UsageError(error.to_string()))?)
+}

@@ -1,0 +1,87 @@
+//! Pins, quotas, schedules and idle times, on blocks that are already cached.
+
+use super::support::lake::Lake;
+use super::support::mount_fixture::wait_for;
+
+const MIB: u64 = 1 << 20;
+
+#[test]
+fn a_pin_protects_present_and_later_blocks_until_it_ends() {
+    let lake = Lake::start(1, 1, &[]);
+    lake.put_files("model", 4, MIB);
+    lake.put_files("other", 12, MIB);
+    lake.run(&["load", "/data/model/00000", "/data/model/00001", "--wait"]);
+    lake.run(&["pin", "/data/model"]);
+    assert_eq!(
+        (
+            lake.cached("/data/model")["pinned_bytes"].as_u64(),
+            lake.run(&["pin"]).as_str()
+        ),
+        (Some(2 * MIB), "/data/model\n")
+    );
+    assert!(
+        lake.command(&["fs", "cat", "/data/model/00002"])
+            .status
+            .success()
+    );
+    lake.wait_for_cached("/data/model", "pinned_bytes", 3 * MIB);
+
+    // The pinned blocks are the oldest, and a quota would drop them first.
+    lake.run(&["load", "/data/other", "--wait"]);
+    lake.set_option("cache_quota=5MiB");
+    lake.wait_for_cached("/data/other", "cached_bytes", 2 * MIB);
+    assert_eq!(lake.cached("/data/model")["cached_bytes"], 3 * MIB);
+
+    assert!(
+        lake.refused(&["free", "/data"])
+            .contains("/data/model is pinned")
+    );
+    lake.run(&["unpin", "/data/model"]);
+    let report = lake.cached("/data/model");
+    assert_eq!(
+        (
+            report["pinned_bytes"].as_u64(),
+            report["cached_bytes"].as_u64()
+        ),
+        (Some(0), Some(3 * MIB))
+    );
+    lake.set_option("cache_profile=pin");
+    lake.wait_for_cached("/data", "pinned_bytes", 5 * MIB);
+}
+
+#[test]
+fn a_free_finds_the_blocks_of_replaced_and_deleted_files() {
+    let lake = Lake::start(1, 2, &["metadata=strict"]);
+    lake.put_files("set", 4, MIB);
+    lake.run(&["load", "/data/set", "--pin", "--wait"]);
+    lake.store.put("lake", "set/00000", "new");
+    lake.store.delete("lake", "set/00001");
+    assert_eq!(lake.cached("/data/set")["cached_bytes"], 2 * MIB);
+    assert_eq!(
+        lake.json(&["free", "/data/set", "--force"])["progress"]["changed_bytes"],
+        4 * MIB
+    );
+    assert_eq!(lake.json(&["pin"]), serde_json::json!([]));
+}
+
+#[test]
+fn a_schedule_loads_new_files_and_unread_ones_are_evicted() {
+    let lake = Lake::start(1, 1, &["load_schedule=1s", "load_path=daily"]);
+    for dir in ["idle", "pinned", "read"] {
+        lake.put_files(dir, 1, 1000);
+    }
+    for count in [1, 3] {
+        lake.put_files("daily", count, 1000);
+        lake.wait_for_cached("/data/daily", "cached_files", count);
+    }
+    lake.run(&["load", "/data/idle", "/data/read", "--wait"]);
+    lake.run(&["load", "/data/pinned", "--pin", "--wait"]);
+    lake.store.reset_counters();
+    lake.set_option("cache_idle=6s");
+    wait_for("the eviction", || {
+        lake.run(&["fs", "cat", "/data/read/00000"]);
+        lake.cached("/data/idle")["cached_bytes"] == 0
+    });
+    assert_eq!(lake.cached("/data")["cached_files"], 5);
+    assert_eq!(lake.store.counters().gets, 0);
+}

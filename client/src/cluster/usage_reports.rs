@@ -1,0 +1,57 @@
+//! Reports the client's usage to the coordinators: at intervals, and once more at its end.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use millpond_net::control::UsageReporter;
+use millpond_proto::usage::Reporter;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::ClusterService;
+use crate::config::ClientConfig;
+
+/// Time before the first report. Short commands end sooner, and send only their last one.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// Longest time for which the last report delays the end of the client.
+const LAST_REPORT: Duration = Duration::from_millis(500);
+
+/// Returns the reporting state for a client with `config`.
+pub(crate) fn reporter(config: &ClientConfig) -> UsageReporter {
+    UsageReporter::new(Reporter::Client(match config.label.as_str() {
+        "" => rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned(),
+        label => label.to_owned(),
+    }))
+}
+
+/// Reports at the intervals that the leader names, for as long as the client lives.
+pub(crate) async fn report_at_intervals(service: Weak<ClusterService>) {
+    let mut pause = FIRST_PAUSE;
+    loop {
+        sleep(pause).await;
+        let Some(service) = service.upgrade() else {
+            return;
+        };
+        pause = service.report_usage().await;
+    }
+}
+
+impl ClusterService {
+    /// Reports the usage since the last report, if a coordinator takes it at once.
+    pub(crate) async fn report_last_usage(&self) {
+        let _ = timeout(LAST_REPORT, self.report_usage()).await;
+    }
+
+    /// Reports once, and returns the pause before the next report.
+    async fn report_usage(&self) -> Duration {
+        let Some(peers) = self.peers.as_ref().filter(|peers| peers.is_live()) else {
+            return FIRST_PAUSE;
+        };
+        let mut reporter = self.usage_reporter.lock().await;
+        reporter
+            .report(peers.control(), self.accounts.totals())
+            .await
+    }
+}

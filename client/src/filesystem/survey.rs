@@ -1,0 +1,45 @@
+//! Whole directory trees: their files, and their cached part.
+
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use millpond_proto::cached::{CachedQuery, CachedReport};
+use millpond_proto::job::ListId;
+
+use super::FileSystem;
+use crate::error::ClientError;
+use crate::survey::{self, WalkStep};
+
+impl FileSystem {
+    /// Returns all files at and below `roots`, in no particular order. Lists many directories at a time, and does not follow
+    /// links.
+    pub fn walk(
+        &self,
+        roots: Box<dyn Iterator<Item = String> + Send>,
+    ) -> BoxStream<'static, WalkStep> {
+        survey::walk(&self.services.changing, roots)
+    }
+
+    /// Measures how much of a file or directory the cache nodes have.
+    ///
+    /// # Errors
+    /// The errors of [`FileSystem::stat`]; `Unavailable` for a client without a cluster.
+    pub fn measure_cached<'a>(
+        &'a self,
+        query: &'a CachedQuery,
+    ) -> BoxFuture<'a, Result<CachedReport, ClientError>> {
+        Box::pin(survey::measure(
+            &self.services.cluster,
+            &self.services.changing,
+            query,
+        ))
+    }
+
+    /// Stores a list from [`encode_list`](crate::encode_list) on several cache nodes, so that a job can name it. Nodes delete
+    /// a list an hour after no job needs it any more.
+    ///
+    /// # Errors
+    /// `Unavailable` if no node takes it.
+    pub fn share_list<'a>(&'a self, list: &'a [u8]) -> BoxFuture<'a, Result<ListId, ClientError>> {
+        Box::pin(survey::share(&self.services.cluster, list))
+    }
+}

@@ -1,0 +1,223 @@
+//! The methods of the `Cache` service. Each checks the caller's permission, and is then answered by the leader.
+
+use std::time::{Duration, Instant};
+
+use millpond_proto::ErrorKind;
+use millpond_proto::cached::CachedQuery;
+use millpond_proto::job::JobId;
+use millpond_proto::usage::{MAX_CLIENT_NAME, Reporter, UsageKey, UsageReport};
+use millpond_proto::wire::pb::cache_server::Cache;
+use millpond_proto::wire::pb::{self, Document};
+use millpond_proto::work::WorkReport;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+use tracing::instrument;
+
+use super::audit::{audited, caller_name};
+use super::failure::CallFailure;
+use super::rights::{Right, now_ms};
+use super::{ControlService, job_orders};
+use crate::engine::ClusterOp;
+use crate::engine::jobs::{JobOp, NewJob};
+use crate::metrics::ControlRpc;
+
+/// Longest time for a measurement of what is cached.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Longest directory in a usage report, in bytes.
+const MAX_PREFIX: usize = 4096;
+
+/// Forwards the call to the leader and returns its answer, if another coordinator leads.
+macro_rules! leave_to_leader {
+    ($service:ident, $request:ident, $call:ident $(, within $limit:expr)?) => {
+        if let Some(leader) = $service.leader_for(&$request)? {
+            $(let leader = leader.with_limit($limit);)?
+            let mut client = $service.context.peers.cache_client(leader.addr())?;
+            return leader.forward($request, |_, request| async move { client.$call(request).await }).await;
+        }
+    };
+}
+
+type Answer = Result<Response<Document>, Status>;
+
+#[tonic::async_trait]
+impl Cache for ControlService {
+    /// Queues a job.
+    #[instrument(skip_all)]
+    async fn submit_job(&self, request: Request<pb::SubmitJobRequest>) -> Answer {
+        let call = async {
+            self.authorize(&request, Right::Change)?;
+            leave_to_leader!(self, request, submit_job);
+            let (by, request) = (caller_name(&request), request.into_inner());
+            let spec = job_orders::parse_order(&request.spec, &*self.view()?)?;
+            let what = format!("job to {} {}", spec.kind, spec.describe_paths());
+            let new = NewJob {
+                spec,
+                by: by.clone(),
+                now_ms: now_ms(),
+                request_id: request.request_id,
+                schedule: None,
+            };
+            Ok(Document::of(
+                &self
+                    .propose_job_change(audited(ClusterOp::Job(JobOp::Submit(new)), by, what))
+                    .await?,
+            ))
+        };
+        self.answer_call(ControlRpc::SubmitJob, call).await
+    }
+
+    /// Lists jobs and pins.
+    #[instrument(level = "debug", skip_all)]
+    async fn list_jobs(&self, request: Request<pb::ListJobsRequest>) -> Answer {
+        let call = async {
+            self.authorize(&request, Right::Inspect)?;
+            leave_to_leader!(self, request, list_jobs);
+            let only = Some(JobId(request.get_ref().id)).filter(|id| id.0 != 0);
+            Ok(Document::of(&self.current_jobs(only).await?))
+        };
+        self.answer_call(ControlRpc::ListJobs, call).await
+    }
+
+    /// Cancels or retries a job.
+    #[instrument(skip_all, fields(job = request.get_ref().id))]
+    async fn change_job(&self, request: Request<pb::ChangeJobRequest>) -> Answer {
+        let call = async {
+            self.authorize(&request, Right::Change)?;
+            leave_to_leader!(self, request, change_job);
+            let id = JobId(request.get_ref().id);
+            let (op, what) = match request.get_ref().retry {
+                true => (JobOp::Retry { id }, format!("job {id} retried")),
+                false => {
+                    let progress = self
+                        .context
+                        .job_board
+                        .lock()
+                        .current(self.job_table().job(id)?)
+                        .progress;
+                    (
+                        JobOp::Cancel {
+                            id,
+                            progress,
+                            now_ms: now_ms(),
+                        },
+                        format!("job {id} cancelled"),
+                    )
+                }
+            };
+            Ok(Document::of(
+                &self
+                    .propose_job_change(audited(ClusterOp::Job(op), caller_name(&request), what))
+                    .await?,
+            ))
+        };
+        self.answer_call(ControlRpc::ChangeJob, call).await
+    }
+
+    /// Has a cache node measure the cached part of a path.
+    #[instrument(level = "debug", skip_all)]
+    async fn measure_cached(&self, request: Request<Document>) -> Answer {
+        let call = async {
+            self.authorize(&request, Right::Inspect)?;
+            leave_to_leader!(self, request, measure_cached, within MEASURE_TIMEOUT);
+            let (query, view): (CachedQuery, _) = (parse(&request)?, self.view()?);
+            job_orders::check_mounted(&query.path, &view)?;
+            if view.serving().next().is_none() {
+                return Err(CallFailure::new(
+                    ErrorKind::Unavailable,
+                    "no cache node is in service, so nothing is cached",
+                ));
+            }
+            let busy = || {
+                CallFailure::new(
+                    ErrorKind::Busy,
+                    "too many measurements are running; try again",
+                )
+            };
+            let result = self.context.measurements.request(query).ok_or_else(busy)?;
+            match self
+                .context
+                .stop
+                .run_until_cancelled(timeout(MEASURE_TIMEOUT, result))
+                .await
+            {
+                Some(Ok(Ok(Ok(report)))) => Ok(Document::of(&report)),
+                Some(Ok(Ok(Err((kind, message))))) => Err(CallFailure::new(kind, message)),
+                _ => Err(CallFailure::new(
+                    ErrorKind::Timeout,
+                    "the measurement did not end: limit it, or use `millpond du --cached`",
+                )),
+            }
+        };
+        self.answer_call(ControlRpc::MeasureCached, call).await
+    }
+
+    /// Takes a node's report on its jobs, and returns its work.
+    #[instrument(level = "trace", skip_all)]
+    async fn exchange_work(&self, request: Request<Document>) -> Answer {
+        let call = async {
+            let report: WorkReport = parse(&request)?;
+            self.authorize(&request, Right::ActAsNode(report.node))?;
+            leave_to_leader!(self, request, exchange_work);
+            Ok(Document::of(&self.take_work_report(report).await?))
+        };
+        self.answer_call(ControlRpc::ExchangeWork, call).await
+    }
+
+    /// Counts the usage of a node or client.
+    #[instrument(level = "trace", skip_all)]
+    async fn report_usage(&self, request: Request<Document>) -> Answer {
+        let call = async {
+            let report: UsageReport = parse(&request)?;
+            let right = match &report.reporter {
+                Reporter::Node(node) => Right::ActAsNode(*node),
+                Reporter::Client(_) => Right::WatchView,
+            };
+            self.authorize(&request, right)?;
+            check_names(&report)?;
+            leave_to_leader!(self, request, report_usage);
+            let view = self.view()?;
+            Ok(Document::of(&self.context.usage.lock().record(
+                report,
+                &view.mounts,
+                Instant::now(),
+            )))
+        };
+        self.answer_call(ControlRpc::ReportUsage, call).await
+    }
+
+    /// Returns the usage of the cluster.
+    #[instrument(level = "debug", skip_all)]
+    async fn usage(&self, request: Request<pb::UsageRequest>) -> Answer {
+        let call = async {
+            self.authorize(&request, Right::Inspect)?;
+            leave_to_leader!(self, request, usage);
+            let view = self.view()?;
+            let mut ledger = self.context.usage.lock();
+            ledger.update_mounts(&view.mounts);
+            Ok(Document::of(&ledger.tables(Instant::now())))
+        };
+        self.answer_call(ControlRpc::Usage, call).await
+    }
+}
+
+/// Returns the value in the document of `request`.
+fn parse<T: DeserializeOwned>(request: &Request<Document>) -> Result<T, CallFailure> {
+    request
+        .get_ref()
+        .parse()
+        .map_err(|error| CallFailure::invalid(format!("the request is not valid: {error}")))
+}
+
+/// Checks the lengths of the names that a report adds to the tables.
+fn check_names(report: &UsageReport) -> Result<(), CallFailure> {
+    let has_long_name =
+        matches!(&report.reporter, Reporter::Client(name) if name.len() > MAX_CLIENT_NAME);
+    let is_long = |(key, _): &(UsageKey, _)| matches!(key, UsageKey::Reads { prefix, .. } if prefix.len() > MAX_PREFIX);
+    match has_long_name || report.growth.iter().any(is_long) {
+        true => Err(CallFailure::invalid(
+            "a name in the usage report is too long",
+        )),
+        false => Ok(()),
+    }
+}

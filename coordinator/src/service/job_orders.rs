@@ -1,0 +1,68 @@
+//! Checks the order for a job before it is proposed.
+
+use millpond_proto::job::{JobKind, JobSpec, MAX_JOB_PATH_BYTES, MAX_JOB_PATHS};
+use millpond_proto::ring::MAX_OWNERS;
+use millpond_proto::{ClusterView, ErrorKind, MountPath};
+
+use super::failure::CallFailure;
+
+/// Returns the order in `json`, without paths that others of it cover.
+pub(super) fn parse_order(json: &[u8], view: &ClusterView) -> Result<JobSpec, CallFailure> {
+    let mut spec: JobSpec = serde_json::from_slice(json)
+        .map_err(|error| CallFailure::invalid(format!("the job is not valid: {error}")))?;
+    let path_bytes: usize = spec.paths.iter().map(|path| path.as_str().len()).sum();
+    if spec.paths.len() > MAX_JOB_PATHS || path_bytes > MAX_JOB_PATH_BYTES {
+        return Err(CallFailure::invalid(format!(
+            "a job may name {MAX_JOB_PATHS} paths of {MAX_JOB_PATH_BYTES} bytes together: name their directory, or use `millpond {} --list`",
+            spec.kind
+        )));
+    }
+    check_options(&spec, view).map_err(CallFailure::invalid)?;
+    spec.paths.sort();
+    spec.paths.dedup();
+    let all = spec.paths.clone();
+    spec.paths.retain(|path| {
+        !all.iter()
+            .any(|other| other != path && other.covers(path.as_str()))
+    });
+    // The pin of a removed mount can still be ended.
+    if spec.kind != JobKind::Unpin {
+        spec.paths
+            .iter()
+            .try_for_each(|path| check_mounted(path, view))?;
+    }
+    Ok(spec)
+}
+
+/// Checks that `path` is in a mount, or above one.
+pub(super) fn check_mounted(path: &MountPath, view: &ClusterView) -> Result<(), CallFailure> {
+    if view.mounts.iter().any(|mount| mount.path.overlaps(path)) {
+        return Ok(());
+    }
+    let message =
+        format!("{path} is in no mount; `millpond mounts ls` lists the paths of the namespace");
+    Err(CallFailure::new(ErrorKind::NotFound, message))
+}
+
+/// Checks that the options of `spec` fit its kind, each other and the cluster.
+fn check_options(spec: &JobSpec, view: &ClusterView) -> Result<(), String> {
+    let is_for_data = spec.pin || spec.replicas != 1 || spec.max_rate.is_some();
+    let (replicas, nodes) = (usize::from(spec.replicas), view.serving().count());
+    Err(if spec.paths.is_empty() && spec.list.is_none() {
+        "the job names no path".to_owned()
+    } else if spec.kind != JobKind::Load && (is_for_data || spec.metadata_only) {
+        "replicas, pin, metadata_only and max_rate are only for a load".to_owned()
+    } else if spec.force && spec.kind != JobKind::Free {
+        "force is only for a free".to_owned()
+    } else if spec.metadata_only && is_for_data {
+        "a load of metadata reads no blocks, so it takes no replicas, pin or max_rate".to_owned()
+    } else if !(1..=MAX_OWNERS).contains(&replicas) {
+        format!("replicas must be from 1 to {MAX_OWNERS}")
+    } else if replicas > nodes.max(1) {
+        format!("{replicas} replicas need as many cache nodes, and {nodes} are in service")
+    } else if spec.max_rate == Some(0) {
+        "max_rate must be above 0; leave it out for no limit".to_owned()
+    } else {
+        return Ok(());
+    })
+}

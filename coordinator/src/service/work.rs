@@ -1,0 +1,159 @@
+//! The leader's side of the exchange with the nodes that run jobs.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use millpond_proto::NodeId;
+use millpond_proto::job::{Job, JobId, JobList, JobState};
+use millpond_proto::work::{WorkOrder, WorkReport, WorkResponse};
+use tokio::time::{sleep, sleep_until};
+
+use super::ControlService;
+use super::failure::CallFailure;
+use super::rights::now_ms;
+use crate::engine::jobs::{JobOp, JobTable};
+use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer};
+
+/// Time for which the exchange with a node that runs a job is held open. Its progress is renewed that often.
+const BUSY_HOLD: Duration = Duration::from_millis(300);
+/// Time for which the exchange with an idle node is held open. Nodes wait 3 s for an answer.
+const IDLE_HOLD: Duration = Duration::from_secs(2);
+/// Pause between two looks whether the nodes have reported to a new leader.
+const REPORT_PAUSE: Duration = Duration::from_millis(50);
+
+impl ControlService {
+    /// Takes a node's report. Returns its work as soon as that changes, or nothing after a moment.
+    pub(super) async fn take_work_report(
+        &self,
+        report: WorkReport,
+    ) -> Result<WorkResponse, CallFailure> {
+        let context = &self.context;
+        context
+            .job_board
+            .lock()
+            .record(&report, &self.job_table(), Instant::now());
+        for job in report.jobs.iter().filter(|job| job.ended) {
+            if self.job_table().job(job.id).is_ok_and(|known| {
+                known.state == JobState::Running && known.node == Some(report.node)
+            }) {
+                let (id, attempt, progress, failed_list) =
+                    (job.id, job.attempt, job.progress.clone(), job.failed_list);
+                context
+                    .propose(ClusterOp::Job(JobOp::Finish {
+                        id,
+                        attempt,
+                        progress,
+                        failed_list,
+                        now_ms: now_ms(),
+                    }))
+                    .await?;
+            }
+        }
+        let (mut published, mut requested) = (
+            context.consensus.published(),
+            context.measurements.subscribe(),
+        );
+        let until = tokio::time::Instant::now()
+            + if report.jobs.is_empty() {
+                IDLE_HOLD
+            } else {
+                BUSY_HOLD
+            };
+        loop {
+            let has_latest = report.version == Some(published.borrow_and_update().jobs.version);
+            let measure = context.measurements.exchange(&report, Instant::now());
+            if !has_latest {
+                self.catch_up_once().await?;
+                return Ok(WorkResponse {
+                    order: Some(self.work_order(report.node)?),
+                    measure,
+                });
+            }
+            if !measure.is_empty() {
+                return Ok(WorkResponse {
+                    order: None,
+                    measure,
+                });
+            }
+            tokio::select! {
+                Ok(()) = published.changed() => {}
+                Ok(()) = requested.changed() => {}
+                () = sleep_until(until) => return Ok(WorkResponse::default()),
+                () = context.stop.cancelled() => return Ok(WorkResponse::default()),
+            }
+        }
+    }
+
+    /// Waits until a new leader has applied the whole log. An older state would stop jobs and undo pins.
+    // Once per term is enough, since all later changes pass through this leader. Progress is asked for all the time.
+    async fn catch_up_once(&self) -> Result<(), CallFailure> {
+        let term = Some(self.context.consensus.term());
+        if self.context.job_board.lock().caught_up_in != term {
+            self.context.consensus.catch_up().await?;
+            self.context.job_board.lock().caught_up_in = term;
+        }
+        Ok(())
+    }
+
+    /// Returns the work of `node`.
+    fn work_order(&self, node: NodeId) -> Result<WorkOrder, CallFailure> {
+        let (table, board) = (self.job_table(), self.context.job_board.lock());
+        let own = table
+            .jobs()
+            .filter(|job| job.state == JobState::Running && job.node == Some(node));
+        let unfinished = table.jobs().filter(|job| job.state != JobState::Done);
+        Ok(WorkOrder {
+            version: table.version,
+            view_version: self.view()?.version,
+            jobs: own.map(|job| board.current(job)).collect(),
+            pins: table.pins.iter().cloned().collect(),
+            lists: unfinished
+                .flat_map(|job| [job.spec.list, job.failed_list])
+                .flatten()
+                .collect(),
+        })
+    }
+
+    /// Returns the pins with all jobs, or with `only` this one, and their latest progress.
+    pub(super) async fn current_jobs(&self, only: Option<JobId>) -> Result<JobList, CallFailure> {
+        self.catch_up_once().await?;
+        // The log has the progress only from the start of an attempt. A new leader would show that it went back.
+        let awaits_progress = || {
+            let (table, board) = (self.job_table(), self.context.job_board.lock());
+            self.context.consensus.is_leader()
+                && table
+                    .jobs()
+                    .any(|job| board.awaits_progress(job, Instant::now()))
+        };
+        while awaits_progress() {
+            sleep(REPORT_PAUSE).await;
+        }
+        let (table, board) = (self.job_table(), self.context.job_board.lock());
+        let jobs = match only {
+            Some(id) => vec![board.current(table.job(id)?)],
+            None => table.jobs().map(|job| board.current(job)).collect(),
+        };
+        Ok(JobList {
+            jobs,
+            pins: table.pins.iter().cloned().collect(),
+        })
+    }
+
+    /// Commits a change of the jobs, and returns the job that it is about.
+    pub(super) async fn propose_job_change(
+        &self,
+        command: ClusterCommand,
+    ) -> Result<Job, CallFailure> {
+        match self.context.propose(command).await? {
+            CommandAnswer::Job(job) => Ok(self.context.job_board.lock().current(&job)),
+            _ => Err(CallFailure::internal(
+                "a change of a job was answered with something else",
+            )),
+        }
+    }
+
+    /// Returns the jobs and pins as the log has them.
+    pub(super) fn job_table(&self) -> Arc<JobTable> {
+        Arc::clone(&self.context.consensus.published().borrow().jobs)
+    }
+}

@@ -1,0 +1,67 @@
+//! The usage by mount and by client as Prometheus metrics, which keep what a change of the leader would lose.
+
+use std::fmt::Error;
+use std::sync::Arc;
+use std::time::Instant;
+
+use millpond_proto::usage::UsageRow;
+use parking_lot::Mutex;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+
+use super::UsageLedger;
+
+/// The end of a metric's name, its description, and its value for a row.
+type Column = (&'static str, &'static str, fn(&UsageRow) -> Option<f64>);
+
+const COLUMNS: [Column; 6] = [
+    ("read_bytes", "Bytes that readers got", |row| {
+        Some(row.total.read_bytes as f64)
+    }),
+    (
+        "missed_bytes",
+        "Bytes that readers got and no cache had",
+        |row| Some(row.total.missed_bytes as f64),
+    ),
+    ("wait_seconds", "Time that readers waited for data", |row| {
+        Some(row.total.wait_us as f64 / 1e6)
+    }),
+    ("store_requests", "Requests to stores", |row| {
+        Some(row.total.store_requests() as f64)
+    }),
+    ("store_read_bytes", "Bytes read from stores", |row| {
+        Some(row.total.store_read_bytes as f64)
+    }),
+    ("cost", "Price of the requests and bytes of stores", |row| {
+        row.cost
+    }),
+];
+
+/// Exports a ledger. Only the leader's has rows.
+#[derive(Debug)]
+pub struct UsageCollector(pub Arc<Mutex<UsageLedger>>);
+
+impl Collector for UsageCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
+        let tables = self.0.lock().tables(Instant::now());
+        for (label, rows) in [("mount", &tables.mounts), ("client", &tables.clients)] {
+            for (name, help, value) in COLUMNS {
+                let name = format!("millpond_usage_{label}_{name}");
+                let mut family =
+                    encoder.encode_descriptor(&name, help, None, MetricType::Counter)?;
+                for (row, value) in rows.iter().filter_map(|row| Some((row, value(row)?))) {
+                    // The library writes label values as they are.
+                    let escaped = row
+                        .name
+                        .replace('\\', "\\\\")
+                        .replace('"', "\\\"")
+                        .replace('\n', "\\n");
+                    ConstCounter::new(value).encode(family.encode_family(&[(label, escaped)])?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

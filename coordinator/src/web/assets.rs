@@ -1,0 +1,53 @@
+//! The files of the dashboard and the OpenAPI document. They are part of the program, so the page needs no other server.
+
+use axum::http::{Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+
+use super::reply::json_bytes;
+
+/// Lets the page load and contact nothing but this server, run no inline script, and appear in no frame.
+const CONTENT_SECURITY_POLICY: &str =
+    "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// Lists files of `coordinator/dashboard` with their contents.
+macro_rules! files {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!("../../dashboard/", $name)))),*]
+    };
+}
+
+const FILES: &[(&str, &str)] = files!["index.html"];
+
+/// Answers with a file of the dashboard.
+#[allow(clippy::unused_async, reason = "axum handlers are async")]
+pub(super) async fn file(method: Method, uri: Uri) -> Response {
+    let name = uri
+        .path()
+        .strip_prefix('/')
+        .filter(|name| !name.is_empty())
+        .unwrap_or("index.html");
+    let found = FILES.iter().find(|(known, _)| *known == name);
+    let Some((_, content)) = found.filter(|_| method == Method::GET || method == Method::HEAD)
+    else {
+        return (StatusCode::NOT_FOUND, "not found\n").into_response();
+    };
+    let content_type = match name.rsplit('.').next() {
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/html; charset=utf-8",
+    };
+    let headers = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    (headers, *content).into_response()
+}
+
+/// `GET /openapi.json`: returns the description of the API.
+#[allow(clippy::unused_async, reason = "axum handlers are async")]
+pub(super) async fn openapi() -> Response {
+    json_bytes(include_bytes!("../../dashboard/openapi.json").to_vec())
+}

@@ -1,0 +1,121 @@
+//! The routes about jobs, pins, cached shares and usage.
+
+use axum::body::Bytes;
+use axum::extract::Path;
+use axum::extract::rejection::BytesRejection;
+use axum::http::{HeaderValue, StatusCode, Uri, header};
+use millpond_proto::MountPath;
+use millpond_proto::cached::CachedQuery;
+use millpond_proto::job::{Job, JobList};
+use millpond_proto::wire::pb::cache_server::Cache as _;
+use millpond_proto::wire::pb::{self, Document};
+
+use super::caller::WebCaller;
+use super::reply::{ApiError, ApiResult, json, json_bytes, parse};
+
+/// `GET /jobs`: returns the active and the recent jobs.
+pub(super) async fn jobs(caller: WebCaller) -> ApiResult {
+    json(&list(&caller, 0).await?.jobs)
+}
+
+/// `GET /jobs/{id}`: returns one job.
+pub(super) async fn job(caller: WebCaller, Path(id): Path<String>) -> ApiResult {
+    json(&list(&caller, job_number(&id)?).await?.jobs.first())
+}
+
+/// `GET /pins`: returns the pinned paths.
+pub(super) async fn pins(caller: WebCaller) -> ApiResult {
+    json(&list(&caller, 0).await?.pins)
+}
+
+/// `POST /jobs`: queues the job in the body.
+pub(super) async fn submit_job(
+    caller: WebCaller,
+    body: Result<Bytes, BytesRejection>,
+) -> ApiResult {
+    let body = body.map_err(|refused| ApiError::new(refused.status(), refused.body_text()))?;
+    let request = caller.change(pb::SubmitJobRequest {
+        spec: body.to_vec(),
+        request_id: 0,
+    })?;
+    let job: Job = parse(&caller.service.submit_job(request).await?)?;
+    let mut response = json(&job)?;
+    *response.status_mut() = StatusCode::CREATED;
+    let location =
+        HeaderValue::try_from(format!("/api/v1/jobs/{}", job.id)).map_err(ApiError::internal)?;
+    response.headers_mut().insert(header::LOCATION, location);
+    Ok(response)
+}
+
+/// `POST /jobs/{id}/cancel` and `/retry`.
+pub(super) async fn change_job(
+    caller: WebCaller,
+    Path((id, action)): Path<(String, String)>,
+) -> ApiResult {
+    let retry = match action.as_str() {
+        "retry" => true,
+        "cancel" => false,
+        _ => return Err(ApiError::no_route()),
+    };
+    let request = caller.change(pb::ChangeJobRequest {
+        id: job_number(&id)?,
+        retry,
+    })?;
+    Ok(json_bytes(
+        caller.service.change_job(request).await?.into_inner().json,
+    ))
+}
+
+/// `GET /cached?path=PATH&max_files=N`: returns the cached part of a path.
+pub(super) async fn cached(caller: WebCaller, uri: Uri) -> ApiResult {
+    let parameter = |name: &str| {
+        let mut all = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+        all.find(|(key, _)| key == name)
+            .map(|(_, value)| value.into_owned())
+    };
+    let path = parameter("path")
+        .ok_or_else(|| ApiError::invalid("name a path, as in /api/v1/cached?path=/data"))?;
+    let max_files = parameter("max_files").map(|text| text.parse()).transpose();
+    let query = CachedQuery {
+        path: MountPath::parse(&path).map_err(ApiError::invalid)?,
+        max_files: max_files.map_err(|_| ApiError::invalid("max_files must be a whole number"))?,
+    };
+    Ok(json_bytes(
+        caller
+            .service
+            .measure_cached(caller.inspect(Document::of(&query))?)
+            .await?
+            .into_inner()
+            .json,
+    ))
+}
+
+/// `GET /usage`: returns the usage by mount, client, node and directory.
+pub(super) async fn usage(caller: WebCaller) -> ApiResult {
+    Ok(json_bytes(
+        caller
+            .service
+            .usage(caller.inspect(pb::UsageRequest {})?)
+            .await?
+            .into_inner()
+            .json,
+    ))
+}
+
+/// Returns the pins with the job `id`, or with all jobs for 0.
+async fn list(caller: &WebCaller, id: u64) -> Result<JobList, ApiError> {
+    parse(
+        &caller
+            .service
+            .list_jobs(caller.inspect(pb::ListJobsRequest { id })?)
+            .await?,
+    )
+}
+
+/// Parses the number of a job.
+fn job_number(text: &str) -> Result<u64, ApiError> {
+    text.parse()
+        .ok()
+        .filter(|id| *id > 0)
+        .ok_or_else(|| ApiError::invalid(format!("{text:?} is not the number of a job")))
+}

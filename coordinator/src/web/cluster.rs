@@ -1,0 +1,214 @@
+//! The routes about the cluster, its nodes, mounts and ring. Like `millpond status`, they need no token to look.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use millpond_net::control::ClusterStatus;
+use millpond_proto::wire::pb;
+use millpond_proto::wire::pb::change_node_request::Change;
+use millpond_proto::wire::pb::control_server::Control as _;
+use millpond_proto::{BlockId, ClusterView, Epoch, FileId, MemberState, NodeId, Ring};
+use serde_json::{Value, json as value};
+use tokio::sync::Mutex;
+
+use super::Website;
+use super::caller::WebCaller;
+use super::reply::{ApiError, ApiResult, json};
+use crate::service::hide_credentials;
+
+/// Number of blocks per node whose owners are looked up to estimate the shares of the ring.
+const SAMPLES_PER_NODE: u64 = 2000;
+
+/// The share of the blocks that each node owns, for the last epoch that was asked for. Building a ring takes time.
+#[derive(Debug, Default)]
+pub(super) struct RingShares(Mutex<Option<(Epoch, Shares)>>);
+
+type Shares = Arc<BTreeMap<NodeId, f64>>;
+
+/// `GET /cluster`: returns the health and the sums of the cluster.
+pub(super) async fn overview(caller: WebCaller) -> ApiResult {
+    let status = status(&caller).await?;
+    let group = caller
+        .service
+        .coordinators(caller.as_coordinator(pb::CoordinatorsRequest {}))
+        .await?
+        .into_inner()
+        .coordinators;
+    let view = &status.view;
+    let is_live = |node: NodeId| {
+        view.member(node).is_some_and(|member| {
+            matches!(member.state, MemberState::Active | MemberState::Draining)
+        })
+    };
+    let live = || {
+        status
+            .nodes
+            .iter()
+            .filter(|node| is_live(node.node))
+            .map(|node| &node.stats)
+    };
+    let coordinators = group.iter().map(|member| {
+        value!({ "id": member.id.to_string(), "address": member.addr, "leads": member.leads, "votes": member.votes, "silent": member.silent, "release": member.release })
+    });
+    let problems = problems(&status, &group);
+    json(&value!({
+        "cluster": view.cluster.to_string(),
+        "release": env!("CARGO_PKG_VERSION"),
+        "epoch": view.epoch,
+        "block_size": view.block_size.bytes(),
+        "healthy": problems.is_empty(),
+        "problems": problems,
+        "coordinators": coordinators.collect::<Vec<_>>(),
+        "nodes": view.members.len(),
+        "serving_nodes": view.serving().count(),
+        "mounts": view.mounts.iter().len(),
+        "memory_used": live().map(|stats| stats.memory_used).sum::<u64>(),
+        "memory_capacity": live().map(|stats| stats.memory_capacity).sum::<u64>(),
+        "disk_used": live().map(|stats| stats.disk_used).sum::<u64>(),
+        "disk_capacity": live().map(|stats| stats.disk_capacity).sum::<u64>(),
+    }))
+}
+
+/// `GET /nodes`: returns the cache nodes with their counters.
+pub(super) async fn nodes(caller: WebCaller) -> ApiResult {
+    json(&node_list(&status(&caller).await?))
+}
+
+/// `POST /nodes/{id}/cordon`, `/uncordon` and `/drain`: returns the node after the change.
+pub(super) async fn change_node(
+    caller: WebCaller,
+    Path((id, action)): Path<(String, String)>,
+) -> ApiResult {
+    let change = match action.as_str() {
+        "cordon" => Change::Cordoned(true),
+        "uncordon" => Change::Cordoned(false),
+        "drain" => Change::Drained(true),
+        _ => return Err(ApiError::no_route()),
+    };
+    let node: NodeId = id.parse().map_err(ApiError::invalid)?;
+    caller
+        .service
+        .change_node(caller.change(pb::ChangeNodeRequest {
+            node_id: node.0,
+            change: Some(change),
+        })?)
+        .await?;
+    json(
+        &node_list(&status(&caller).await?)
+            .into_iter()
+            .find(|shown| shown["id"] == node.0),
+    )
+}
+
+/// `GET /mounts`: returns the mount table without credentials.
+pub(super) async fn mounts(caller: WebCaller) -> ApiResult {
+    let status = status(&caller).await?;
+    let mounts =
+        status.view.mounts.iter().map(
+            |mount| value!({ "path": mount.path, "ufs": mount.ufs, "options": mount.options }),
+        );
+    json(&mounts.collect::<Vec<_>>())
+}
+
+/// `GET /ring`: returns the share of the blocks that each node owns.
+pub(super) async fn ring(State(website): State<Website>, caller: WebCaller) -> ApiResult {
+    let view = status(&caller).await?.view;
+    let shares = website.ring.of(&view).await?;
+    let nodes = view.serving().map(|member| {
+        let share = shares.get(&member.id).copied().unwrap_or_default();
+        value!({ "id": member.id, "zone": member.zone, "weight": member.weight, "share": share })
+    });
+    json(&value!({ "epoch": view.epoch, "nodes": nodes.collect::<Vec<_>>() }))
+}
+
+/// Returns the leader's status without credentials. Only the leader has the nodes' counters.
+async fn status(caller: &WebCaller) -> Result<ClusterStatus, ApiError> {
+    let mut status = caller
+        .service
+        .status(caller.as_coordinator(pb::StatusRequest {}))
+        .await?
+        .into_inner();
+    if let Some(view) = &mut status.view {
+        hide_credentials(&mut view.mounts);
+    }
+    status.try_into().map_err(ApiError::internal)
+}
+
+/// Returns all members with their last heartbeats.
+fn node_list(status: &ClusterStatus) -> Vec<Value> {
+    let nodes = status.nodes.iter().filter_map(|node| {
+        let member = status.view.member(node.node)?;
+        Some(value!({
+            "id": member.id,
+            "address": member.addr,
+            "zone": member.zone,
+            "state": member.state,
+            "weight": member.weight,
+            "release": node.release,
+            "heartbeat_age_ms": node.heartbeat_age.map(|age| age.as_millis() as u64),
+            "hit_ratio": node.stats.hit_ratio(),
+            "stats": node.stats,
+        }))
+    });
+    nodes.collect()
+}
+
+/// Returns a sentence for each fault that an operator should look into.
+fn problems(status: &ClusterStatus, group: &[pb::Coordinator]) -> Vec<String> {
+    let mut problems = Vec::new();
+    if status.leader.is_empty() {
+        problems
+            .push("No coordinator leads: nothing can be changed, and no job starts.".to_owned());
+    }
+    problems.extend(
+        group
+            .iter()
+            .filter(|member| member.silent)
+            .map(|member| format!("The coordinator at {} does not answer.", member.addr)),
+    );
+    if status.view.serving().next().is_none() {
+        problems.push("No cache node is in service: clients read the stores directly.".to_owned());
+    }
+    for node in &status.nodes {
+        match status.view.member(node.node).map(|member| member.state) {
+            Some(MemberState::Dead) => problems.push(format!(
+                "{0} is dead: start it again, or run `millpond node rm {0}`.",
+                node.node
+            )),
+            Some(MemberState::Active)
+                if node.stats.disks_not_read + node.stats.disks_not_written > 0 =>
+            {
+                problems.push(format!("A disk of {} fails, and is bypassed.", node.node));
+            }
+            _ => {}
+        }
+    }
+    problems
+}
+
+impl RingShares {
+    /// Returns the shares in the epoch of `view`.
+    async fn of(&self, view: &ClusterView) -> Result<Shares, ApiError> {
+        let mut known = self.0.lock().await;
+        if let Some((_, shares)) = known.as_ref().filter(|(epoch, _)| *epoch == view.epoch) {
+            return Ok(Arc::clone(shares));
+        }
+        let (epoch, members) = (view.epoch, view.members.clone());
+        let shares = tokio::task::spawn_blocking(move || {
+            let ring = Ring::new(epoch, &members);
+            let (samples, mut shares) = (SAMPLES_PER_NODE * ring.len() as u64, BTreeMap::new());
+            for owner in
+                (0..samples).filter_map(|index| ring.owner(&BlockId::new(FileId([0; 16]), index)))
+            {
+                *shares.entry(owner).or_default() += 1.0 / samples as f64;
+            }
+            Arc::new(shares)
+        });
+        Ok(Arc::clone(
+            &known
+                .insert((epoch, shares.await.map_err(ApiError::internal)?))
+                .1,
+        ))
+    }
+}

@@ -1,0 +1,96 @@
+//! Answers and errors of the REST API, as JSON.
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use millpond_proto::wire::pb::Document;
+use millpond_proto::wire::status::{from_grpc, to_http};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The result of a route.
+pub(super) type ApiResult = Result<Response, ApiError>;
+
+/// A refused request: `{"error": MESSAGE}` with an HTTP status.
+#[derive(Debug)]
+pub(super) struct ApiError {
+    status: StatusCode,
+    message: String,
+}
+
+/// Returns the answer with `value`.
+pub(super) fn json(value: &impl Serialize) -> ApiResult {
+    Ok(json_bytes(
+        serde_json::to_vec(value).map_err(ApiError::internal)?,
+    ))
+}
+
+/// Returns the answer with a JSON text.
+pub(super) fn json_bytes(json: Vec<u8>) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, "application/json"),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    (headers, json).into_response()
+}
+
+/// Returns the value in the answer of a gRPC call.
+pub(super) fn parse<T: DeserializeOwned>(
+    answer: &tonic::Response<Document>,
+) -> Result<T, ApiError> {
+    answer.get_ref().parse().map_err(ApiError::internal)
+}
+
+impl ApiError {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self {
+            status,
+            message: message.into(),
+        }
+    }
+
+    /// Returns the error for wrong input.
+    pub(super) fn invalid(why: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, why.to_string())
+    }
+
+    /// Returns the error for a fault of this coordinator.
+    pub(super) fn internal(why: impl ToString) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, why.to_string())
+    }
+
+    /// Returns the error for a path that the API does not have.
+    pub(super) fn no_route() -> Self {
+        Self::new(
+            StatusCode::NOT_FOUND,
+            "the API has no such path; /api/v1/openapi.json describes it",
+        )
+    }
+}
+
+impl From<tonic::Status> for ApiError {
+    fn from(status: tonic::Status) -> Self {
+        let code = StatusCode::from_u16(to_http(from_grpc(status.code())));
+        Self::new(
+            code.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+            status.message(),
+        )
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let mut response = json_bytes(
+            serde_json::json!({ "error": self.message })
+                .to_string()
+                .into_bytes(),
+        );
+        *response.status_mut() = self.status;
+        if self.status == StatusCode::UNAUTHORIZED {
+            response
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        response
+    }
+}

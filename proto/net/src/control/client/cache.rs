@@ -1,0 +1,159 @@
+//! Calls about cache jobs and usage.
+
+use futures::future::BoxFuture;
+use millpond_proto::ErrorKind;
+use millpond_proto::job::{Job, JobId, JobList, JobSpec};
+use millpond_proto::usage::{UsageReceipt, UsageReport, UsageTables};
+use millpond_proto::wire::pb::{self, Document};
+use millpond_proto::work::{WorkReport, WorkResponse};
+use serde::de::DeserializeOwned;
+use tonic::{Response, Status};
+
+use super::{Connection, ControlClient, MAX_VIEW_LEN};
+use crate::NetError;
+
+/// The client of the `Cache` service of one coordinator.
+type CacheStub = pb::cache_client::CacheClient<Connection>;
+
+impl ControlClient {
+    /// Records a job, which the cluster then runs.
+    ///
+    /// # Errors
+    /// `Invalid` for a wrong order; `Denied` without an operator's rights; `Unavailable` when no coordinator answers.
+    pub fn submit_job<'a>(&'a self, spec: &'a JobSpec) -> BoxFuture<'a, Result<Job, NetError>> {
+        let request = pb::SubmitJobRequest {
+            spec: Document::of(spec).json,
+            request_id: rand::random(),
+        };
+        Box::pin(
+            self.call_cache("submit job", request, |mut stub, request| async move {
+                stub.submit_job(request).await
+            }),
+        )
+    }
+
+    /// Returns the pins with all recorded jobs, or with `only` this one.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such job; `Denied`; `Unavailable`.
+    pub fn jobs(&self, only: Option<JobId>) -> BoxFuture<'_, Result<JobList, NetError>> {
+        let request = pb::ListJobsRequest {
+            id: only.map_or(0, |id| id.0),
+        };
+        Box::pin(
+            self.call_cache("list jobs", request, |mut stub, request| async move {
+                stub.list_jobs(request).await
+            }),
+        )
+    }
+
+    /// Cancels a job.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if it has ended otherwise; `Denied`; `Unavailable`.
+    pub fn cancel_job(&self, id: JobId) -> BoxFuture<'_, Result<Job, NetError>> {
+        self.change_job("cancel job", id, false)
+    }
+
+    /// Queues a failed or cancelled job again.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if it is done; `Denied`; `Unavailable`.
+    pub fn retry_job(&self, id: JobId) -> BoxFuture<'_, Result<Job, NetError>> {
+        self.change_job("retry job", id, true)
+    }
+
+    /// Retries or cancels a job.
+    fn change_job(
+        &self,
+        doing: &'static str,
+        id: JobId,
+        retry: bool,
+    ) -> BoxFuture<'_, Result<Job, NetError>> {
+        let request = pb::ChangeJobRequest { id: id.0, retry };
+        Box::pin(
+            self.call_cache(doing, request, |mut stub, request| async move {
+                stub.change_job(request).await
+            }),
+        )
+    }
+
+    /// Sends a node's report on its jobs, and returns its work. The leader answers when it has news, or after a moment.
+    ///
+    /// # Errors
+    /// `Unsupported` from coordinators of a release without jobs; `Denied`; `Unavailable`.
+    pub fn exchange_work(
+        &self,
+        report: &WorkReport,
+    ) -> BoxFuture<'_, Result<WorkResponse, NetError>> {
+        Box::pin(self.call_cache(
+            "exchange work",
+            Document::of(report),
+            |mut stub, request| async move { stub.exchange_work(request).await },
+        ))
+    }
+
+    /// Sends the growth of a process's counters.
+    pub(crate) fn report_usage(
+        &self,
+        report: &UsageReport,
+    ) -> BoxFuture<'_, Result<UsageReceipt, NetError>> {
+        Box::pin(self.call_cache(
+            "report usage",
+            Document::of(report),
+            |mut stub, request| async move { stub.report_usage(request).await },
+        ))
+    }
+
+    /// Returns the usage of the cluster.
+    ///
+    /// # Errors
+    /// `Denied` without the rights of a viewer; `Unavailable`.
+    pub fn usage(&self) -> BoxFuture<'_, Result<UsageTables, NetError>> {
+        Box::pin(self.call_cache(
+            "get usage",
+            pb::UsageRequest {},
+            |mut stub, request| async move { stub.usage(request).await },
+        ))
+    }
+
+    /// Makes a call of the `Cache` service, and returns the value in its answer.
+    async fn call_cache<R, T, F>(
+        &self,
+        doing: &'static str,
+        request: R,
+        call: impl Fn(CacheStub, R) -> F + Sync,
+    ) -> Result<T, NetError>
+    where
+        R: Clone + Send + Sync,
+        T: DeserializeOwned,
+        F: Future<Output = Result<Response<Document>, Status>> + Send,
+    {
+        let attempt = |connection| {
+            let stub = CacheStub::new(connection).max_decoding_message_size(MAX_VIEW_LEN);
+            call(stub, request.clone())
+        };
+        let other_release = |message| NetError::Control {
+            doing,
+            addr: self.addrs().join(", "),
+            kind: ErrorKind::Unsupported,
+            message,
+        };
+        match self.call_service(doing, attempt).await {
+            Ok(answer) => answer.parse().map_err(|error| {
+                other_release(format!(
+                    "the answer cannot be read ({error}): use the release of the coordinators"
+                ))
+            }),
+            // gRPC gives no message for an unknown service.
+            Err(NetError::Control {
+                kind: ErrorKind::Unsupported,
+                message,
+                ..
+            }) if message.is_empty() => Err(other_release(
+                "this release has no jobs and no usage: upgrade the coordinators".to_owned(),
+            )),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Reports the usage counters of a process to the leading coordinator, so that each read counts once.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use millpond_proto::ErrorKind;
+use millpond_proto::usage::{Reporter, Usage, UsageKey, UsageReport};
+
+use super::ControlClient;
+
+/// Pause between two reports until the leader names another one.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// Pause after a report that no coordinator took.
+const FAILURE_PAUSE: Duration = Duration::from_secs(3);
+/// Pause after a coordinator of a release without usage has answered.
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
+/// Number of pauses after which an idle process reports anyway, to find out whether a new leader needs its totals.
+const IDLE_PAUSES: u32 = 10;
+
+/// The counters of a process since its start.
+pub type UsageTotals = BTreeMap<UsageKey, Usage>;
+
+/// The reporting state of one process.
+#[derive(Debug)]
+pub struct UsageReporter {
+    reporter: Reporter,
+    session: u64,
+    number: u64,
+    /// The ledger that has counted `counted`; `None` before the first report, and after the leader has changed.
+    ledger: Option<u64>,
+    counted: UsageTotals,
+    /// The time up to which reports cover the counters.
+    covered: Instant,
+    started: Instant,
+    /// A report without an answer, with its totals. It is sent again unchanged, because it may have been counted.
+    unanswered: Option<(UsageReport, UsageTotals)>,
+    pause: Duration,
+    skipped: u32,
+}
+
+impl UsageReporter {
+    /// Returns the state of a process that has just started.
+    pub fn new(reporter: Reporter) -> Self {
+        let now = Instant::now();
+        Self {
+            reporter,
+            session: rand::random(),
+            number: 0,
+            ledger: None,
+            counted: UsageTotals::new(),
+            covered: now,
+            started: now,
+            unanswered: None,
+            pause: FIRST_PAUSE,
+            skipped: 0,
+        }
+    }
+
+    /// Reports the growth of `totals`. Returns the pause before the next report. Failures are only logged: a later report
+    /// makes up for them.
+    ///
+    /// # Cancel safety
+    /// Safe.
+    pub async fn report(&mut self, control: &ControlClient, totals: UsageTotals) -> Duration {
+        // At most three steps: an unanswered report, one that finds a new leader, and the totals for that leader.
+        for _ in 0..3 {
+            let is_repeated = self.unanswered.is_some();
+            if !is_repeated {
+                self.prepare(&totals);
+            }
+            let Some((report, _)) = &self.unanswered else {
+                break;
+            };
+            match control.report_usage(report).await {
+                Ok(receipt) => {
+                    self.pause = Duration::from_millis(receipt.pause_ms);
+                    if self.settle(receipt.ledger) && !is_repeated {
+                        break;
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "usage is not reported yet");
+                    return match error.kind() {
+                        ErrorKind::Unsupported => UNSUPPORTED_PAUSE,
+                        _ => FAILURE_PAUSE.max(self.pause),
+                    };
+                }
+            }
+        }
+        self.pause
+    }
+
+    /// Makes the next report, unless there is nothing to say.
+    fn prepare(&mut self, totals: &UsageTotals) {
+        let grown = totals.iter().filter_map(|(key, total)| {
+            let growth = total.since(&self.counted.get(key).copied().unwrap_or_default());
+            (growth != Usage::default()).then(|| (key.clone(), growth))
+        });
+        let growth: Vec<_> = grown.collect();
+        let period = std::mem::replace(&mut self.covered, Instant::now()).elapsed();
+        self.skipped += 1;
+        if growth.is_empty() && (self.ledger.is_none() || self.skipped < IDLE_PAUSES) {
+            return;
+        }
+        self.skipped = 0;
+        self.number += 1;
+        let report = UsageReport {
+            reporter: self.reporter.clone(),
+            session: self.session,
+            number: self.number,
+            ledger: self.ledger,
+            period_ms: period.as_millis() as u64,
+            growth,
+        };
+        self.unanswered = Some((report, totals.clone()));
+    }
+
+    /// Takes the answer of `ledger` to the unanswered report. Returns false if the report was not counted.
+    fn settle(&mut self, ledger: u64) -> bool {
+        let totals = self.unanswered.take().map(|(_, totals)| totals);
+        let is_counted = self.ledger.is_none_or(|known| known == ledger);
+        self.ledger = is_counted.then_some(ledger);
+        self.counted = totals.filter(|_| is_counted).unwrap_or_default();
+        if !is_counted {
+            self.covered = self.started;
+        }
+        is_counted
+    }
+}

@@ -1,0 +1,66 @@
+//! The exchange in which a cache node reports on its jobs, and the leading coordinator gives it work.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cached::{CachedQuery, CachedReport};
+use crate::error::ErrorKind;
+use crate::id::NodeId;
+use crate::job::{Job, JobId, JobProgress, ListId};
+use crate::mount::MountPath;
+
+/// A node's report, which also asks for its work.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkReport {
+    /// The node.
+    pub node: NodeId,
+    /// The `version` of the [`WorkOrder`] that the node has; `None` before the first.
+    pub version: Option<u64>,
+    /// The jobs that it runs, or has finished since its last report.
+    pub jobs: Vec<JobReport>,
+    /// Numbers of the measurements that it is making.
+    pub measuring: Vec<u64>,
+    /// Results of measurements, by their numbers.
+    pub measured: Vec<(u64, Measured)>,
+}
+
+/// The result of a measurement, or the kind and the message of its error.
+pub type Measured = Result<CachedReport, (ErrorKind, String)>;
+
+/// The state of one job at the node that runs it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobReport {
+    /// The job.
+    pub id: JobId,
+    /// The attempt that the node runs.
+    pub attempt: u32,
+    /// The progress so far.
+    pub progress: JobProgress,
+    /// True if the node has finished the job.
+    pub ended: bool,
+    /// The list of the failed paths, if the job has ended with failures.
+    pub failed_list: Option<ListId>,
+}
+
+/// The leader's answer to a [`WorkReport`].
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkResponse {
+    /// The node's work; `None` if it has the latest version.
+    pub order: Option<WorkOrder>,
+    /// Measurements that the node is to make, with their numbers.
+    pub measure: Vec<(u64, CachedQuery)>,
+}
+
+/// Everything that a node must know of the cluster's jobs.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkOrder {
+    /// Grows with each change of the jobs and pins.
+    pub version: u64,
+    /// Version of the cluster view that has the mounts of these jobs.
+    pub view_version: u64,
+    /// The jobs that the node is to run. It stops all others.
+    pub jobs: Vec<Job>,
+    /// The pinned paths.
+    pub pins: Vec<MountPath>,
+    /// The lists that jobs still need.
+    pub lists: Vec<ListId>,
+}

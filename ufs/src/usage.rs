@@ -1,0 +1,163 @@
+//! Counts the calls to the store of one mount, for accounting and for diagnosis.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use millpond_proto::MountId;
+use millpond_proto::usage::{Usage, UsageKey};
+use parking_lot::Mutex;
+
+use crate::error::UfsOp;
+
+/// Time after which earlier calls count half for [`StoreUsage::limited_percent`].
+const HALF_LIFE: Duration = Duration::from_secs(2);
+
+/// The counters of the stores of all mounts that a process has used.
+#[derive(Debug, Default)]
+pub struct StoreAccounts(Mutex<BTreeMap<MountId, Arc<StoreUsage>>>);
+
+impl StoreAccounts {
+    /// Returns the counters of `mount`.
+    pub fn of(&self, mount: MountId) -> Arc<StoreUsage> {
+        Arc::clone(self.0.lock().entry(mount).or_default())
+    }
+
+    /// Returns [`StoreUsage::limited_percent`] of `mount`; 0 if its store was never opened.
+    pub fn limited_percent(&self, mount: MountId) -> u8 {
+        self.0
+            .lock()
+            .get(&mount)
+            .map_or(0, |store| store.limited_percent())
+    }
+
+    /// Returns the counters of each mount, as usage reports name them.
+    pub fn totals(&self) -> Vec<(UsageKey, Usage)> {
+        let accounts = self.0.lock();
+        let totals = accounts
+            .iter()
+            .map(|(mount, store)| (UsageKey::Store(*mount), store.0.lock().usage));
+        totals.collect()
+    }
+
+    /// Returns the time that look-ups and listings took at all stores.
+    pub fn metadata_time(&self) -> Duration {
+        self.0
+            .lock()
+            .values()
+            .map(|store| store.0.lock().metadata_time)
+            .sum()
+    }
+}
+
+/// The counters of one mount's store.
+#[derive(Debug, Default)]
+pub struct StoreUsage(Mutex<StoreCounts>);
+
+#[derive(Debug, Default)]
+struct StoreCounts {
+    usage: Usage,
+    metadata_time: Duration,
+    /// True if the mount's options set a limit. Without one, calls wait only because the store is slow or refuses them.
+    has_limits: bool,
+    /// Recent duration of calls, including their waits.
+    recent_calls: Duration,
+    /// Recent waits for limits.
+    recent_waits: Duration,
+    /// Time at which the recent durations were last halved.
+    aged: Option<Instant>,
+}
+
+impl StoreUsage {
+    /// Returns the share of the recent calls' time that they waited for limits that the mount's options set.
+    pub fn limited_percent(&self) -> u8 {
+        let counts = self.0.lock();
+        // A wait ends before its call does, so it may be all that is known.
+        let whole = counts
+            .recent_calls
+            .max(counts.recent_waits + Duration::from_millis(1));
+        (100.0 * counts.recent_waits.div_duration_f64(whole)) as u8
+    }
+
+    /// Records whether the mount's options set a limit.
+    pub(crate) fn set_limited(&self, has_limits: bool) {
+        let mut counts = self.0.lock();
+        counts.has_limits = has_limits;
+        counts.recent_waits = Duration::ZERO;
+    }
+
+    /// Counts a call that has ended.
+    pub(crate) fn count_call(&self, op: UfsOp, took: Duration) {
+        let mut counts = self.0.lock();
+        counts.age(Instant::now());
+        counts.recent_calls += took;
+        match op {
+            UfsOp::Open | UfsOp::Sync => {}
+            UfsOp::Read | UfsOp::ReadLink | UfsOp::GetAttributes => counts.usage.store_reads += 1,
+            UfsOp::Stat | UfsOp::List => {
+                counts.usage.store_lists += 1;
+                counts.metadata_time += took;
+            }
+            UfsOp::Put
+            | UfsOp::Upload
+            | UfsOp::Copy
+            | UfsOp::Rename
+            | UfsOp::Remove
+            | UfsOp::CreateDir
+            | UfsOp::RemoveDir
+            | UfsOp::Link
+            | UfsOp::MakeSpecial
+            | UfsOp::SetAttributes => counts.usage.store_writes += 1,
+        }
+    }
+
+    /// Counts a wait for a slot or a budget.
+    pub(crate) fn count_wait(&self, took: Duration) {
+        let mut counts = self.0.lock();
+        if counts.has_limits {
+            counts.age(Instant::now());
+            counts.recent_waits += took;
+        }
+    }
+
+    /// Counts bytes that were read and written.
+    pub(crate) fn count_bytes(&self, read: u64, written: u64) {
+        let usage = &mut self.0.lock().usage;
+        usage.store_read_bytes += read;
+        usage.store_written_bytes += written;
+    }
+}
+
+impl StoreCounts {
+    /// Halves the recent durations for each [`HALF_LIFE`] that has passed.
+    fn age(&mut self, now: Instant) {
+        let aged = *self.aged.get_or_insert(now);
+        let halvings = now
+            .saturating_duration_since(aged)
+            .div_duration_f64(HALF_LIFE) as u32;
+        if halvings > 0 {
+            let divisor = 1 << halvings.min(31);
+            self.recent_calls /= divisor;
+            self.recent_waits /= divisor;
+            self.aged = Some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_count_as_limited_only_if_the_mount_sets_a_limit() {
+        let store = StoreUsage::default();
+        let call = || {
+            store.count_wait(Duration::from_secs(3));
+            store.count_call(UfsOp::Read, Duration::from_secs(4));
+            store.limited_percent()
+        };
+        assert_eq!(call(), 0);
+        store.set_limited(true);
+        assert!((37..=75).contains(&call()));
+    }
+}
