@@ -1,7 +1,6 @@
 //! The routes about jobs, pins, cached shares and usage.
 
 use axum::body::Bytes;
-use axum::extract::Path;
 use axum::extract::rejection::BytesRejection;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use millpond_proto::MountPath;
@@ -11,7 +10,7 @@ use millpond_proto::wire::pb::cache_server::Cache as _;
 use millpond_proto::wire::pb::{self, Document};
 
 use super::caller::WebCaller;
-use super::reply::{ApiError, ApiResult, json, json_bytes, parse};
+use super::reply::{ApiError, ApiResult, PathParts, json, json_bytes, parse};
 
 /// `GET /jobs`: returns the active and the recent jobs.
 pub(super) async fn jobs(caller: WebCaller) -> ApiResult {
@@ -19,7 +18,8 @@ pub(super) async fn jobs(caller: WebCaller) -> ApiResult {
 }
 
 /// `GET /jobs/{id}`: returns one job.
-pub(super) async fn job(caller: WebCaller, Path(id): Path<String>) -> ApiResult {
+pub(super) async fn job(caller: WebCaller, path: PathParts<String>) -> ApiResult {
+    let id = path?.0;
     json(&list(&caller, job_number(&id)?).await?.jobs.first())
 }
 
@@ -48,10 +48,8 @@ pub(super) async fn submit_job(
 }
 
 /// `POST /jobs/{id}/cancel` and `/retry`.
-pub(super) async fn change_job(
-    caller: WebCaller,
-    Path((id, action)): Path<(String, String)>,
-) -> ApiResult {
+pub(super) async fn change_job(caller: WebCaller, path: PathParts<(String, String)>) -> ApiResult {
+    let (id, action) = path?.0;
     let retry = match action.as_str() {
         "retry" => true,
         "cancel" => false,

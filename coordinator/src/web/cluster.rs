@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::{Path, State};
+use axum::extract::State;
 use millpond_net::control::ClusterStatus;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::change_node_request::Change;
@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 
 use super::Website;
 use super::caller::WebCaller;
-use super::reply::{ApiError, ApiResult, json};
+use super::reply::{ApiError, ApiResult, PathParts, json};
 use crate::service::hide_credentials;
 
 /// Number of blocks per node whose owners are looked up to estimate the shares of the ring.
@@ -76,10 +76,8 @@ pub(super) async fn nodes(caller: WebCaller) -> ApiResult {
 }
 
 /// `POST /nodes/{id}/cordon`, `/uncordon` and `/drain`: returns the node after the change.
-pub(super) async fn change_node(
-    caller: WebCaller,
-    Path((id, action)): Path<(String, String)>,
-) -> ApiResult {
+pub(super) async fn change_node(caller: WebCaller, path: PathParts<(String, String)>) -> ApiResult {
+    let (id, action) = path?.0;
     let change = match action.as_str() {
         "cordon" => Change::Cordoned(true),
         "uncordon" => Change::Cordoned(false),

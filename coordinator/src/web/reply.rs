@@ -1,5 +1,7 @@
 //! Answers and errors of the REST API, as JSON.
 
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use millpond_proto::wire::pb::Document;
@@ -9,6 +11,9 @@ use serde::de::DeserializeOwned;
 
 /// The result of a route.
 pub(super) type ApiResult = Result<Response, ApiError>;
+
+/// The parameters in the path of a route. With a bare [`Path`], axum would report an invalid one as plain text.
+pub(super) type PathParts<T> = Result<Path<T>, PathRejection>;
 
 /// A refused request: `{"error": MESSAGE}` with an HTTP status.
 #[derive(Debug)]
@@ -75,6 +80,12 @@ impl From<tonic::Status> for ApiError {
             code.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
             status.message(),
         )
+    }
+}
+
+impl From<PathRejection> for ApiError {
+    fn from(refused: PathRejection) -> Self {
+        Self::new(refused.status(), refused.body_text())
     }
 }
 
