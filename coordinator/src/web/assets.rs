@@ -16,7 +16,30 @@ macro_rules! files {
     };
 }
 
-const FILES: &[(&str, &str)] = files!["index.html"];
+const FILES: &[(&str, &str)] = files![
+    "favicon.svg",
+    "index.html",
+    "lib/account.js",
+    "lib/api.js",
+    "lib/cached_share.js",
+    "lib/dialog.js",
+    "lib/dom.js",
+    "lib/events.js",
+    "lib/format.js",
+    "lib/job_form.js",
+    "lib/measurements.js",
+    "lib/notice.js",
+    "lib/table.js",
+    "lib/widgets.js",
+    "main.js",
+    "style.css",
+    "views/jobs.js",
+    "views/mounts.js",
+    "views/nodes.js",
+    "views/overview.js",
+    "views/ring.js",
+    "views/usage.js",
+];
 
 /// Answers with a file of the dashboard.
 #[allow(clippy::unused_async, reason = "axum handlers are async")]
