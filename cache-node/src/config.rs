@@ -200,6 +200,14 @@ pub struct NodeArgs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_rate: Option<Size>,
 
+    /// URL of an OpenTelemetry collector for traces and metrics [default: none]
+    ///
+    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
+    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    #[arg(long, value_name = "URL")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub otlp_endpoint: Option<String>,
+
     /// Print the settings in effect as TOML and exit
     #[arg(long)]
     #[serde(skip)]
@@ -265,6 +273,8 @@ pub struct NodeSettings {
     pub drain_on_exit: bool,
     /// Largest rate at which blocks are handed over, in bytes per second.
     pub drain_rate: Size,
+    /// URL of an OpenTelemetry collector. `None` exports nothing.
+    pub otlp_endpoint: Option<String>,
     /// Format and level of logs.
     pub log: LogConfig,
 }
@@ -296,6 +306,7 @@ impl Default for NodeSettings {
             weight: None,
             drain_on_exit: false,
             drain_rate: DEFAULT_DRAIN_RATE,
+            otlp_endpoint: None,
             log: LogConfig::default(),
         }
     }

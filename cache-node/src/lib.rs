@@ -66,7 +66,8 @@ pub fn run_with_args(args: NodeArgs) -> BoxFuture<'static, anyhow::Result<()>> {
             std::io::stdout().write_all(toml.as_bytes())?;
             return Ok(());
         }
-        millpond_process::logging::init(&settings.log)?;
+        let collector = settings.otlp_endpoint.as_deref();
+        millpond_process::telemetry::init(&settings.log, "millpond-cache-node", collector)?;
         let s3 = gateway::options(&settings)?;
         let (config, stop) = (settings.validate()?, millpond_process::shutdown::token());
         match s3 {

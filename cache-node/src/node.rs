@@ -70,6 +70,7 @@ pub fn run(
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
         let registry = shared_registry();
+        millpond_process::telemetry::export_metrics(&registry);
         let readiness = Readiness::new("starting");
         let parts = startup::open_local(&config, &registry, readiness.clone()).await?;
         let LocalResources {

@@ -107,6 +107,12 @@ pub struct CoordinatorFlags {
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
     pub lock_lease: Option<Duration>,
+    /// URL of an OpenTelemetry collector for traces and metrics [default: none]
+    ///
+    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
+    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    #[arg(long, value_name = "URL")]
+    pub otlp_endpoint: Option<String>,
     /// Level and format of the log.
     #[command(flatten)]
     pub log: LogArgs,
@@ -153,6 +159,8 @@ pub struct CoordinatorSettings {
     /// Time without a call after which a client loses its file locks.
     #[serde(with = "humantime_serde")]
     pub lock_lease: Duration,
+    /// URL of an OpenTelemetry collector. `None` exports nothing.
+    pub otlp_endpoint: Option<String>,
     /// Level and format of the log.
     pub log: LogConfig,
 }
@@ -178,6 +186,7 @@ impl Default for CoordinatorSettings {
             // Longer than an election takes, and the restart of a single coordinator: neither may cost a client its
             // locks.
             lock_lease: Duration::from_secs(10),
+            otlp_endpoint: None,
             log: LogConfig::default(),
         }
     }

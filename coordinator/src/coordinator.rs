@@ -82,6 +82,7 @@ impl Coordinator {
             }
 
             let registry = shared_registry();
+            millpond_process::telemetry::export_metrics(&registry);
             let metrics = CoordinatorMetrics::new(&mut registry.lock());
             let usage = Arc::new(Mutex::new(UsageLedger::new(unix_ms(SystemTime::now()))));
             registry

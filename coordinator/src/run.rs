@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use futures::future::BoxFuture;
-use millpond_process::{UsageError, announce_ready, logging, shutdown};
+use millpond_process::{UsageError, announce_ready, shutdown, telemetry};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{CoordinatorArgs, CoordinatorConfig};
@@ -21,7 +21,11 @@ pub fn run_with_args(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result
         if args.print_config {
             return print(&millpond_process::config::to_toml(&settings)?);
         }
-        logging::init(&settings.log)?;
+        telemetry::init(
+            &settings.log,
+            "millpond-coordinator",
+            settings.otlp_endpoint.as_deref(),
+        )?;
         if args.recover {
             let id = Coordinator::recover(&config).await?;
             return print(&format!(

@@ -26,7 +26,7 @@ pub(crate) struct AuditArgs {
 
 /// A change, as it is printed.
 #[derive(Debug, Serialize)]
-struct ChangeRow {
+pub(crate) struct ChangeRow {
     at: String,
     by: String,
     what: String,

@@ -4,11 +4,11 @@ use std::io;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use millpond_process::logging::{self, LogArgs, LogConfig};
-use millpond_process::shutdown;
+use millpond_process::{shutdown, telemetry};
 
 use crate::{
-    audit, cert, coordinators, dev, dev_process, explain, fs, gateway, gc, info, jobs, keys, locks,
-    mount, mounts, nodes, reference, ring, stats, status, token, top,
+    access_log, audit, cert, coordinators, debug, dev, dev_process, doctor, explain, fs, gateway,
+    gc, info, jobs, keys, locks, mount, mounts, nodes, reference, ring, stats, status, token, top,
 };
 
 /// A distributed block cache between object stores and GPU hosts
@@ -47,6 +47,9 @@ enum MillpondCommand {
     },
     Top(top::TopArgs),
     Explain(explain::ExplainArgs),
+    Doctor(doctor::DoctorArgs),
+    Debug(debug::DebugArgs),
+    AccessLog(access_log::AccessLogArgs),
     Mounts(mounts::MountsArgs),
     Node(nodes::NodesArgs),
     Coordinators(coordinators::CoordinatorsArgs),
@@ -65,6 +68,8 @@ enum MillpondCommand {
     DevCoordinator(Box<dev_process::DevCoordinatorArgs>),
     #[command(hide = true)]
     DevNode(Box<dev_process::DevNodeArgs>),
+    #[command(hide = true)]
+    ExamineMount(doctor::mount_facts::ExamineMountArgs),
 }
 
 /// Runs a command.
@@ -77,8 +82,17 @@ pub(crate) async fn run(cli: MillpondCli) -> anyhow::Result<()> {
         MillpondCommand::Mount(args) => Box::pin(mount::run(*args)).await,
         MillpondCommand::Gateway(args) => gateway::run(*args, &log).await,
         MillpondCommand::Dev(args) => {
-            init_log(&log)?;
+            telemetry::init(
+                &quiet_log(&log),
+                "millpond-dev",
+                args.otlp_endpoint.as_deref(),
+            )?;
             dev::run(*args).await
+        }
+        // At a signal, it prints the last requests and switches the log off.
+        MillpondCommand::AccessLog(args) => {
+            init_log(&log)?;
+            ignore_closed_pipe(access_log::run(args).await)
         }
         // Commands that copy files handle signals themselves: they abort uploads and keep partial downloads.
         MillpondCommand::Fs(args) if args.handles_signals() => {
@@ -114,6 +128,9 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         MillpondCommand::Du { cluster, args } => fs::du::run(args, &cluster).await,
         MillpondCommand::Top(args) => top::run(args).await,
         MillpondCommand::Explain(args) => explain::run(args).await,
+        MillpondCommand::Doctor(args) => doctor::run(args).await,
+        MillpondCommand::ExamineMount(args) => doctor::mount_facts::run_child(args),
+        MillpondCommand::Debug(args) => debug::run(args).await,
         MillpondCommand::Mounts(args) => mounts::run(args).await,
         MillpondCommand::Node(args) => nodes::run(args).await,
         MillpondCommand::Coordinators(args) => coordinators::run(args).await,
@@ -131,6 +148,7 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         }
         MillpondCommand::Man(args) => reference::write_man_pages(&args, MillpondCli::command()),
         MillpondCommand::Dev(_)
+        | MillpondCommand::AccessLog(_)
         | MillpondCommand::Mount(_)
         | MillpondCommand::Gateway(_)
         | MillpondCommand::DevCoordinator(_)
@@ -140,13 +158,17 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
 
 /// Initialises the log of a command that prints a result.
 fn init_log(args: &LogArgs) -> anyhow::Result<()> {
+    Ok(logging::init(&quiet_log(args))?)
+}
+
+/// Returns the log settings of a command that prints a result.
+fn quiet_log(args: &LogArgs) -> LogConfig {
     // The result is what matters. Only what needs attention is logged beside it.
     let level = args.log_level.clone().unwrap_or_else(|| "warn".to_owned());
-    logging::init(&LogConfig {
+    LogConfig {
         level,
         ..args.config()
-    })?;
-    Ok(())
+    }
 }
 
 /// Treats a closed output pipe as success.

@@ -8,10 +8,10 @@ use millpond_client::{ClientConfig, FileSystem};
 use millpond_gateway::{
     AccessKeys, Bucket, Buckets, CertificateFiles, GatewayOptions, GatewayServer, WebOptions,
 };
-use millpond_process::logging::{self, LogArgs};
+use millpond_process::logging::LogArgs;
 use millpond_process::{
     AdminServer, Readiness, Size, UsageError, admin_address, announce_ready, default_data_dir,
-    shared_registry, shutdown,
+    shared_registry, shutdown, telemetry,
 };
 use millpond_proto::error::error_chain;
 use tokio_util::sync::CancellationToken;
@@ -102,13 +102,23 @@ pub(crate) struct GatewayArgs {
     /// Serves /metrics, /healthz and /readyz.
     #[arg(long, value_name = "HOST:PORT|none", default_value = "none")]
     admin: String,
+    /// URL of an OpenTelemetry collector for traces and metrics [default: none]
+    ///
+    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
+    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    #[arg(long, value_name = "URL", env = "MILLPOND_OTLP_ENDPOINT")]
+    otlp_endpoint: Option<String>,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
 
 /// Runs `millpond gateway` until a signal stops it. Requests in progress end first.
 pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> {
-    logging::init(&log.config())?;
+    telemetry::init(
+        &log.config(),
+        "millpond-gateway",
+        args.otlp_endpoint.as_deref(),
+    )?;
     let options = args.options()?;
     let web = WebOptions::new(&args.domains, &args.cors_origins).map_err(usage_error)?;
     let client = args.client()?;
@@ -116,6 +126,7 @@ pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> 
         .map_err(|why| UsageError(format!("--admin {why}")))?;
     let stop = shutdown::token();
     let registry = shared_registry();
+    telemetry::export_metrics(&registry);
     let readiness = Readiness::new("joining the cluster");
     let admin = match admin {
         Some(addr) => {

@@ -15,6 +15,7 @@
 //! | `jobs`, `namespace_paths` | `load`, `free`, `pin`, `unpin` and `job`; their paths, which may be on a mount |
 //! | `top`, `label` | usage and cost; the flag that names a client there |
 //! | `explain` | the reason for slow reads |
+//! | `doctor`, `debug`, `access_log` | checks of host and cluster; support bundles; the requests of a mount |
 //! | `gc` | unfinished uploads in a store |
 //! | `status`, `ring`, `audit`, `locks` | the state of a cluster, its latest changes and its file locks |
 //! | `nodes`, `coordinators`, `token`, `cert` | administration of a cluster |
@@ -22,13 +23,16 @@
 //! | `dev_process` | the processes that `dev` starts |
 //! | `terminate` | the orderly end of a child process |
 
+mod access_log;
 mod audit;
 mod cert;
 mod cli;
 mod connect;
 mod coordinators;
+mod debug;
 mod dev;
 mod dev_process;
+mod doctor;
 mod explain;
 mod fs;
 mod gateway;

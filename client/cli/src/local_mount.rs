@@ -29,6 +29,11 @@ pub(crate) struct LocalMount {
 }
 
 impl LocalMount {
+    /// Returns the mount at the mount point `dir`, without a request to it.
+    pub(crate) const fn at(dir: PathBuf) -> Self {
+        Self { dir }
+    }
+
     /// Returns the mount that contains `path`, and the path relative to it. Returns `None` if `path` does not exist or
     /// is not on a Millpond mount.
     ///

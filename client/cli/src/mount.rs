@@ -23,7 +23,7 @@ use millpond_fuse::{FuseMetrics, MountError, MountedFs, dead, preflight};
 use millpond_process::logging::LogArgs;
 use millpond_process::{
     AdminServer, Readiness, SharedRegistry, UsageError, announce_ready, logging, shared_registry,
-    shutdown,
+    shutdown, telemetry,
 };
 use millpond_proto::{Epoch, ErrorKind, MetadataMode};
 use tokio_util::sync::CancellationToken;
@@ -221,6 +221,12 @@ pub(crate) struct MountArgs {
     /// Let --admin listen where other hosts reach it, without encryption
     #[arg(long)]
     insecure_plaintext: bool,
+    /// URL of an OpenTelemetry collector for traces and metrics [default: none]
+    ///
+    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
+    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    #[arg(long, value_name = "URL")]
+    otlp_endpoint: Option<String>,
     /// Print the settings in effect as TOML and exit
     #[arg(long)]
     print_config: bool,
@@ -266,15 +272,17 @@ pub(crate) async fn run(args: MountArgs) -> anyhow::Result<()> {
     if args.background && !args.detached {
         return background::start(&args.dir, &setup.state_dir(&args.dir)).await;
     }
-    logging::init(settings.log())?;
     if args.detached {
+        logging::init(settings.log())?;
         return supervisor::run(&args.dir).await;
     }
+    telemetry::init(settings.log(), "millpond-mount", settings.otlp_endpoint())?;
     let stop = shutdown::token();
     let dir = check_mount_point(&args.dir)?;
     preflight::check_device().map_err(mount_error)?;
 
     let registry = shared_registry();
+    telemetry::export_metrics(&registry);
     let readiness = Readiness::new("not mounted yet");
     // Started before the store is opened, which may take long: health checks are answered meanwhile, and /readyz says
     // that the mount is not ready.
@@ -355,6 +363,7 @@ async fn mount_until_end(
         fs.finish_writes(RECOVERY_WAIT).await;
         fs.find_conditions();
     }
+    options.admin = admin.map(AdminServer::addr);
     options.locks = setup.locks.open(fs, dir)?;
     options.metrics = Some(Arc::new(FuseMetrics::new(&mut registry.lock())));
     let runtime = tokio::runtime::Handle::current();
@@ -398,6 +407,7 @@ async fn open_file_system(
     registry: &SharedRegistry,
 ) -> anyhow::Result<FileSystem> {
     let mut client = setup.client.clone();
+    client.state_dir = setup.state_dir(dir);
     // A directory rename in an object store takes many steps. If this process dies, the next mount at `dir` reads the
     // journal and completes the rename.
     client.rename_journal = Some(setup.state_dir(dir).join("renames"));
@@ -410,7 +420,6 @@ async fn open_file_system(
             .await
             .map_err(|error| client_error(error, format!("cannot mount {source}")));
     }
-    client.state_dir = setup.state_dir(dir);
     let coordinators = client.coordinators.join(", ");
     tracing::info!(coordinators, "joining the cluster");
     let connect = FileSystem::connect(client, registry);

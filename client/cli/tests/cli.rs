@@ -8,11 +8,14 @@
 )]
 
 mod cli {
+    mod access_log;
     mod arguments;
     mod coordinators;
     mod crash;
+    mod debug;
     mod deploy;
     mod dev;
+    mod doctor;
     mod explain;
     mod files;
     mod gateway;
@@ -27,13 +30,16 @@ mod cli {
     mod released;
     mod retention;
     mod stopped;
+    mod telemetry;
     mod usage;
     mod support {
         pub(super) mod cluster;
+        pub(super) mod collector;
         pub(super) mod lake;
         pub(super) mod locker;
         pub(super) mod map;
         pub(super) mod mount_fixture;
+        pub(super) mod process;
         pub(super) mod released_names;
         pub(super) mod slow;
     }

@@ -12,6 +12,7 @@ mod getlk;
 mod hard_links;
 mod link;
 mod lock_request;
+mod logged;
 mod lookup;
 mod lookup_by_inode;
 mod lseek;
@@ -59,6 +60,7 @@ use crate::reply::{
     ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
 use crate::{caller, control};
+use logged::Subject;
 
 /// Answers the requests of one mount. Each was received by `device_requests` or `queues`, which
 /// have recorded its caller.
@@ -75,6 +77,7 @@ impl Adapter {
 
     /// Finds the inode of `name`, or of `parent` itself and its parent for the names `.` and `..`.
     pub(crate) fn lookup(&self, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let reply = self.logged("lookup", Subject::Name((parent, name)), reply);
         if let Some(name) = name.to_str()
             && control::handles_lookup(parent, name)
         {
@@ -106,6 +109,7 @@ impl Adapter {
 
     /// Answers with the attributes of `ino`.
     pub(crate) fn getattr(&self, ino: INodeNo, reply: ReplyAttr) {
+        let reply = self.logged("getattr", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return control::getattr(&self.mount, ino, reply);
         }
@@ -114,11 +118,13 @@ impl Adapter {
 
     /// Answers with the target of a symbolic link.
     pub(crate) fn readlink(&self, ino: INodeNo, reply: ReplyData) {
+        let reply = self.logged("readlink", Subject::Inode(ino), reply);
         readlink::readlink(&self.mount, ino, reply);
     }
 
     /// Opens a file. A snapshot of the control directory can only be opened for reading.
     pub(crate) fn open(&self, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let reply = self.logged("open", Subject::Inode(ino), reply);
         if control::is_control(ino) && flags.acc_mode() == OpenAccMode::O_RDONLY {
             return control::open(reply);
         }
@@ -135,6 +141,7 @@ impl Adapter {
         flags: OpenFlags,
         reply: ReplyData,
     ) {
+        let reply = self.logged("read", Subject::Range(ino, offset, size.into()), reply);
         // A direct read bypasses the page cache, and the kernel never repeats it.
         let is_direct = flags.0 & libc::O_DIRECT != 0;
         let failed = &self.mount.failed_reads;
@@ -159,6 +166,7 @@ impl Adapter {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
+        let reply = self.logged("flush", Subject::Inode(ino), reply);
         let tid = caller::current();
         if self.mount.locks.is_some() {
             let file = (ino, fh);
@@ -173,6 +181,7 @@ impl Adapter {
 
     /// Drops a file handle after its last descriptor was closed.
     pub(crate) fn release(&self, ino: INodeNo, fh: FileHandle, reply: ReplyEmpty) {
+        let reply = self.logged("release", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return reply.ok();
         }
@@ -182,11 +191,13 @@ impl Adapter {
 
     /// Uploads a file and makes it durable.
     pub(crate) fn fsync(&self, ino: INodeNo, fh: FileHandle, reply: ReplyEmpty) {
+        let reply = self.logged("fsync", Subject::Inode(ino), reply);
         fsync::fsync(&self.mount, ino, Some(fh), reply);
     }
 
     /// Opens a directory.
     pub(crate) fn opendir(&self, ino: INodeNo, reply: ReplyOpen) {
+        let reply = self.logged("opendir", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return reply.opened(FileHandle(0), FopenFlags::empty());
         }
@@ -195,6 +206,7 @@ impl Adapter {
 
     /// Answers with names.
     pub(crate) fn readdir(&self, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
+        let reply = self.logged("readdir", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return control::readdir(&self.mount, ino, offset, reply);
         }
@@ -209,6 +221,7 @@ impl Adapter {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
+        let reply = self.logged("readdirplus", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return control::readdirplus(&self.mount, ino, offset, reply);
         }
@@ -222,16 +235,19 @@ impl Adapter {
 
     /// Makes the names of a directory durable.
     pub(crate) fn fsyncdir(&self, ino: INodeNo, reply: ReplyEmpty) {
+        let reply = self.logged("fsyncdir", Subject::Inode(ino), reply);
         fsync::fsync(&self.mount, ino, None, reply);
     }
 
     /// Answers with the size and the free space of the store.
     pub(crate) fn statfs(&self, ino: INodeNo, reply: ReplyStatfs) {
+        let reply = self.logged("statfs", Subject::Inode(ino), reply);
         statfs::statfs(&self.mount, ino, reply);
     }
 
     /// Answers with the value of an extended attribute.
     pub(crate) fn getxattr(&self, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let reply = self.logged("getxattr", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return reply.error(Errno::NO_XATTR);
         }
@@ -243,6 +259,7 @@ impl Adapter {
 
     /// Answers with the names of the extended attributes.
     pub(crate) fn listxattr(&self, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let reply = self.logged("listxattr", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return reply.error(Errno::EOPNOTSUPP);
         }
@@ -277,6 +294,7 @@ impl Adapter {
 
     /// Takes or releases a cluster lock. With `sleep`, waits for it.
     pub(crate) fn setlk(&self, wanted: LockRequest, sleep: bool, reply: ReplyEmpty) {
+        let reply = self.logged("setlk", Subject::Inode(wanted.ino), reply);
         setlk::setlk(&self.mount, wanted, sleep, reply);
     }
 
@@ -288,6 +306,7 @@ impl Adapter {
         wanted: SetattrRequest,
         reply: ReplyAttr,
     ) {
+        let reply = self.logged("setattr", Subject::Inode(ino), reply);
         setattr::setattr(&self.mount, ino, fh, wanted, reply);
     }
 
@@ -299,21 +318,25 @@ impl Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        let reply = self.logged("mknod", Subject::Name(new), reply);
         mknod::mknod(&self.mount, owner, new, (mode, rdev), reply);
     }
 
     /// Makes a directory.
     pub(crate) fn mkdir(&self, new: (INodeNo, &OsStr), mode: u32, owner: Owner, reply: ReplyEntry) {
+        let reply = self.logged("mkdir", Subject::Name(new), reply);
         mkdir::mkdir(&self.mount, owner, new, mode, reply);
     }
 
     /// Removes a file.
     pub(crate) fn unlink(&self, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let reply = self.logged("unlink", Subject::Name((parent, name)), reply);
         unlink::unlink(&self.mount, parent, name, reply);
     }
 
     /// Removes an empty directory.
     pub(crate) fn rmdir(&self, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let reply = self.logged("rmdir", Subject::Name((parent, name)), reply);
         unlink::rmdir(&self.mount, parent, name, reply);
     }
 
@@ -325,6 +348,7 @@ impl Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        let reply = self.logged("symlink", Subject::Name(new), reply);
         symlink::symlink(&self.mount, owner, new, target, reply);
     }
 
@@ -336,11 +360,13 @@ impl Adapter {
         flags: RenameFlags,
         reply: ReplyEmpty,
     ) {
+        let reply = self.logged("rename", Subject::Rename(from, to), reply);
         rename::rename(&self.mount, from, to, flags, reply);
     }
 
     /// Makes a hard link.
     pub(crate) fn link(&self, ino: INodeNo, new: (INodeNo, &OsStr), reply: ReplyEntry) {
+        let reply = self.logged("link", Subject::Link(ino, new), reply);
         link::link(&self.mount, ino, new, reply);
     }
 
@@ -353,6 +379,7 @@ impl Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        let reply = self.logged("create", Subject::Name((parent, name)), reply);
         if self.mount.read_only {
             return read_only::refuse(&self.mount, |errno| reply.error(errno));
         }
@@ -379,6 +406,11 @@ impl Adapter {
         how: (WriteFlags, OpenFlags),
         reply: ReplyWrite,
     ) {
+        let reply = self.logged(
+            "write",
+            Subject::Range(ino, offset, data.len() as u64),
+            reply,
+        );
         if self.mount.read_only {
             return read_only::refuse(&self.mount, |errno| reply.error(errno));
         }
@@ -397,6 +429,8 @@ impl Adapter {
         mode: XattrMode,
         reply: ReplyEmpty,
     ) {
+        let op = value.map_or("removexattr", |_| "setxattr");
+        let reply = self.logged(op, Subject::Inode(ino), reply);
         if !self.mount.has_xattr {
             return reply.error(Errno::ENOSYS);
         }
@@ -411,6 +445,7 @@ impl Adapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
+        let reply = self.logged("fallocate", Subject::OpenRange(fh, offset, length), reply);
         if self.mount.read_only {
             return read_only::refuse(&self.mount, |errno| reply.error(errno));
         }

@@ -2,6 +2,7 @@
 //!
 //! | name | kind | content |
 //! |---|---|---|
+//! | `access/` | directory, 0500 | the access log, for readers that poll it ([`AccessBatch`]) |
 //! | `stats` | file, 0444 | statistics of the mount, as JSON ([`Stats`]) |
 //! | `config` | file, 0444 | its settings, as JSON ([`Config`]) |
 //! | `prefetch` | pipe, 0222 | accepts paths that will be read, in order |
@@ -18,6 +19,7 @@
 //!   for writing there, but a write to a pipe does not count as a change (see `pipes`).
 //! - Requests for this directory are not counted in the metrics.
 
+mod access;
 mod config;
 mod entry;
 mod isolated_open;
@@ -33,6 +35,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
 
+use crate::access_log::AccessLog;
 use crate::inode::ROOT;
 use crate::mount_state::MountState;
 use crate::options::MountOptions;
@@ -42,13 +45,14 @@ use crate::reply::{
 
 pub use config::{Config, ConfigMount, ConfigNode};
 use entry::ControlEntry;
-pub use entry::DIRECTORY;
 pub(crate) use entry::is_control;
+pub use entry::{ACCESS_DIRECTORY, DIRECTORY};
 pub(crate) use pipes::{ControlPipes, serve};
 pub use refresh::RefreshStats;
 use snapshots::Snapshots;
 pub use stats::Stats;
 
+pub use crate::access_log::{AccessBatch, AccessRecord};
 pub use crate::metrics::OperationStats;
 
 /// The control directory of one mount.
@@ -64,6 +68,8 @@ pub(crate) struct Control {
     options: MountOptions,
     /// The pipes, and what serves them.
     pub(crate) pipes: ControlPipes,
+    /// The access log.
+    pub(crate) access_log: Arc<AccessLog>,
 }
 
 impl Control {
@@ -74,6 +80,7 @@ impl Control {
             dir,
             options,
             pipes: ControlPipes::default(),
+            access_log: Arc::default(),
         }
     }
 }
@@ -101,6 +108,9 @@ pub(crate) fn handles_lookup(parent: INodeNo, name: &str) -> bool {
 
 /// Answers a look-up of the control directory or of an entry in it.
 pub(crate) fn lookup(mount: &MountState, parent: INodeNo, name: &str, reply: ReplyEntry) {
+    if parent.0 == ControlEntry::Access.ino() {
+        return access::lookup(mount, name, reply);
+    }
     let entry = if is_control_name(parent.0, name) {
         Some(ControlEntry::Directory)
     } else {
@@ -203,9 +213,14 @@ fn entry_ttl(entry: &ControlEntry) -> Duration {
 /// Returns the attributes of an entry. Takes a snapshot if the entry has content.
 fn issue_attr(mount: &MountState, entry: &ControlEntry) -> Result<FileAttr, Errno> {
     if entry.has_fixed_ino() {
-        return Ok(mount
+        let mut attr = mount
             .attr_defaults
-            .control_attr(entry.ino(), entry.kind(), entry.mode(), 0));
+            .control_attr(entry.ino(), entry.kind(), entry.mode(), 0);
+        if matches!(entry, ControlEntry::Access) {
+            // The log shows what all users do. It is for the user who mounted, not for the one whom `--uid` names.
+            attr.uid = nix::unistd::geteuid().as_raw();
+        }
+        return Ok(attr);
     }
     let content = render(mount, entry)?;
     let size = content.len() as u64;
@@ -259,6 +274,7 @@ fn render(mount: &MountState, entry: &ControlEntry) -> Result<Bytes, Errno> {
         ControlEntry::Config => json(&Config::collect(mount))?,
         ControlEntry::Trace(trace) => paths_below(&trace.list, mount.inodes.lock().root()),
         ControlEntry::Directory
+        | ControlEntry::Access
         | ControlEntry::Traces
         | ControlEntry::Prefetch
         | ControlEntry::Record

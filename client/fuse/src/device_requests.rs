@@ -99,7 +99,7 @@ impl Filesystem for DeviceRequests {
 
     fn release(
         &self,
-        _req: &Request,
+        req: &Request,
         ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
@@ -107,7 +107,7 @@ impl Filesystem for DeviceRequests {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.0.release(ino, fh, Reply::Device(reply));
+        self.enter(req).release(ino, fh, Reply::Device(reply));
     }
 
     fn fsync(
@@ -121,8 +121,8 @@ impl Filesystem for DeviceRequests {
         self.enter(req).fsync(ino, fh, Reply::Device(reply));
     }
 
-    fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        self.0.opendir(ino, Reply::Device(reply));
+    fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        self.enter(req).opendir(ino, Reply::Device(reply));
     }
 
     fn readdir(

@@ -30,6 +30,7 @@
 //! | `locks` | cluster-wide locks |
 //! | `caller`, `proc_status` | the calling thread, as `/proc` shows it; fields of `/proc/PID/status` |
 //! | [`control`] | the virtual directory `.millpond`: statistics, settings, hints |
+//! | `access_log` | a record of each request, while somebody reads it |
 //! | [`metrics`], `latency` | [`FuseMetrics`]; latency histograms |
 //! | [`errno`] | maps error kinds to errnos |
 //!
@@ -41,6 +42,7 @@
 //! - A thread that serves requests never sends an invalidation of pages: it could deadlock with the
 //!   kernel.
 
+mod access_log;
 mod adapter;
 mod attr;
 mod caller;

@@ -71,6 +71,8 @@ pub struct MountOptions {
     pub locks: Option<ClusterLocks>,
     /// The metrics that the mount updates. Default: `None`, metrics that are not exported.
     pub metrics: Option<Arc<FuseMetrics>>,
+    /// The address of the process's admin endpoint that `.millpond/config` shows. Default: `None`.
+    pub admin: Option<std::net::SocketAddr>,
 }
 
 impl Default for MountOptions {
@@ -97,6 +99,7 @@ impl Default for MountOptions {
             xattr: true,
             locks: None,
             metrics: None,
+            admin: None,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use fuser::{Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
 
+use crate::access_log::PendingRecord;
 use crate::passthrough::KernelFile;
 use crate::queues::{Answer, structures};
 
@@ -15,6 +16,36 @@ pub(crate) enum Reply<D> {
     Device(D),
     /// The request came through a queue.
     Queue(Answer),
+    /// The access log is on.
+    Logged(Box<LoggedReply<D>>),
+}
+
+/// A reply with the record of its request.
+#[derive(Debug)]
+pub(crate) struct LoggedReply<D> {
+    reply: Reply<D>,
+    record: PendingRecord,
+}
+
+impl<D> Reply<D> {
+    /// Returns `reply`, which completes `record` when it is sent.
+    pub(crate) fn logged(reply: Self, record: PendingRecord) -> Self {
+        Self::Logged(Box::new(LoggedReply { reply, record }))
+    }
+}
+
+impl<D> LoggedReply<D> {
+    /// Logs the request with its `result`, and returns the reply to send.
+    // In this order, so that the record is in the log when the caller goes on.
+    fn finish(self, result: Result<Option<u64>, i32>) -> Reply<D> {
+        self.record.finish(result);
+        self.reply
+    }
+
+    /// Logs a success that moved no file data.
+    fn succeed(self) -> Reply<D> {
+        self.finish(Ok(None))
+    }
 }
 
 pub(crate) type ReplyAttr = Reply<fuser::ReplyAttr>;
@@ -67,6 +98,7 @@ impl<D: DeviceReply> Reply<D> {
         match self {
             Self::Device(reply) => reply.send_error(errno),
             Self::Queue(answer) => answer.send_error(errno),
+            Self::Logged(logged) => logged.finish(Err(errno.code())).error(errno),
         }
     }
 }
@@ -77,6 +109,7 @@ impl ReplyEmpty {
         match self {
             Self::Device(reply) => reply.ok(),
             Self::Queue(answer) => answer.send(),
+            Self::Logged(logged) => logged.succeed().ok(),
         }
     }
 }
@@ -87,6 +120,7 @@ impl ReplyData {
         match self {
             Self::Device(reply) => reply.data(data),
             Self::Queue(answer) => answer.send_bytes(data),
+            Self::Logged(logged) => logged.finish(Ok(Some(data.len() as u64))).data(data),
         }
     }
 }
@@ -99,6 +133,11 @@ impl ReplyEntry {
             Self::Queue(answer) => {
                 answer.send_bytes(structures::entry(*valid, attr, generation).bytes());
             }
+            // Inode 0 says that the name does not exist, in a way that the kernel may cache.
+            Self::Logged(logged) if attr.ino.0 == 0 => logged
+                .finish(Err(libc::ENOENT))
+                .entry(valid, attr, generation),
+            Self::Logged(logged) => logged.succeed().entry(valid, attr, generation),
         }
     }
 }
@@ -111,6 +150,7 @@ impl ReplyAttr {
             Self::Queue(answer) => {
                 answer.send_bytes(structures::attributes(*valid, attr).bytes());
             }
+            Self::Logged(logged) => logged.succeed().attr(valid, attr),
         }
     }
 }
@@ -121,6 +161,7 @@ impl ReplyOpen {
         match self {
             Self::Device(reply) => reply.opened(fh, flags),
             Self::Queue(answer) => answer.send_bytes(structures::opened(fh, flags, 0).bytes()),
+            Self::Logged(logged) => logged.succeed().opened(fh, flags),
         }
     }
 
@@ -139,6 +180,7 @@ impl ReplyOpen {
                 let flags = flags | FopenFlags::FOPEN_PASSTHROUGH;
                 answer.send_bytes(structures::opened(fh, flags, file.id()).bytes());
             }
+            Self::Logged(logged) => logged.succeed().opened_passthrough(fh, flags, file),
         }
     }
 }
@@ -160,6 +202,7 @@ impl ReplyCreate {
                 answer.append(structures::opened(fh, flags, 0).bytes());
                 answer.send();
             }
+            Self::Logged(logged) => logged.succeed().created(valid, attr, generation, fh, flags),
         }
     }
 }
@@ -170,6 +213,7 @@ impl ReplyWrite {
         match self {
             Self::Device(reply) => reply.written(bytes),
             Self::Queue(answer) => answer.send_written(bytes),
+            Self::Logged(logged) => logged.finish(Ok(Some(bytes.into()))).written(bytes),
         }
     }
 }
@@ -192,6 +236,11 @@ impl ReplyStatfs {
                     structures::statfs((blocks, free), (files, files_free), block, name_max);
                 answer.send_bytes(numbers.bytes());
             }
+            Self::Logged(logged) => {
+                logged
+                    .succeed()
+                    .statfs((blocks, free), (files, files_free), block, name_max)
+            }
         }
     }
 }
@@ -202,6 +251,7 @@ impl ReplyXattr {
         match self {
             Self::Device(reply) => reply.size(size),
             Self::Queue(answer) => answer.send_bytes(structures::xattr_size(size).bytes()),
+            Self::Logged(logged) => logged.succeed().size(size),
         }
     }
 
@@ -210,6 +260,7 @@ impl ReplyXattr {
         match self {
             Self::Device(reply) => reply.data(value),
             Self::Queue(answer) => answer.send_bytes(value),
+            Self::Logged(logged) => logged.succeed().data(value),
         }
     }
 }
@@ -220,6 +271,7 @@ impl ReplyLseek {
         match self {
             Self::Device(reply) => reply.offset(offset),
             Self::Queue(answer) => answer.send_bytes(&offset.to_ne_bytes()),
+            Self::Logged(logged) => logged.succeed().offset(offset),
         }
     }
 }
@@ -233,6 +285,7 @@ impl ReplyDirectory {
                 let entry = structures::directory_entry(ino, offset, kind, name);
                 !answer.append_entry(&[entry.bytes(), name.as_bytes()])
             }
+            Self::Logged(logged) => logged.reply.add(ino, offset, kind, name),
         }
     }
 
@@ -241,6 +294,7 @@ impl ReplyDirectory {
         match self {
             Self::Device(reply) => reply.ok(),
             Self::Queue(answer) => answer.send(),
+            Self::Logged(logged) => logged.succeed().ok(),
         }
     }
 }
@@ -263,6 +317,7 @@ impl ReplyDirectoryPlus {
                 let entry = structures::directory_entry(attr.ino, offset, attr.kind, name);
                 !answer.append_entry(&[inode.bytes(), entry.bytes(), name.as_bytes()])
             }
+            Self::Logged(logged) => logged.reply.add(offset, name, valid, attr, generation),
         }
     }
 
@@ -271,6 +326,7 @@ impl ReplyDirectoryPlus {
         match self {
             Self::Device(reply) => reply.ok(),
             Self::Queue(answer) => answer.send(),
+            Self::Logged(logged) => logged.succeed().ok(),
         }
     }
 }

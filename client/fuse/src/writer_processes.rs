@@ -81,7 +81,7 @@ const CACHE_CAPACITY: usize = 1024;
 
 impl ProcessIds {
     /// Returns the process of the thread `pid`, as [`read_process_id`] does.
-    fn process_of(&self, pid: u32) -> u32 {
+    pub(crate) fn process_of(&self, pid: u32) -> u32 {
         let now = Instant::now();
         if let Some((process, at)) = self.0.lock().get(&pid)
             && now < *at + CACHE_TIME

@@ -56,6 +56,8 @@ impl ApiRouter {
     }
 
     /// Answers `request`.
+    // The span has neither query nor headers, which carry signatures.
+    #[tracing::instrument(name = "request", level = "debug", skip_all, fields(method = %request.method(), path = request.uri().path()))]
     pub(crate) async fn answer(
         self: Arc<Self>,
         mut request: Request<Incoming>,

@@ -9,6 +9,7 @@
 //! | [`memory`] | the allocator, memory limits, and caches that shrink when memory is short |
 //! | [`metrics`] | the shared registry of metrics |
 //! | [`admin`] | `/metrics`, `/healthz` and `/readyz` |
+//! | [`telemetry`] | traces and metrics for an OpenTelemetry collector |
 //! | [`shutdown`] | SIGINT, SIGTERM and SIGHUP |
 //! | [`run`] | the runtime, error output and exit codes |
 //! | [`ready`] | the line on stdout that reports a process as ready |
@@ -25,6 +26,7 @@ pub mod metrics;
 pub mod ready;
 pub mod run;
 pub mod shutdown;
+pub mod telemetry;
 
 pub use admin::{AdminServer, Readiness, admin_address};
 pub use config::{ConfigError, Size, default_data_dir};

@@ -4,10 +4,9 @@ use std::io::IsTerminal;
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
 
 use crate::error::UsageError;
 
@@ -15,9 +14,10 @@ use crate::error::UsageError;
 // openraft reports ordinary races of elections as errors, and a missing coordinator twice a second, which Millpond's
 // own log reports once. fuser warns about unmounts that Millpond made itself, and about each call that was interrupted
 // where requests come through io_uring. object_store logs each retry, which the final error sums up. s3s reports every
-// request with a wrong signature as an error of the server.
+// request with a wrong signature as an error of the server. The OTLP exporter warns about every failed export, which
+// `telemetry` reports once.
 const DEFAULT_FILTERS: &str = "openraft=error,openraft::replication=off,fuser::session=error,fuser::reply=off,\
-                               object_store=warn,s3s=off";
+                               object_store=warn,s3s=off,opentelemetry=warn,opentelemetry-otlp=error";
 
 /// The `[log]` section of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,21 +81,30 @@ impl Default for LogConfig {
 /// # Errors
 /// [`UsageError`] if `level` is not a valid filter.
 pub fn init(config: &LogConfig) -> Result<(), UsageError> {
+    init_with(config, None)
+}
+
+/// Does the work of [`init`], and also passes spans to the layer `export`, which has a filter of its own.
+pub(crate) fn init_with(
+    config: &LogConfig,
+    export: Option<Box<dyn Layer<Registry> + Send + Sync>>,
+) -> Result<(), UsageError> {
     let filter = filter(&config.level)?;
     let stderr = std::io::stderr;
-    let result = match config.format {
-        LogFormat::Human => tracing_subscriber::registry()
-            .with(filter)
-            .with(
-                fmt::layer()
-                    .with_writer(stderr)
-                    .with_ansi(stderr().is_terminal()),
-            )
-            .try_init(),
-        LogFormat::Json => tracing_subscriber::registry()
-            .with(filter)
-            .with(fmt::layer().json().flatten_event(true).with_writer(stderr))
-            .try_init(),
+    let lines = fmt::layer().with_writer(stderr);
+    let lines: Box<dyn Layer<Registry> + Send + Sync> = match config.format {
+        LogFormat::Human => lines.with_ansi(stderr().is_terminal()).boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    };
+    let registry = tracing_subscriber::registry();
+    let result = match export {
+        None => registry.with(lines).with(filter).try_init(),
+        Some(export) => {
+            // Each layer has its own filter, so that the log's level does not limit the export. They are joined in a
+            // list, because `and_then` would apply the highest level of only one of them.
+            let layers = vec![export, lines.with_filter(filter).boxed()];
+            registry.with(layers).try_init()
+        }
     };
     // An error means that a subscriber is set already, as in tests that share a process.
     let _ = result;

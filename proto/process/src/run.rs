@@ -59,6 +59,8 @@ fn block_on<E: Into<anyhow::Error>>(
 ) -> anyhow::Result<()> {
     let runtime = new_runtime(options).map_err(ProcessError::Runtime)?;
     let result = runtime.block_on(Box::pin(future));
+    // Before the runtime ends: exports over gRPC need it.
+    crate::telemetry::flush();
     // Dropping the runtime would wait without a limit for blocking calls, such as reads of a hanging disk.
     runtime.shutdown_timeout(TASK_TIMEOUT);
     result.map_err(Into::into)

@@ -60,6 +60,12 @@ pub(crate) struct DevArgs {
     /// Number of files to read at once [default: the number of CPUs, 2 to 8]
     #[arg(long, value_name = "N")]
     readers: Option<usize>,
+    /// URL of an OpenTelemetry collector for traces and metrics [default: none]
+    ///
+    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
+    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    #[arg(long, value_name = "URL", env = "MILLPOND_OTLP_ENDPOINT")]
+    pub(crate) otlp_endpoint: Option<String>,
     // The hidden flags below are for tests, which start small clusters.
     /// Memory cache of each node
     #[arg(long, value_name = "SIZE", default_value = "256MiB", hide = true)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use futures::future::{join_all, try_join_all};
 use millpond_process::config::ENV_PREFIX;
-use millpond_process::{Size, ready};
+use millpond_process::{Size, ready, telemetry};
 use millpond_proto::{BlockSize, NodeId};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -207,6 +207,9 @@ impl DevProcess {
             // Ctrl-C at the terminal must only reach this process, which then ends the others in order.
             .process_group(0)
             .kill_on_drop(true);
+        if let Some(url) = telemetry::endpoint() {
+            command.args(["--otlp-endpoint", &url]);
+        }
         for name in own_variables() {
             command.env_remove(name);
         }

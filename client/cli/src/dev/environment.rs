@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use millpond_client::{ClientConfig, FileSystem};
-use millpond_fuse::{MountError, MountOptions, MountedFs};
+use millpond_fuse::{FuseMetrics, MountError, MountOptions, MountedFs};
 use millpond_net::control::ControlClient;
-use millpond_process::shared_registry;
+use millpond_process::{SharedRegistry, shared_registry, telemetry};
 use millpond_proto::{ErrorKind, MountPath};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
@@ -97,7 +97,9 @@ impl DevEnvironment {
             memory: plan.client_memory.bytes(),
             ..ClientConfig::default()
         };
-        let fs = FileSystem::connect(config, &shared_registry()).await?;
+        let registry = shared_registry();
+        telemetry::export_metrics(&registry);
+        let fs = FileSystem::connect(config, &registry).await?;
         self.fs = Some(fs.clone());
         wait_for_view(&fs, plan.nodes, &path).await?;
         Ok(fs)
@@ -121,8 +123,12 @@ impl DevEnvironment {
             std::fs::create_dir(&dir).context("cannot make the mount point")?;
         }
         let fs = self.fs.clone().context("the client is not connected")?;
+        let registry = SharedRegistry::default();
+        telemetry::export_metrics(&registry);
+        let metrics = FuseMetrics::new(&mut registry.lock());
         let options = MountOptions {
             fs_name: "dev".to_owned(),
+            metrics: Some(metrics.into()),
             ..MountOptions::default()
         };
         let runtime = Handle::current();

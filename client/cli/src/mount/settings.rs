@@ -25,6 +25,8 @@ use crate::options::option_map;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct MountSettings {
+    /// URL of an OpenTelemetry collector. Outside of `[mount]`, so that all programs have the same key and variable.
+    otlp_endpoint: Option<String>,
     mount: MountSection,
     log: LogConfig,
 }
@@ -117,6 +119,7 @@ impl Default for MountSection {
 /// The flags that were given, in the shape of [`MountSettings`].
 #[derive(Debug, Serialize)]
 struct MountOverrides {
+    otlp_endpoint: Option<String>,
     mount: MountSectionOverrides,
     log: LogArgs,
 }
@@ -190,6 +193,11 @@ impl MountSettings {
     /// Returns the log settings.
     pub(super) const fn log(&self) -> &LogConfig {
         &self.log
+    }
+
+    /// Returns the URL of the OpenTelemetry collector.
+    pub(super) fn otlp_endpoint(&self) -> Option<&str> {
+        self.otlp_endpoint.as_deref()
     }
 
     /// Prints the settings as TOML on stdout.
@@ -379,6 +387,7 @@ impl MountOverrides {
                 insecure_plaintext: args.insecure_plaintext.then_some(true),
                 options: (!options.is_empty()).then_some(options),
             },
+            otlp_endpoint: args.otlp_endpoint.clone(),
             log: args.log.clone(),
         })
     }

@@ -1,7 +1,8 @@
 //! The content of `.millpond/config`.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use millpond_client::Unsent;
 use millpond_proto::Member;
@@ -44,6 +45,18 @@ pub struct Config {
     pub cache_dir: Option<String>,
     /// Size of the local disk tier in bytes.
     pub cache_size: u64,
+    /// Directory for written data that no store has yet. `None` without one.
+    pub staging_dir: Option<String>,
+    /// Size limit of `staging_dir` in bytes.
+    pub staging_size: u64,
+    /// Directory for the certificate, the last view and the log of a background mount.
+    pub state_dir: Option<String>,
+    /// Protocol for cache nodes on other hosts: `quic` or `tcp`.
+    pub transport: String,
+    /// Address of the process's metrics. `None` if it serves none.
+    pub admin: Option<String>,
+    /// Number of readers of the access log, which is off without any.
+    pub access_log_readers: usize,
     /// `on` if the kernel itself reads files that `cache_dir` holds completely, else `off`.
     pub passthrough: String,
     /// The reason why passthrough is off. `None` if it is on.
@@ -140,10 +153,13 @@ impl Config {
             block_size: view.block_size.bytes(),
             memory_limit: shown.memory_limit,
             memory: client.memory,
-            cache_dir: client
-                .disk
-                .as_ref()
-                .map(|(dir, _)| dir.display().to_string()),
+            cache_dir: client.disk.as_ref().and_then(|(dir, _)| absolute(dir)),
+            staging_dir: client.staging_dir.as_deref().and_then(absolute),
+            staging_size: client.staging_size,
+            state_dir: absolute(&client.state_dir),
+            transport: format!("{:?}", client.transport).to_lowercase(),
+            admin: shown.admin.map(|addr| addr.to_string()),
+            access_log_readers: mount.control.access_log.readers(Instant::now()),
             cache_size: client.disk.as_ref().map_or(0, |(_, size)| *size),
             passthrough: if passthrough_state == Passthrough::Available {
                 "on"
@@ -204,6 +220,11 @@ impl ConfigMount {
             ufs: mount.ufs.clone(),
         }
     }
+}
+
+/// Returns `dir` in a form that processes in other working directories can use. `None` if it is empty.
+fn absolute(dir: &Path) -> Option<String> {
+    Some(std::path::absolute(dir).ok()?.display().to_string())
 }
 
 /// Converts a duration to seconds.

@@ -6,6 +6,9 @@ use millpond_client::Trace;
 /// The name of the control directory at the root of a mount.
 pub const DIRECTORY: &str = ".millpond";
 
+/// The name of the directory in [`DIRECTORY`] through which the access log is read.
+pub const ACCESS_DIRECTORY: &str = "access";
+
 /// Set in the inode numbers of the control directory, and never in those of other files.
 const CONTROL_BIT: u64 = 1 << 63;
 
@@ -21,6 +24,7 @@ pub(crate) const fn is_control(ino: INodeNo) -> bool {
 #[derive(Debug, Clone)]
 pub(super) enum ControlEntry {
     Directory,
+    Access,
     Stats,
     Config,
     Prefetch,
@@ -32,7 +36,8 @@ pub(super) enum ControlEntry {
 
 impl ControlEntry {
     /// The entries of the control directory itself.
-    pub(super) const CHILDREN: [Self; 6] = [
+    pub(super) const CHILDREN: [Self; 7] = [
+        Self::Access,
         Self::Stats,
         Self::Config,
         Self::Prefetch,
@@ -45,6 +50,7 @@ impl ControlEntry {
     pub(super) fn with_fixed_ino(ino: u64) -> Option<Self> {
         let all = [
             Self::Directory,
+            Self::Access,
             Self::Prefetch,
             Self::Record,
             Self::Refresh,
@@ -71,6 +77,7 @@ impl ControlEntry {
             Self::Traces => CONTROL_BIT | 6,
             Self::Trace(_) => CONTROL_BIT | 7,
             Self::Refresh => CONTROL_BIT | 8,
+            Self::Access => CONTROL_BIT | 9,
         }
     }
 
@@ -78,6 +85,7 @@ impl ControlEntry {
     pub(super) fn name(&self) -> &str {
         match self {
             Self::Directory => DIRECTORY,
+            Self::Access => ACCESS_DIRECTORY,
             Self::Stats => "stats",
             Self::Config => "config",
             Self::Prefetch => "prefetch",
@@ -91,7 +99,7 @@ impl ControlEntry {
     /// Returns the file type.
     pub(super) const fn kind(&self) -> FileType {
         match self {
-            Self::Directory | Self::Traces => FileType::Directory,
+            Self::Directory | Self::Access | Self::Traces => FileType::Directory,
             Self::Prefetch | Self::Record | Self::Refresh => FileType::NamedPipe,
             Self::Stats | Self::Config | Self::Trace(_) => FileType::RegularFile,
         }
@@ -106,7 +114,7 @@ impl ControlEntry {
             Self::Stats | Self::Config => 0o444,
             Self::Prefetch | Self::Refresh => 0o222,
             Self::Record => 0o200,
-            Self::Traces => 0o500,
+            Self::Access | Self::Traces => 0o500,
             Self::Trace(_) => 0o400,
         }
     }

@@ -52,7 +52,9 @@ fn the_control_directory_is_found_by_name_but_not_listed() {
     let Some(rig) = Rig::new(&uri) else { return };
     assert_eq!(sorted_names(rig.dir()), ["f"]);
     let inside = rig.path(".millpond");
-    let all = ["config", "prefetch", "record", "refresh", "stats", "traces"];
+    let all = [
+        "access", "config", "prefetch", "record", "refresh", "stats", "traces",
+    ];
     assert_eq!(sorted_names(&inside), all);
     assert!(sorted_names(&inside.join("traces")).is_empty());
     assert!(inside.is_dir());

@@ -1,0 +1,157 @@
+//! Judges the settings and limits of this host.
+
+use super::finding::{Check, DoctorFinding};
+use super::host_facts::{HostFacts, MemoryFacts};
+use crate::output::human;
+
+/// Open files that a busy node or mount may need: one for each connection over TCP and each cached file in use.
+const OPEN_FILES: u64 = 16_384;
+
+/// The socket buffer that QUIC endpoints ask for, in bytes.
+const UDP_BUFFER: u64 = 4 << 20;
+
+/// Memory below which the default limit of a mount, an eighth of it, is at its minimum.
+const SMALL_MEMORY: u64 = 512 << 20;
+
+/// Returns the findings about the host.
+pub(super) fn check(host: &HostFacts) -> Vec<DoctorFinding> {
+    let mut findings = vec![kernel(&host.kernel), fuse(host.fuse_obstacle.as_deref())];
+    findings.extend(host.open_files.map(open_files));
+    findings.extend(host.memory.iter().map(memory));
+    findings.push(udp_buffers(host.udp_buffer));
+    findings
+}
+
+/// Names the features that the kernel is too old for.
+fn kernel(release: &str) -> DoctorFinding {
+    let check = Check("kernel");
+    let mut numbers = release
+        .split(|c: char| !c.is_ascii_digit())
+        .map(str::parse::<u32>);
+    let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
+        return check.skipped(
+            format!("the release {release:?} has no number"),
+            "make sure that it is Linux 5.6 or later",
+        );
+    };
+    if (major, minor) < (5, 6) {
+        let message = format!(
+            "Linux {release} lacks openat2, which keeps links from leading out of a file:// store"
+        );
+        check.warning(
+            message,
+            "upgrade to Linux 5.6 or later; 6.9 also has passthrough",
+        )
+    } else if (major, minor) < (6, 9) {
+        check.ok(format!(
+            "Linux {release}; passthrough of cached files would need 6.9"
+        ))
+    } else {
+        check.ok(format!("Linux {release}"))
+    }
+}
+
+/// Warns if nothing can be mounted. It is no failure, because nodes and coordinators need no FUSE.
+fn fuse(obstacle: Option<&str>) -> DoctorFinding {
+    let check = Check("fuse");
+    match obstacle {
+        None => check.ok("this user can mount".to_owned()),
+        Some(why) => check.warning(
+            format!("this user cannot mount: {why}"),
+            "for mounts, run `modprobe fuse` and install fuse3; a container needs /dev/fuse and CAP_SYS_ADMIN",
+        ),
+    }
+}
+
+/// Judges the limit on open files.
+fn open_files(limit: u64) -> DoctorFinding {
+    let (check, message) = (Check("open-files"), format!("the hard limit is {limit}"));
+    match limit < OPEN_FILES {
+        true => check.warning(
+            message,
+            "raise it: LimitNOFILE=1048576 in a systemd unit, or `ulimit -Hn 1048576` as root",
+        ),
+        false => check.ok(message),
+    }
+}
+
+/// Judges the memory of the host or of a control group.
+fn memory(memory: &MemoryFacts) -> DoctorFinding {
+    let check = Check("memory");
+    let message = format!(
+        "{} has {} of {} available",
+        memory.name,
+        human(memory.free),
+        human(memory.limit)
+    );
+    if memory.free < memory.limit / 20 {
+        check.warning(message, "caches shrink while memory is short: add memory, or lower --memory-limit of mounts and --memory of nodes")
+    } else if memory.limit < SMALL_MEMORY {
+        check.warning(
+            message,
+            "allow 512 MiB or more, so that a mount has room to read ahead",
+        )
+    } else {
+        check.ok(message)
+    }
+}
+
+/// Judges the largest socket buffer.
+fn udp_buffers(limit: Option<u64>) -> DoctorFinding {
+    let check = Check("udp-buffers");
+    let remedy = format!(
+        "run `sysctl -w net.core.rmem_max={UDP_BUFFER} net.core.wmem_max={UDP_BUFFER}` on the host, and restart mounts and nodes"
+    );
+    match limit {
+        None => check.skipped("net.core.rmem_max is not visible here".to_owned(), &remedy),
+        Some(limit) if limit < UDP_BUFFER => check.warning(
+            format!(
+                "limited to {}, so QUIC loses packets at high rates",
+                human(limit)
+            ),
+            &remedy,
+        ),
+        Some(limit) => check.ok(format!("up to {}", human(limit))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::finding::{Severity, problems};
+    use super::*;
+
+    fn host(kernel: &str, limit: u64, free: u64) -> HostFacts {
+        let name = "the host".to_owned();
+        HostFacts {
+            kernel: kernel.to_owned(),
+            fuse_obstacle: None,
+            open_files: Some(OPEN_FILES),
+            memory: vec![MemoryFacts { name, limit, free }],
+            udp_buffer: Some(UDP_BUFFER),
+        }
+    }
+
+    #[test]
+    fn each_shortage_of_a_host_is_a_warning() {
+        assert_eq!(
+            problems(&check(&host("5.15.0-generic", 8 << 30, 1 << 30))),
+            []
+        );
+        let poor = HostFacts {
+            fuse_obstacle: Some("no device".to_owned()),
+            open_files: Some(4096),
+            udp_buffer: Some(212_992),
+            ..host("4.18.0-553.el8", 8 << 30, 1 << 20)
+        };
+        let all = ["kernel", "fuse", "open-files", "memory", "udp-buffers"];
+        assert_eq!(
+            problems(&check(&poor)),
+            all.map(|name| (name, Severity::Warning))
+        );
+        let small = check(&host("odd", 256 << 20, 200 << 20));
+        assert_eq!(
+            problems(&small),
+            [("kernel", Severity::Skipped), ("memory", Severity::Warning)]
+        );
+    }
+}

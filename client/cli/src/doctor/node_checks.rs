@@ -1,0 +1,164 @@
+//! Judges the reachability and the disks of cache nodes. Healthy nodes share one finding, since there may be thousands.
+
+use millpond_proto::{NodeId, NodeStats};
+
+use super::finding::{Check, DoctorFinding, Severity};
+use super::node_facts::NodeContact;
+
+const NODES: Check = Check("nodes");
+const DISKS: Check = Check("disks");
+
+/// Judges the outcomes of contacting all nodes. Blocked UDP does no harm if the `mounts_use_tcp`.
+pub(super) fn reachability(nodes: &[NodeContact], mounts_use_tcp: bool) -> Vec<DoctorFinding> {
+    if nodes.is_empty() {
+        let message = "the cluster has no cache node, so all reads go to the stores".to_owned();
+        return vec![NODES.warning(message, "start one with `cache-node --join COORDINATOR`")];
+    }
+    let mut findings: Vec<_> = nodes
+        .iter()
+        .filter_map(|node| problem(node, mounts_use_tcp))
+        .collect();
+    let (healthy, all) = (nodes.len() - findings.len(), nodes.len());
+    if healthy > 0 {
+        let slowest = nodes
+            .iter()
+            .filter_map(|node| node.quic.as_ref().ok())
+            .max();
+        let millis = slowest.map_or(0, |time| time.as_millis());
+        let message = format!(
+            "{healthy} of {all} answer over QUIC and TCP, within {millis} ms with the handshake"
+        );
+        findings.insert(0, NODES.ok(message));
+    }
+    findings
+}
+
+/// Returns the finding about a node that is not healthy.
+fn problem(contact: &NodeContact, mounts_use_tcp: bool) -> Option<DoctorFinding> {
+    let NodeContact { node, addr, .. } = contact;
+    let severity = |is_used| {
+        if is_used {
+            Severity::Failure
+        } else {
+            Severity::Warning
+        }
+    };
+    Some(match (&contact.quic, &contact.tcp) {
+        (Err(why), Err(_)) if contact.is_dead => NODES.failure(
+            format!("{node} at {addr} is dead: {why}"),
+            &format!("start it again, or remove it with `millpond node rm {node}`"),
+        ),
+        _ if contact.is_dead => NODES.failure(
+            format!("{node} at {addr} answers, but the coordinators get no heartbeat from it"),
+            "read the node's log, and open the way from it to the coordinators",
+        ),
+        (Err(quic), Err(tcp)) => NODES.failure(
+            format!("{node} at {addr} answers neither over QUIC ({quic}) nor over TCP ({tcp})"),
+            "see if its process runs; if so, open its port for UDP and TCP, and check its --advertise",
+        ),
+        (Err(why), Ok(_)) => NODES.with_remedy(
+            severity(!mounts_use_tcp),
+            format!("{node} at {addr} answers over TCP but not over QUIC ({why}): UDP is blocked"),
+            "open its port for UDP in the firewalls on the way, or mount with --transport tcp",
+        ),
+        (Ok(_), Err(why)) => NODES.with_remedy(
+            severity(mounts_use_tcp),
+            format!("{node} at {addr} answers over QUIC but not over TCP ({why})"),
+            "open its port for TCP, which --transport tcp needs",
+        ),
+        (Ok(_), Ok(_)) => return None,
+    })
+}
+
+/// Judges the disk counters of the nodes that have reported some.
+pub(super) fn disks(nodes: &[(NodeId, NodeStats)]) -> Vec<DoctorFinding> {
+    let remedy = "find the disk in the node's log and in `dmesg`, and replace it; the node refills it from the stores";
+    let mut findings = Vec::new();
+    for (node, stats) in nodes {
+        let bypassed = stats.disks_not_read.max(stats.disks_not_written);
+        let (errors, damaged) = (stats.disk_errors, stats.corrupt.max(stats.scrub_bad_blocks));
+        if bypassed > 0 {
+            findings
+                .push(DISKS.failure(format!("{node} bypasses failing disks: {bypassed}"), remedy));
+        } else if errors > 0 || damaged > 0 {
+            let message = format!(
+                "{node} has counted disk errors ({errors}) and damaged blocks ({damaged}) since its start"
+            );
+            findings.push(DISKS.warning(message, remedy));
+        }
+    }
+    if findings.is_empty() && !nodes.is_empty() {
+        findings.push(DISKS.ok("no node reports a disk error".to_owned()));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::finding::problems;
+    use super::*;
+
+    #[test]
+    fn the_two_transports_tell_a_firewall_from_a_dead_node() {
+        let outcome = |works: bool| works.then_some(Duration::ZERO).ok_or_else(String::new);
+        for (quic, tcp, is_dead, uses_tcp, severity, text) in [
+            (true, true, false, false, Severity::Ok, "1 of 1"),
+            (
+                false,
+                true,
+                false,
+                false,
+                Severity::Failure,
+                "UDP is blocked",
+            ),
+            (
+                false,
+                true,
+                false,
+                true,
+                Severity::Warning,
+                "UDP is blocked",
+            ),
+            (true, false, false, false, Severity::Warning, "not over TCP"),
+            (true, false, false, true, Severity::Failure, "not over TCP"),
+            (false, false, false, false, Severity::Failure, "neither"),
+            (false, false, true, false, Severity::Failure, "is dead"),
+            (true, true, true, false, Severity::Failure, "no heartbeat"),
+        ] {
+            let node = NodeContact {
+                node: NodeId(1),
+                addr: "a:1".to_owned(),
+                is_dead,
+                quic: outcome(quic),
+                tcp: outcome(tcp),
+            };
+            let found = reachability(&[node], uses_tcp);
+            assert!(
+                found.len() == 1 && found[0].message.contains(text),
+                "{found:?}"
+            );
+            assert_eq!(found[0].severity, severity, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_bypassed_disk_is_a_failure_and_past_errors_are_a_warning() {
+        let node = |disks_not_written, disk_errors| {
+            (
+                NodeId(1),
+                NodeStats {
+                    disks_not_written,
+                    disk_errors,
+                    ..NodeStats::default()
+                },
+            )
+        };
+        let found = disks(&[node(0, 0), node(1, 9), node(0, 2)]);
+        assert_eq!(
+            problems(&found),
+            [("disks", Severity::Failure), ("disks", Severity::Warning)]
+        );
+    }
+}

@@ -1,0 +1,97 @@
+//! Sends every cache node a request over QUIC, and one over TCP.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use millpond_net::NetError;
+use millpond_net::block_client::{BlockClient, BlockClientConfig, PeerAddr, Transport};
+use millpond_net::metrics::{BlockClientMetrics, Component};
+use millpond_net::quic::QuicEndpoint;
+use millpond_net::tls::TlsIdentity;
+use millpond_proto::error::error_chain;
+use millpond_proto::{Member, MemberState, NodeId};
+use prometheus_client::registry::Registry;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+/// Time that a node has to accept a connection and answer.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// The most nodes that are contacted at a time. More handshakes at once would delay each other beyond [`PATIENCE`].
+const AT_ONCE: usize = 128;
+
+/// The outcome of contacting a node, for each transport: the time of the handshake and one request, or the error.
+#[derive(Debug, Clone)]
+pub(super) struct NodeContact {
+    pub(super) node: NodeId,
+    pub(super) addr: String,
+    pub(super) is_dead: bool,
+    pub(super) quic: Result<Duration, String>,
+    pub(super) tcp: Result<Duration, String>,
+}
+
+/// Contacts all `members` that have not left. Contacts none without an `identity`.
+///
+/// # Errors
+/// If no socket can be opened, or the identity is unusable.
+pub(super) async fn contact_all(
+    members: &[Member],
+    identity: Option<&TlsIdentity>,
+) -> Result<Vec<NodeContact>, NetError> {
+    let Some(identity) = identity else {
+        return Ok(Vec::new());
+    };
+    let (quic, tcp) = (
+        &client(identity, Transport::Quic)?,
+        &client(identity, Transport::Tcp)?,
+    );
+    let turns = &Semaphore::new(AT_ONCE);
+    let present = members
+        .iter()
+        .filter(|member| member.state != MemberState::Left);
+    let contacts = present.map(|member| async move {
+        let _turn = turns.acquire().await;
+        let peer = PeerAddr {
+            id: member.id,
+            addr: member.addr.clone(),
+        };
+        // A whole request over TCP, too: the kernel accepts connections for a process that hangs.
+        let (quic, tcp) = tokio::join!(ask(quic, &peer), ask(tcp, &peer));
+        NodeContact {
+            node: peer.id,
+            addr: peer.addr,
+            is_dead: member.state == MemberState::Dead,
+            quic,
+            tcp,
+        }
+    });
+    let contacts = join_all(contacts).await;
+    quic.retain(|_| false);
+    tcp.retain(|_| false);
+    Ok(contacts)
+}
+
+/// Returns a client that uses only `transport`.
+fn client(identity: &TlsIdentity, transport: Transport) -> Result<BlockClient, NetError> {
+    let config = BlockClientConfig {
+        connect_timeout: PATIENCE,
+        silence_timeout: PATIENCE,
+        transport,
+        ..BlockClientConfig::default()
+    };
+    let metrics = BlockClientMetrics::new(&mut Registry::default(), Component::Client);
+    let client = BlockClient::new(QuicEndpoint::client(identity)?, config, Arc::new(metrics));
+    client.replace_identity(identity)?;
+    Ok(client)
+}
+
+/// Asks `peer` for its counters, and returns the time that it took.
+async fn ask(client: &BlockClient, peer: &PeerAddr) -> Result<Duration, String> {
+    let start = Instant::now();
+    match client.stats(peer, start + PATIENCE).await {
+        Ok(_) => Ok(start.elapsed()),
+        Err(NetError::Connect { why, .. }) => Err(why.to_string()),
+        Err(error) => Err(error_chain(&error)),
+    }
+}
