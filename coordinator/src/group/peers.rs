@@ -278,7 +278,11 @@ pub(crate) async fn call_within<T>(
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) => Err(PeerError::Failed {
             addr: addr.to_owned(),
-            kind: status::from_grpc(status.code()),
+            // gRPC gives a broken connection the code `Unknown`. Callers must try again, as after a refused one.
+            kind: match std::error::Error::source(&status) {
+                Some(_) => millpond_proto::ErrorKind::Unavailable,
+                None => status::from_grpc(status.code()),
+            },
             why: status::failure_text(&status),
         }),
         Err(_) => Err(PeerError::Failed {
