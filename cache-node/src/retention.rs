@@ -108,7 +108,7 @@ fn idle_times(mounts: &MountTable) -> Vec<(MountId, Duration)> {
 }
 
 impl NodeService {
-    /// Changes these blocks of `mount`, as far as they are cached. Returns for each block whether it changed.
+    /// Changes these blocks of `mount`, as far as they are cached. Returns for each block whether it was.
     pub(crate) async fn change_blocks(
         &self,
         mount: MountId,
@@ -121,7 +121,7 @@ impl NodeService {
             }
         }
         match change {
-            BlockChange::Renew => vec![false; blocks.len()],
+            BlockChange::Renew => self.are_cached(blocks),
             BlockChange::Free => {
                 self.quotas.remove(blocks);
                 self.store.remove_all(blocks).await
@@ -230,10 +230,20 @@ impl NodeService {
         let _ = pruned.await;
     }
 
-    /// Gives blocks a policy in the tiers and in the quota accounts. Returns for each block whether it changed.
+    /// Gives blocks a policy in the tiers and in the quota accounts. Returns for each block whether it is cached.
     async fn set_policy(&self, blocks: &[BlockId], policy: Policy) -> Vec<bool> {
         self.quotas.set_pinned(blocks, policy == Policy::Pin);
-        self.store.set_policy(blocks, policy).await
+        self.store.set_policy(blocks, policy).await;
+        // Not whether the policy has changed: a new pin reaches the blocks before its job does.
+        self.are_cached(blocks)
+    }
+
+    /// Returns for each block whether it is cached.
+    fn are_cached(&self, blocks: &[BlockId]) -> Vec<bool> {
+        blocks
+            .iter()
+            .map(|block| self.store.locate(block) != Tier::None)
+            .collect()
     }
 
     /// Returns the cached blocks of the files for which `pick` returns a value, in batches with the same value.

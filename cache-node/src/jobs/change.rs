@@ -88,8 +88,11 @@ impl JobRun {
                 Err(error) => self.progress.fail(path.as_str(), &error_chain(&error)),
             }
         }
-        self.progress
-            .update(|progress| progress.changed_bytes += bytes);
+        // Blocks that stay cached were counted by the pass, if their files were listed.
+        if change == BlockChange::Free {
+            self.progress
+                .update(|progress| progress.changed_bytes += bytes);
+        }
         bytes
     }
 }

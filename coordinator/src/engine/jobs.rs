@@ -301,7 +301,9 @@ impl JobTable {
             for pin in self.pins.iter().filter(|pin| pin.overlaps(path)) {
                 let message = match path.covers(pin.as_str()) {
                     true if spec.kind == JobKind::Unpin || spec.force => continue,
-                    true => format!("{pin} is pinned: unpin it first, or free it with --force"),
+                    true => {
+                        format!("{pin} is pinned: unpin it first, or free it by force (--force)")
+                    }
                     false => format!("{path} is pinned as a part of {pin}: unpin {pin} first"),
                 };
                 return Err(refused(ErrorKind::Stale, message));

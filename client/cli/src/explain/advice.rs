@@ -6,6 +6,9 @@ use crate::output::human;
 /// Reads below this size pay more for their way through the kernel than for their bytes.
 const SMALL_READ: u64 = 64 << 10;
 
+/// Seconds for a small read below which no hop is at fault.
+const QUICK_READ: f64 = 0.002;
+
 /// Returns the advice for reads whose slowest hop is `hop`.
 pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
     let is_most = |part: f64| part > observed.at(hop) / 2.0;
@@ -36,6 +39,16 @@ pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
             "waiting for Millpond's own rate limits".to_owned(),
             "raise the mount's option ufs_bandwidth, ufs_requests or concurrency, whichever is set".to_owned(),
         ),
+    };
+    let is_quick = observed.total() < QUICK_READ * observed.reads as f64;
+    let change = match hop {
+        Hop::Network | Hop::NodeMemory | Hop::NodeDisk if is_quick && mean_read < SMALL_READ => {
+            format!(
+                "each is quick, but has only {}, so pack the files into shards or read with more threads",
+                human(mean_read)
+            )
+        }
+        _ => change,
     };
     format!(
         "Reads spend {:.0} % of their time {place}: {change}.",

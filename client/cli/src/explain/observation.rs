@@ -56,7 +56,7 @@ impl Hop {
 pub(super) struct Observation {
     pub(super) bytes: u64,
     pub(super) elapsed: Duration,
-    /// Number of reads that reached the mount.
+    /// Number of reads that reached the client.
     pub(super) reads: u64,
     /// The bytes that did not come from the caches of this host.
     remote_bytes: u64,

@@ -33,12 +33,14 @@ async fn read_sample(
     // A mount has its connections open. Making them here must not count as a slow network.
     join_all(fs.view().serving().map(|member| fs.node_stats(member.id))).await;
     let (before, started, mut bytes) = (fs.stats(), Instant::now(), 0);
+    let mut reads = 0;
     'files: for path in files {
         let file = fs.open(&path).await?;
         let end = file.attr().size.min(SAMPLE_FILE_BYTES);
         file.will_read(0..end);
         for offset in (0..end).step_by(SAMPLE_READ) {
             bytes += file.read(offset, SAMPLE_READ as u32).await?.len() as u64;
+            reads += 1;
             if started.elapsed() >= duration || bytes >= SAMPLE_BYTES {
                 break 'files;
             }
@@ -50,7 +52,7 @@ async fn read_sample(
         &fs.stats(),
         if bytes == 0 { Duration::ZERO } else { elapsed },
     );
-    observed.elapsed = elapsed;
+    (observed.elapsed, observed.reads) = (elapsed, reads);
     Ok(observed)
 }
 

@@ -23,15 +23,25 @@ pub(crate) struct JobArgs {
 #[derive(Debug, clap::Subcommand)]
 enum JobCommand {
     /// List the active jobs and the last 200 others
+    #[command(after_help = "Examples:
+  millpond job ls
+  millpond job ls --json")]
     Ls {
         #[command(flatten)]
         output: PrintArgs,
     },
     /// Show the progress and the failures of a job
+    #[command(after_help = "Examples:
+  millpond job show 7
+  millpond job show 7 --wait")]
     Show(FollowArgs),
     /// End a job; its work so far stays
+    #[command(after_help = "Examples:
+  millpond job cancel 7")]
     Cancel(OneJobArgs),
     /// Repeat what failed in a job, or go on with a cancelled one
+    #[command(after_help = "Examples:
+  millpond job retry 7 --wait")]
     Retry(FollowArgs),
 }
 

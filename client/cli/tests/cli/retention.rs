@@ -11,7 +11,10 @@ fn a_pin_protects_present_and_later_blocks_until_it_ends() {
     lake.put_files("model", 4, MIB);
     lake.put_files("other", 12, MIB);
     lake.run(&["load", "/data/model/00000", "/data/model/00001", "--wait"]);
-    lake.run(&["pin", "/data/model"]);
+    assert_eq!(
+        lake.json(&["pin", "/data/model"])["progress"]["changed_bytes"],
+        2 * MIB
+    );
     assert_eq!(
         (
             lake.cached("/data/model")["pinned_bytes"].as_u64(),
