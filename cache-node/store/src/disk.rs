@@ -13,7 +13,7 @@
 //!
 //! - A file is written under `tmp/` and then renamed, so it is complete or absent.
 //! - Every page is verified when it is read. A damaged page drops the block.
-//! - The permission bits of a file say whether the block is held ([`Policy::Hold`](crate::Policy::Hold)), pinned, or
+//! - The permission bits of a file say whether the block is held ([`Policy::Hold`]), pinned, or
 //!   due to expire. A restart need not open the files to know.
 //! - All files together, including those being written, never exceed the capacity. Evicted files are unlinked before
 //!   new ones are written.
