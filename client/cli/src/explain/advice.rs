@@ -6,8 +6,10 @@ use crate::output::human;
 /// Reads below this size pay more for their way through the kernel than for their bytes.
 const SMALL_READ: u64 = 64 << 10;
 
-/// Seconds for a small read below which no hop is at fault.
+/// No hop is at fault while reads take less than so many seconds each, beside their bytes at [`QUICK_RATE`].
 const QUICK_READ: f64 = 0.002;
+/// Bytes per second that one reader gets from a healthy cache.
+const QUICK_RATE: f64 = 500e6;
 
 /// Returns the advice for reads whose slowest hop is `hop`.
 pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
@@ -40,13 +42,17 @@ pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
             "raise the mount's option ufs_bandwidth, ufs_requests or concurrency, whichever is set".to_owned(),
         ),
     };
-    let is_quick = observed.total() < QUICK_READ * observed.reads as f64;
+    let is_quick =
+        observed.total() < QUICK_READ * observed.reads as f64 + observed.bytes as f64 / QUICK_RATE;
     let change = match hop {
         Hop::Network | Hop::NodeMemory | Hop::NodeDisk if is_quick && mean_read < SMALL_READ => {
             format!(
                 "each is quick, but has only {}, so pack the files into shards or read with more threads",
                 human(mean_read)
             )
+        }
+        Hop::Network | Hop::NodeMemory | Hop::NodeDisk if is_quick => {
+            "they are not slow, so read with more threads or processes".to_owned()
         }
         _ => change,
     };
