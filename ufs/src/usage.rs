@@ -84,6 +84,7 @@ impl StoreUsage {
         let mut counts = self.0.lock();
         counts.has_limits = has_limits;
         counts.recent_waits = Duration::ZERO;
+        counts.recent_calls = Duration::ZERO;
     }
 
     /// Counts a call that has ended.

@@ -46,11 +46,11 @@ fn a_slow_store_a_rate_limit_and_a_slow_disk_are_named() {
     assert_names(&lake, "/data/cached", "node_disk", "node-1");
     fs::remove_file(&slow).unwrap();
 
-    lake.store.faults().set_latency(Duration::from_millis(200));
-    assert_names(&lake, "/data/far", "store", "millpond load");
-    lake.store.faults().clear();
     lake.set_option("ufs_bandwidth=400KB/s");
     assert_names(&lake, "/data/limited", "rate_limits", "ufs_bandwidth");
+    lake.run(&["mounts", "update", "/data", "--unset", "ufs_bandwidth"]);
+    lake.store.faults().set_latency(Duration::from_millis(200));
+    assert_names(&lake, "/data/far", "store", "millpond load");
     assert!(
         lake.refused(&["explain", "/data/typo"])
             .contains("/data/typo")
