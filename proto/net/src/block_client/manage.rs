@@ -16,7 +16,7 @@ impl BlockClient {
     /// Sends `call` to `peer`, and waits at most `patience` for the answer, whose type [`CacheCall`] names.
     ///
     /// # Errors
-    /// Those of [`request`](Self::request). A node of a release without these calls answers `Invalid`.
+    /// The errors of [`request`](Self::request). A node of a release without these calls answers `Invalid`.
     pub async fn manage<T: DeserializeOwned>(
         &self,
         peer: &PeerAddr,
