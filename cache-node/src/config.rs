@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -200,6 +201,13 @@ pub struct NodeArgs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_rate: Option<Size>,
 
+    /// Longest time for --drain-on-exit; the node then leaves with the remaining blocks [default: unlimited]
+    ///
+    /// Keep it below the time after which the supervisor kills the node. The most read blocks are moved first.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[serde(skip_serializing_if = "Option::is_none", with = "humantime_serde")]
+    pub drain_timeout: Option<Duration>,
+
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
     /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
@@ -273,6 +281,9 @@ pub struct NodeSettings {
     pub drain_on_exit: bool,
     /// Largest rate at which blocks are handed over, in bytes per second.
     pub drain_rate: Size,
+    /// Longest time for handing blocks over after a signal. `None` means no limit.
+    #[serde(with = "humantime_serde")]
+    pub drain_timeout: Option<Duration>,
     /// URL of an OpenTelemetry collector. `None` exports nothing.
     pub otlp_endpoint: Option<String>,
     /// Format and level of logs.
@@ -306,6 +317,7 @@ impl Default for NodeSettings {
             weight: None,
             drain_on_exit: false,
             drain_rate: DEFAULT_DRAIN_RATE,
+            drain_timeout: None,
             otlp_endpoint: None,
             log: LogConfig::default(),
         }
@@ -351,6 +363,8 @@ pub struct NodeConfig {
     pub drain_on_exit: bool,
     /// Largest rate at which blocks are handed over, in bytes per second. Never 0.
     pub drain_rate: Size,
+    /// Longest time for handing blocks over after a signal. `None` means no limit.
+    pub drain_timeout: Option<Duration>,
 }
 
 impl NodeSettings {
@@ -452,6 +466,7 @@ impl NodeSettings {
             weight: self.weight,
             drain_on_exit: self.drain_on_exit,
             drain_rate: self.drain_rate,
+            drain_timeout: self.drain_timeout,
         })
     }
 }

@@ -4,13 +4,13 @@
 use std::collections::HashSet;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
@@ -41,11 +41,16 @@ const PAUSES: [Duration; 4] = [
     Duration::from_secs(6),
 ];
 
+/// Number of blocks in a row that reach no owner, despite all retries, after which the drain ends. When a whole cluster
+/// is stopped, the last view may name owners that are gone, and each block would wait for them.
+const MAX_UNANSWERED: usize = 2 * AT_ONCE;
+
 /// Hands all blocks of a node to their new owners.
 ///
 /// - Each block is offered to its first owner: the most read blocks first, then those in memory, then the rest.
 /// - The node goes on serving meanwhile, also new owners that lack a block.
 /// - A block for which its new owner has no room is left out and counted.
+/// - The drain ends early if no other node is left, or none answers.
 #[derive(Debug)]
 pub struct Drain {
     /// The node that drains.
@@ -79,16 +84,33 @@ impl Drain {
         info!(node = %me, blocks = blocks.len(), "handing blocks over to their owners");
         let left = metrics.start_drain(blocks.len());
         let due = Mutex::new(Instant::now());
-        let (left, due) = (&left, &due);
+        let unanswered = AtomicUsize::new(0);
+        let no_owners = CancellationToken::new();
+        let (left, due, unanswered, no_owners) = (&left, &due, &unanswered, &no_owners);
         let all = stream::iter(blocks).for_each_concurrent(AT_ONCE, |id| async move {
+            if view.load().ring().is_empty() || unanswered.load(Ordering::Relaxed) >= MAX_UNANSWERED
+            {
+                no_owners.cancel();
+                return;
+            }
             if let Some(outcome) = self.hand_over(id, due).await {
                 metrics.count_drained(outcome);
+                match outcome {
+                    PutOutcome::Refused(ErrorKind::Unavailable | ErrorKind::Timeout) => {
+                        unanswered.fetch_add(1, Ordering::Relaxed);
+                    }
+                    _ => unanswered.store(0, Ordering::Relaxed),
+                }
             }
             left.finish_one();
         });
-        all.await;
-        let stats = metrics.node_stats(&self.service.store);
-        info!(node = %me, handed_over = stats.drained, "all blocks are handed over or refused");
+        no_owners.run_until_cancelled(all.boxed()).await;
+        let handed_over = metrics.node_stats(&self.service.store).drained;
+        if no_owners.is_cancelled() {
+            warn!(node = %me, handed_over, "no other node takes blocks: the remaining ones stay here");
+        } else {
+            info!(node = %me, handed_over, "all blocks are handed over or refused");
+        }
     }
 
     /// Returns all blocks in the store: the most read ones first, then those in memory, then the rest.
@@ -203,6 +225,8 @@ pub struct Departure {
     pub drain_requested: watch::Receiver<bool>,
     /// Announces that the node is about to leave. `None` if it leaves without handing its blocks over.
     pub notice: Option<LeaveNotice>,
+    /// Longest time for handing blocks over after the node was told to stop. `None` means no limit.
+    pub timeout: Option<Duration>,
 }
 
 impl Departure {
@@ -216,11 +240,13 @@ impl Departure {
         let Some(notice) = self.notice else {
             return;
         };
-        match notice.send().await {
-            Ok(()) => self.drain.run().await,
-            Err(error) => {
-                warn!(%error, "cannot announce the departure: leaving without handing blocks over")
-            }
+        if let Err(error) = notice.send().await {
+            warn!(%error, "cannot announce the departure: leaving without handing blocks over");
+            return;
+        }
+        let limit = self.timeout.unwrap_or(Duration::MAX);
+        if timeout(limit, self.drain.run()).await.is_err() {
+            warn!("--drain-timeout is over: the remaining blocks stay here");
         }
     }
 }

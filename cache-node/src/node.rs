@@ -218,6 +218,7 @@ pub fn run(
             },
             drain_requested: host.drain.subscribe(),
             notice: config.drain_on_exit.then(|| agent.leave_notice(member)),
+            timeout: config.drain_timeout,
         };
         tasks.spawn({
             let end = end.clone();

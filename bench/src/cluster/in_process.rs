@@ -171,6 +171,7 @@ impl InProcessCluster {
             weight: None,
             drain_on_exit: false,
             drain_rate: Size::gib(1),
+            drain_timeout: None,
             local_users: self.spec.one_host.then(Vec::new),
             transport: Transport::Quic,
             encryption: self.spec.encryption.parse().map_err(Error::msg)?,

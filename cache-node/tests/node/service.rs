@@ -612,6 +612,30 @@ async fn a_draining_node_hands_its_blocks_over_with_their_policy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_node_does_not_wait_for_owners_of_its_blocks() {
+    let world = World::new(6).await;
+    let last = world.node(1).await;
+    world.join_all(2, &[&last]);
+    for index in 0..6 {
+        world.read(&last, index).await.unwrap();
+    }
+    let mut drains = (*view(3, &[&last], &world.mounts)).clone();
+    drains.members[0].state = MemberState::Draining;
+    let ring = Arc::new(Ring::new(drains.epoch, &drains.members));
+    last.view.advance(Arc::new(drains), ring, Instant::now());
+    let drain = Drain {
+        service: Arc::clone(&last.service),
+        peers: last.peers.clone(),
+        rate: 1 << 30,
+    };
+    // The retries for a single block take longer than this.
+    let ended = tokio::time::timeout(Duration::from_secs(8), drain.run()).await;
+    assert!(ended.is_ok());
+    let told = last.metrics.node_stats(&last.store);
+    assert_eq!((told.drained, told.drain_left), (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_gets_no_block_of_a_mount_that_it_may_not_use() {
     let world = World::new(3).await;
     let node = world.node(1).await;

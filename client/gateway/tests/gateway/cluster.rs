@@ -158,6 +158,7 @@ fn node_config(dir: &TempDir, coordinators: &[String]) -> NodeConfig {
         weight: None,
         drain_on_exit: false,
         drain_rate: Size::gib(1),
+        drain_timeout: None,
         local_users: None,
         transport: Transport::Quic,
         encryption: Encryption::On,
