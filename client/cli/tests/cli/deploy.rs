@@ -34,8 +34,8 @@ fn the_coordinator_example_loads() {
 #[test]
 fn the_cache_node_example_loads() {
     let settings = printed(&["dev-node"], "cache-node.toml");
-    assert!(settings.contains("memory = \"4GiB\""), "{settings}");
-    assert!(settings.contains("disk_capacity = \"20GiB\""), "{settings}");
+    assert!(settings.contains("listen = \"0.0.0.0:7100\""), "{settings}");
+    assert!(settings.contains("scrub_rate = \"16MiB\""), "{settings}");
 }
 
 #[test]
