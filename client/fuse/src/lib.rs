@@ -27,6 +27,7 @@
 //! | `dir_cursor`, `in_memory_dir` | open directories: streamed from the store, or listed in memory |
 //! | `kernel_listings` | which directory listings the kernel may cache |
 //! | `invalidation` | tells the kernel to drop what it has cached |
+//! | `quota` | a limit on the sum of the sizes of all files |
 //! | `locks` | cluster-wide locks |
 //! | `caller`, `proc_status` | the calling thread, as `/proc` shows it; fields of `/proc/PID/status` |
 //! | [`control`] | the virtual directory `.millpond`: statistics, settings, hints |
@@ -73,6 +74,7 @@ mod passthrough;
 pub mod preflight;
 mod proc_status;
 mod queues;
+mod quota;
 mod reply;
 pub mod session;
 pub mod unmount;
@@ -88,3 +90,4 @@ pub use mount_flags::{MountFlags, remount};
 pub use mounted::{MountError, MountStats, MountedFs, Unmounted};
 pub use options::MountOptions;
 pub use passthrough::Passthrough;
+pub use quota::QUOTA_FILE;

@@ -32,6 +32,7 @@ use crate::locks::FileLocks;
 use crate::metrics::FuseMetrics;
 use crate::options::MountOptions;
 use crate::passthrough::PassthroughFiles;
+use crate::quota::Quota;
 use crate::writer_processes::{ProcessIds, WriterProcesses};
 
 /// The state that all requests of one mount share.
@@ -74,6 +75,8 @@ pub(crate) struct MountState {
     pub(crate) unnamed_lock_id: u64,
     /// Files that the kernel reads from the cache directory itself.
     pub(crate) passthrough: PassthroughFiles,
+    /// The limit on the size of all files; `None` if the mount has none.
+    pub(crate) quota: Option<Arc<Quota>>,
     pub(crate) metrics: Arc<FuseMetrics>,
     /// Sends invalidations to the kernel. Set right after the session is made, before its first
     /// request.
@@ -153,6 +156,7 @@ impl MountState {
         let failed_reads = FailedReads::new(fs.config().deadline);
         Self {
             open_attr_ttl,
+            quota: Quota::find(&fs, &options.subtree),
             locks,
             unnamed_lock_id: std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0),
             fs,

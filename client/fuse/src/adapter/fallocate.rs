@@ -9,6 +9,7 @@ use millpond_client::Draft;
 use super::changes::run_change;
 use super::setid_bits;
 use crate::mount_state::MountState;
+use crate::quota;
 use crate::reply::ReplyEmpty;
 
 /// Allocates space, punches a hole or writes zeros. Refuses the modes that move data with
@@ -33,6 +34,9 @@ pub(super) fn fallocate(
     };
     let task = Arc::clone(mount);
     let work = async move {
+        if !keeps_size {
+            quota::admit(&task, &draft, range.end).await?;
+        }
         match zeros {
             false => draft.allocate(range, !keeps_size).await?,
             true => {

@@ -11,7 +11,7 @@ use super::{entry, hard_links, open, open_readers, read_only, setid_bits};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyAttr;
-use crate::{caller, control};
+use crate::{caller, control, quota};
 
 /// The attributes to change.
 #[derive(Debug)]
@@ -153,12 +153,14 @@ async fn truncate(
     if let Some(open) = &open
         && let Some(writer) = &open.writer
     {
+        quota::admit(mount, writer, size).await.map_err(failed)?;
         writer.truncate(size).await.map_err(failed)?;
         return Ok(Arc::clone(writer.draft()));
     }
     let writer = open::open_writer(mount, ino).await?;
     mount.inodes.lock().join_draft(ino.0, writer.draft());
     let draft = Arc::clone(writer.draft());
+    quota::admit(mount, &draft, size).await.map_err(failed)?;
     writer.truncate(size).await.map_err(failed)?;
     if !writer.is_shared() {
         writer.close().await.map_err(failed)?;

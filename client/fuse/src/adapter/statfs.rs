@@ -8,6 +8,7 @@ use millpond_client::Space;
 use crate::control;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
+use crate::quota;
 use crate::reply::ReplyStatfs;
 
 /// The unit in which sizes are reported, in bytes.
@@ -25,9 +26,22 @@ const UNBOUNDED: Space = Space {
     files_free: 1 << 40,
 };
 
+/// Answers with the quota of the mount if it has one, and else with the space of its store.
+pub(super) fn statfs(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyStatfs) {
+    let Some(quota) = quota::in_effect(mount) else {
+        return statfs_of_store(mount, ino, reply);
+    };
+    let (task, timer) = (Arc::clone(mount), mount.metrics.start(FuseOp::Statfs));
+    mount.run(async move {
+        let space = quota.space(&task).await;
+        timer.finish(FuseOutcome::Miss);
+        reply_space(space, reply);
+    });
+}
+
 /// Answers with the space of the store that holds `ino`. On a read-only mount nothing is free, and
 /// the size is the capacity of the cache, as the size of the stores is unknown.
-pub(super) fn statfs(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyStatfs) {
+fn statfs_of_store(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyStatfs) {
     let timer = mount.metrics.start(FuseOp::Statfs);
     if mount.read_only || control::is_control(ino) {
         let capacity = mount.fs.statfs().capacity;

@@ -13,7 +13,7 @@ use super::setid_bits;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyWrite;
-use crate::{caller, invalidation};
+use crate::{caller, invalidation, quota};
 
 /// Answers a write through an open handle.
 pub(super) fn write(
@@ -42,9 +42,17 @@ pub(super) fn write(
     let clears_setid_bits = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
         && (open.writer.as_ref())
             .is_some_and(|writer| writer.mode().and_then(setid_bits::remaining).is_some());
+    let end = |writer: &Writer, len: usize| match appends {
+        true => writer.size().saturating_add(len as u64),
+        false => offset.saturating_add(len as u64),
+    };
+    let beyond_quota = (open.writer.as_ref())
+        .map(|writer| (writer, end(writer, data.len())))
+        .and_then(|(writer, end)| (!quota::try_admit(mount, writer, end)).then_some(end));
     // The kernel computes the place of an append from the size that it has cached. If that is
     // outdated, the slow path finds the real end.
     if let Some(writer) = &open.writer
+        && beyond_quota.is_none()
         && !clears_setid_bits
         && !(appends && writer.size() != offset)
         && (writer.try_write(offset, data).is_some() || write_to_disk(mount, writer, offset, data))
@@ -59,6 +67,11 @@ pub(super) fn write(
     let request = async move {
         let work = Box::pin(async {
             let writer = open.writer.as_ref()?;
+            if let Some(end) = beyond_quota
+                && let Err(error) = quota::admit(&task, writer, end).await
+            {
+                return Some(Err(error));
+            }
             Some(
                 write_to(
                     &task,
