@@ -7,8 +7,9 @@ use millpond_process::logging::{self, LogArgs, LogConfig};
 use millpond_process::{shutdown, telemetry};
 
 use crate::{
-    access_log, audit, cert, coordinators, debug, dev, dev_process, doctor, explain, fs, gateway,
-    gc, info, jobs, keys, locks, mount, mounts, nodes, reference, ring, stats, status, token, top,
+    access_log, audit, cert, coordinators, csi, debug, dev, dev_process, doctor, explain, fs,
+    gateway, gc, info, jobs, keys, kubernetes, locks, mount, mounts, nodes, reference, ring, stats,
+    status, token, top,
 };
 
 /// A distributed block cache between object stores and GPU hosts
@@ -31,6 +32,7 @@ enum MillpondCommand {
     Mount(Box<mount::MountArgs>),
     Umount(mount::UmountArgs),
     Gateway(Box<gateway::GatewayArgs>),
+    Csi(Box<csi::CsiArgs>),
     Stats(stats::StatsArgs),
     Info(info::InfoArgs),
     Load(jobs::LoadArgs),
@@ -57,6 +59,7 @@ enum MillpondCommand {
     Keys(keys::KeysArgs),
     Cert(cert::CertArgs),
     Audit(audit::AuditArgs),
+    Kubernetes(kubernetes::KubernetesArgs),
     Fs(fs::FsArgs),
     Gc(gc::GcArgs),
     Status(status::StatusArgs),
@@ -81,6 +84,7 @@ pub(crate) async fn run(cli: MillpondCli) -> anyhow::Result<()> {
         MillpondCommand::DevNode(args) => dev_process::node(*args).await,
         MillpondCommand::Mount(args) => Box::pin(mount::run(*args)).await,
         MillpondCommand::Gateway(args) => gateway::run(*args, &log).await,
+        MillpondCommand::Csi(args) => Box::pin(csi::run(*args, &log)).await,
         MillpondCommand::Dev(args) => {
             telemetry::init(
                 &quiet_log(&log),
@@ -138,6 +142,7 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         MillpondCommand::Token(args) => token::run(args).await,
         MillpondCommand::Cert(args) => cert::run(args).await,
         MillpondCommand::Audit(args) => audit::run(args).await,
+        MillpondCommand::Kubernetes(args) => kubernetes::run(args).await,
         MillpondCommand::Fs(args) => fs::run(args).await,
         MillpondCommand::Gc(args) => gc::run(args).await,
         MillpondCommand::Status(args) => status::run(args).await,
@@ -151,6 +156,7 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         | MillpondCommand::AccessLog(_)
         | MillpondCommand::Mount(_)
         | MillpondCommand::Gateway(_)
+        | MillpondCommand::Csi(_)
         | MillpondCommand::DevCoordinator(_)
         | MillpondCommand::DevNode(_) => Ok(()),
     }

@@ -8,6 +8,7 @@
 //! | `output` | everything that is printed |
 //! | `mount` | `millpond mount` and `umount` |
 //! | `gateway` | the S3 endpoint for the files of a cluster |
+//! | `csi` | the driver for Kubernetes |
 //! | `local_mount` | access to mounts on this host through their control files |
 //! | `stats`, `info` | activity of a mount; details of one file |
 //! | `mounts` | the mount table |
@@ -19,6 +20,7 @@
 //! | `gc` | unfinished uploads in a store |
 //! | `status`, `ring`, `audit`, `locks` | the state of a cluster, its latest changes and its file locks |
 //! | `nodes`, `coordinators`, `token`, `cert` | administration of a cluster |
+//! | `kubernetes` | the steps of the manifests that need the Kubernetes API |
 //! | `dev` | a whole cluster on one host |
 //! | `dev_process` | the processes that `dev` starts |
 //! | `terminate` | the orderly end of a child process |
@@ -29,6 +31,7 @@ mod cert;
 mod cli;
 mod connect;
 mod coordinators;
+mod csi;
 mod debug;
 mod dev;
 mod dev_process;
@@ -40,6 +43,7 @@ mod gc;
 mod info;
 mod jobs;
 mod keys;
+mod kubernetes;
 mod label;
 mod local_mount;
 mod locks;

@@ -12,6 +12,7 @@ mod cli {
     mod arguments;
     mod coordinators;
     mod crash;
+    mod csi;
     mod debug;
     mod deploy;
     mod dev;
@@ -35,6 +36,7 @@ mod cli {
     mod support {
         pub(super) mod cluster;
         pub(super) mod collector;
+        pub(super) mod kubelet;
         pub(super) mod lake;
         pub(super) mod locker;
         pub(super) mod map;

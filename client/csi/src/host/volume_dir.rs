@@ -1,0 +1,209 @@
+//! The files of one volume in the state directory.
+//!
+//! `volumes/KEY` is also the state directory of the volume's mount, which adds its log, certificate and staged writes.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use millpond_fuse::QUOTA_FILE;
+use toml::Value;
+use tonic::Status;
+
+use super::blocking;
+use super::record::MountRecord;
+use crate::error::io_status;
+use crate::launch::{CONFIG_FILE, LOCK_FILE};
+use crate::volume::VolumeMount;
+
+/// The directories of a volume.
+#[derive(Debug, Clone)]
+pub(super) struct VolumeDir {
+    pub(super) path: PathBuf,
+    /// The disk cache of its mount.
+    cache: PathBuf,
+    /// The place where a bind mount gets its flags. It is outside of `path`, which is removed recursively.
+    pub(super) bind_point: PathBuf,
+}
+
+impl VolumeDir {
+    /// Returns the directories of the volume `id`, which need not exist.
+    pub(super) fn new(state_dir: &Path, cache_dir: &Path, id: &str) -> Self {
+        // An id is any text. The key is short, because the path of a Unix socket in the directory has to be.
+        let hash = blake3::hash(id.as_bytes()).to_hex();
+        let key = &hash[..20];
+        Self {
+            path: state_dir.join(VOLUMES).join(key),
+            cache: cache_dir.join(key),
+            bind_point: state_dir.join("binds").join(key),
+        }
+    }
+
+    /// Reads the record. `None` if there is none, or it is damaged: the volume can then still be mounted and unmounted.
+    pub(super) fn load(&self) -> Result<Option<MountRecord>, Status> {
+        let path = self.path.join(RECORD_FILE);
+        match fs::read(&path) {
+            Ok(json) => Ok(serde_json::from_slice(&json)
+                .inspect_err(|error| {
+                    tracing::warn!(path = %path.display(), %error, "ignoring a damaged record");
+                })
+                .ok()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(io_status("read", &path, error)),
+        }
+    }
+
+    /// Writes the record. Creates the directory if it is missing.
+    pub(super) async fn save(&self, record: &MountRecord) -> Result<(), Status> {
+        let json = serde_json::to_string_pretty(record);
+        let json = json.map_err(|error| io_status("describe", &self.path, error))?;
+        self.write(RECORD_FILE, json).await
+    }
+
+    /// Writes the settings and secrets that the mount reads whenever it starts. A running mount keeps its quota.
+    pub(super) async fn write_settings(&self, mount: &VolumeMount) -> Result<(), Status> {
+        let text = |path: &Path| Value::from(path.to_string_lossy().as_ref());
+        let mut section = mount.options.to_section();
+        section.insert("state_dir".into(), text(&self.path));
+        if section.contains_key("cache_size") {
+            section.insert("cache_dir".into(), text(&self.cache));
+        }
+        if let Some(token) = &mount.access.token {
+            self.write(TOKEN_FILE, token.clone()).await?;
+            section.insert("token_file".into(), text(&self.path.join(TOKEN_FILE)));
+        }
+        section.insert("options".into(), mount.access.store_options.clone().into());
+        let config = toml::Table::from_iter([("mount".to_owned(), section.into())]);
+        self.write(CONFIG_FILE, config.to_string()).await?;
+        match self.is_running() {
+            true => Ok(()),
+            false => self.set_quota(mount.capacity).await,
+        }
+    }
+
+    /// Returns the quota in bytes; 0 for none.
+    pub(super) fn quota(&self) -> u64 {
+        let text = fs::read_to_string(self.path.join(QUOTA_FILE)).unwrap_or_default();
+        text.trim().parse().unwrap_or(0)
+    }
+
+    /// Sets the quota. A running mount reads it before it refuses a write or tells its size.
+    pub(super) async fn set_quota(&self, bytes: u64) -> Result<(), Status> {
+        self.write(QUOTA_FILE, format!("{bytes}\n")).await
+    }
+
+    /// Reports whether any process of the mount lives, also one that is starting or ending.
+    pub(super) fn is_running(&self) -> bool {
+        let Ok(file) = File::open(self.path.join(LOCK_FILE)) else {
+            return false;
+        };
+        let is_locked = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        // Closing is not enough: a child that is being started has a copy of the descriptor.
+        let _ = file.unlock();
+        is_locked
+    }
+
+    /// Reports whether a mount left uploads or renames that another one can finish.
+    pub(super) fn has_unfinished_work(&self) -> bool {
+        UNFINISHED.iter().any(|name| {
+            let mut entries = entries(&self.path.join(name));
+            entries.any(|path| path.extension().is_some_and(|it| it == "note"))
+        })
+    }
+
+    /// Returns the directory of the files that could not be sent, if it has any.
+    pub(super) fn unsent(&self) -> Option<PathBuf> {
+        Some(self.path.join("staging/unsent")).filter(|dir| has_files(dir))
+    }
+
+    /// Removes the volume's files, after its mount has ended. Written data that no store has stay, with the log.
+    pub(super) async fn remove(&self) -> Result<(), Status> {
+        let cache = self.cache.clone();
+        blocking(&self.path, move |dir| {
+            let has_data = |path: &Path| UNFINISHED.iter().any(|it| path.ends_with(it)) && has_files(path);
+            let keeps_data = entries(dir).any(|path| has_data(&path));
+            let stays = |path: &Path| has_data(path) || (keeps_data && path.ends_with("mount.log"));
+            // The record goes last, so that a repeated call gets here again.
+            let record = dir.join(RECORD_FILE);
+            let others = entries(dir).filter(|path| *path != record && !stays(path));
+            for path in others.chain([cache, record.clone()]) {
+                remove_all(&path).map_err(|error| io_status("remove", &path, error))?;
+            }
+            match keeps_data {
+                true => tracing::error!(
+                    dir = %dir.display(),
+                    "the volume is unmounted, but written data that are not in its store remain here"
+                ),
+                false => drop(fs::remove_dir(dir)),
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Gives the file `name` the `content`.
+    async fn write(&self, name: &str, content: String) -> Result<(), Status> {
+        let write = move |path: &Path| write_private(path, content.as_bytes());
+        blocking(&self.path.join(name), write).await
+    }
+}
+
+/// Returns the records in `state_dir`, as far as they can be read.
+pub(super) fn all_records(state_dir: &Path) -> Vec<MountRecord> {
+    let records = entries(&state_dir.join(VOLUMES)).filter_map(|dir| {
+        let json = fs::read(dir.join(RECORD_FILE)).ok()?;
+        serde_json::from_slice(&json).ok()
+    });
+    records.collect()
+}
+
+/// Gives the file `path` the `content` in one step, for this user alone. Creates the directories above it.
+pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), Status> {
+    if fs::read(path).is_ok_and(|present| present == content) {
+        return Ok(());
+    }
+    let write = || -> io::Result<()> {
+        let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let next = path.with_added_extension("next");
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let mut file = options.open(&next)?;
+        file.write_all(content)?;
+        // After a power failure the file must be the old or the new one. Either will do, since the mounts are gone.
+        file.sync_data()?;
+        fs::rename(&next, path)
+    };
+    write().map_err(|error| io_status("write", path, error))
+}
+
+/// Returns the paths in `dir`; none if it cannot be read.
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}
+
+/// Reports whether there is a file at any depth below `dir`.
+fn has_files(dir: &Path) -> bool {
+    entries(dir).any(|path| !path.is_dir() || has_files(&path))
+}
+
+/// Removes the file or directory `path`, if it exists.
+fn remove_all(path: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Directory of all volumes in the state directory.
+const VOLUMES: &str = "volumes";
+
+const RECORD_FILE: &str = "volume.json";
+const TOKEN_FILE: &str = "token";
+
+/// Directories in which a mount keeps the changes that its store does not have yet.
+const UNFINISHED: [&str; 2] = ["staging", "renames"];
