@@ -8,14 +8,17 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | `admin` | calls for tokens by a process that knows the secret, such as a setup job |
 //! | `listener` | one port for TLS between coordinators, and for all other callers |
 //! | `own_host` | an additional port on loopback, for administrators of this host |
 //! | `peers` | calls to other coordinators |
 
+mod admin;
 mod listener;
 mod own_host;
 mod peers;
 
+pub use admin::{GroupAdmin, GroupCallError};
 pub use listener::{Caller, IncomingConnections};
 pub(crate) use own_host::listen_on_loopback;
 pub use peers::CoordinatorPeers;

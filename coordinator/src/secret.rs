@@ -42,6 +42,17 @@ impl GroupSecret {
         Self::read_text(path).map(|text| Self::from_text(text.trim().as_bytes()))
     }
 
+    /// Returns the secret that a file with `text` holds, or `None` if the text is too short.
+    pub fn parse(text: &str) -> Option<Self> {
+        let text = text.trim();
+        (text.chars().count() >= MIN_CHARS).then(|| Self::from_text(text.as_bytes()))
+    }
+
+    /// Returns the text of a new secret.
+    pub fn generate_text() -> String {
+        hex::encode(rand::random::<[u8; 32]>())
+    }
+
     /// Returns the secret that an earlier release derived from the file `path`, if that differs: it took a byte order
     /// mark for a part of the text. Groups that were founded with such a file are opened with it, and change to the
     /// secret that [`read`](Self::read) returns. `None` means that the file has no such mark.
@@ -94,7 +105,7 @@ impl GroupSecret {
         let path = dir.join(SECRET_FILE);
         // The data directory is locked, so no other process can create the file after this check.
         if !path.exists() {
-            let text = format!("{}\n", hex::encode(rand::random::<[u8; 32]>()));
+            let text = format!("{}\n", Self::generate_text());
             write_new_file(&path, &text).map_err(|source| SecretError::Io {
                 path: path.clone(),
                 source,

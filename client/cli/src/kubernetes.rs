@@ -1,0 +1,40 @@
+//! The `millpond kubernetes` command: the steps of the manifests that need the Kubernetes API.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `api` | requests to the API server as the pod's service account |
+//! | `secrets` | Secrets with one value, written so that one of several writers wins |
+//! | `bootstrap` | the secret of the coordinators, and the tokens |
+//! | `zone` | the zone of a Kubernetes node |
+//! | `retry` | repetition of a step until a deadline |
+
+mod api;
+mod bootstrap;
+mod retry;
+mod secrets;
+mod zone;
+
+use clap::Subcommand;
+
+/// Set up a cluster from within Kubernetes pods
+///
+/// The manifests and the Helm chart run these commands. They call the API server as the pod's service account.
+#[derive(Debug, clap::Args)]
+pub(crate) struct KubernetesArgs {
+    #[command(subcommand)]
+    command: KubernetesCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum KubernetesCommand {
+    Bootstrap(bootstrap::BootstrapArgs),
+    Zone(zone::ZoneArgs),
+}
+
+/// Runs `millpond kubernetes`.
+pub(crate) async fn run(args: KubernetesArgs) -> anyhow::Result<()> {
+    match args.command {
+        KubernetesCommand::Bootstrap(args) => Box::pin(bootstrap::run(args)).await,
+        KubernetesCommand::Zone(args) => zone::run(args).await,
+    }
+}
