@@ -1,0 +1,29 @@
+{{- if .Values.csi.enabled -}}
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata:
+  name: csi.millpond.io
+  labels: {{ include "millpond.labels" "csi" }}
+spec:
+  attachRequired: false
+  # Tells the driver which volumes are inline, and so come from authors of pods.
+  podInfoOnMount: true
+  # Otherwise the kubelet would change the owner of every file in a store.
+  fsGroupPolicy: None
+  volumeLifecycleModes: [Persistent, Ephemeral]
+{{- with .Values.csi.storageClass }}
+{{- if .name }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ quote .name }}
+  labels: {{ include "millpond.labels" "csi" }}
+provisioner: csi.millpond.io
+allowVolumeExpansion: true
+reclaimPolicy: {{ .reclaimPolicy }}
+parameters:
+  source: {{ quote .source }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,119 @@
+# Settings of the chart, with their defaults. docs/KUBERNETES.md explains the tasks, and docs/CONFIGURATION.md the
+# flags that `args` accept.
+
+image:
+  # No registry has the image: build deploy/Containerfile, and name the place to which you pushed it.
+  repository: millpond
+  # Empty for the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets for a private registry.
+  pullSecrets: []
+
+# Address at which coordinators and cache nodes listen: "0.0.0.0", or "[::]" where pods have IPv6 addresses.
+listenAddress: 0.0.0.0
+
+# Labels of Kubernetes nodes that name their zone. The first one that a node has counts.
+zoneLabels: [topology.kubernetes.io/zone]
+
+# true: cache nodes and mounts use the network of their host. A mount then reads the block files of a node on the same
+# host directly. Each host can run one cache node, and must accept port 7100 (UDP and TCP) and 7101.
+hostNetwork: false
+
+# Settings for the pods that reach the stores: cache nodes, mounters and both parts of the CSI driver.
+stores:
+  # Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID. It need not exist.
+  secret: millpond-store
+  # Annotations of their service accounts, for a workload identity.
+  serviceAccountAnnotations: {}
+  # Volumes of their pods, for file:// stores, keysets and key files.
+  volumes: []
+  volumeMounts: []
+
+coordinator:
+  replicas: 3
+  args: []
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  disk:
+    size: 1Gi
+    # Empty for the default class.
+    storageClass: ""
+  # Time between the restarts of an upgrade. The others may see a pod's old address for as long as DNS caches it.
+  minReadySeconds: 30
+  nodeSelector: {}
+  tolerations: []
+
+cache:
+  replicas: 3
+  args: []
+  resources:
+    requests: {cpu: 500m, memory: 4Gi}
+    # Three quarters of this limit hold blocks.
+    limits: {memory: 4Gi}
+  disk:
+    # Nine tenths of it hold blocks.
+    size: 100Gi
+    storageClass: ""
+  # Longest time for which a node that stops moves blocks to the others.
+  drainSeconds: 600
+  nodeSelector: {}
+  tolerations: []
+
+bootstrap:
+  # Lifetime of the tokens. They are renewed after half of it, on the schedule below.
+  tokenTTL: 365days
+  schedule: "17 3 * * *"
+  # For tools that only apply manifests: the Job has a fixed name, and is deleted this long after its end. With 0, each
+  # revision has a Job of its own.
+  deleteAfterSeconds: 0
+
+csi:
+  enabled: true
+  kubeletDir: /var/lib/kubelet
+  # Directory on each host for the records, logs, staged writes and disk caches of mounts. It must allow execution.
+  stateDir: /var/lib/millpond/csi
+  # Defaults of all volumes: docs/CSI.md.
+  mountOptions: [memory_limit=512MiB]
+  # true: mounts read from cache nodes in their own zone. Each zone then caches its own copy of the data.
+  preferOwnZone: true
+  # Servers beside the public clouds that inline volumes may name, such as http://minio.minio.svc:9000.
+  inlineEndpoints: []
+  # Hosts on which pods can use volumes.
+  nodeSelector: {}
+  tolerations: [{operator: Exists}]
+  node:
+    resources:
+      requests: {cpu: 20m, memory: 64Mi}
+      limits: {memory: 512Mi}
+  mounter:
+    # For all mounts of a host together. Each takes up to its memory_limit and 100Mi.
+    resources:
+      requests: {cpu: 250m, memory: 1Gi}
+      limits: {memory: 8Gi}
+  controller:
+    resources:
+      requests: {cpu: 20m, memory: 64Mi}
+      limits: {memory: 1Gi}
+    # Secrets in Millpond's namespace that storage classes may name for provisioning and expansion.
+    secrets: [millpond-store]
+  sidecars:
+    provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
+    resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+    registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.14.0
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+      limits: {memory: 512Mi}
+  storageClass:
+    # Empty for none.
+    name: millpond
+    # Directory of the namespace, or URI of a store, below which each claim gets a directory.
+    source: /volumes
+    reclaimPolicy: Delete
+
+# PodMonitors for the Prometheus Operator, whose definitions must be installed.
+podMonitors:
+  enabled: false
+  # Labels by which your Prometheus selects them.
+  labels: {}

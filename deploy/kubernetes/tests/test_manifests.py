@@ -1,0 +1,160 @@
+"""The rendered manifests, without a server."""
+
+import json
+import os
+import re
+import subprocess
+import tomllib
+from functools import cache
+from pathlib import Path
+
+import kubernetes_validate
+import pytest
+from processes import run
+
+from control_plane import program
+from manifests import (
+    CHART,
+    EXAMPLES,
+    KUBERNETES,
+    REPOSITORY,
+    Object,
+    find,
+    generated_files,
+    helm_template,
+    kustomize,
+    parse,
+    pod_templates,
+)
+
+OVERLAYS = sorted(f"overlays/{path.name}" for path in (KUBERNETES / "overlays").iterdir())
+VARIANTS = ["base", *OVERLAYS, "chart"]
+
+
+@cache
+def rendered(variant: str) -> list[Object]:
+    if variant == "chart":
+        return parse(helm_template("--values=values.yaml"))
+    return kustomize(KUBERNETES / variant)
+
+
+def settings(workload: Object) -> dict[str, str]:
+    """Returns the variables of a workload's first container, as its first pod has them."""
+    fields = {"metadata.namespace": "millpond", "metadata.name": f"{workload['metadata']['name']}-0"}
+    values: dict[str, str] = {}
+    for variable in workload["spec"]["template"]["spec"]["containers"][0]["env"]:
+        source = variable.get("valueFrom")
+        text = fields[source["fieldRef"]["fieldPath"]] if source else variable["value"]
+        # A reference to a later variable, as a patch can cause, is an error here. The kubelet would leave it as text.
+        values[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda name: values[name[1]], text)
+    return values
+
+
+def mebibytes(size: str) -> float:
+    number, unit = re.findall(r"([0-9.]+)([MGT])i", size)[0]
+    return float(number) * {"M": 1, "G": 1 << 10, "T": 1 << 20}[unit]
+
+
+def test_the_base_is_the_chart_with_its_defaults() -> None:
+    files = generated_files()
+    for path, content in files.items():
+        assert path.read_text() == content, "run .ci/kubernetes format"
+    [base] = parse((KUBERNETES / "base/kustomization.yaml").read_text())
+    assert set(base["resources"]) == {path.name for path in files if path.parent.name == "base"} | {"namespace.yaml"}
+
+
+def test_the_chart_has_the_version_of_the_programs() -> None:
+    [chart] = parse((CHART / "Chart.yaml").read_text())
+    assert chart["appVersion"] == run(program("millpond"), "--version").split()[1]
+    run("helm", "lint", "--strict", CHART)
+
+
+@pytest.mark.parametrize("version", ["1.27", "1.37"])
+def test_all_objects_fit_the_schemas_of_the_oldest_and_the_newest_kubernetes(version: str) -> None:
+    objects = [item for variant in VARIANTS for item in rendered(variant)]
+    objects += [item for path in EXAMPLES.iterdir() for item in parse(path.read_text())]
+    # Most objects are the same in all variants, and each check reads the schemas again.
+    for item in {json.dumps(item, sort_keys=True): item for item in objects}.values():
+        if item["kind"] != "PodMonitor":
+            kubernetes_validate.validate(item, version, strict=True)
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_every_container_has_limits_and_only_those_that_mount_are_privileged(variant: str) -> None:
+    privileged = set()
+    for name, template in pod_templates(rendered(variant)):
+        for container in template["spec"].get("initContainers", []) + template["spec"]["containers"]:
+            assert {"cpu", "memory"} <= container["resources"]["requests"].keys()
+            assert "memory" in container["resources"]["limits"]
+            if container["securityContext"].get("privileged"):
+                privileged.add(f"{name}/{container['name']}")
+    assert privileged == {"millpond-csi-node/driver", "millpond-mounter/mounter"}
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_a_cache_node_fits_its_memory_its_disk_and_its_time_to_stop(variant: str) -> None:
+    nodes = find(rendered(variant), "StatefulSet", "millpond-cache-node")
+    values, pod = settings(nodes), nodes["spec"]["template"]["spec"]
+    disk = nodes["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
+    assert mebibytes(values["MILLPOND_MEMORY"]) + 96 <= mebibytes(pod["containers"][0]["resources"]["limits"]["memory"])
+    assert mebibytes(values["MILLPOND_DISK_CAPACITY"]) <= 0.9 * mebibytes(disk)
+    drain = values["MILLPOND_DRAIN_TIMEOUT"]
+    assert int(drain[:-1]) * {"s": 1, "m": 60}[drain[-1]] + 30 <= pod["terminationGracePeriodSeconds"]
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+@pytest.mark.parametrize(("name", "list_flag"), [("coordinator", "--peers"), ("cache-node", "--join")])
+def test_the_programs_know_each_setting(variant: str, name: str, list_flag: str, tmp_path: Path) -> None:
+    workload = find(rendered(variant), "StatefulSet", f"millpond-{name}")
+    values = settings(workload)
+    coordinators = values.pop("PEERS", None) or values.pop("MILLPOND_COORDINATOR")
+    assert (
+        len(coordinators.split(","))
+        == find(rendered(variant), "StatefulSet", "millpond-coordinator")["spec"]["replicas"]
+    )
+    arguments = workload["spec"]["template"]["spec"]["containers"][0].get("args", [])
+    command = [str(program(name)), f"{list_flag}={coordinators}", *arguments, "--print-config"]
+    printed = subprocess.run(command, env=values, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert printed.returncode == 0, printed.stderr
+    # The programs ignore unknown variables.
+    keys = {key.removeprefix("MILLPOND_").lower() for key in values if key.startswith("MILLPOND_")}
+    assert keys <= tomllib.loads(printed.stdout).keys()
+
+
+def test_an_overlay_can_choose_the_namespace_and_the_image(tmp_path: Path) -> None:
+    overlay = {
+        "resources": [os.path.relpath(KUBERNETES / "overlays/production", tmp_path)],
+        "components": [os.path.relpath(KUBERNETES / "components/monitoring", tmp_path)],
+        "namespace": "storage",
+        "images": [{"name": "millpond", "newName": "own/millpond", "newTag": "7"}],
+    }
+    (tmp_path / "kustomization.yaml").write_text(json.dumps(overlay))
+    text = json.dumps(kustomize(tmp_path))
+    assert set(re.findall(r'"namespace": "(.*?)"', text)) == {"storage"}
+    assert set(re.findall(r'"image": "([^"]*millpond.*?)"', text)) == {"own/millpond:7"}
+
+
+def test_the_pod_monitors_give_the_jobs_that_the_alerts_need() -> None:
+    objects = rendered("overlays/monitoring")
+    [prometheus] = parse((REPOSITORY / "deploy/monitoring/prometheus.yml").read_text())
+    for name in ["millpond-coordinator", "millpond-cache-node"]:
+        monitor, pod = find(objects, "PodMonitor", name)["spec"], find(objects, "StatefulSet", name)["spec"]["template"]
+        [endpoint] = monitor["podMetricsEndpoints"]
+        assert monitor["selector"]["matchLabels"] == pod["metadata"]["labels"]
+        assert endpoint["port"] == pod["spec"]["containers"][0]["livenessProbe"]["httpGet"]["port"]
+        assert endpoint["relabelings"][0]["replacement"] in [job["job_name"] for job in prometheus["scrape_configs"]]
+
+
+@pytest.mark.parametrize(
+    ("setting", "named"),
+    [("coordinator.replicas=2", "replicas"), ("cache.replica=5", "replica"), ("cache.disk.size=100GB", "size")],
+)
+def test_the_chart_refuses_a_wrong_value(setting: str, named: str) -> None:
+    with pytest.raises(AssertionError, match=f"(?s)specifications of the schema.*{named}"):
+        helm_template(f"--set={setting}")
+
+
+def test_a_second_cluster_can_do_without_the_driver() -> None:
+    names = [name for name, _ in pod_templates(parse(helm_template("--set=csi.enabled=false")))]
+    assert "millpond-cache-node" in names
+    assert not [name for name in names if "csi" in name or "mounter" in name]
