@@ -6,6 +6,7 @@
 //! | `reading` | look-ups, listings, opening files, fetching them ahead |
 //! | `names` | directories, links, renames, removals and attributes |
 //! | `writing` | file contents, and what an earlier client left unfinished |
+//! | `takeover` | open files that another process continues |
 //! | `objects` | headers, tags, versions, uploads in parts and access keys, for gateways |
 //! | `changes` | what is forgotten when files change, and who is told |
 //! | `survey` | the files of whole trees, and their cached part |
@@ -17,6 +18,7 @@ mod objects;
 mod reading;
 mod stats;
 mod survey;
+mod takeover;
 mod writing;
 
 use std::collections::BTreeMap;

@@ -12,6 +12,7 @@
 //! | `attr`, `config`, `error`, `metrics`, `sources` | attributes, settings, errors and counters |
 //! | `accounts`, `read_times` | usage by directory, and time by hop |
 //! | `pieces`, `flights`, `tasks`, `retry` | pieces of files, single-flight, background tasks, pauses between attempts |
+//! | `records` | state in shared memory, which outlives this process |
 //! | `cluster` | the present view, the nodes, and the stores behind the mounts |
 //! | `metadata` | what is at each path, and who is told when that changes |
 //! | `data` | the bytes of files: the local tiers, and the race of the sources |
@@ -40,6 +41,7 @@ mod metrics;
 mod pieces;
 mod read_times;
 mod reading;
+mod records;
 mod retry;
 mod services;
 mod sources;
@@ -51,7 +53,7 @@ mod tests;
 pub use attr::{Attr, DirEntry, FileKind, StatFs};
 pub use changing::names::Removal;
 pub use changing::write::{
-    Draft, FIRST_PART, PARTS_AT_ONCE, PartUpload, Unsent, UploadSource, Writer,
+    Draft, FIRST_PART, PARTS_AT_ONCE, PartUpload, ResumedDraft, Unsent, UploadSource, Writer,
 };
 pub use cluster::locks::{ClusterLocks, LockError, LockGrant};
 pub use config::ClientConfig;
@@ -72,6 +74,8 @@ pub use read_times::{HopTimes, ReadTimes};
 pub use reading::cached_object::CachedObject;
 pub use reading::file::FileHandle;
 pub use reading::prefetch::{HintList, PrefetchProgress, Trace};
+pub use reading::saved_version::SavedVersion;
+pub use records::{Record, RecordId, RecordKind, SharedRecords, Transaction, saved_time};
 pub use sources::SourceBytes;
 pub use survey::{WalkStep, WalkedFiles, decode_list, encode_list, nodes_to_ask};
 

@@ -10,6 +10,7 @@ pub(crate) mod cached_object;
 pub(crate) mod file;
 pub(crate) mod open;
 pub(crate) mod prefetch;
+pub(crate) mod saved_version;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

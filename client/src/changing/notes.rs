@@ -131,7 +131,13 @@ pub(crate) fn take_over<T: DeserializeOwned>(path: &Path) -> io::Result<NoteOwne
     if file.metadata()?.nlink() == 0 {
         return Ok(NoteOwner::Gone);
     }
-    let lines = parse(&fs::read(path)?);
+    let text = fs::read(path)?;
+    let lines = parse(&text);
+    if text.last().is_some_and(|last| *last != b'\n') {
+        // Lines that are added behind half a line could not be read.
+        let last_line_feed = text.iter().rposition(|byte| *byte == b'\n');
+        file.set_len(last_line_feed.map_or(0, |at| at as u64 + 1))?;
+    }
     let path = path.to_owned();
     Ok(NoteOwner::Abandoned(AbandonedNote {
         note: Note { path, file },
@@ -143,6 +149,12 @@ impl Note {
     /// Returns the path of the note.
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns the name of the note in its directory.
+    pub(crate) fn name(&self) -> &str {
+        let name = self.path.file_name().and_then(|name| name.to_str());
+        name.unwrap_or_default()
     }
 
     /// Adds a line. It survives the death of this process at once, and a power failure after [`sync`](Self::sync).

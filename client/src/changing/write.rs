@@ -18,6 +18,7 @@
 //! | `size_limits` | the sizes that a file may have |
 //! | `direct_upload` | complete files, which are sent without staging |
 //! | `note`, `recovery` | notes about drafts; how the next client uses them |
+//! | `draft::saved`, `draft::resume` | drafts in shared records; how the next process of the same mount continues them |
 //! | `rescue`, `unsent` | files that could not be sent |
 //! | `draft_lock` | locks drafts while their names change |
 //! | `commit` | turns a draft into a version of its file |
@@ -61,7 +62,7 @@ pub(crate) mod tests;
 mod unsent;
 mod writer;
 
-pub use draft::Draft;
+pub use draft::{Draft, ResumedDraft};
 pub(crate) use drafts::Drafts;
 
 pub use direct_upload::UploadSource;

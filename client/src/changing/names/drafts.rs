@@ -45,13 +45,15 @@ impl ChangeService {
             return removal.await;
         };
         let _lock = draft.lock().await;
-        match removal.await {
+        let removed = match removal.await {
             // The file was never sent, so the store does not know it.
-            Err(error) if error.kind() == ErrorKind::NotFound && draft.is_changed() => {}
-            result => result?,
-        }
+            Err(error) if error.kind() == ErrorKind::NotFound && draft.is_changed() => Ok(()),
+            // Another process has removed it. A later write must not bring the name back.
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(error),
+            result => Ok(result?),
+        };
         self.drafts.mark_removed(path);
-        Ok(())
+        removed
     }
 
     /// Flushes the drafts at and below the paths of a rename, and locks them until

@@ -9,6 +9,7 @@ use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 use super::remove::may_have_happened;
 use super::validation::check_name;
 use crate::changing::ChangeService;
+use crate::changing::write::Draft;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
@@ -57,6 +58,28 @@ impl ChangeService {
             false => self.rename_by_copy(&source, &target, mode).await,
         }?;
         self.move_drafts(from, to, mode, held).await;
+        Ok(())
+    }
+
+    /// Does the rest of a rename that the store has made for an earlier process. `moved` is the draft of the renamed
+    /// file, which may have either path.
+    pub(crate) async fn complete_rename(
+        self: &Arc<Self>,
+        from: &str,
+        to: &str,
+        moved: Option<&Arc<Draft>>,
+    ) -> Result<(), ClientError> {
+        let source = self.existing_target(ACTION, from).await?;
+        let target = self.existing_target(ACTION, to).await?;
+        let changes = rename_changes(&source, &target, true);
+        self.metadata.announce(&changes, None).await;
+        let is_moved = |there: Arc<Draft>| moved.is_some_and(|moved| Arc::ptr_eq(moved, &there));
+        if !self.drafts.get(to).is_some_and(is_moved) {
+            self.drafts.mark_removed(to);
+        }
+        self.drafts.move_paths(from, to);
+        self.lock_drafts(to).await?.rebase_and_unlock(self).await;
+        self.keep_empty_parent(&source).await;
         Ok(())
     }
 

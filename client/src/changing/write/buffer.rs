@@ -11,6 +11,8 @@ pub(super) struct Buffer {
     /// The bytes; empty while they are shared.
     own: Vec<u8>,
     shared: Option<Bytes>,
+    /// A range that covers all changes since the last [`take_changes`](Self::take_changes).
+    changed: Range<usize>,
 }
 
 impl Buffer {
@@ -48,6 +50,7 @@ impl Buffer {
 
     /// Writes `data` at `start`. A gap before it is filled with zeros.
     pub(super) fn write(&mut self, start: usize, data: &[u8]) {
+        self.mark_changed(start.min(self.len())..start + data.len());
         let own = self.own();
         if start > own.len() {
             own.resize(start, 0);
@@ -60,6 +63,7 @@ impl Buffer {
 
     /// Fills `range` with zeros, cut at the end.
     pub(super) fn clear(&mut self, range: Range<usize>) {
+        self.mark_changed(range.clone());
         let own = self.own();
         let end = range.end.min(own.len());
         own[range.start.min(end)..end].fill(0);
@@ -68,6 +72,22 @@ impl Buffer {
     /// Cuts the bytes to `len`.
     pub(super) fn truncate(&mut self, len: usize) {
         self.own().truncate(len);
+    }
+
+    /// Returns all bytes, and a range of them that covers the changes since the last call.
+    pub(super) fn take_changes(&mut self) -> (&[u8], Range<usize>) {
+        let changed = std::mem::take(&mut self.changed);
+        let bytes = self.shared.as_deref().unwrap_or(&self.own);
+        let end = changed.end.min(bytes.len());
+        (bytes, changed.start.min(end)..end)
+    }
+
+    /// Extends the changed range so that it covers `range`.
+    fn mark_changed(&mut self, range: Range<usize>) {
+        self.changed = match self.changed.is_empty() {
+            true => range,
+            false => self.changed.start.min(range.start)..self.changed.end.max(range.end),
+        };
     }
 
     /// Returns the bytes for modification. Copies them if a reader has them.

@@ -13,7 +13,7 @@ use crate::changing::names::entry_changes;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 
-use super::draft::Draft;
+use super::draft::{Draft, SendProgress};
 use super::early_upload::{AT_ONCE, EarlyUpload, PartState};
 use super::holes;
 use super::note::NoteLine;
@@ -53,14 +53,19 @@ impl Draft {
             return Ok(());
         };
         if !self.is_changed() {
-            return Ok(());
+            return self.announce_for_earlier_process(&path).await;
         }
         let target = self.service.cluster.writable_target("write", &path).await?;
         let known_changes = self.service.metadata.feed.change_count();
-        match self.send_merged(&target).await {
-            Ok(Some(metadata)) => self.adopt_version(&target, metadata).await?,
-            Ok(None) => return Ok(()),
-            Err(error) => return Err(self.handle_failure(path, error).await),
+        self.state().progress = SendProgress::Sending;
+        let sent = match self.send_merged(&target).await {
+            Ok(Some(metadata)) => self.adopt_version(&target, metadata).await.map(Some),
+            Ok(None) => Ok(None),
+            Err(error) => Err(self.handle_failure(path.clone(), error).await),
+        };
+        self.state().progress = SendProgress::Idle;
+        if sent?.is_none() {
+            return Ok(());
         }
         if self
             .service
@@ -84,7 +89,11 @@ impl Draft {
         loop {
             let attributes = self.attributes_to_send(target).await?;
             self.note_complete().await;
-            match self.send(target, &attributes).await {
+            let sent = match self.send(target, &attributes).await {
+                Err(error) => self.sent_by_earlier_process(target, error).await,
+                sent => sent,
+            };
+            match sent {
                 Ok(metadata) => return Ok(Some(metadata)),
                 Err(error) if merges < MERGES && self.can_be_merged(&error) => {
                     merges += 1;
@@ -98,6 +107,33 @@ impl Draft {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Returns the metadata of the store's version if `error` only means that an earlier process has sent this draft
+    /// just before it died. Returns `error` otherwise.
+    async fn sent_by_earlier_process(
+        &self,
+        target: &Target,
+        error: ClientError,
+    ) -> Result<Metadata, ClientError> {
+        let is_conflict = error.refusal() == Some(Refusal::Exists)
+            || matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound);
+        let may_be_stored = self.state().may_be_stored;
+        if is_conflict && may_be_stored && self.service.has_all_bytes(self, target).await? {
+            return Ok(target.ufs.stat(&target.below).await?);
+        }
+        Err(error)
+    }
+
+    /// Tells other clients of the version at `path`, if an earlier process has sent it and died before it could.
+    async fn announce_for_earlier_process(&self, path: &str) -> Result<(), ClientError> {
+        if matches!(self.state().progress, SendProgress::Committed) {
+            let target = self.service.cluster.writable_target("write", path).await?;
+            let changes = entry_changes(&target);
+            self.service.metadata.announce(&changes, None).await;
+            self.state().progress = SendProgress::Idle;
+        }
+        Ok(())
     }
 
     /// Brings the draft and its note into the right state after it could not be sent because of `error`. Returns the
@@ -402,7 +438,8 @@ impl Draft {
         let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
         let attr = Arc::new(attr);
         let file = self.service.reading.file_at_target(target, &attr)?;
-        let version = self.service.reading.handle(file, Arc::clone(&attr));
+        let version = Arc::new(self.service.reading.handle(file, Arc::clone(&attr)));
+        self.state().progress = SendProgress::Stored(Arc::clone(&version));
         self.note(NoteLine::Stored).await;
         // The blocks are sent before other clients hear of the new version, and while this client still shows the
         // draft.

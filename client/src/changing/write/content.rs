@@ -190,6 +190,11 @@ impl ContentMap {
         self.staged.gaps(range).collect()
     }
 
+    /// Reports whether the staged or the written bytes lie in more than `most` separate ranges.
+    pub(super) fn has_more_ranges_than(&self, most: usize) -> bool {
+        self.staged.len() > most || self.dirty.len() > most
+    }
+
     /// Returns a copy for a note. It leaves out staged ranges that the base version also has, if there are many.
     pub(super) fn copy_for_note(&self) -> Self {
         let mut content = self.clone();

@@ -4,6 +4,8 @@ mod changing;
 mod local_write;
 mod noting;
 mod reading;
+mod resume;
+mod saved;
 mod sharing;
 
 use std::fmt;
@@ -14,7 +16,6 @@ use std::time::SystemTime;
 
 use millpond_proto::{FileId, Refusal};
 use millpond_ufs::{AttributeChange, Attributes, PartRules};
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::attr::{Attr, FileKind};
@@ -28,6 +29,10 @@ use super::early_upload::EarlyUpload;
 use super::note::RecoveredNote;
 use super::staged::{Staged, StagedFile};
 
+pub use resume::ResumedDraft;
+pub(super) use saved::SendProgress;
+use saved::{DraftRecord, SavingLock, StateGuard};
+
 /// A file that is being written in this client: the written bytes, over the version that the store has.
 ///
 /// - All handles of a client on one path share one draft. What is written through one is at once read through all.
@@ -39,7 +44,9 @@ pub struct Draft {
     pub(super) service: Arc<ChangeService>,
     /// Locked by the caller that changes or flushes the file.
     change_lock: Arc<tokio::sync::Mutex<()>>,
-    state: Mutex<DraftState>,
+    state: SavingLock,
+    /// Identifies the draft in the shared records, once it is saved there.
+    number: OnceLock<u64>,
     /// Wakes callers when a part in flight has ended.
     pub(super) ended: Notify,
     me: OnceLock<Weak<Self>>,
@@ -87,6 +94,12 @@ pub(super) struct DraftState {
     pub(super) left_open: bool,
     /// True if the log already says that the file was left in the staging directory, or lost.
     pub(super) is_reported: bool,
+    /// The steps of the present flush that are done.
+    pub(super) progress: SendProgress,
+    /// True if an earlier process died while it sent the draft, so that the store may have it.
+    pub(super) may_be_stored: bool,
+    /// The draft's place in the shared records, if it is saved there.
+    record: Option<Box<DraftRecord>>,
     /// The attributes of the base version, or of a new file.
     shown: Attr,
 }
@@ -160,7 +173,8 @@ impl Draft {
             change_lock: Arc::default(),
             ended: Notify::new(),
             me: OnceLock::new(),
-            state: Mutex::new(DraftState {
+            number: OnceLock::new(),
+            state: SavingLock::new(DraftState {
                 path: Some(target.path.as_str().into()),
                 content,
                 staged: Staged::new(),
@@ -182,6 +196,9 @@ impl Draft {
                 writers: 0,
                 left_open: false,
                 is_reported: false,
+                progress: SendProgress::Idle,
+                may_be_stored: false,
+                record: None,
                 shown,
             }),
         }
@@ -200,7 +217,7 @@ impl Draft {
     }
 
     /// Locks the state.
-    pub(super) fn state(&self) -> MutexGuard<'_, DraftState> {
+    pub(super) fn state(&self) -> StateGuard<'_> {
         self.state.lock()
     }
 
@@ -310,11 +327,13 @@ impl Draft {
     }
 
     /// Makes `base` the base version. It was made by sending the draft, which so has no changes any more.
-    pub(super) fn mark_committed(&self, base: FileHandle) {
+    pub(super) fn mark_committed(&self, base: Arc<FileHandle>) {
         let mut state = self.state.lock();
         state.shown = base.attr().clone();
-        state.base = Some(Arc::new(base));
+        state.base = Some(base);
         state.content.mark_committed();
+        state.progress = SendProgress::Committed;
+        state.may_be_stored = false;
         state.attributes = Attributes::default();
         state.change = AttributeChange::default();
         state.exclusive = false;
@@ -334,7 +353,7 @@ impl Draft {
             }
         }
         if is_gone {
-            self.unlink_staging_file();
+            self.disown_staging_file();
         }
     }
 

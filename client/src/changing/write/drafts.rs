@@ -97,6 +97,13 @@ impl Drafts {
         draft
     }
 
+    /// Makes `draft` the one of `path`, in place of any other.
+    pub(super) fn insert(&self, path: &str, draft: &Arc<Draft>) {
+        let mut by_path = self.by_path.lock();
+        by_path.insert(path.into(), Arc::downgrade(draft));
+        self.count.store(by_path.len(), Ordering::Relaxed);
+    }
+
     /// Removes the entry of `path`, if it is `draft`. Other drafts and the file stay as they are.
     pub(super) fn forget(&self, path: &str, draft: &Draft) {
         let mut by_path = self.by_path.lock();
@@ -116,6 +123,11 @@ impl Drafts {
             return;
         }
         self.mark_removed(to);
+        self.move_paths(from, to);
+    }
+
+    /// Gives the drafts at `from` and below it their new paths under `to`.
+    pub(crate) fn move_paths(&self, from: &str, to: &str) {
         let moved: Vec<(String, Arc<Draft>)> = {
             let mut by_path = self.by_path.lock();
             let first = below_key(from);

@@ -39,12 +39,14 @@ pub(super) enum NoteLine {
     Changing,
     /// The store has the whole file.
     Stored,
+    /// The file has lost its name, so only programs that have it open need it.
+    Removed,
 }
 
 /// The file that a note is about.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Begun {
-    /// The path in the namespace.
+    /// The path in the namespace; empty if the file has no name any more.
     pub(super) path: String,
     /// The URI of the object in its store.
     pub(super) uri: String,
@@ -116,6 +118,8 @@ pub(super) struct RecoveredNote {
     pub(super) whole: Option<Whole>,
     /// Uploads that may still exist.
     pub(super) uploads: Vec<String>,
+    /// True if the file has no name any more.
+    pub(super) is_removed: bool,
 }
 
 /// Evaluates the lines of a note beside a staging file of `len` bytes; `None` if the store has the whole file.
@@ -125,6 +129,7 @@ pub(super) fn read(lines: Vec<NoteLine>, len: u64) -> Option<RecoveredNote> {
         if let NoteLine::Begun(begun) = line {
             note = Some(RecoveredNote {
                 content: begun.content.clone(),
+                is_removed: begun.path.is_empty(),
                 begun: *begun,
                 whole: None,
                 uploads: Vec::new(),
@@ -143,6 +148,7 @@ pub(super) fn read(lines: Vec<NoteLine>, len: u64) -> Option<RecoveredNote> {
             NoteLine::Whole(whole) => now.whole = Some(whole),
             NoteLine::Changing => now.whole = None,
             NoteLine::Stored => note = None,
+            NoteLine::Removed => now.is_removed = true,
         }
     }
     let mut note = note?;

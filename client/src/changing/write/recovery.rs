@@ -170,7 +170,7 @@ impl ChangeService {
                 return move_to_unsent(&staging, &file, "", why, Vec::new())
                     .map(|kept| Some(Err(kept)));
             }
-            let recovered = note::read(lines, len);
+            let recovered = note::read(lines, len).filter(|note| !note.is_removed);
             if recovered.is_none() {
                 file.unlink();
             }
@@ -195,16 +195,7 @@ impl ChangeService {
         let Some(target) = self.target_of_note(&recovered).await? else {
             return Ok(RecoveryOutcome::Elsewhere);
         };
-        for upload in &recovered.uploads {
-            if let Err(error) = target.ufs.abort_upload(&target.below, upload).await {
-                tracing::warn!(
-                    path = target.path,
-                    upload,
-                    error = &error as &dyn std::error::Error,
-                    "an upload could not be aborted; `millpond gc` removes its parts"
-                );
-            }
-        }
+        abort_uploads(&target, &recovered.uploads).await;
         let now = self.stored_version(&target).await?;
         let is_same =
             now.as_ref().map(|now| &now.source().version) == recovered.begun.below.as_ref();
@@ -290,7 +281,7 @@ impl ChangeService {
     }
 
     /// Reports whether the store has a file of the same length, with all bytes that are staged in `draft`.
-    async fn has_all_bytes(
+    pub(super) async fn has_all_bytes(
         self: &Arc<Self>,
         draft: &Draft,
         target: &Target,
@@ -324,6 +315,21 @@ impl ChangeService {
             }
         }
         Ok(true)
+    }
+}
+
+/// Aborts the `uploads` to `target` that a dead client has begun.
+pub(super) async fn abort_uploads(target: &Target, uploads: &[String]) {
+    // The newest first: earlier successors of that client have probably aborted the others.
+    for upload in uploads.iter().rev() {
+        if let Err(error) = target.ufs.abort_upload(&target.below, upload).await {
+            tracing::warn!(
+                path = target.path,
+                upload,
+                error = &error as &dyn std::error::Error,
+                "an upload could not be aborted; `millpond gc` removes its parts"
+            );
+        }
     }
 }
 

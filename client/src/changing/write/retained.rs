@@ -17,10 +17,15 @@ use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
 use super::draft::Draft;
+use super::note::NoteLine;
 use super::staged::StagedFile;
+use super::staging::Staging;
 
 /// Bytes that are copied at a time.
 const STEP: u32 = 1 << 20;
+
+/// Longest file of a local store that is copied although it could be held open, so that it survives this process.
+const MOST_COPIED_LOCAL: u64 = 64 << 20;
 
 /// All bytes of one version of a file, on a disk of this machine.
 #[derive(Debug)]
@@ -46,6 +51,17 @@ impl RetainedVersion for RetainedFile {
             false => Err(io::Error::new(io::ErrorKind::InvalidData, "it was written")),
         }
     }
+}
+
+/// Lets `version` read from the copy that an earlier process has made beside the note `name`, if that still exists.
+pub(super) fn resume(staging: &Arc<Staging>, version: &FileHandle, name: &str) -> io::Result<()> {
+    if let Some((copy, _)) = StagedFile::resume(staging, name)? {
+        // So it is deleted with its last user.
+        copy.append_to_note(Some(NoteLine::Stored))?;
+        let copy = RetainedFile::Copy(Arc::new(copy));
+        let _ = version.source().retained.set(Arc::new(copy));
+    }
+    Ok(())
 }
 
 impl Draft {
@@ -79,7 +95,16 @@ impl Draft {
                 }
             };
             // If another caller retained the version at the same time, it has the same bytes.
-            let _ = below.source().retained.set(Arc::new(retained));
+            let retained = Arc::new(retained);
+            if below
+                .source()
+                .retained
+                .set(Arc::clone(&retained) as _)
+                .is_ok()
+                && let RetainedFile::Copy(copy) = &*retained
+            {
+                self.state().save_retained(below.file_id(), copy);
+            }
             Ok(())
         })
     }
@@ -94,11 +119,23 @@ impl Draft {
             if let Some(opened) = opened
                 && let Ok(modified) = opened.metadata().and_then(|metadata| metadata.modified())
             {
+                if self.number().is_some()
+                    && file.size <= MOST_COPIED_LOCAL
+                    && let Ok(copy) = self.copy_to_staging(below).await
+                {
+                    return Ok(copy);
+                }
                 return Ok(RetainedFile::InStore(opened, modified));
             }
         }
+        self.copy_to_staging(below).await
+    }
+
+    /// Copies the version `below` to the staging directory.
+    async fn copy_to_staging(&self, below: &FileHandle) -> Result<RetainedFile, ClientError> {
+        let file = below.source();
         let staging = Arc::clone(&self.service.staging);
-        let making = self.blocking("keep", move || StagedFile::create(&staging));
+        let making = self.blocking("keep", move || StagedFile::for_copy(&staging));
         let copy = Arc::new(making.await?);
         if !copy.held.set(file.size) {
             return Err(self.refusal_error("keep", Refusal::NoSpace));

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ use rustix::io::{Errno, pread};
 use super::buffer::Buffer;
 use super::note::NoteLine;
 use super::staging::{StagedBytes, Staging};
-use crate::changing::notes::Note;
+use crate::changing::notes::{self, Note, NoteOwner};
 
 /// Most bytes of a draft that stay in memory.
 pub(super) const IN_MEMORY: u64 = 1 << 20;
@@ -58,6 +59,10 @@ enum StagedData {
 #[derive(Debug)]
 struct NotedFile {
     state: Mutex<(NotePhase, Option<Note>)>,
+    /// The name of the note in the staging directory.
+    name: Box<str>,
+    /// True if the draft has lost its name, so that no later mount wants its changes.
+    is_removed: AtomicBool,
 }
 
 /// The state of a file, as its note tells it.
@@ -175,12 +180,41 @@ impl StagedFile {
         }
     }
 
+    /// Opens the staging file that a dead client left beside the note `name`, and returns it with the lines of the note;
+    /// `None` if there is none.
+    pub(super) fn resume(
+        staging: &Arc<Staging>,
+        name: &str,
+    ) -> io::Result<Option<(Self, Vec<NoteLine>)>> {
+        let Some(dir) = staging.notes().map(|notes| notes.dir()) else {
+            return Ok(None);
+        };
+        let NoteOwner::Abandoned(left) = notes::take_over(&dir.join(name))? else {
+            return Ok(None);
+        };
+        Ok(Self::recovered(staging, left.note)?.map(|file| (file, left.lines)))
+    }
+
+    /// Creates an empty file for bytes that nobody has changed. A later mount deletes it.
+    pub(super) fn for_copy(staging: &Arc<Staging>) -> io::Result<Self> {
+        let file = Self::create(staging)?;
+        if let Some(named) = &file.named
+            && let (_, Some(note)) = &*named.state.lock()
+        {
+            // An empty note would be taken for one that a power failure has cost its lines.
+            note.add(&NoteLine::Stored)?;
+        }
+        Ok(file)
+    }
+
     /// Returns the staging file at `data`, with its note.
     fn named(staging: &Arc<Staging>, data: PathBuf, note: Note, phase: NotePhase) -> Self {
         Self {
             data: Mutex::new(StagedData::Named(data)),
             held: StagedBytes::on_disk(staging),
             named: Some(NotedFile {
+                name: note.name().into(),
+                is_removed: AtomicBool::new(false),
                 state: Mutex::new((phase, Some(note))),
             }),
         }
@@ -200,6 +234,26 @@ impl StagedFile {
     /// Returns the length in bytes. Blocks the thread.
     pub(super) fn len(&self) -> io::Result<u64> {
         Ok(self.file()?.metadata()?.len())
+    }
+
+    /// Returns the name of the note; `None` if the file never had one.
+    pub(super) fn note_name(&self) -> Option<&str> {
+        self.named.as_ref().map(|named| &*named.name)
+    }
+
+    /// Returns the parts of `range` that are holes, as far as the file system tells. Blocks the thread.
+    pub(super) fn holes(&self, range: Range<u64>) -> io::Result<Vec<Range<u64>>> {
+        let (file, mut holes, mut at) = (self.file()?, Vec::new(), range.start);
+        while at < range.end {
+            let start = seek(&*file, SeekFrom::Hole(at)).unwrap_or(range.end);
+            at = match seek(&*file, SeekFrom::Data(start)) {
+                Ok(data) if data > start => data.min(range.end),
+                Err(Errno::NXIO) => range.end,
+                Ok(_) | Err(_) => break,
+            };
+            holes.extend((start < at).then_some(start..at));
+        }
+        Ok(holes)
     }
 
     /// Returns the state of the file, as the note tells it.
@@ -253,6 +307,17 @@ impl StagedFile {
             Err(_) => {
                 let _ = self.append_to_note(Some(NoteLine::Stored));
             }
+        }
+    }
+
+    /// Records that the draft has lost its name. Unlike after [`unlink`](Self::unlink), the next process of this mount
+    /// still finds the file; a later mount deletes it. Blocks the thread.
+    pub(super) fn mark_removed(&self) {
+        if let Some(named) = &self.named {
+            named.is_removed.store(true, Ordering::Relaxed);
+        }
+        if self.append_to_note(Some(NoteLine::Removed)).is_err() {
+            self.unlink();
         }
     }
 
@@ -356,7 +421,13 @@ impl StagedFile {
 
 impl Drop for StagedFile {
     fn drop(&mut self) {
-        if self.phase() == NotePhase::Stored {
+        let is_removed = |named: &NotedFile| named.is_removed.load(Ordering::Relaxed);
+        let is_unwanted = match self.phase() {
+            NotePhase::Stored => true,
+            NotePhase::Changing | NotePhase::Whole => self.named.as_ref().is_some_and(is_removed),
+            NotePhase::Gone => false,
+        };
+        if is_unwanted {
             let data = std::mem::replace(self.data.get_mut(), StagedData::Named(PathBuf::new()));
             self.remove(data);
         }

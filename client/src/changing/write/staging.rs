@@ -4,8 +4,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -16,6 +16,7 @@ use super::unsent::UnsentDir;
 use crate::changing::notes::{NoteDirectory, make_private_dir};
 use crate::data::budget::WriteBudget;
 use crate::data::memory::{LocalMemory, TierReservation};
+use crate::records::SharedRecords;
 
 /// The staging directory and the budgets of one client.
 ///
@@ -27,6 +28,8 @@ pub(crate) struct Staging {
     /// The notes beside the staging files; `None` if no directory is configured. The files then have no names, and lie
     /// in the system's directory for temporary files.
     notes: Option<NoteDirectory>,
+    /// The records in which drafts are saved for the next process, if there will be one.
+    records: OnceLock<Arc<SharedRecords>>,
     /// The id of the present boot.
     boot: String,
     disk: ByteBudget,
@@ -73,6 +76,7 @@ impl Staging {
         let sending_kib = u32::try_from(memory.sending >> 10).unwrap_or(u32::MAX);
         Arc::new(Self {
             notes: dir.map(NoteDirectory::new),
+            records: OnceLock::new(),
             boot: note::boot_id(),
             disk: ByteBudget::new(limit),
             unsent: AtomicU64::new(0),
@@ -95,6 +99,16 @@ impl Staging {
     /// Returns the notes beside the staging files; `None` if the files have no names.
     pub(super) const fn notes(&self) -> Option<&NoteDirectory> {
         self.notes.as_ref()
+    }
+
+    /// Returns the records in which drafts are saved.
+    pub(super) fn records(&self) -> Option<&Arc<SharedRecords>> {
+        self.records.get()
+    }
+
+    /// Sets the records in which drafts are saved, unless there are some.
+    pub(crate) fn set_records(&self, records: &Arc<SharedRecords>) {
+        let _ = self.records.set(Arc::clone(records));
     }
 
     /// Returns the id of the present boot.

@@ -22,7 +22,7 @@ pub struct Writer {
 impl Writer {
     /// Returns a new handle on `draft`.
     pub(super) fn of(draft: Arc<Draft>) -> Self {
-        draft.state().writers += 1;
+        draft.add_writer();
         Self { draft }
     }
 

@@ -16,7 +16,7 @@ use super::super::content::ByteSource;
 use super::super::note::NoteLine;
 use super::super::staged::{IN_MEMORY, Staged, StagedFile};
 use super::super::staging::StagedBytes;
-use super::{Draft, DraftState, usize_of};
+use super::{Draft, DraftState, SendProgress, usize_of};
 
 /// Most bytes of a base version that is staged completely when it is first changed.
 // So the flushed file is complete, even if the store loses the base version meanwhile.
@@ -78,7 +78,7 @@ impl Draft {
     /// Writes `data` to `range` in memory. Returns `false` if the draft is in a file, or there is no room.
     pub(super) fn write_in_memory(&self, range: &Range<u64>, data: &[u8]) -> bool {
         let mut state = self.state.lock();
-        if !state.stage_in_memory(&self.service, range, data) {
+        if state.is_too_scattered_to_save() || !state.stage_in_memory(&self.service, range, data) {
             return false;
         }
         state.content.write(range.clone());
@@ -328,11 +328,15 @@ impl Draft {
         };
         // At shutdown there is no later time at which there could be room.
         let is_last_chance = self.service.drafts.are_ending();
+        let draft = self.shared_ref();
         let created = self.blocking("make a file in", move || {
             let file = match first_line {
                 Some(_) => StagedFile::create(&staging)?,
                 None => StagedFile::unnamed(&staging)?,
             };
+            if let Some(draft) = &draft {
+                draft.state().save_note_name(&file);
+            }
             if is_last_chance {
                 file.held.set_beyond_budget(held);
             } else if !file.held.set(held) {
@@ -345,7 +349,14 @@ impl Draft {
         });
         let file = Arc::new(created.await?);
         // No other caller changes the staged bytes, since this one has locked the draft.
-        self.state.lock().staged = Staged::File(Arc::clone(&file));
+        let has_name = {
+            let mut state = self.state.lock();
+            state.staged = Staged::File(Arc::clone(&file));
+            state.path.is_some()
+        };
+        if !has_name {
+            self.disown_staging_file();
+        }
         Ok(file)
     }
 }
@@ -397,5 +408,7 @@ impl DraftState {
         self.modified = SystemTime::now();
         // A time that was set explicitly is valid until the next write.
         self.change.mtime = None;
+        // A flush that was cancelled has left its progress, which does not cover this change.
+        self.progress = SendProgress::Idle;
     }
 }

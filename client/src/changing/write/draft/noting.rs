@@ -37,10 +37,16 @@ impl Draft {
     /// Returns the first line of a note, which names the file and its base version; `None` if no note is to be written.
     pub(super) async fn first_line(&self) -> Result<Option<NoteLine>, ClientError> {
         let staging = &self.service.staging;
-        let Some(path) = self.path().filter(|_| staging.notes().is_some()) else {
-            return Ok(None);
+        let (path, uri) = match self.path() {
+            _ if staging.notes().is_none() => return Ok(None),
+            Some(path) => {
+                let target = self.service.cluster.writable_target("write", &path).await?;
+                (path, target.ufs.object_uri(&target.below))
+            }
+            // The next process of this mount needs the file for the programs that have it open.
+            None if staging.records().is_some() => Default::default(),
+            None => return Ok(None),
         };
-        let target = self.service.cluster.writable_target("write", &path).await?;
         let state = self.state();
         let below = state
             .base
@@ -48,7 +54,7 @@ impl Draft {
             .map(|base| base.source().version.clone());
         Ok(Some(NoteLine::Begun(Box::new(Begun {
             path,
-            uri: target.ufs.object_uri(&target.below),
+            uri,
             below,
             content: state.content.copy_for_note(),
             boot: staging.boot().to_owned(),
@@ -98,6 +104,16 @@ impl Draft {
         let state = self.state();
         let file = state.staged.file();
         file.is_some_and(|file| file.phase() != NotePhase::Gone)
+    }
+
+    /// Keeps later mounts from taking the staging file for unsent changes, since the draft has lost its name.
+    pub(super) fn disown_staging_file(&self) {
+        let file = self.state().staged.file().map(Arc::clone);
+        match file {
+            Some(file) if self.service.staging.records().is_some() => file.mark_removed(),
+            Some(file) => file.unlink(),
+            None => {}
+        }
     }
 
     /// Removes the staging file's name and note, so that the next client does not find the bytes. They stay usable

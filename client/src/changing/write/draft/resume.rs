@@ -1,0 +1,222 @@
+//! Continues the drafts that an earlier process of the same mount has saved.
+
+use std::io;
+use std::sync::Arc;
+
+use super::super::buffer::Buffer;
+use super::super::content::ContentMap;
+use super::super::note::{self, NoteLine};
+use super::super::recovery::abort_uploads;
+use super::super::retained;
+use super::super::staged::{Staged, StagedFile};
+use super::super::staging::StagedBytes;
+use super::super::writer::Writer;
+use super::Draft;
+use super::saved::{DraftRecord, SavedDraft, SendProgress};
+use crate::changing::ChangeService;
+use crate::cluster::target::Target;
+use crate::error::ClientError;
+use crate::reading::file::FileHandle;
+use crate::records::{RecordId, RecordKind, SharedRecords};
+
+/// A draft of an earlier process that this one continues.
+#[derive(Debug)]
+pub struct ResumedDraft {
+    /// The draft's [number](Draft::number).
+    pub number: u64,
+    /// A handle on it. If it is the last one when it is dropped, the changes are sent.
+    pub writer: Writer,
+    /// True if the earlier process had a handle that may write.
+    pub was_open: bool,
+}
+
+/// The staged bytes of a draft, and the place of each byte.
+type Content = (Staged, ContentMap);
+
+impl ChangeService {
+    /// Continues the drafts in the records. Those that cannot be continued are logged and left out.
+    pub(crate) async fn resume_drafts(self: &Arc<Self>) -> Result<Vec<ResumedDraft>, ClientError> {
+        let Some(records) = self.staging.records() else {
+            return Ok(Vec::new());
+        };
+        let all = records.read_all::<SavedDraft<'_>>(RecordKind::Draft);
+        let mut all = all.map_err(|source| ClientError::State {
+            action: "read",
+            path: "the saved drafts".to_owned(),
+            source: Arc::new(source),
+        })?;
+        // Of several drafts with one path, the last gets it: one with changes, or else the newest.
+        let is_changed =
+            |saved: &SavedDraft<'_>| saved.content.as_ref().is_none_or(|it| it.is_changed());
+        all.sort_by_key(|(_, saved)| (is_changed(saved), saved.number));
+
+        // Everything that can fail comes first. A draft that was built would be sent when an error drops it.
+        let mut found = Vec::with_capacity(all.len());
+        for (id, saved) in all {
+            let target = self.cluster.find_target(&saved.path).await?;
+            let base = match &saved.base {
+                Some(base) => self.reading.reopen(base).await?,
+                None => None,
+            };
+            found.push((id, saved, target, base));
+        }
+        let mut resumed = Vec::with_capacity(found.len());
+        for (id, saved, target, base) in found {
+            let record = DraftRecord::adopt(records, id, &saved);
+            match self.resume_draft(&saved, record, target, base) {
+                Ok(draft) => resumed.push(ResumedDraft {
+                    number: saved.number,
+                    writer: Writer::of(draft),
+                    was_open: saved.is_open,
+                }),
+                Err(error) => tracing::error!(
+                    path = &*saved.path,
+                    %error,
+                    "cannot continue a file that was being written: programs that have it open get EIO"
+                ),
+            }
+        }
+        Ok(resumed)
+    }
+
+    /// Builds the draft `saved` of the file `target`, over the version `base`.
+    fn resume_draft(
+        self: &Arc<Self>,
+        saved: &SavedDraft<'_>,
+        record: DraftRecord,
+        target: Option<Target>,
+        base: Option<FileHandle>,
+    ) -> io::Result<Arc<Draft>> {
+        let target = target.filter(|_| base.is_some() == saved.base.is_some());
+        let target = target.ok_or_else(|| io::Error::other("no mount holds its path any more"))?;
+        let (staged, content) = match saved.bytes {
+            Some(bytes) => self.resume_memory(saved, &record.records, bytes)?,
+            None => self.resume_file(saved, &target, base.as_ref())?,
+        };
+        if let (Some(base), Some(note)) = (&base, &saved.retained_note) {
+            retained::resume(&self.staging, base, note)?;
+        }
+        let mut draft = match base {
+            Some(base) => Draft::with_base(self, &target, base),
+            None => Draft::new_file(self, &target, Default::default(), false),
+        };
+        let _ = draft.number.set(saved.number);
+        let state = draft.state.get_mut();
+        (state.staged, state.content) = (staged, content);
+        state.path.take_if(|_| !saved.has_name);
+        state.attributes = saved.attributes.clone().into_owned();
+        state.change = saved.change.clone().into_owned();
+        state.modified = saved.modified;
+        (state.exclusive, state.shared) = (saved.exclusive, saved.shared);
+        state.may_be_stored = saved.may_be_stored;
+        if saved.is_unannounced {
+            state.progress = SendProgress::Committed;
+        }
+        let retained = state.base.as_ref().zip(saved.retained_note.as_deref());
+        let mut record = Box::new(record);
+        record.retained = retained.map(|(base, note)| (base.file_id(), note.into()));
+        state.record = Some(record);
+        let draft = draft.shared();
+        match saved.has_name {
+            true => self.drafts.insert(&saved.path, &draft),
+            false => draft.disown_staging_file(),
+        }
+        Ok(draft)
+    }
+
+    /// Returns the content of a short draft, whose `len` staged bytes are in the record `id`.
+    fn resume_memory(
+        &self,
+        saved: &SavedDraft<'_>,
+        records: &SharedRecords,
+        (id, len): (Option<RecordId>, usize),
+    ) -> io::Result<Content> {
+        if let Some(note) = &saved.note
+            && let Some((unfinished, _)) = StagedFile::resume(&self.staging, note)?
+        {
+            unfinished.unlink();
+        }
+        let mut bytes = Buffer::default();
+        if let Some(id) = id {
+            let transaction = records.begin();
+            bytes.write(
+                0,
+                transaction
+                    .bytes(id, len)
+                    .ok_or(io::ErrorKind::InvalidData)?,
+            );
+        }
+        let held = StagedBytes::in_memory(&self.staging);
+        held.set_beyond_budget(len as u64);
+        let held = Some(held);
+        let content = saved.content.clone().ok_or(io::ErrorKind::InvalidData)?;
+        Ok((Staged::Memory { bytes, held }, content.into_owned()))
+    }
+
+    /// Returns the content of a draft that has a staging file.
+    fn resume_file(
+        &self,
+        saved: &SavedDraft<'_>,
+        target: &Target,
+        base: Option<&FileHandle>,
+    ) -> io::Result<Content> {
+        let found = match &saved.note {
+            Some(note) => StagedFile::resume(&self.staging, note)?,
+            None => None,
+        };
+        let unchanged = base.map(|base| ContentMap::of_base(base.attr().size));
+        let Some((file, lines)) = found else {
+            let gone =
+                || io::Error::other("its bytes are not in a staging directory; see --staging-dir");
+            let content = unchanged.filter(|_| saved.content.is_some());
+            return Ok((Staged::new(), content.ok_or_else(gone)?));
+        };
+        let noted = note::read(lines, file.len()?).filter(|_| saved.content.is_none());
+        let content = match noted {
+            Some(noted) if noted.content.has_released() => {
+                return Err(io::Error::other(
+                    "its beginning was uploaded and removed to stay within --staging-size",
+                ));
+            }
+            Some(noted) => {
+                if noted.whole.is_some() {
+                    // The program repeats its `close`. Until then, it may change the file again.
+                    file.append_to_note(Some(NoteLine::Changing))?;
+                }
+                let (target, mut content) = (target.clone(), noted.content);
+                let aborting = async move { abort_uploads(&target, &noted.uploads).await };
+                self.cluster.tasks.start(aborting);
+                // The note counts them as written, which would charge a sparse file with its whole length.
+                for hole in file.holes(content.base()..content.size())? {
+                    content.unstage(hole);
+                }
+                content
+            }
+            // A change that only the note or only the record has was not acknowledged, and the kernel repeats it.
+            None => {
+                let content = saved.content.clone().map(|content| content.into_owned());
+                let content = content.or(unchanged).ok_or(io::ErrorKind::InvalidData)?;
+                file.append_to_note(Some(NoteLine::Stored))?;
+                file.resize(content.size())?;
+                content
+            }
+        };
+        file.held.set_beyond_budget(content.staged_len());
+        Ok((Staged::File(Arc::new(file)), content))
+    }
+}
+
+impl DraftRecord {
+    /// Takes ownership of the record `id`, which has the value `saved`.
+    fn adopt(records: &Arc<SharedRecords>, id: RecordId, saved: &SavedDraft<'_>) -> Self {
+        Self {
+            records: Arc::clone(records),
+            number: saved.number,
+            id: Some(id),
+            bytes_id: saved.bytes.and_then(|(id, _)| id),
+            last_path: (*saved.path).into(),
+            next_note: None,
+            retained: None,
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Saves a draft in the shared records after each change, so that the next process of the mount can continue it.
+//!
+//! A short draft is saved with its bytes. A long one has them in its staging file, whose note already tells which were
+//! written; the record then has the rest.
+
+use std::borrow::Cow;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use millpond_proto::FileId;
+use millpond_ufs::{AttributeChange, Attributes};
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+
+use super::super::content::ContentMap;
+use super::super::staged::{NotePhase, Staged, StagedFile};
+use super::{Draft, DraftState};
+use crate::reading::file::FileHandle;
+use crate::reading::saved_version::SavedVersion;
+use crate::records::{RecordId, RecordKind, SharedRecords, saved_time};
+
+/// Most separate ranges of a draft in memory. All are saved at each write, so a draft with more moves to a file.
+const MOST_RANGES: usize = 256;
+
+/// A draft in the shared records.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SavedDraft<'a> {
+    pub(super) number: u64,
+    /// The path, or the last one if the file has no name any more.
+    pub(super) path: Cow<'a, str>,
+    pub(super) has_name: bool,
+    pub(super) base: Option<SavedVersion<'a>>,
+    /// The note of the staging file that has a copy of the base version.
+    pub(super) retained_note: Option<Cow<'a, str>>,
+    pub(super) attributes: Cow<'a, Attributes>,
+    pub(super) change: Cow<'a, AttributeChange>,
+    #[serde(with = "saved_time")]
+    pub(super) modified: SystemTime,
+    pub(super) exclusive: bool,
+    pub(super) shared: bool,
+    /// True if a handle may write.
+    pub(super) is_open: bool,
+    /// True if the store may have received the changes.
+    pub(super) may_be_stored: bool,
+    /// True if the base version was sent from here, and other clients may not have heard of it.
+    pub(super) is_unannounced: bool,
+    /// The place of each byte; `None` if the note tells it.
+    pub(super) content: Option<Cow<'a, ContentMap>>,
+    /// The record of the staged bytes and their length; `None` if they are in a file.
+    pub(super) bytes: Option<(Option<RecordId>, usize)>,
+    /// The note of the staging file. While there are `bytes`, that file is still being made.
+    pub(super) note: Option<Cow<'a, str>>,
+}
+
+/// The steps of a flush that are done. The next process must not take a version that this one sent for another's.
+#[derive(Debug)]
+pub(in crate::changing::write) enum SendProgress {
+    /// No flush is in progress.
+    Idle,
+    /// The store may have the draft.
+    Sending,
+    /// The store has the draft as this version, which is not the base yet.
+    Stored(Arc<FileHandle>),
+    /// The new version is the base, but other clients have not heard of it.
+    Committed,
+}
+
+/// The records of one draft. They are removed when this is dropped.
+#[derive(Debug)]
+pub(super) struct DraftRecord {
+    pub(super) records: Arc<SharedRecords>,
+    pub(super) number: u64,
+    pub(super) id: Option<RecordId>,
+    pub(super) bytes_id: Option<RecordId>,
+    /// The last path that the draft had.
+    pub(super) last_path: Box<str>,
+    /// The note of a staging file that is being made.
+    pub(super) next_note: Option<Box<str>>,
+    /// A version, and the note of the staging file that has a copy of it.
+    pub(super) retained: Option<(FileId, Box<str>)>,
+}
+
+/// The lock around the state of a draft. It saves the state after each change, so that no caller can forget that.
+#[derive(Debug)]
+pub(super) struct SavingLock(Mutex<DraftState>);
+
+/// The locked state of a draft.
+pub(in crate::changing::write) struct StateGuard<'a> {
+    state: MutexGuard<'a, DraftState>,
+    is_changed: bool,
+}
+
+impl SavingLock {
+    pub(super) const fn new(state: DraftState) -> Self {
+        Self(Mutex::new(state))
+    }
+
+    pub(super) fn lock(&self) -> StateGuard<'_> {
+        StateGuard {
+            state: self.0.lock(),
+            is_changed: false,
+        }
+    }
+
+    /// Returns the state of a draft that is being built. Changes are not saved.
+    pub(super) fn get_mut(&mut self) -> &mut DraftState {
+        self.0.get_mut()
+    }
+}
+
+impl Deref for StateGuard<'_> {
+    type Target = DraftState;
+
+    fn deref(&self) -> &DraftState {
+        &self.state
+    }
+}
+
+impl DerefMut for StateGuard<'_> {
+    fn deref_mut(&mut self) -> &mut DraftState {
+        self.is_changed = true;
+        &mut self.state
+    }
+}
+
+impl Drop for StateGuard<'_> {
+    fn drop(&mut self) {
+        if self.is_changed
+            && let Some(mut record) = self.state.record.take()
+        {
+            record.save(&mut self.state);
+            self.state.record = Some(record);
+        }
+    }
+}
+
+impl Draft {
+    /// Returns the number by which [`ResumedDraft`](super::ResumedDraft) names this draft in the next process; `None`
+    /// if drafts are not saved.
+    pub fn number(&self) -> Option<u64> {
+        self.number.get().copied()
+    }
+
+    /// Counts a handle that may write. With the first one, the draft is saved.
+    pub(in crate::changing::write) fn add_writer(&self) {
+        // Not earlier: the next process sends a changed draft without writers, and a new one counts as changed.
+        let mut state = self.state();
+        state.writers += 1;
+        if state.record.is_none()
+            && let Some(records) = self.service.staging.records()
+        {
+            state.record = Some(Box::new(DraftRecord {
+                records: Arc::clone(records),
+                number: *self.number.get_or_init(|| records.unique_number()),
+                id: None,
+                bytes_id: None,
+                last_path: Box::default(),
+                next_note: None,
+                retained: None,
+            }));
+        }
+    }
+
+    /// Reports whether the draft has changes that would be lost with this process.
+    pub(crate) fn is_bound_to_process(&self) -> bool {
+        let state = self.state();
+        let is_unnamed = |file: &Arc<StagedFile>| file.phase() == NotePhase::Gone;
+        state.content.is_changed()
+            && (state.content.has_released() || state.staged.file().is_some_and(is_unnamed))
+    }
+}
+
+impl DraftState {
+    /// Reports whether saving the draft at each write would cost too much.
+    pub(super) fn is_too_scattered_to_save(&self) -> bool {
+        self.record.is_some() && self.content.has_more_ranges_than(MOST_RANGES)
+    }
+
+    /// Names `file`, which is about to get the staged bytes, so that the next process deletes it if it has not yet.
+    pub(super) fn save_note_name(&mut self, file: &StagedFile) {
+        if let Some(record) = &mut self.record {
+            record.next_note = file.note_name().map(Into::into);
+        }
+    }
+
+    /// Names `copy` as the file that has the bytes of `version`.
+    pub(in crate::changing::write) fn save_retained(&mut self, version: FileId, copy: &StagedFile) {
+        if let Some(record) = &mut self.record {
+            record.retained = copy.note_name().map(|name| (version, name.into()));
+        }
+    }
+}
+
+impl DraftRecord {
+    /// Saves `state` and its bytes in one transaction.
+    fn save(&mut self, state: &mut DraftState) {
+        if let Some(path) = state.path.as_ref().filter(|path| **path != self.last_path) {
+            self.last_path.clone_from(path);
+        }
+        let mut transaction = self.records.begin();
+        let bytes = match &mut state.staged {
+            Staged::Memory { bytes, .. } => {
+                match bytes.take_changes() {
+                    ([], _) => transaction.remove(self.bytes_id.take()),
+                    (all, changed) => transaction.save_bytes(&mut self.bytes_id, all, changed),
+                }
+                Some((self.bytes_id, bytes.len()))
+            }
+            Staged::File(_) => {
+                transaction.remove(self.bytes_id.take());
+                self.next_note = None;
+                None
+            }
+        };
+        let mut id = self.id;
+        transaction.save(&mut id, RecordKind::Draft, &self.describe(state, bytes));
+        self.id = id;
+    }
+
+    /// Returns the record of `state`, whose staged bytes are at `bytes`.
+    fn describe<'a>(
+        &'a self,
+        state: &'a DraftState,
+        bytes: Option<(Option<RecordId>, usize)>,
+    ) -> SavedDraft<'a> {
+        let is_base = |(version, _): &&(FileId, Box<str>)| {
+            (state.base.as_ref()).is_some_and(|base| base.file_id() == *version)
+        };
+        let retained = self.retained.as_ref().filter(is_base);
+        let note = state.staged.file().and_then(|file| file.note_name());
+        let mut saved = SavedDraft {
+            number: self.number,
+            path: Cow::Borrowed(&self.last_path),
+            has_name: state.path.is_some(),
+            base: state.base.as_ref().map(|base| base.saved_version()),
+            retained_note: retained.map(|(_, note)| Cow::Borrowed(&**note)),
+            attributes: Cow::Borrowed(&state.attributes),
+            change: Cow::Borrowed(&state.change),
+            modified: state.modified,
+            exclusive: state.exclusive,
+            shared: state.shared,
+            is_open: state.writers > 0,
+            may_be_stored: state.may_be_stored || matches!(state.progress, SendProgress::Sending),
+            is_unannounced: matches!(state.progress, SendProgress::Committed),
+            content: match bytes {
+                Some(_) => Some(Cow::Borrowed(&state.content)),
+                None if state.content.is_changed() => None,
+                None => Some(Cow::Owned(state.content.copy_for_note())),
+            },
+            bytes,
+            note: note.or(self.next_note.as_deref()).map(Cow::Borrowed),
+        };
+        if let SendProgress::Stored(version) = &state.progress {
+            let mut content = state.content.clone();
+            content.mark_committed();
+            saved.content = Some(Cow::Owned(content.copy_for_note()));
+            saved.base = Some(version.saved_version());
+            saved.retained_note = None;
+            (saved.attributes, saved.change) = Default::default();
+            (saved.exclusive, saved.may_be_stored, saved.is_unannounced) = (false, false, true);
+        }
+        saved
+    }
+}
+
+impl Drop for DraftRecord {
+    fn drop(&mut self) {
+        let mut transaction = self.records.begin();
+        transaction.remove(self.id);
+        transaction.remove(self.bytes_id);
+    }
+}
