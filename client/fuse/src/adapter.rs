@@ -28,6 +28,7 @@ mod read_unopened;
 mod readdir;
 mod readlink;
 mod rename;
+mod resent;
 mod setattr;
 mod setid_bits;
 mod setlk;
@@ -42,6 +43,7 @@ mod xattr;
 
 pub(crate) use lock_request::LockRequest;
 pub(crate) use setattr::SetattrRequest;
+pub(crate) use version_switch::resume_switch;
 pub(crate) use xattr::{LOCATION, XattrMode};
 
 use std::ffi::OsStr;
@@ -414,7 +416,7 @@ impl Adapter {
         if self.mount.read_only {
             return read_only::refuse(&self.mount, |errno| reply.error(errno));
         }
-        if lock_request::is_lost(&self.mount, ino, fh) {
+        if self.mount.is_lost(fh) || lock_request::is_lost(&self.mount, ino, fh) {
             return reply.error(Errno::EIO);
         }
         write::write(&self.mount, fh, offset, data, how, caller::current(), reply);

@@ -3,8 +3,9 @@
 use std::time::SystemTime;
 
 use fuser::{FileAttr, FileType, INodeNo};
-use millpond_client::{Attr, FileKind};
+use millpond_client::{Attr, FileKind, saved_time};
 use millpond_proto::SpecialFile;
+use serde::{Deserialize, Serialize};
 
 use crate::options::MountOptions;
 
@@ -86,11 +87,14 @@ impl AttrDefaults {
 }
 
 /// Attributes of one version of a regular file, without the fields that [`FileAttr`] derives.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CompactAttr {
     size: u64,
+    #[serde(with = "saved_time")]
     atime: SystemTime,
+    #[serde(with = "saved_time")]
     mtime: SystemTime,
+    #[serde(with = "saved_time")]
     ctime: SystemTime,
     nlink: u32,
     uid: u32,

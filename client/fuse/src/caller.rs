@@ -18,6 +18,7 @@ use crate::proc_status::{bits, field};
 thread_local! {
     static CALLER: Cell<u32> = const { Cell::new(0) };
     static CALLER_IS_ROOT: Cell<bool> = const { Cell::new(false) };
+    static REQUEST: Cell<RequestNumber> = const { Cell::new(RequestNumber(0)) };
 }
 
 /// Records the sender of a request as the caller that this thread serves: its thread ID and its
@@ -25,6 +26,36 @@ thread_local! {
 pub(crate) fn set_current(tid: u32, uid: Option<u32>) {
     CALLER.set(tid);
     CALLER_IS_ROOT.set(uid == Some(0));
+}
+
+/// The kernel's number of a request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequestNumber(pub(crate) u64);
+
+impl RequestNumber {
+    /// `FUSE_UNIQUE_RESEND` of the kernel (include/uapi/linux/fuse.h).
+    const RESENT: u64 = 1 << 63;
+
+    /// Reports whether an earlier process has received the request, and died before it answered. It
+    /// may have done all of the work, a part, or nothing.
+    pub(crate) const fn is_resent(self) -> bool {
+        self.0 & Self::RESENT != 0
+    }
+
+    /// Returns the number that the request had when it was first sent.
+    pub(crate) const fn original(self) -> u64 {
+        self.0 & !Self::RESENT
+    }
+}
+
+/// Records the number of the request that this thread serves.
+pub(crate) fn set_request(number: RequestNumber) {
+    REQUEST.set(number);
+}
+
+/// Returns the number of the request that this thread serves; 0 if it came through a queue.
+pub(crate) fn request() -> RequestNumber {
+    REQUEST.get()
 }
 
 /// Reports whether the caller that this thread serves is root.

@@ -73,15 +73,22 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    pub(crate) fn new(dir: PathBuf, options: MountOptions) -> Self {
+    /// Returns the directory of the mount at `dir`. Earlier processes of the mount have used up to
+    /// `used_numbers` inode numbers for snapshots.
+    pub(crate) fn new(dir: PathBuf, options: MountOptions, used_numbers: u64) -> Self {
         Self {
-            snapshots: Snapshots::default(),
+            snapshots: Snapshots::after(used_numbers),
             started: Instant::now(),
             dir,
             options,
             pipes: ControlPipes::default(),
             access_log: Arc::default(),
         }
+    }
+
+    /// Returns the number of threads of the session.
+    pub(crate) const fn threads(&self) -> usize {
+        self.options.threads
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io;
+use std::ops::Deref;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -14,18 +15,43 @@ use fuser::{
 };
 
 use crate::adapter::{Adapter, LockRequest, SetattrRequest, XattrMode};
+use crate::caller::RequestNumber;
 use crate::reply::Reply;
-use crate::{caller, session};
+use crate::takeover::KernelOffer;
+use crate::{caller, session, takeover};
 
 /// Implements [`Filesystem`] for one mount.
 #[derive(Debug)]
 pub(crate) struct DeviceRequests(pub(crate) Adapter);
 
 impl DeviceRequests {
-    /// Records the caller of `request` and returns the adapter.
-    fn enter(&self, request: &Request) -> &Adapter {
+    /// Records `request` and its caller, and returns the adapter.
+    fn enter(&self, request: &Request) -> Entered<'_> {
         caller::set_current(request.pid(), request.uid());
-        &self.0
+        caller::set_request(RequestNumber(request.unique().0));
+        let mount = &self.0.mount;
+        if mount.saved.is_some() && !mount.read_only {
+            takeover::make_buffer_resident(request);
+        }
+        Entered(&self.0)
+    }
+}
+
+/// The adapter, for one request. When this is dropped, the thread waits at the mount's gate if that
+/// is closed, and so takes no further request.
+struct Entered<'a>(&'a Adapter);
+
+impl Deref for Entered<'_> {
+    type Target = Adapter;
+
+    fn deref(&self) -> &Adapter {
+        self.0
+    }
+}
+
+impl Drop for Entered<'_> {
+    fn drop(&mut self) {
+        self.0.mount.gate.pass();
     }
 }
 
@@ -38,6 +64,7 @@ impl Filesystem for DeviceRequests {
         if mount.locks.is_some() {
             session::negotiate_locks(config)?;
         }
+        let _ = mount.kernel_offer.set(KernelOffer::new(config));
         mount.passthrough.negotiate(config);
         mount.metrics.set_passthrough(mount.passthrough.state());
         Ok(())
@@ -47,8 +74,8 @@ impl Filesystem for DeviceRequests {
         self.enter(req).lookup(parent, name, Reply::Device(reply));
     }
 
-    fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
-        self.0.forget(ino, nlookup);
+    fn forget(&self, req: &Request, ino: INodeNo, nlookup: u64) {
+        self.enter(req).forget(ino, nlookup);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
@@ -151,13 +178,13 @@ impl Filesystem for DeviceRequests {
 
     fn releasedir(
         &self,
-        _req: &Request,
+        req: &Request,
         _ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.0.releasedir(fh, Reply::Device(reply));
+        self.enter(req).releasedir(fh, Reply::Device(reply));
     }
 
     fn fsyncdir(
@@ -190,14 +217,15 @@ impl Filesystem for DeviceRequests {
 
     fn lseek(
         &self,
-        _req: &Request,
+        req: &Request,
         _ino: INodeNo,
         fh: FileHandle,
         offset: i64,
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.0.lseek(fh, offset, whence, Reply::Device(reply));
+        self.enter(req)
+            .lseek(fh, offset, whence, Reply::Device(reply));
     }
 
     fn getlk(

@@ -18,6 +18,7 @@ use millpond_client::{ClientError, DirEntry, FileSystem, ListingPage};
 use millpond_proto::FileId;
 
 use crate::attr::AttrDefaults;
+use crate::takeover::DirPosition;
 
 /// Number of entries that stay readable after the cursor has passed them, about 2 MiB. The cursor
 /// also holds one page as the store returned it.
@@ -84,6 +85,8 @@ pub(crate) struct DirCursor {
     broken: bool,
     /// Names of the entries 0, `ANCHOR_DISTANCE`, 2 × `ANCHOR_DISTANCE`, …
     anchors: Vec<Box<str>>,
+    /// The place at which an earlier process has left the listing.
+    inherited: Option<DirPosition>,
 }
 
 impl std::fmt::Debug for DirCursor {
@@ -110,7 +113,14 @@ impl DirCursor {
             at_end: false,
             broken: false,
             anchors: Vec::new(),
+            inherited: None,
         }
+    }
+
+    /// Continues the listing where an earlier process has left it.
+    pub(crate) fn inheriting(mut self, position: Option<DirPosition>) -> Self {
+        self.inherited = position;
+        self
     }
 
     /// Reports whether entry `number` can be returned without waiting, or is known not to exist.
@@ -139,6 +149,10 @@ impl DirCursor {
     /// # Errors
     /// The errors of [`FileSystem::pages`]; the next call lists again up to the same place.
     pub(crate) async fn seek(&mut self, number: usize) -> Result<(), ClientError> {
+        if let Some(position) = self.inherited.clone().filter(|it| it.covers(number)) {
+            self.seek_inherited(&position, number).await?;
+        }
+        self.inherited = None;
         if number < self.base || self.broken {
             self.seek_back(number).await?;
         }
@@ -163,6 +177,38 @@ impl DirCursor {
         self.window.clear();
         self.at_end = false;
         self.broken = false;
+    }
+
+    /// Gives the number `number` to the entry that follows those which an earlier process has
+    /// returned. Counting would skip entries if the program has removed some meanwhile.
+    async fn seek_inherited(
+        &mut self,
+        position: &DirPosition,
+        number: usize,
+    ) -> Result<(), ClientError> {
+        self.restart();
+        let mut search = position.search(number);
+        while let Some(page) = self.load_page().await? {
+            if page.iter().any(|entry| search.visit(&entry.name)) {
+                break;
+            }
+        }
+        let next = search.finish();
+        self.restart();
+        while let Some(next) = &next
+            && let Some(mut page) = self.load_page().await?
+        {
+            if let Some(found) = page.iter().position(|entry| *entry.name == **next) {
+                self.base = number;
+                self.append(page.split_off(found), number);
+                return Ok(());
+            }
+        }
+        // If the entry was removed between the two listings, counting is all that is left.
+        if next.is_none() {
+            (self.base, self.at_end) = (number, true);
+        }
+        Ok(())
     }
 
     /// Lists the directory again, up to the last anchor before entry `number`.

@@ -11,26 +11,28 @@ mod affected;
 mod forgotten;
 mod handle_group;
 mod hashing;
+mod map;
 mod names;
 mod opens;
 mod readers;
+mod saved;
 mod version_end;
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use fuser::{FileAttr, FileType, Generation};
-use millpond_client::Draft;
+use millpond_client::{Draft, RecordId};
 use millpond_proto::FileId;
 
 use crate::attr::CompactAttr;
 pub(crate) use affected::AffectedPath;
 pub(crate) use handle_group::HandleGroup;
-use hashing::InodeHashing;
+use map::InodeMap;
 use names::ExtraNames;
 pub(crate) use opens::{CacheAdvice, InodeOpens};
+pub(crate) use saved::{OpenInode, SharedInodes};
 pub(crate) use version_end::VersionEnd;
 
 /// The inode number of the mount's root.
@@ -60,7 +62,7 @@ pub(crate) struct InodeTable {
     /// Path of the mount's root in the namespace; "" for the root of the namespace.
     root: Box<str>,
     binding: InodeBinding,
-    inodes: HashMap<u64, Inode, InodeHashing>,
+    inodes: InodeMap,
     /// Attached inodes that do not have the number derived from their name: because it was taken
     /// (by a hash collision, or by a replaced file that is still open), or because they were
     /// renamed. Nearly always empty.
@@ -100,6 +102,10 @@ struct Inode {
     opens: Option<Box<InodeOpens>>,
     /// The end of the version that was last read to its end.
     end: Option<VersionEnd>,
+    /// The inode's place in the shared records.
+    record: Option<RecordId>,
+    /// True if it was changed since it was saved there.
+    is_unsaved: bool,
 }
 
 /// The result of a look-up in the table.
@@ -122,20 +128,9 @@ impl InodeTable {
     /// Like [`new`](Self::new), with another derivation of numbers; tests use one with many
     /// collisions.
     fn with_derivation(binding: InodeBinding, derive: DeriveIno) -> Self {
-        let root = Inode {
-            parent: ROOT,
-            name: "".into(),
-            lookups: 1,
-            children: 0,
-            kind: FileType::Directory,
-            detached: false,
-            generation: 0,
-            attr_version: None,
-            version_attr: None,
-            opens: None,
-            end: None,
-        };
-        let mut inodes = HashMap::default();
+        let mut inodes = InodeMap::default();
+        let mut root = Inode::new(ROOT, "", FileType::Directory, 0);
+        root.lookups = 1;
         inodes.insert(ROOT, root);
         Self {
             root: Box::from(""),
@@ -510,6 +505,14 @@ impl InodeTable {
         }
     }
 
+    /// Remembers the `end` of the version that `ino` has begun to switch to, for a process that has
+    /// to finish the switch.
+    pub(crate) fn expect_end(&mut self, ino: u64, end: VersionEnd) {
+        if let Some(opens) = self.inodes.get_mut(&ino).and_then(|it| it.opens.as_mut()) {
+            opens.next_end = Some(end);
+        }
+    }
+
     /// Shows the version that `ino` has had since [`begin_switch`](Self::begin_switch) or
     /// [`begin_rebind`](Self::begin_rebind).
     pub(crate) fn finish_switch(&mut self, ino: u64) {
@@ -599,19 +602,8 @@ impl InodeTable {
     fn insert(&mut self, parent: u64, name: &str, kind: FileType, free: FreeIno) -> u64 {
         let known = self.forgotten.remove(free.ino);
         let known = known.filter(|it| it.parent == parent && *it.name == *name);
-        let inode = Inode {
-            parent,
-            name: name.into(),
-            lookups: 0,
-            children: 0,
-            kind,
-            detached: false,
-            generation: known.map_or(self.freed_names, |it| it.generation),
-            attr_version: None,
-            version_attr: None,
-            opens: None,
-            end: None,
-        };
+        let generation = known.map_or(self.freed_names, |it| it.generation);
+        let inode = Inode::new(parent, name, kind, generation);
         self.inodes.insert(free.ino, inode);
         if free.attempt > 0 {
             self.displaced.insert((parent, name.into()), free.ino);
@@ -626,13 +618,9 @@ impl InodeTable {
     fn remove_unused(&mut self, ino: u64) {
         let mut at = ino;
         while at != ROOT {
-            let Entry::Occupied(entry) = self.inodes.entry(at) else {
+            let Some(inode) = self.inodes.remove_unused(at) else {
                 return;
             };
-            if entry.get().lookups > 0 || entry.get().children > 0 {
-                return;
-            }
-            let inode = entry.remove();
             let (parent, mut name) = (inode.parent, inode.name);
             if !inode.detached {
                 if !self.displaced.is_empty() {
@@ -662,6 +650,25 @@ impl InodeTable {
 }
 
 impl Inode {
+    /// Returns an attached inode without look-ups.
+    fn new(parent: u64, name: &str, kind: FileType, generation: u32) -> Self {
+        Self {
+            parent,
+            name: name.into(),
+            lookups: 0,
+            children: 0,
+            kind,
+            detached: false,
+            generation,
+            attr_version: None,
+            version_attr: None,
+            opens: None,
+            end: None,
+            record: None,
+            is_unsaved: false,
+        }
+    }
+
     /// Returns the version that is open or bound.
     fn pinned_version(&self) -> Option<FileId> {
         let open = self.opens.as_ref().and_then(|opens| opens.open_version());

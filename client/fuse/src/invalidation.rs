@@ -66,11 +66,31 @@ fn apply_change(mount: &MountState, change: &PathChange) {
     // The table is unlocked before the kernel is called. The kernel waits for look-ups in flight,
     // and these need the table.
     let affected = mount.inodes.lock().affected_by(change);
-    for affected in affected {
-        if let Err(error) = invalidate_path(notifier, &affected) {
-            tracing::debug!(%error, path = change.path, "the kernel did not drop a changed path from its cache");
-        }
+    if affected.is_empty() {
+        return;
     }
+    let sent = notifier.send(|notifier| {
+        let mut sent = Ok(());
+        for path in &affected {
+            // All are tried, whichever fails.
+            sent = invalidate_path(notifier, path).and(sent);
+        }
+        sent
+    });
+    if let Err(error) = sent {
+        tracing::debug!(%error, path = change.path, "the kernel did not drop a changed path from its cache");
+    }
+}
+
+/// Has the kernel drop all names and attributes: after a takeover, because changes that were
+/// announced while no process served the mount have not reached it.
+pub(crate) fn drop_all_names(mount: &Arc<MountState>) {
+    let task = Arc::clone(mount);
+    let everything = PathChange {
+        path: "/".to_owned(),
+        recursive: true,
+    };
+    mount.spawn_blocking(move || apply_change(&task, &everything));
 }
 
 /// Invalidates what the kernel has cached for one path.
@@ -119,7 +139,7 @@ pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) {
     // The kernel needs the lock of the directory, which look-ups in flight hold.
     let notify = move || {
         if let Some(notifier) = task.notifier.get()
-            && let Err(error) = notifier.inval_entry(INodeNo(parent), &name)
+            && let Err(error) = notifier.send(|to| to.inval_entry(INodeNo(parent), &name))
         {
             tracing::debug!(%error, ?name, "the kernel did not drop a name");
         }
@@ -133,7 +153,7 @@ pub(crate) fn drop_pages(mount: &Arc<MountState>, ino: u64) -> JoinHandle<()> {
     // The kernel needs the locks of the pages, which reads in flight hold.
     let notify = move || {
         if let Some(notifier) = task.notifier.get()
-            && let Err(error) = notifier.inval_inode(INodeNo(ino), 0, 0)
+            && let Err(error) = notifier.send(|to| to.inval_inode(INodeNo(ino), 0, 0))
         {
             tracing::debug!(%error, "the kernel did not drop pages");
         }
@@ -147,7 +167,7 @@ pub(crate) fn drop_attributes(mount: &MountState, ino: u64) {
     // Offset -1 stands for "attributes only". Unlike an invalidation of pages this takes no page
     // lock, so it cannot deadlock with a reader that waits for this thread.
     if let Some(notifier) = mount.notifier.get()
-        && let Err(error) = notifier.inval_inode(INodeNo(ino), -1, 0)
+        && let Err(error) = notifier.for_attributes().inval_inode(INodeNo(ino), -1, 0)
     {
         tracing::debug!(%error, "the kernel did not drop attributes");
     }
@@ -168,7 +188,7 @@ pub(crate) fn drop_expiring_listings(mount: &Arc<MountState>) {
             return;
         };
         for ino in dirs {
-            if let Err(error) = notifier.inval_inode(INodeNo(ino), 0, 0) {
+            if let Err(error) = notifier.send(|to| to.inval_inode(INodeNo(ino), 0, 0)) {
                 tracing::debug!(%error, "the kernel did not drop a listing");
             }
         }

@@ -7,7 +7,8 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`mounted`] | [`MountedFs`]: one live mount, from its checks to its unmount |
+//! | [`mounted`], `mount_error` | [`MountedFs`]: one live mount, from its checks to its unmount; [`MountError`] |
+//! | [`takeover`] | continues a mount in another process |
 //! | [`options`], `mount_flags` | [`MountOptions`]; [`MountFlags`], which the kernel enforces |
 //! | [`preflight`] | checks before a mount; each error says what to do |
 //! | [`session`] | what every mount requests from the kernel |
@@ -26,8 +27,9 @@
 //! | `passthrough` | files that the kernel reads from the cache directory itself |
 //! | `dir_cursor`, `in_memory_dir` | open directories: streamed from the store, or listed in memory |
 //! | `kernel_listings` | which directory listings the kernel may cache |
-//! | `invalidation` | tells the kernel to drop what it has cached |
 //! | `quota` | a limit on the sum of the sizes of all files |
+//! | `invalidation`, `notifier` | tells the kernel to drop what it has cached |
+//! | `descriptors` | threads with file descriptors of their own |
 //! | `locks` | cluster-wide locks |
 //! | `caller`, `proc_status` | the calling thread, as `/proc` shows it; fields of `/proc/PID/status` |
 //! | [`control`] | the virtual directory `.millpond`: statistics, settings, hints |
@@ -49,6 +51,7 @@ mod attr;
 mod caller;
 pub mod control;
 pub mod dead;
+mod descriptors;
 mod device_requests;
 mod dir_cursor;
 pub mod errno;
@@ -64,10 +67,12 @@ mod latency;
 mod link_targets;
 mod locks;
 pub mod metrics;
+mod mount_error;
 mod mount_flags;
 mod mount_state;
 pub mod mounted;
 pub mod mountinfo;
+mod notifier;
 pub mod options;
 mod own_mount;
 mod passthrough;
@@ -77,6 +82,7 @@ mod queues;
 mod quota;
 mod reply;
 pub mod session;
+pub mod takeover;
 pub mod unmount;
 mod writer_processes;
 

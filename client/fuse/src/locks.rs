@@ -2,8 +2,10 @@
 //! are closed.
 
 use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
 
-use millpond_client::ClusterLocks;
+use millpond_client::{ClusterLocks, Record, RecordKind, SharedRecords};
 use millpond_proto::{LockFamily, LockKind, LockRange};
 use parking_lot::Mutex;
 
@@ -16,7 +18,17 @@ pub(crate) struct FileLocks {
     /// The client's connection to the coordinators' lock service.
     pub(crate) cluster: ClusterLocks,
     holders: Mutex<HashMap<u64, Vec<LockHolder>>>,
+    records: Option<Arc<SharedRecords>>,
+    /// The records of holders that have got a lock, by inode and owner. They tell the next process
+    /// whose locks were lost with this one.
+    saved: Mutex<HashMap<(u64, u64), Record>>,
 }
+
+/// A holder in the shared records: inode, owner, file handle and path.
+type SavedHolder = (u64, u64, u64, String);
+
+/// Stands for the lease of an earlier process, which ended with it.
+const EARLIER_LEASE: u64 = u64::MAX;
 
 /// The families in which a holder takes its locks. Both, if it could not be seen whether the
 /// program called `flock` or `fcntl`: its lock then excludes locks of either kind, on all mounts.
@@ -47,11 +59,45 @@ pub(crate) struct LockHolder {
 
 impl FileLocks {
     /// Starts without any holder.
-    pub(crate) fn new(cluster: ClusterLocks) -> Self {
+    pub(crate) fn new(cluster: ClusterLocks, records: Option<Arc<SharedRecords>>) -> Self {
         Self {
             cluster,
             holders: Mutex::default(),
+            records,
+            saved: Mutex::default(),
         }
+    }
+
+    /// Adds the holders of an earlier process, whose locks are lost.
+    ///
+    /// # Errors
+    /// If their records cannot be read.
+    pub(crate) fn restore(&self, records: &Arc<SharedRecords>) -> io::Result<()> {
+        for (id, (ino, owner, fh, path)) in records.read_all::<SavedHolder>(RecordKind::Lock)? {
+            tracing::error!(
+                path,
+                "a lock was lost with the mount's process; locks and writes fail with EIO until the file is opened again"
+            );
+            let holder = LockHolder {
+                path,
+                families: &[],
+                whole_file: None,
+                owner,
+                fh,
+                lease: EARLIER_LEASE,
+            };
+            self.add_holder(ino, holder);
+            self.saved.lock().insert((ino, owner), records.adopt(id));
+        }
+        Ok(())
+    }
+
+    /// Returns the path of a file on which a lock is held, if there is one.
+    pub(crate) fn any_held(&self) -> Option<String> {
+        let files = self.holders.lock();
+        let mut holders = files.values().flatten();
+        let held = holders.find(|holder| holder.lease > 0 && !self.lease_ended(holder));
+        held.map(|holder| holder.path.clone())
     }
 
     /// Returns the record of `owner` for the file `ino`.
@@ -83,9 +129,16 @@ impl FileLocks {
     pub(crate) fn update_holder(&self, ino: u64, owner: u64, change: impl Fn(&mut LockHolder)) {
         let mut files = self.holders.lock();
         let holders = files.get_mut(&ino).into_iter().flatten();
-        holders
-            .filter(|holder| holder.owner == owner)
-            .for_each(change);
+        for holder in holders.filter(|holder| holder.owner == owner) {
+            change(holder);
+            if let Some(records) = self.records.as_ref().filter(|_| holder.lease > 0) {
+                let mut saved = self.saved.lock();
+                let record = saved
+                    .entry((ino, owner))
+                    .or_insert_with(|| records.empty_record());
+                record.save(RecordKind::Lock, &(ino, owner, holder.fh, &holder.path));
+            }
+        }
     }
 
     /// Reports whether a lock that was taken through the handle `fh` is lost because its lease has
@@ -98,7 +151,7 @@ impl FileLocks {
 
     /// Reports whether the lease of the holder's locks has ended.
     pub(crate) fn lease_ended(&self, holder: &LockHolder) -> bool {
-        holder.lease > 0 && self.cluster.is_over(holder.lease)
+        holder.lease == EARLIER_LEASE || (holder.lease > 0 && self.cluster.is_over(holder.lease))
     }
 
     /// Removes the holders of the file `ino` for which `goes` returns true, and returns them.
@@ -111,7 +164,10 @@ impl FileLocks {
         let Some(holders) = files.get_mut(&ino) else {
             return Vec::new();
         };
-        let gone = holders.extract_if(.., |holder| goes(holder)).collect();
+        let gone: Vec<LockHolder> = holders.extract_if(.., |holder| goes(holder)).collect();
+        for holder in &gone {
+            self.saved.lock().remove(&(ino, holder.owner));
+        }
         if holders.is_empty() {
             files.remove(&ino);
         }

@@ -6,7 +6,7 @@ use fuser::MountOption;
 use nix::mount::MsFlags;
 
 use crate::options::MountOptions;
-use crate::unmount::{UnmountError, find, is_ours, not_ours};
+use crate::unmount::{UnmountError, find_ours};
 
 /// Flags of a mount, as in mount(8). `nosuid` and `nodev` are always set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -61,11 +61,7 @@ impl MountFlags {
 /// # Errors
 /// See [`UnmountError`].
 pub fn remount(dir: &Path, read_only: bool, flags: MountFlags) -> Result<(), UnmountError> {
-    let (dir, entry) = find(dir)?;
-    if !is_ours(&entry) {
-        return Err(not_ours(dir, entry));
-    }
-    remount_with(&dir, flags.bits(read_only))
+    remount_with(&find_ours(dir)?.0, flags.bits(read_only))
 }
 
 /// Sets the flags that cannot be set when the mount is made.

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
-use fuser::{Errno, INodeNo, Notifier};
+use fuser::{Errno, FileHandle as KernelHandle, INodeNo};
 use millpond_client::{ClientError, Directory, Draft, FileHandle, FileSystem, Writer};
 use millpond_proto::error::error_chain;
 use millpond_proto::{ErrorKind, Refusal};
@@ -25,14 +25,16 @@ use crate::failed_reads::FailedReads;
 use crate::handle_cache::HandleCache;
 use crate::handles::Handles;
 use crate::in_memory_dir::InMemoryDir;
-use crate::inode::{HandleGroup, InodeBinding, InodeTable, VersionEnd};
+use crate::inode::{HandleGroup, InodeBinding, InodeTable, SharedInodes, VersionEnd};
 use crate::kernel_listings::KernelListings;
 use crate::link_targets::LinkTargets;
 use crate::locks::FileLocks;
 use crate::metrics::FuseMetrics;
+use crate::notifier::KernelNotifier;
 use crate::options::MountOptions;
 use crate::passthrough::PassthroughFiles;
 use crate::quota::Quota;
+use crate::takeover::{HandleRecord, KernelOffer, SavedState, SessionGate};
 use crate::writer_processes::{ProcessIds, WriterProcesses};
 
 /// The state that all requests of one mount share.
@@ -51,7 +53,7 @@ pub(crate) struct MountState {
     /// refuses them itself.
     pub(crate) has_xattr: bool,
     /// The inodes that the kernel knows.
-    pub(crate) inodes: Mutex<InodeTable>,
+    pub(crate) inodes: SharedInodes,
     /// Open files.
     pub(crate) files: Handles<FuseFile>,
     /// Processes of the threads that open, write and close files.
@@ -80,11 +82,19 @@ pub(crate) struct MountState {
     pub(crate) metrics: Arc<FuseMetrics>,
     /// Sends invalidations to the kernel. Set right after the session is made, before its first
     /// request.
-    pub(crate) notifier: OnceLock<Notifier>,
+    pub(crate) notifier: OnceLock<KernelNotifier>,
+    /// The state for the next process. `None` if the mount ends with this one.
+    pub(crate) saved: Option<SavedState>,
+    /// The version and the capabilities that the kernel has offered.
+    pub(crate) kernel_offer: OnceLock<KernelOffer>,
+    /// Stops the threads of the session between two requests.
+    pub(crate) gate: SessionGate,
     /// True if the kernel passes requests through io_uring.
     pub(crate) has_queues: AtomicBool,
     /// Requests and other work in flight; an unmount waits for them.
     pub(crate) tasks: TaskTracker,
+    /// Tasks that belong to no request. A handover does not wait for them.
+    pub(crate) services: TaskTracker,
     /// Cancelled when this process begins to unmount.
     pub(crate) ending: CancellationToken,
     /// Held by the thread of the session that writes to the staging directory. `None` if the session
@@ -114,6 +124,8 @@ pub(crate) struct FuseFile {
     /// Set if the open has the kernel drop its cached pages, until the first request through this
     /// handle. That request proves that the kernel has handled the answer to the open.
     pub(crate) pages_unconfirmed: AtomicBool,
+    /// The handle in the shared records. Dropped last, so that no writer is ever saved without it.
+    pub(crate) record: HandleRecord,
 }
 
 impl FuseFile {
@@ -137,7 +149,21 @@ pub(crate) enum FuseDir {
 
 impl MountState {
     /// Makes the state of a mount at `dir`. Requests will run on `runtime`.
-    pub(crate) fn new(fs: FileSystem, runtime: Handle, dir: &Path, options: &MountOptions) -> Self {
+    pub(crate) fn new(
+        fs: FileSystem,
+        runtime: Handle,
+        dir: &Path,
+        options: &MountOptions,
+        saved: Option<SavedState>,
+    ) -> Self {
+        let records = saved.as_ref().map(|saved| &saved.records);
+        if let Some(records) = records {
+            fs.save_drafts_in(records);
+        }
+        let used_numbers = saved.as_ref().map_or(0, SavedState::used_numbers);
+        let started = saved
+            .as_ref()
+            .map_or_else(SystemTime::now, |saved| saved.started);
         let metrics = options.metrics.as_ref().map_or_else(
             || Arc::new(FuseMetrics::new(&mut Default::default())),
             Arc::clone,
@@ -147,8 +173,12 @@ impl MountState {
         } else {
             InodeBinding::Name
         };
-        let wants_passthrough = options.passthrough && !options.kernel_opens && fs.has_disk();
-        let locks = options.locks.clone().map(FileLocks::new);
+        // Files of an earlier process may be passed through, also if this one has no cache directory.
+        let may_have_files = fs.has_disk() || used_numbers > 0;
+        let wants_passthrough = options.passthrough && !options.kernel_opens && may_have_files;
+        let locks = options.locks.clone();
+        let locks = locks.map(|cluster| FileLocks::new(cluster, records.cloned()));
+        let inodes = InodeTable::new(binding).with_root(&options.subtree);
         let open_attr_ttl = match &locks {
             Some(_) => Duration::ZERO,
             None => fs.metadata_ttl().min(MAX_KERNEL_TTL),
@@ -160,24 +190,28 @@ impl MountState {
             locks,
             unnamed_lock_id: std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0),
             fs,
-            attr_defaults: AttrDefaults::new(options, SystemTime::now()),
+            attr_defaults: AttrDefaults::new(options, started),
             kernel_opens: options.kernel_opens,
             read_only: options.read_only,
             has_xattr: options.xattr,
-            inodes: Mutex::new(InodeTable::new(binding).with_root(&options.subtree)),
-            files: Handles::new(),
+            inodes: SharedInodes::new(inodes, records.cloned()),
+            files: Handles::new(used_numbers + 1),
             process_ids: ProcessIds::default(),
             handle_cache: HandleCache::new(),
             link_targets: LinkTargets::default(),
             failed_reads,
-            dirs: Handles::new(),
+            dirs: Handles::new(used_numbers + 1),
             kernel_listings: KernelListings::new(),
-            control: Control::new(dir.to_owned(), options.clone()),
+            control: Control::new(dir.to_owned(), options.clone(), used_numbers),
             passthrough: PassthroughFiles::new(wants_passthrough),
             metrics,
             notifier: OnceLock::new(),
+            saved,
+            kernel_offer: OnceLock::new(),
+            gate: SessionGate::default(),
             has_queues: AtomicBool::new(false),
             tasks: TaskTracker::new(),
+            services: TaskTracker::new(),
             ending: CancellationToken::new(),
             disk_turn: (options.threads > 1).then(Mutex::default),
             last_killed: AtomicU32::new(0),
@@ -249,6 +283,11 @@ impl MountState {
         self.tasks.spawn_on(work, &self.runtime)
     }
 
+    /// Spawns `service`, which belongs to no request and ends with the mount at the latest.
+    pub(crate) fn spawn_service(&self, service: impl Future<Output = ()> + Send + 'static) {
+        self.services.spawn_on(service, &self.runtime);
+    }
+
     /// Runs `work`, which may block, on a thread for blocking work.
     pub(crate) fn spawn_blocking(
         &self,
@@ -284,6 +323,23 @@ impl MountState {
             self.failed_reads.note(ino, range, errno, tid, now);
         }
         errno
+    }
+
+    /// Returns the open file `fh`. Fails with EIO if an earlier process had opened it and this one
+    /// could not continue it.
+    pub(crate) fn file(&self, fh: KernelHandle) -> Result<Arc<FuseFile>, Errno> {
+        self.files
+            .get(fh.0)
+            .ok_or_else(|| match self.files.is_inherited(fh.0) {
+                true => Errno::EIO,
+                false => Errno::EBADF,
+            })
+    }
+
+    /// Reports whether an earlier process had opened the file `fh`, and this one could not continue
+    /// it.
+    pub(crate) fn is_lost(&self, fh: KernelHandle) -> bool {
+        self.files.is_inherited(fh.0) && self.files.get(fh.0).is_none()
     }
 
     /// Returns the path of `ino` in the namespace, or ESTALE if the inode is unknown.

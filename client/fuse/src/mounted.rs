@@ -1,7 +1,7 @@
 //! One live mount.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,6 @@ use std::time::Duration;
 use fuser::Session;
 use futures::future::BoxFuture;
 use millpond_client::FileSystem;
-use millpond_proto::ErrorKind;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -19,11 +18,15 @@ use crate::adapter::Adapter;
 use crate::device_requests::DeviceRequests;
 use crate::in_memory_dir::EXPIRY_MARGIN;
 use crate::metrics::FuseOp;
+pub use crate::mount_error::MountError;
+use crate::mount_error::mount_error;
 use crate::mount_state::MountState;
+use crate::notifier::KernelNotifier;
 use crate::options::MountOptions;
 use crate::own_mount::OwnMount;
 use crate::passthrough::Passthrough;
 use crate::queues::{self, Queues};
+use crate::takeover::{KeptMount, SavedState};
 use crate::unmount::UnmountError;
 use crate::{control, invalidation, mount_flags, preflight, session};
 
@@ -32,7 +35,9 @@ use crate::{control, invalidation, mount_flags, preflight, session};
 #[derive(Debug)]
 pub struct MountedFs {
     dir: PathBuf,
-    mount: Arc<MountState>,
+    pub(crate) mount: Arc<MountState>,
+    /// The connection for the supervisor. `None` if the mount ends with this process.
+    kept: Option<Arc<OwnedFd>>,
     /// The mount in the kernel. `None` once it is unmounted.
     own: Option<OwnMount>,
     /// The thread that runs the FUSE session.
@@ -76,137 +81,6 @@ pub enum Unmounted {
     Before,
 }
 
-/// A mount that failed. The message says what to do.
-#[derive(Debug, thiserror::Error)]
-pub enum MountError {
-    /// This kernel or container has no FUSE.
-    #[error(
-        "cannot open /dev/fuse, so nothing can be mounted: load the module (`modprobe fuse`), or \
-         start the container with `--device /dev/fuse --cap-add SYS_ADMIN`"
-    )]
-    NoDevice {
-        /// The kernel's answer.
-        source: io::Error,
-    },
-    /// This user may not use FUSE.
-    #[error(
-        "no right to open /dev/fuse: run as root, or let the user read and write it (mode 0666 is \
-         usual); in a container add `--device /dev/fuse --cap-add SYS_ADMIN`"
-    )]
-    DeviceDenied {
-        /// The kernel's answer.
-        source: io::Error,
-    },
-    /// This process may not mount anywhere.
-    #[error(
-        "no right to mount: this process has neither CAP_SYS_ADMIN (run as root; in a container \
-         with `--cap-add SYS_ADMIN`) nor fusermount3 (package fuse3) to do it"
-    )]
-    NoRight,
-    /// This user may not mount at this directory.
-    #[error(
-        "no right to mount at {}: run as root (in a container with `--cap-add SYS_ADMIN`), or \
-         install fusermount3 (package fuse3)",
-        dir.display()
-    )]
-    MountDenied {
-        /// The mount point.
-        dir: PathBuf,
-        /// The answer of the kernel or of `fusermount3`.
-        source: io::Error,
-    },
-    /// The mount point does not exist.
-    #[error(
-        "mount point {} does not exist; create it with `mkdir -p {}`",
-        dir.display(),
-        dir.display()
-    )]
-    Missing {
-        /// The mount point.
-        dir: PathBuf,
-    },
-    /// The mount point is a file.
-    #[error("mount point {} is not a directory; use an empty directory", dir.display())]
-    NotADirectory {
-        /// The mount point.
-        dir: PathBuf,
-    },
-    /// The mount would hide files.
-    #[error("mount point {} is not empty; use an empty directory", dir.display())]
-    NotEmpty {
-        /// The mount point.
-        dir: PathBuf,
-    },
-    /// Something is mounted there.
-    #[error(
-        "{} is a mount point already: {source_name} (type {fs_type}) is mounted there; use another \
-         directory, or unmount it first (`millpond umount {}` if it is one of ours)",
-        dir.display(),
-        dir.display()
-    )]
-    AlreadyMounted {
-        /// The mount point.
-        dir: PathBuf,
-        /// Source of the existing mount.
-        source_name: String,
-        /// Its file system type.
-        fs_type: String,
-    },
-    /// A mount is there whose process has ended.
-    #[error(
-        "{} holds a mount whose process has ended (\"transport endpoint is not connected\"); remove \
-         it with `umount --lazy {}`",
-        dir.display(),
-        dir.display()
-    )]
-    Dead {
-        /// The mount point.
-        dir: PathBuf,
-    },
-    /// The mount point cannot be examined.
-    #[error("cannot examine mount point {}", dir.display())]
-    Unreadable {
-        /// The mount point.
-        dir: PathBuf,
-        /// The kernel's answer.
-        source: io::Error,
-    },
-    /// The kernel or `fusermount3` refused for another reason.
-    #[error("cannot mount at {}", dir.display())]
-    Failed {
-        /// The mount point.
-        dir: PathBuf,
-        /// The answer of the kernel or of `fusermount3`.
-        source: io::Error,
-    },
-    /// An option has an invalid value.
-    #[error("invalid {setting}: {why}")]
-    Setting {
-        /// The option.
-        setting: &'static str,
-        /// The reason.
-        why: &'static str,
-    },
-}
-
-impl MountError {
-    /// Returns the kind of the error, which tells the caller what to do.
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::NoDevice { .. } => ErrorKind::Unsupported,
-            Self::DeviceDenied { .. } | Self::NoRight | Self::MountDenied { .. } => {
-                ErrorKind::Denied
-            }
-            Self::Missing { .. } => ErrorKind::NotFound,
-            Self::NotADirectory { .. } | Self::NotEmpty { .. } | Self::Setting { .. } => {
-                ErrorKind::Invalid
-            }
-            Self::AlreadyMounted { .. } | Self::Dead { .. } => ErrorKind::Busy,
-            Self::Unreadable { .. } | Self::Failed { .. } => ErrorKind::Internal,
-        }
-    }
-}
-
 impl MountedFs {
     /// Mounts `fs` at `dir`, which must be an empty directory. Requests that have to wait run as
     /// tasks on `runtime`. Blocks for some milliseconds.
@@ -223,7 +97,18 @@ impl MountedFs {
         validate(options)?;
         let dir = preflight::check_mount_point(dir)?;
         preflight::check_device()?;
-        let mount = Arc::new(MountState::new(fs, runtime, &dir, options));
+        let failed = |source| MountError::Failed {
+            dir: dir.clone(),
+            source,
+        };
+        // The kernel's queues belong to this process, and no other could serve them.
+        let options = &MountOptions {
+            survives_process: options.survives_process && !queues::are_wanted(options),
+            ..options.clone()
+        };
+        let saved = options.survives_process.then(SavedState::create);
+        let saved = saved.transpose().map_err(failed)?;
+        let mount = Arc::new(MountState::new(fs, runtime, &dir, options, saved));
         let adapter = Adapter::new(Arc::clone(&mount));
         let with_queues = queues::mount(&adapter, &dir, options);
         let has_queues = with_queues.is_some();
@@ -235,21 +120,26 @@ impl MountedFs {
                     .map_err(|source| mount_error(&dir, source))?
             }
         };
-        // No request arrives before the session runs, so every request finds the notifier.
-        let _ = mount.notifier.set(session.notifier());
-        let failed = |source| MountError::Failed {
-            dir: dir.clone(),
-            source,
-        };
         let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
         let connection = Arc::new(connection);
         mount.passthrough.set_connection(&connection);
         let own = OwnMount::new(&dir, &session).map_err(failed)?;
+        let kept = match (&mount.saved, &own) {
+            (Some(saved), Some(own)) => {
+                let kept = saved.save_mount(&mount, &dir, own.device(), options, &connection);
+                Some(Arc::new(kept.map_err(failed)?))
+            }
+            _ => None,
+        };
+        // No request arrives before the session runs, so every request finds the notifier.
+        let _ = mount
+            .notifier
+            .set(KernelNotifier::new(&session, kept.clone()));
         let queues = match has_queues
             .then(|| Queues::start(&adapter, &connection))
             .transpose()
         {
-            Ok(queues) => queues,
+            Ok(queues) => queues.flatten(),
             Err(error) => {
                 // Closed first, so that nothing waits for an answer.
                 drop((session, connection));
@@ -257,34 +147,11 @@ impl MountedFs {
                 return Err(failed(error));
             }
         };
-        let (ending, ended) = watch::channel(false);
-        let thread = std::thread::Builder::new()
-            .name("fuse-session".to_owned())
-            .spawn(move || {
-                if let Err(error) = session.run() {
-                    tracing::warn!(%error, "the FUSE session ended with an error");
-                }
-                drop(queues);
-                let _ = ending.send(true);
-            })
-            .map_err(failed)?;
-        mount.spawn(sweep_periodically(Arc::clone(&mount), ended.clone()));
-        let following = invalidation::follow_changes(Arc::clone(&mount), ended.clone());
-        mount.spawn(following);
-        if mount.locks.is_some() {
-            mount.spawn(watch_lost_locks(Arc::clone(&mount), ended.clone()));
+        let session = SessionThread::spawn(session, queues).map_err(failed)?;
+        let mounted = Self::start_services(dir.clone(), mount, session, own, kept);
+        if let Some(own) = &mounted.own {
+            session::raise_read_ahead(own.device(), options);
         }
-        if let Some(device) = own.as_ref().map(OwnMount::device) {
-            mount.spawn(control::serve(Arc::clone(&mount), device));
-            session::raise_read_ahead(device, options);
-        }
-        let mounted = Self {
-            dir,
-            mount,
-            own,
-            session: Some(thread),
-            ended,
-        };
         let dir = mounted.dir();
         mount_flags::set_remaining_flags(dir, options).map_err(|error| MountError::Failed {
             dir: dir.to_owned(),
@@ -292,6 +159,54 @@ impl MountedFs {
         })?;
         tracing::info!(mount = %dir.display(), source = options.source(), "mounted");
         Ok(mounted)
+    }
+
+    /// Starts the tasks of a mount whose `session` runs.
+    pub(crate) fn start_services(
+        dir: PathBuf,
+        mount: Arc<MountState>,
+        session: SessionThread,
+        own: Option<OwnMount>,
+        kept: Option<Arc<OwnedFd>>,
+    ) -> Self {
+        let SessionThread { thread, ended } = session;
+        mount.spawn_service(sweep_periodically(Arc::clone(&mount), ended.clone()));
+        let following = invalidation::follow_changes(Arc::clone(&mount), ended.clone());
+        mount.spawn_service(following);
+        if mount.locks.is_some() {
+            mount.spawn_service(watch_lost_locks(Arc::clone(&mount), ended.clone()));
+        }
+        if let Some(device) = own.as_ref().map(OwnMount::device) {
+            mount.spawn_service(control::serve(Arc::clone(&mount), device));
+        }
+        Self {
+            dir,
+            mount,
+            kept,
+            own,
+            session: Some(thread),
+            ended,
+        }
+    }
+
+    /// Returns the descriptors that a supervisor has to keep for the next process. `None` if the
+    /// mount ends with this one.
+    ///
+    /// # Errors
+    /// If this process has too many open files.
+    pub fn to_keep(&self) -> io::Result<Option<KeptMount>> {
+        let (Some(connection), Some(saved)) = (&self.kept, &self.mount.saved) else {
+            return Ok(None);
+        };
+        Ok(Some(KeptMount {
+            connection: connection.try_clone()?,
+            records: saved.records.memory()?,
+        }))
+    }
+
+    /// Returns the major and minor device number of the mount; `None` if it is unmounted.
+    pub fn device(&self) -> Option<(u32, u32)> {
+        self.own.as_ref().map(OwnMount::device)
     }
 
     /// Returns the mount point: an absolute path without symbolic links.
@@ -346,7 +261,9 @@ impl MountedFs {
             let ended = tokio::time::timeout(drain, self.ended()).await.is_ok();
             // A tracker that is not closed never counts as finished, even without tasks.
             self.mount.tasks.close();
-            let _ = tokio::time::timeout(LAZY_END_TIMEOUT, self.mount.tasks.wait()).await;
+            self.mount.services.close();
+            let tasks = futures::future::join(self.mount.tasks.wait(), self.mount.services.wait());
+            let _ = tokio::time::timeout(LAZY_END_TIMEOUT, tasks).await;
             if let Some(locks) = &self.mount.locks {
                 let _ = tokio::time::timeout(END_TIMEOUT, locks.cluster.close()).await;
             }
@@ -395,6 +312,34 @@ impl Drop for MountedFs {
     }
 }
 
+/// The thread that runs a FUSE session.
+#[derive(Debug)]
+pub(crate) struct SessionThread {
+    thread: JoinHandle<()>,
+    /// True once the session has ended.
+    ended: watch::Receiver<bool>,
+}
+
+impl SessionThread {
+    /// Runs `session`, and ends `queues` with it.
+    pub(crate) fn spawn(
+        session: Session<DeviceRequests>,
+        queues: Option<Queues>,
+    ) -> io::Result<Self> {
+        let (ending, ended) = watch::channel(false);
+        let thread = std::thread::Builder::new()
+            .name("fuse-session".to_owned())
+            .spawn(move || {
+                if let Err(error) = session.run() {
+                    tracing::warn!(%error, "the FUSE session ended with an error");
+                }
+                drop(queues);
+                let _ = ending.send(true);
+            })?;
+        Ok(Self { thread, ended })
+    }
+}
+
 /// Every [`SWEEP_INTERVAL`], drops client handles that nobody reads and cached listings that
 /// expire, until the mount has ended.
 async fn sweep_periodically(mount: Arc<MountState>, mut ended: watch::Receiver<bool>) {
@@ -421,7 +366,7 @@ async fn watch_lost_locks(mount: Arc<MountState>, mut ended: watch::Receiver<boo
 }
 
 /// Rejects options with invalid values, and those that exclude each other.
-fn validate(options: &MountOptions) -> Result<(), MountError> {
+pub(crate) fn validate(options: &MountOptions) -> Result<(), MountError> {
     if options.locks.is_some() && (options.kernel_opens || options.passthrough) {
         return Err(MountError::Setting {
             setting: "locks",
@@ -453,19 +398,6 @@ fn validate(options: &MountOptions) -> Result<(), MountError> {
         }
     }
     Ok(())
-}
-
-/// Returns the error for a failed mount.
-fn mount_error(dir: &Path, source: io::Error) -> MountError {
-    let dir = dir.to_owned();
-    // fuser falls back from `mount(2)` to `fusermount3` when the kernel answers EPERM, and fails
-    // with `NotFound` if that is not installed.
-    match source.kind() {
-        io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
-            MountError::MountDenied { dir, source }
-        }
-        _ => MountError::Failed { dir, source },
-    }
 }
 
 /// Interval of [`sweep_periodically`]. A client handle without reads is dropped after one to two

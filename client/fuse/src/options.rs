@@ -61,6 +61,12 @@ pub struct MountOptions {
     /// that answers, and the [`threads`](Self::threads) have little to do. Ignored with
     /// [`locks`](Self::locks). Default: off.
     pub io_uring: bool,
+    /// Saves the state from which another process can [take the mount over](crate::takeover).
+    /// Ignored if requests come through [`io_uring`](Self::io_uring). Default: off.
+    pub survives_process: bool,
+    /// Has the kernel repeat, after a takeover, the requests that the dead process had received
+    /// (Linux 6.9). Otherwise they fail with ECONNABORTED. Default: on.
+    pub resend: bool,
     /// Offers extended attributes. Without them, the kernel sends one request less for each written
     /// file. Default: on.
     pub xattr: bool,
@@ -96,6 +102,8 @@ impl Default for MountOptions {
             allocated: None,
             passthrough: true,
             io_uring: false,
+            survives_process: false,
+            resend: true,
             xattr: true,
             locks: None,
             metrics: None,

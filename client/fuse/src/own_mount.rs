@@ -7,7 +7,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -43,6 +43,15 @@ impl OwnMount {
         }))
     }
 
+    /// Records the mount that an earlier process has made at `dir`, with the number `device`.
+    pub(crate) const fn inherited(dir: PathBuf, device: (u32, u32), connection: OwnedFd) -> Self {
+        Self {
+            dir,
+            device,
+            connection,
+        }
+    }
+
     /// Returns the major and minor device number of the mount.
     pub(crate) const fn device(&self) -> (u32, u32) {
         self.device
@@ -50,10 +59,7 @@ impl OwnMount {
 
     /// Reports whether the file system still exists, also if it is detached.
     pub(crate) fn is_alive(&self) -> bool {
-        let mut connection = [PollFd::new(self.connection.as_fd(), PollFlags::empty())];
-        // The kernel reports an error exactly when the connection has ended (fs/fuse/dev.c,
-        // fuse_dev_poll).
-        !matches!(poll(&mut connection, PollTimeout::ZERO), Ok(1))
+        is_connected(self.connection.as_fd())
     }
 
     /// Detaches the mount from its directory. Programs that use it continue until they are done.
@@ -92,6 +98,14 @@ impl OwnMount {
             Err(errno) => Err(failed(errno.into())),
         }
     }
+}
+
+/// Reports whether the file system of the FUSE `connection` still exists.
+pub(crate) fn is_connected(connection: BorrowedFd<'_>) -> bool {
+    let mut connection = [PollFd::new(connection, PollFlags::empty())];
+    // The kernel reports an error exactly when the connection has ended (fs/fuse/dev.c,
+    // fuse_dev_poll).
+    !matches!(poll(&mut connection, PollTimeout::ZERO), Ok(1))
 }
 
 /// Opens the root of the mount at `dir` without sending it a request. Returns `None` if there is no

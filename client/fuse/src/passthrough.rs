@@ -67,7 +67,8 @@ pub(crate) struct PassthroughFiles {
 #[derive(Debug)]
 pub(crate) struct RegisteredFile {
     pub(crate) kernel_file: KernelFile,
-    _file: Backing,
+    /// `None` if an earlier process has registered the file, and the tier no longer has it.
+    _file: Option<Backing>,
 }
 
 /// The kernel's registration of a file for passthrough. Dropping it ends the registration; handles
@@ -190,7 +191,7 @@ impl PassthroughFiles {
             match KernelFile::new(connection, &file) {
                 Ok(kernel_file) => Some(RegisteredFile {
                     kernel_file,
-                    _file: file,
+                    _file: Some(file),
                 }),
                 Err(error) => {
                     self.note_refusal(&error);
@@ -198,6 +199,29 @@ impl PassthroughFiles {
                 }
             }
         })
+    }
+
+    /// Counts a handle of an earlier process on `ino`. `registration` is the kernel's number of the
+    /// file that it is passed through to, and `file` provides that file in the disk tier.
+    pub(crate) fn resume_open(
+        &self,
+        ino: u64,
+        registration: Option<u32>,
+        file: impl FnOnce() -> Option<Backing>,
+    ) {
+        if self.state() == Passthrough::Off {
+            return;
+        }
+        self.open.lock().enter(ino, || {
+            let kernel_file = KernelFile {
+                id: registration?,
+                connection: Arc::clone(self.connection.get()?),
+            };
+            Some(RegisteredFile {
+                kernel_file,
+                _file: file(),
+            })
+        });
     }
 
     /// Reports whether `ino` is open and passed through.

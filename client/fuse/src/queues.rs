@@ -37,9 +37,7 @@ pub(crate) fn mount(
     dir: &Path,
     options: &MountOptions,
 ) -> Option<Session<DeviceRequests>> {
-    // A request that waits for a cluster lock would keep its place in a queue. With enough of them,
-    // the request that releases the lock would find none.
-    if !options.io_uring || options.locks.is_some() || !is_enabled() {
+    if !are_wanted(options) {
         return None;
     }
     let requests = DeviceRequests(adapter.clone());
@@ -47,6 +45,13 @@ pub(crate) fn mount(
     mounted
         .inspect_err(|error| tracing::info!(%error, "requests will not come through io_uring"))
         .ok()
+}
+
+/// Reports whether a mount with `options` will try to use queues.
+pub(crate) fn are_wanted(options: &MountOptions) -> bool {
+    // A request that waits for a cluster lock would keep its place in a queue. With enough of them,
+    // the request that releases the lock would find none.
+    options.io_uring && options.locks.is_none() && is_enabled()
 }
 
 /// Reports whether the kernel offers queues.

@@ -116,7 +116,7 @@ impl Quota {
     /// Lists the tree in a task, which goes on when no request waits for it any more.
     fn start_listing(self: &Arc<Self>, mount: &MountState, turn: tokio::sync::OwnedMutexGuard<()>) {
         let (quota, fs, ending) = (Arc::clone(self), mount.fs.clone(), mount.ending.clone());
-        mount.spawn_to_end(async move {
+        mount.spawn_service(async move {
             ending.run_until_cancelled(quota.list(&fs)).await;
             drop(turn);
         });

@@ -33,8 +33,9 @@ pub fn config(options: &MountOptions) -> Config {
     };
     config.n_threads = Some(options.threads);
     // Each thread gets a descriptor of its own. Otherwise all would share one queue of requests in
-    // progress, and its lock.
-    config.clone_fd = true;
+    // progress, and its lock. But the kernel ends the requests of a descriptor when it is closed,
+    // and fuser does not lend the copies, so a supervisor could not keep them.
+    config.clone_fd = !options.survives_process;
     config
 }
 

@@ -100,15 +100,23 @@ impl UnmountError {
 /// # Errors
 /// See [`UnmountError`].
 pub fn unmount(dir: &Path, force: Force) -> Result<(), UnmountError> {
+    detach(&find_ours(dir)?.0, force)
+}
+
+/// Returns the mount point of the Millpond mount at `dir`, and the mount.
+///
+/// # Errors
+/// [`UnmountError::NotMounted`], [`UnmountError::NotOurs`] and [`UnmountError::Failed`].
+pub fn find_ours(dir: &Path) -> Result<(PathBuf, MountEntry), UnmountError> {
     let (dir, entry) = find(dir)?;
-    if !is_ours(&entry) {
-        return Err(not_ours(dir, entry));
+    match is_ours(&entry) {
+        true => Ok((dir, entry)),
+        false => Err(not_ours(dir, entry)),
     }
-    detach(&dir, force)
 }
 
 /// Returns the error for a mount that is not one of Millpond.
-pub(crate) fn not_ours(dir: PathBuf, entry: MountEntry) -> UnmountError {
+fn not_ours(dir: PathBuf, entry: MountEntry) -> UnmountError {
     UnmountError::NotOurs {
         dir,
         source_name: entry.source,

@@ -38,19 +38,47 @@ impl WriterProcesses {
         }
     }
 
-    /// Records that the thread `pid` writes through the handle.
-    pub(crate) fn note_writer(&self, pid: u32, process_ids: &ProcessIds) {
+    /// Continues the record of an earlier process, from its [`processes`](Self::processes).
+    pub(crate) fn resume(processes: &[u32]) -> Self {
+        let writers = processes.iter().skip(1).map(|process| (*process, *process));
+        Self {
+            opener: processes.first().copied().unwrap_or(0),
+            last_writer: AtomicU32::new(0),
+            writers: Mutex::new(writers.collect()),
+        }
+    }
+
+    /// Returns the process that opened the handle, and then those that wrote; nothing if every
+    /// close counts.
+    pub(crate) fn processes(&self) -> Vec<u32> {
+        if self.opener == 0 {
+            return Vec::new();
+        }
+        let mut processes = vec![self.opener];
+        for (_, process) in self.writers.lock().iter() {
+            if !processes.contains(process) {
+                processes.push(*process);
+            }
+        }
+        processes
+    }
+
+    /// Records that the thread `pid` writes through the handle. Reports whether its process is new.
+    pub(crate) fn note_writer(&self, pid: u32, process_ids: &ProcessIds) -> bool {
         if pid == 0 || self.last_writer.swap(pid, Ordering::Relaxed) == pid {
-            return;
+            return false;
         }
         let mut writers = self.writers.lock();
         if writers.iter().any(|(thread, _)| *thread == pid) {
-            return;
+            return false;
         }
         if writers.len() == MAX_WRITERS {
             writers.swap_remove(0);
         }
-        writers.push((pid, process_ids.process_of(pid)));
+        let process = process_ids.process_of(pid);
+        let is_new = process != self.opener && writers.iter().all(|(_, of)| *of != process);
+        writers.push((pid, process));
+        is_new
     }
 
     /// Reports whether a close by the thread `pid` uploads the file.

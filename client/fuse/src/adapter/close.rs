@@ -5,19 +5,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use fuser::FileHandle;
-use millpond_client::{ClientError, Draft};
+use fuser::{Errno, FileHandle};
+use millpond_client::{ClientError, Draft, Writer};
 
 use super::changes::run_change;
 use super::hard_links;
+use crate::caller::RequestNumber;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState};
 use crate::reply::ReplyEmpty;
-use crate::{caller, invalidation};
+use crate::{caller, invalidation, takeover};
 
 /// Uploads the file and then answers the `close`. Answers at once if the handle cannot write, or if
 /// the process neither opened the file nor wrote to it.
 pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: ReplyEmpty) {
+    if mount.is_lost(fh) {
+        return reply.error(Errno::EIO);
+    }
     let open = mount.files.get(fh.0);
     let counts = |open: &Arc<FuseFile>| {
         open.writer.is_some() && open.writer_processes.includes(pid, &mount.process_ids)
@@ -78,7 +82,27 @@ pub(super) async fn upload(
 /// background; if that fails, only the log tells.
 pub(super) fn release(mount: &MountState, fh: FileHandle, reply: ReplyEmpty) {
     let timer = mount.metrics.start(FuseOp::Release);
-    if let Some(open) = mount.files.remove(fh.0) {
+    remove_handle(mount, fh.0);
+    timer.finish(FuseOutcome::Hit);
+    reply.ok();
+}
+
+/// Drops the handle that an earlier process has opened for `request`, if it died before it could
+/// answer. The kernel does not know that handle, and would never release it.
+pub(super) fn release_unanswered(mount: &MountState, request: RequestNumber) {
+    let Some(fh) = (mount.saved.as_ref()).and_then(|saved| saved.take_unanswered(request)) else {
+        return;
+    };
+    let open = mount.files.get(fh);
+    if let Some(writer) = open.as_ref().and_then(|open| open.writer.as_ref()) {
+        takeover::hold_for_resent_requests(mount, vec![Writer::again(writer.draft())]);
+    }
+    remove_handle(mount, fh);
+}
+
+/// Removes the handle `fh` and takes it off the counts of its inode.
+fn remove_handle(mount: &MountState, fh: u64) {
+    if let Some(open) = mount.files.remove(fh) {
         let ino = open.ino;
         // Passthrough is released first. Otherwise another version could be opened on the inode
         // while the kernel still reads the old file.
@@ -87,8 +111,6 @@ pub(super) fn release(mount: &MountState, fh: FileHandle, reply: ReplyEmpty) {
         drop(open);
         mount.metrics.open_files.set(mount.files.len() as i64);
     }
-    timer.finish(FuseOutcome::Hit);
-    reply.ok();
 }
 
 /// The longest time between the signals that stop a program and its mount, if both are stopped

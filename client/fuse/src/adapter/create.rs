@@ -4,17 +4,17 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, FileHandle, INodeNo, Owner};
+use fuser::{Errno, INodeNo, Owner};
 use millpond_client::{Attributes, Writer};
 use tracing::Instrument;
 
 use super::entry::KernelEntry;
-use super::{entry, open, setid_bits};
+use super::{close, entry, open, setid_bits};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState, log_failure};
 use crate::reply::ReplyCreate;
-use crate::session;
 use crate::writer_processes::WriterProcesses;
+use crate::{caller, session, takeover};
 
 /// A request to make a file, or to open the one that exists.
 #[derive(Debug)]
@@ -61,15 +61,15 @@ const CHECK_TIME: Duration = Duration::from_millis(10);
 /// Answers a `create` with the new file and an open handle on it.
 pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: ReplyCreate) {
     let timer = mount.metrics.start(FuseOp::Open);
-    let task = Arc::clone(mount);
+    let (task, number) = (Arc::clone(mount), caller::request());
+    close::release_unanswered(mount, number);
     let request = async move {
         let pid = creation.pid;
-        match create_file(&task, creation).await {
+        match create_file(&task, creation, number.is_resent()).await {
             Ok((entry, valid, mut opened)) => {
                 opened.writer_processes = WriterProcesses::opened_by(pid, &task.process_ids);
                 timer.finish(FuseOutcome::Miss);
-                let fh = FileHandle(task.files.insert(opened));
-                task.metrics.open_files.set(task.files.len() as i64);
+                let fh = takeover::add_file(&task, opened, number, None);
                 let flags = session::open_flags(false, true);
                 reply.created(&valid, &entry.attr, entry.generation, fh, flags);
             }
@@ -87,6 +87,7 @@ pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: Re
 async fn create_file(
     mount: &MountState,
     creation: CreateRequest,
+    is_resent: bool,
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
     let CreateRequest {
         parent,
@@ -98,7 +99,9 @@ async fn create_file(
     } = creation;
     let path = mount.inodes.lock().child_path(parent.0, &name);
     let path = path.ok_or(Errno::ESTALE)?;
-    let exclusive = flags & libc::O_EXCL != 0;
+    // The draft is then that of the first attempt, and is exclusive already.
+    let is_made = is_resent && mount.fs.draft(&path).is_some();
+    let exclusive = flags & libc::O_EXCL != 0 && !is_made;
     let created = mount.fs.create(&path, attributes, exclusive).await;
     let writer = created.map_err(|error| log_failure("create", &error))?;
     // The kernel takes every file that `create` opens for a new one, and does not truncate it

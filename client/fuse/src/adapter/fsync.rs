@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fuser::{FileHandle, INodeNo};
+use fuser::{Errno, FileHandle, INodeNo};
 
 use super::changes::run_change;
 use super::close;
@@ -20,6 +20,9 @@ pub(super) fn fsync(
 ) {
     if mount.read_only || control::is_control(ino) {
         return reply.ok();
+    }
+    if fh.is_some_and(|fh| mount.is_lost(fh)) {
+        return reply.error(Errno::EIO);
     }
     let open = fh.and_then(|fh| mount.files.get(fh.0));
     let task = Arc::clone(mount);

@@ -59,7 +59,7 @@ pub(super) fn locked_file(
     wanted: LockRequest,
 ) -> Result<(&FileLocks, Arc<FuseFile>), Errno> {
     let locks = mount.locks.as_ref().ok_or(Errno::ENOSYS)?;
-    let open = mount.files.get(wanted.fh.0).ok_or(Errno::EBADF)?;
+    let open = mount.file(wanted.fh)?;
     let holder = locks.holder(wanted.ino.0, wanted.owner);
     if holder.is_some_and(|holder| locks.lease_ended(&holder)) {
         return Err(errno_of_lock(&LockError::Lost));

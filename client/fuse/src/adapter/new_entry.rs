@@ -11,7 +11,7 @@ use millpond_client::{Attr, Attributes, ClientError};
 use tracing::Instrument;
 
 use super::target_entry::TargetEntry;
-use super::{entry, read_only};
+use super::{entry, read_only, resent};
 use crate::caller;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::{MountState, log_failure};
@@ -50,8 +50,12 @@ pub(super) fn make_entry<F>(
         }
     };
     let (task, tid) = (Arc::clone(mount), caller::current());
+    let is_resent = caller::request().is_resent();
     let request = async move {
-        let work = call(Arc::clone(&task), target.clone());
+        let work = async {
+            let made = call(Arc::clone(&task), target.clone()).await;
+            resent::made_or_found(&task, &target.path, is_resent, made).await
+        };
         let answer = |made| match made {
             Some(Ok(attr)) => reply_created(&task, &target, &attr, reply, timer),
             Some(Err(error)) => {

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use fuser::{Errno, FileHandle, INodeNo, OpenAccMode, OpenFlags};
+use fuser::{Errno, INodeNo, OpenAccMode, OpenFlags};
 use millpond_client::{Draft, Writer};
 use tracing::Instrument;
 
-use super::{read_only, version_switch};
+use super::{close, read_only, version_switch};
+use crate::caller::{self, RequestNumber};
 use crate::inode::{CacheAdvice, Replaced};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState, log_failure};
 use crate::reply::ReplyOpen;
+use crate::takeover::{self, HandleRecord};
 use crate::writer_processes::WriterProcesses;
 use crate::{invalidation, session};
 
@@ -36,7 +38,8 @@ pub(super) fn open(
         return reply.error(Errno::ENOSYS);
     }
     let timer = mount.metrics.start(FuseOp::Open);
-    let task = Arc::clone(mount);
+    let (task, number) = (Arc::clone(mount), caller::request());
+    close::release_unanswered(mount, number);
     let request = async move {
         let opened = match writes {
             true => open_for_writing(&task, ino).await,
@@ -48,7 +51,7 @@ pub(super) fn open(
                     opened.writer_processes = WriterProcesses::opened_by(pid, &task.process_ids);
                 }
                 timer.finish(FuseOutcome::Miss);
-                reply_opened(&task, opened, flags, reply);
+                reply_opened(&task, opened, flags, number, reply);
             }
             Err(errno) => {
                 timer.finish(FuseOutcome::Error);
@@ -60,7 +63,13 @@ pub(super) fn open(
 }
 
 /// Registers the handle and answers the open. Decides whether the kernel reads the file itself.
-fn reply_opened(mount: &Arc<MountState>, opened: FuseFile, flags: OpenFlags, reply: ReplyOpen) {
+fn reply_opened(
+    mount: &Arc<MountState>,
+    opened: FuseFile,
+    flags: OpenFlags,
+    request: RequestNumber,
+    reply: ReplyOpen,
+) {
     let keep_pages = !opened.pages_unconfirmed.load(Ordering::Relaxed);
     let (ino, writes) = (opened.ino, opened.writer.is_some());
     // The first open decides whether the inode is passed through. Later ones get the same answer,
@@ -83,8 +92,8 @@ fn reply_opened(mount: &Arc<MountState>, opened: FuseFile, flags: OpenFlags, rep
         undo_open(mount, opened);
         return reply.error(Errno::ESTALE);
     }
-    let fh = FileHandle(mount.files.insert(opened));
-    mount.metrics.open_files.set(mount.files.len() as i64);
+    let registration = passed.as_ref().map(|passed| passed.kernel_file.id());
+    let fh = takeover::add_file(mount, opened, request, registration);
     match passed {
         Some(passed) => {
             mount.metrics.passthrough_opens.inc();
@@ -141,6 +150,7 @@ async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
         group,
         // The kernel may still have pages of earlier versions.
         pages_unconfirmed: AtomicBool::new(!opened.keep_pages),
+        record: HandleRecord::default(),
     })
 }
 
@@ -204,6 +214,7 @@ pub(super) fn register_draft_open(
         writer_processes: WriterProcesses::default(),
         group,
         pages_unconfirmed: AtomicBool::new(!opened.keep_pages),
+        record: HandleRecord::default(),
     };
     Ok((open, opened))
 }

@@ -1,5 +1,7 @@
 //! The FUSE calls `opendir` and `releasedir`.
 
+use std::sync::Arc;
+
 use fuser::{FileHandle, INodeNo};
 
 use crate::dir_cursor::DirCursor;
@@ -44,12 +46,27 @@ pub(super) fn opendir(mount: &MountState, ino: INodeNo, reply: ReplyOpen) {
     }
 }
 
+/// Opens the directory `ino` again if `fh` is a handle of an earlier process, and returns it.
+pub(super) fn inherit(mount: &MountState, ino: INodeNo, fh: FileHandle) -> Option<Arc<FuseDir>> {
+    let saved = mount
+        .saved
+        .as_ref()
+        .filter(|_| mount.dirs.is_inherited(fh.0))?;
+    let path = mount.path(ino).ok()?;
+    let cursor = DirCursor::new(mount.fs.clone(), mount.attr_defaults.clone(), path);
+    let cursor = tokio::sync::Mutex::new(cursor.inheriting(saved.take_dir_position(fh)));
+    Some(mount.dirs.insert_at(fh.0, FuseDir::Stream(cursor)))
+}
+
 /// Drops the directory handle.
 pub(super) fn releasedir(mount: &MountState, fh: FileHandle, reply: ReplyEmpty) {
     if let Some(dir) = mount.dirs.remove(fh.0)
         && let FuseDir::InMemory(whole) = &*dir
     {
         whole.release(&mount.kernel_listings);
+    }
+    if let Some(saved) = &mount.saved {
+        saved.remove_dir_position(fh);
     }
     reply.ok();
 }

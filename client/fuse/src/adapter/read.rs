@@ -21,9 +21,12 @@ pub(super) fn read(
     reply: ReplyData,
 ) {
     let timer = mount.metrics.start(FuseOp::Read);
-    let Some(open) = mount.files.get(fh.0) else {
-        timer.finish(FuseOutcome::Error);
-        return reply.error(Errno::EBADF);
+    let open = match mount.file(fh) {
+        Ok(open) => open,
+        Err(errno) => {
+            timer.finish(FuseOutcome::Error);
+            return reply.error(errno);
+        }
     };
     confirm_open(mount, &open);
     if let Some(draft) = open.draft() {

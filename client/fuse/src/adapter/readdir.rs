@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use fuser::{Errno, FileAttr, FileHandle, FileType, Generation, INodeNo};
 use millpond_client::{ClientError, Directory};
 
-use super::entry;
+use super::{entry, opendir};
 use crate::attr::placeholder_attr;
 use crate::control;
 use crate::dir_cursor::{DirCursor, ListedEntry, is_listable};
@@ -30,7 +30,11 @@ pub(super) fn readdir<L: DirReply>(
     op: FuseOp,
 ) {
     let timer = mount.metrics.start(op);
-    let Some(dir) = mount.dirs.get(fh.0) else {
+    let Some(dir) = mount
+        .dirs
+        .get(fh.0)
+        .or_else(|| opendir::inherit(mount, ino, fh))
+    else {
         timer.finish(FuseOutcome::Error);
         return reply.fail(Errno::EBADF);
     };
@@ -40,15 +44,15 @@ pub(super) fn readdir<L: DirReply>(
         && offset > 0
     {
         let listing = whole.listing(&mount.kernel_listings);
-        let reply = fill_from_listing(mount, ino.0, offset, &listing, reply);
+        let reply = fill_from_listing(mount, (ino.0, fh), offset, &listing, reply);
         timer.finish(FuseOutcome::Hit);
         return reply.send();
     }
     let task = Arc::clone(mount);
     mount.run(async move {
         let filled = match &*dir {
-            FuseDir::Stream(cursor) => read_stream(&task, ino.0, offset, cursor, reply).await,
-            FuseDir::InMemory(whole) => read_from_start(&task, ino, whole, reply).await,
+            FuseDir::Stream(cursor) => read_stream(&task, (ino.0, fh), offset, cursor, reply).await,
+            FuseDir::InMemory(whole) => read_from_start(&task, (ino, fh), whole, reply).await,
         };
         match filled {
             Ok((reply, at_hand)) => {
@@ -74,7 +78,7 @@ type Filled<L> = Result<(L, bool), (L, ClientError)>;
 /// Fills the reply from a listing that streams from the store.
 async fn read_stream<L: DirReply>(
     mount: &MountState,
-    ino: u64,
+    dir: (u64, FileHandle),
     offset: u64,
     cursor: &tokio::sync::Mutex<DirCursor>,
     reply: L,
@@ -91,7 +95,7 @@ async fn read_stream<L: DirReply>(
         return Err((reply, error));
     }
     Ok((
-        fill_from_cursor(mount, ino, offset, &cursor, reply),
+        fill_from_cursor(mount, dir, offset, &cursor, reply),
         at_hand,
     ))
 }
@@ -100,7 +104,7 @@ async fn read_stream<L: DirReply>(
 /// one has expired.
 async fn read_from_start<L: DirReply>(
     mount: &MountState,
-    ino: INodeNo,
+    (ino, fh): (INodeNo, FileHandle),
     whole: &InMemoryDir,
     reply: L,
 ) -> Filled<L> {
@@ -108,14 +112,17 @@ async fn read_from_start<L: DirReply>(
         // Without a path there can be no newer listing. This is rare, as an open handle keeps its
         // inode known.
         let listing = whole.listing(&mount.kernel_listings);
-        return Ok((fill_from_listing(mount, ino.0, 0, &listing, reply), true));
+        return Ok((
+            fill_from_listing(mount, (ino.0, fh), 0, &listing, reply),
+            true,
+        ));
     };
     match whole
         .listing_from_start(&mount.kernel_listings, &mount.fs, &path)
         .await
     {
         Ok((listing, at_hand)) => {
-            let reply = fill_from_listing(mount, ino.0, 0, &listing, reply);
+            let reply = fill_from_listing(mount, (ino.0, fh), 0, &listing, reply);
             Ok((reply, at_hand))
         }
         Err(error) => Err((reply, error)),
@@ -130,7 +137,7 @@ fn entry_number(offset: u64) -> usize {
 /// Fills the reply from the window of a cursor.
 fn fill_from_cursor<L: DirReply>(
     mount: &MountState,
-    ino: u64,
+    dir: (u64, FileHandle),
     offset: u64,
     cursor: &DirCursor,
     reply: L,
@@ -139,13 +146,13 @@ fn fill_from_cursor<L: DirReply>(
     let items = (first..).map_while(|number| Some((number, cursor.item(number)?)));
     let now = Instant::now();
     let shown = items.map(|(number, item)| (number, item.listed(now)));
-    fill_entries(mount, ino, offset, shown, reply)
+    fill_entries(mount, dir, offset, shown, reply)
 }
 
 /// Fills the reply from a listing in memory.
 fn fill_from_listing<L: DirReply>(
     mount: &MountState,
-    ino: u64,
+    dir: (u64, FileHandle),
     offset: u64,
     listing: &Directory,
     reply: L,
@@ -163,15 +170,15 @@ fn fill_from_listing<L: DirReply>(
         };
         (number, shown)
     });
-    fill_entries(mount, ino, offset, shown, reply)
+    fill_entries(mount, dir, offset, shown, reply)
 }
 
 /// Adds `.`, `..` and the numbered entries to the reply, as many as fit.
 fn fill_entries<'a, L: DirReply>(
     mount: &MountState,
-    ino: u64,
+    (ino, fh): (u64, FileHandle),
     offset: u64,
-    entries: impl Iterator<Item = (usize, ListedEntry<'a>)>,
+    mut entries: impl Iterator<Item = (usize, ListedEntry<'a>)>,
     mut reply: L,
 ) -> L {
     let mut inodes = mount.inodes.lock();
@@ -181,7 +188,11 @@ fn fill_entries<'a, L: DirReply>(
             return reply;
         }
     }
-    for (number, shown) in entries {
+    let mut names = Vec::new();
+    for (number, shown) in entries.by_ref() {
+        if mount.saved.is_some() {
+            names.push((number, shown.name));
+        }
         if !control::is_control_name(ino, shown.name)
             && reply.add(
                 mount,
@@ -195,6 +206,11 @@ fn fill_entries<'a, L: DirReply>(
         }
     }
     mount.metrics.inodes.set(inodes.len() as i64);
+    drop(inodes);
+    if let Some(saved) = &mount.saved {
+        let following = entries.map(|(number, shown)| (number, shown.name));
+        saved.save_dir_position(fh, names, following);
+    }
     reply
 }
 
@@ -291,7 +307,8 @@ impl DirReply for ReplyDirectoryPlus {
             // Only a look-up decides whether the inode switches to the new version. Until then the
             // kernel must not use a size that does not match its cached pages.
             valid = Duration::ZERO;
-            if let Some(draft) = inodes.draft(ino) {
+            // During a switch the draft has the new size already, and the pinned attributes the old.
+            if let Some(draft) = inodes.draft(ino).filter(|_| lookup.pinned_attr.is_none()) {
                 attr = mount.attr_defaults.file_attr(ino, &draft.attr());
             }
         }

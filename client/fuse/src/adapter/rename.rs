@@ -7,8 +7,9 @@ use fuser::{Errno, INodeNo, RenameFlags};
 use millpond_client::RenameMode;
 
 use super::changes::change_names;
-use super::open_readers;
 use super::target_entry::TargetEntry;
+use super::{open_readers, resent};
+use crate::caller;
 use crate::mount_state::MountState;
 use crate::reply::ReplyEmpty;
 
@@ -20,10 +21,17 @@ pub(super) fn rename(
     flags: RenameFlags,
     reply: ReplyEmpty,
 ) {
+    let is_resent = caller::request().is_resent();
     let mode = if flags.is_empty() {
+        Ok(RenameMode::Replace)
+    } else if flags == RenameFlags::RENAME_NOREPLACE && is_resent {
+        // The kernel has found the name free. A file there is the copy that the first attempt made.
         Ok(RenameMode::Replace)
     } else if flags == RenameFlags::RENAME_NOREPLACE {
         Ok(RenameMode::NoReplace)
+    } else if flags == RenameFlags::RENAME_EXCHANGE && is_resent {
+        // Nothing tells whether the first attempt took place, and a second one would undo it.
+        Err(Errno::EIO)
     } else if flags == RenameFlags::RENAME_EXCHANGE {
         Ok(RenameMode::Exchange)
     } else {
@@ -39,7 +47,10 @@ pub(super) fn rename(
         reply,
         "rename",
         names,
-        |mount, (from, to, mode)| async move {
+        move |mount, (from, to, mode)| async move {
+            if is_resent && resent::complete_rename(&mount, &from, &to).await? {
+                return Ok(());
+            }
             open_readers::attach_drafts_below(&mount, from.ino(&mount)).await;
             match mode {
                 RenameMode::Exchange => {

@@ -149,6 +149,9 @@ async fn truncate(
     size: u64,
 ) -> Result<Arc<Draft>, Errno> {
     let failed = |error: ClientError| log_failure("truncate", &error);
+    if fh.is_some_and(|fh| mount.is_lost(fh)) {
+        return Err(Errno::EIO);
+    }
     let open = fh.and_then(|fh| mount.files.get(fh.0));
     if let Some(open) = &open
         && let Some(writer) = &open.writer

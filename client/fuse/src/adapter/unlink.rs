@@ -6,21 +6,24 @@ use std::sync::Arc;
 use fuser::INodeNo;
 
 use super::changes::change_names;
-use super::open_readers;
 use super::target_entry::TargetEntry;
+use super::{open_readers, resent};
+use crate::caller;
 use crate::mount_state::MountState;
 use crate::reply::ReplyEmpty;
 
 /// Removes a file. Programs that have it open can read it to its end.
 pub(super) fn unlink(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    let is_resent = caller::request().is_resent();
     change_names(
         mount,
         reply,
         "unlink",
         TargetEntry::new(mount, parent, name),
-        |mount, target| async move {
+        move |mount, target| async move {
             open_readers::keep_content(&mount, target.ino(&mount)).await;
-            mount.fs.unlink(&target.path).await?;
+            let removed = mount.fs.unlink(&target.path).await;
+            resent::removed_or_gone(&mount, &target.path, is_resent, removed).await?;
             forget_name(&mount, &target);
             Ok(())
         },
@@ -29,13 +32,15 @@ pub(super) fn unlink(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, rep
 
 /// Removes an empty directory.
 pub(super) fn rmdir(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    let is_resent = caller::request().is_resent();
     change_names(
         mount,
         reply,
         "rmdir",
         TargetEntry::new(mount, parent, name),
-        |mount, target| async move {
-            mount.fs.rmdir(&target.path).await?;
+        move |mount, target| async move {
+            let removed = mount.fs.rmdir(&target.path).await;
+            resent::removed_or_gone(&mount, &target.path, is_resent, removed).await?;
             forget_name(&mount, &target);
             Ok(())
         },

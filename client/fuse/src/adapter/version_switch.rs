@@ -134,7 +134,10 @@ async fn try_switch(
     if mount.kernel_opens {
         let attr = mount.attr_defaults.file_attr(ino, new.attr());
         let version = new.file_id();
-        mount.inodes.lock().begin_rebind(ino, version, &attr);
+        let mut inodes = mount.inodes.lock();
+        inodes.begin_rebind(ino, version, &attr);
+        inodes.expect_end(ino, end);
+        drop(inodes);
         mount.handle_cache.remove(ino);
     } else {
         let open = mount.inodes.lock().draft(ino);
@@ -142,12 +145,34 @@ async fn try_switch(
             Some(draft) => draft,
             None => mount.fs.follow(path).await?,
         };
-        mount
-            .inodes
-            .lock()
-            .begin_switch(ino, &draft, old.version, old.attr);
+        {
+            let mut inodes = mount.inodes.lock();
+            inodes.begin_switch(ino, &draft, old.version, old.attr);
+            inodes.expect_end(ino, end);
+        }
         draft.renew().await?;
     }
+    drop_old_pages(mount, ino).await;
+    Ok(Some(end))
+}
+
+/// Finishes a switch of `ino` that an earlier process may have left half done. `end` is the end of
+/// the new version.
+pub(crate) fn resume_switch(mount: &Arc<MountState>, ino: u64, end: VersionEnd) {
+    let (task, group) = (Arc::clone(mount), mount.inodes.lock().handle_group(ino));
+    // Locked here, before the first request can begin another switch.
+    let switching = Arc::clone(&group.switch_lock).try_lock_owned();
+    mount.spawn_to_end(async move {
+        drop_old_pages(&task, ino).await;
+        let mut inodes = task.inodes.lock();
+        inodes.finish_switch(ino);
+        inodes.note_end(ino, end);
+        drop(switching);
+    });
+}
+
+/// Has the kernel drop the pages of `ino`: now, and again when it has learnt the new size.
+async fn drop_old_pages(mount: &Arc<MountState>, ino: u64) {
     // A read that has a page locked may wait in a queue for the place of this request. So this ends
     // after a while; the pages are dropped again below.
     let dropped = invalidation::drop_pages(mount, ino);
@@ -159,7 +184,6 @@ async fn try_switch(
         tokio::time::sleep(ANSWER_TIME).await;
         let _ = invalidation::drop_pages(&task, ino).await;
     });
-    Ok(Some(end))
 }
 
 /// Reads the end of `file`, by which the next append is recognised.

@@ -11,7 +11,7 @@ use tracing::Instrument;
 use super::open::confirm_open;
 use super::setid_bits;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{MountState, log_failure};
+use crate::mount_state::{FuseFile, MountState, log_failure};
 use crate::reply::ReplyWrite;
 use crate::{caller, invalidation, quota};
 
@@ -32,12 +32,15 @@ pub(super) fn write(
         return reply.error(Errno::EBADF);
     };
     confirm_open(mount, &open);
-    open.writer_processes.note_writer(pid, &mount.process_ids);
+    if open.writer_processes.note_writer(pid, &mount.process_ids) {
+        open.save();
+    }
     let (write_flags, flags) = how;
     // Writes from the page cache have a fixed position, even if the file was opened with
     // `O_APPEND`.
-    let appends =
-        flags.0 & libc::O_APPEND != 0 && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+    let appends = flags.0 & libc::O_APPEND != 0
+        && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
+        && !is_repeated_append(&open, offset, data);
     let written = data.len() as u32;
     let clears_setid_bits = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
         && (open.writer.as_ref())
@@ -102,6 +105,15 @@ pub(super) fn write(
         caller::answer_when_done(tid, work, answer).await;
     };
     mount.spawn_to_end(request.instrument(tracing::debug_span!("write", offset, bytes = written)));
+}
+
+/// Reports whether an earlier process may have appended `data` at `offset`, or a part of it, before
+/// it died. It is then written to the same place again, and not behind it.
+fn is_repeated_append(open: &FuseFile, offset: u64, data: &[u8]) -> bool {
+    // The kernel lets nobody else write to the file while an append is unanswered.
+    let ends_within =
+        |writer: &Writer| (offset..=offset + data.len() as u64).contains(&writer.size());
+    caller::request().is_resent() && open.writer.as_ref().is_some_and(ends_within)
 }
 
 /// Writes `data` to the staging directory on this thread, without a copy. Reports whether that was

@@ -184,6 +184,11 @@ pub(super) fn change_xattr(
     if !is_storable(name) || control::is_control(ino) {
         return reply.error(Errno::EOPNOTSUPP);
     }
+    // The first attempt may have made the change, after which the condition no longer holds.
+    let mode = match caller::request().is_resent() {
+        true => XattrMode::Set,
+        false => mode,
+    };
     let timer = mount.metrics.start(FuseOp::Write);
     let (name, value) = (name.to_owned(), value.map(Bytes::copy_from_slice));
     let (task, tid) = (Arc::clone(mount), caller::current());

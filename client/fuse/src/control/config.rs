@@ -63,6 +63,10 @@ pub struct Config {
     pub passthrough_off_because: Option<String>,
     /// True if the kernel passes requests through io_uring.
     pub io_uring: bool,
+    /// The ID of the process that serves the mount, in its own PID namespace.
+    pub process: u32,
+    /// Number of times that another process has taken the mount over. `None` if none could.
+    pub takeovers: Option<u64>,
     /// Scope of `flock` and `fcntl` locks: `local` for this host, `cluster` for all mounts.
     pub locks: String,
     /// Rule by which attributes are considered valid, unless the store's mount has its own:
@@ -173,6 +177,8 @@ impl Config {
                     .reason_off(client.disk.is_some())
                     .to_owned()
             }),
+            process: std::process::id(),
+            takeovers: mount.saved.as_ref().map(|saved| saved.takeovers),
             io_uring: mount.has_queues.load(Ordering::Relaxed),
             locks: if mount.locks.is_some() {
                 "cluster"

@@ -9,14 +9,9 @@
 //! the connection. When the process is killed, the connection closes with the other threads, and
 //! that ends the wait.
 
-#![allow(
-    unsafe_code,
-    reason = "close_range is a system call without a wrapper here"
-)]
-
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 
 use rustix::fs::{Mode, OFlags, openat};
@@ -24,6 +19,8 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
+
+use crate::descriptors::close_other_descriptors;
 
 /// Opens `path` below `tree`. Blocks until the mount has answered.
 ///
@@ -44,31 +41,6 @@ pub(super) fn open_isolated(tree: &OwnedFd, path: &str, flags: OFlags) -> io::Re
         opened.map_err(|_| io::Error::other("the thread that opens the file panicked"))?
     })?;
     receive(&here)
-}
-
-/// Gives this thread its own descriptor table, which contains only `one` and `two`. Other threads
-/// keep theirs.
-fn close_other_descriptors(one: RawFd, two: RawFd) -> io::Result<()> {
-    let (low, high) = (one.min(two), one.max(two));
-    for (first, last) in [(0, low - 1), (low + 1, high - 1), (high + 1, RawFd::MAX)] {
-        if first > last {
-            continue;
-        }
-        // SAFETY: only numbers are handed over. What is closed is closed for this thread,
-        // which uses nothing of it from here on.
-        let closed = unsafe {
-            libc::syscall(
-                libc::SYS_close_range,
-                first,
-                last,
-                libc::CLOSE_RANGE_UNSHARE,
-            )
-        };
-        if closed != 0 {
-            return Err(io::Error::last_os_error());
-        }
-    }
-    Ok(())
 }
 
 /// Sends an open file over `socket`.
@@ -124,28 +96,5 @@ mod tests {
         let error = open_isolated(&dir, "none", OFlags::RDONLY).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         assert!(dir.try_clone().is_ok());
-    }
-
-    #[test]
-    fn the_isolated_thread_keeps_only_two_descriptors() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = OwnedFd::from(File::open(temp.path()).unwrap());
-        let (here, _there) = UnixStream::pair().unwrap();
-        let (one, two) = (dir.as_raw_fd(), here.as_raw_fd());
-        let left = std::thread::spawn(move || {
-            close_other_descriptors(one, two).unwrap();
-            let mut left: Vec<RawFd> = (0..1024)
-                .filter(|fd| {
-                    // SAFETY: asks for a flag of a descriptor, which need not be open.
-                    unsafe { libc::fcntl(*fd, libc::F_GETFD) != -1 }
-                })
-                .collect();
-            left.sort_unstable();
-            left
-        });
-        let mut expected = vec![one, two];
-        expected.sort_unstable();
-        assert_eq!(left.join().unwrap(), expected);
-        assert!(here.try_clone().is_ok() && dir.try_clone().is_ok());
     }
 }

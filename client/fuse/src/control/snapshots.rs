@@ -30,6 +30,17 @@ struct SnapshotTable {
 }
 
 impl Snapshots {
+    /// Returns an empty table. Earlier processes of the mount have used `issued` inode numbers.
+    pub(super) fn after(issued: u64) -> Self {
+        let table = SnapshotTable {
+            issued,
+            ..SnapshotTable::default()
+        };
+        Self {
+            table: Mutex::new(table),
+        }
+    }
+
     /// Stores `content` and returns its inode number. Drops the oldest snapshots if there are too
     /// many.
     pub(super) fn insert(&self, content: Bytes, mode: u16) -> u64 {

@@ -18,7 +18,7 @@ pub(crate) struct HandleGroup {
     /// The version that the kernel's pages belonged to when the file was last locked or unlocked.
     pages_version: Mutex<Option<FileId>>,
     /// Held while a request decides whether the handles switch to another version.
-    pub(crate) switch_lock: tokio::sync::Mutex<()>,
+    pub(crate) switch_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl HandleGroup {

@@ -172,6 +172,7 @@ impl InodeTable {
         self.displaced.insert((parent, name.into()), ino);
         let names = self.extra_names.entry(ino).or_default();
         names.push((parent, name.into()));
+        self.inodes.mark_unsaved(ino);
     }
 
     /// Changes the name `old` of the attached inode `ino` to `new`.
@@ -179,6 +180,7 @@ impl InodeTable {
         if !self.inodes.contains_key(&new.0) {
             return self.detach(ino);
         }
+        self.inodes.mark_unsaved(ino);
         let more = self.extra_names.get_mut(&ino);
         let extra = more.and_then(|more| {
             more.iter_mut()

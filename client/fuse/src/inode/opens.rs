@@ -7,6 +7,7 @@ use millpond_client::Draft;
 use millpond_proto::FileId;
 
 use super::handle_group::HandleGroup;
+use super::version_end::VersionEnd;
 
 /// Counts the open handles of one inode, and tracks the version whose pages the kernel may have
 /// cached.
@@ -28,7 +29,9 @@ pub(crate) struct InodeOpens {
     attr: Option<FileAttr>,
     /// The version that the file is switching away from, with its attributes. It is shown until the
     /// kernel has dropped its pages.
-    previous: Option<(FileId, FileAttr)>,
+    pub(super) previous: Option<(FileId, FileAttr)>,
+    /// The end of the version that the file has last begun to switch to.
+    pub(super) next_end: Option<VersionEnd>,
     /// State shared by the handles. It has the draft if the file was written while it is open.
     group: Arc<HandleGroup>,
 }
@@ -57,6 +60,15 @@ impl InodeOpens {
         self.attr = Some(attr);
         self.count += 1;
         Some(self.old_pages_dropped)
+    }
+
+    /// Counts a handle of an earlier process. `stored` is the version that it was opened on, unless
+    /// that was a draft.
+    pub(super) fn resume(&mut self, stored: Option<(FileId, FileAttr)>) {
+        self.count += 1;
+        if let Some((version, attr)) = stored {
+            (self.version, self.attr) = (Some(version), Some(attr));
+        }
     }
 
     /// Counts an open of `draft`. Returns the same as [`open`](Self::open).

@@ -1,13 +1,14 @@
 //! The end of a file version. It shows whether a later version only appended to it.
 
-use std::hash::{DefaultHasher, Hasher};
-
 use millpond_proto::FileId;
+use serde::{Deserialize, Serialize};
+// The same in every build, because an upgraded process compares with the hashes of the old one.
+use xxhash_rust::xxh3::xxh3_64 as hash;
 
 use super::InodeTable;
 
 /// The last bytes of a file version, as a hash: every inode whose file was read to its end has one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VersionEnd {
     version: FileId,
     /// Number of bytes that the hash covers.
@@ -61,13 +62,6 @@ impl InodeTable {
         let end = self.inodes.get(&ino)?.end;
         end.filter(|end| end.version == version)
     }
-}
-
-/// Hashes bytes for comparisons within this process.
-fn hash(bytes: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(bytes);
-    hasher.finish()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
 use crate::device_requests::DeviceRequests;
 use crate::options::MountOptions;
-use crate::session;
+use crate::{descriptors, session};
 
 /// Mounts `requests` at `dir`. The kernel then sends no request before all queues are served.
 ///
@@ -71,7 +71,7 @@ fn open_session(
     });
     let session = session?;
     relayed.map_err(|_| io::ErrorKind::Other)??;
-    replace(&session, connection)?;
+    descriptors::replace(session.as_fd().as_raw_fd(), connection.as_fd())?;
     Ok(session)
 }
 
@@ -90,18 +90,6 @@ fn relay_first_request(mut connection: &File, mut fuser: &File) -> io::Result<()
         }
     }
     connection.write_all(reply)
-}
-
-/// Has `session` use `connection` from now on.
-fn replace(session: &Session<DeviceRequests>, connection: &File) -> io::Result<()> {
-    let (from, to) = (connection.as_raw_fd(), session.as_fd().as_raw_fd());
-    #[allow(unsafe_code, reason = "fuser only lends its descriptor")]
-    // SAFETY: the number stays open and stays the session's. Nobody reads from it yet.
-    let replaced = unsafe { libc::dup3(from, to, libc::O_CLOEXEC) };
-    match replaced {
-        -1 => Err(io::Error::last_os_error()),
-        _ => Ok(()),
-    }
 }
 
 /// The file system's type in the list of mounts.

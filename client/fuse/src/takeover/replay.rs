@@ -1,0 +1,128 @@
+//! Starts a session on a connection that an earlier process has greeted.
+//!
+//! fuser begins each session by answering the kernel's first request, and the kernel sends that only
+//! once. So the session begins on a socket, over which this process repeats the request. Then the
+//! real connection is put in the socket's place.
+
+use std::io;
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
+use std::time::Duration;
+
+use fuser::{InitFlags, KernelConfig, Session};
+use rustix::net::{AddressFamily, SocketFlags, SocketType};
+use serde::{Deserialize, Serialize};
+
+use super::SessionGate;
+use crate::device_requests::DeviceRequests;
+use crate::inode::ROOT;
+use crate::options::MountOptions;
+use crate::{descriptors, session};
+
+/// The protocol version and the capabilities in the kernel's first request.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct KernelOffer {
+    version: (u32, u32),
+    capabilities: u64,
+}
+
+impl KernelOffer {
+    pub(crate) fn new(config: &KernelConfig) -> Self {
+        let version = config.kernel_abi();
+        Self {
+            version: (version.0, version.1),
+            capabilities: (config.capabilities() | InitFlags::FUSE_INIT_EXT).bits(),
+        }
+    }
+
+    /// Reports whether the kernel can repeat requests.
+    pub(super) const fn has_resend(self) -> bool {
+        self.capabilities & InitFlags::FUSE_HAS_RESEND.bits() != 0
+    }
+
+    /// Returns the body of the first request, a `fuse_init_in`.
+    fn body(self) -> Vec<u8> {
+        let (low, high) = (self.capabilities as u32, (self.capabilities >> 32) as u32);
+        let words = [
+            self.version.0,
+            self.version.1,
+            session::MAX_REQUEST,
+            low,
+            high,
+        ];
+        let unused = [0; 11];
+        words
+            .into_iter()
+            .chain(unused)
+            .flat_map(u32::to_ne_bytes)
+            .collect()
+    }
+}
+
+/// The socket that stands in for the kernel.
+#[derive(Debug)]
+pub(super) struct StandIn {
+    socket: OwnedFd,
+    /// The session's end of it.
+    session: RawFd,
+    threads: usize,
+}
+
+impl StandIn {
+    /// Returns a session that has answered `offer`, and the socket that it reads.
+    pub(super) fn greet(
+        requests: DeviceRequests,
+        offer: KernelOffer,
+        options: &MountOptions,
+    ) -> io::Result<(Session<DeviceRequests>, Self)> {
+        // It keeps the borders of messages, as the real connection does.
+        let kind = SocketType::SEQPACKET;
+        let (socket, other) =
+            rustix::net::socketpair(AddressFamily::UNIX, kind, SocketFlags::CLOEXEC, None)?;
+        send(&socket, INIT, &offer.body())?;
+        let config = session::config(options);
+        let session = Session::from_fd(requests, other, config.acl, config)?;
+        let stand_in = Self {
+            socket,
+            session: session.as_fd().as_raw_fd(),
+            threads: options.threads,
+        };
+        Ok((session, stand_in))
+    }
+
+    /// Has the running session read `connection` from now on. `gate` must have been closed before
+    /// the session began to run; its threads wait there when this returns.
+    pub(super) fn connect(self, gate: &SessionGate, connection: BorrowedFd<'_>) -> io::Result<()> {
+        // Each thread takes one request without effect. So none is reading the socket when it is
+        // replaced, and each has its buffer resident before the first real request.
+        for _ in 0..self.threads {
+            send(&self.socket, FORGET, &0_u64.to_ne_bytes())?;
+        }
+        if !gate.wait_for(self.threads, START_LIMIT) {
+            return Err(io::Error::other("the threads of the session did not start"));
+        }
+        descriptors::replace(self.session, connection)
+    }
+}
+
+/// Sends the request `opcode` about the root directory.
+fn send(socket: &OwnedFd, opcode: u32, body: &[u8]) -> io::Result<()> {
+    // A `fuse_in_header`: length, opcode, number of the request, inode; then the caller, which stays 0.
+    let mut request = Vec::from(((HEADER + body.len()) as u32).to_ne_bytes());
+    request.extend(opcode.to_ne_bytes());
+    request.extend(2_u64.to_ne_bytes());
+    request.extend(ROOT.to_ne_bytes());
+    request.resize(HEADER, 0);
+    request.extend(body);
+    rustix::io::write(socket, &request)?;
+    Ok(())
+}
+
+/// Length of a `fuse_in_header` in bytes.
+const HEADER: usize = 40;
+
+// Opcodes of the kernel (include/uapi/linux/fuse.h).
+const FORGET: u32 = 2;
+const INIT: u32 = 26;
+
+/// Longest wait for the threads of a session to start.
+const START_LIMIT: Duration = Duration::from_secs(30);

@@ -1,0 +1,166 @@
+//! The positions of open directories in the shared records.
+//!
+//! The kernel names a position by the number of an entry. The next process lists the directory
+//! anew, and its numbers differ if entries were made or removed meanwhile. So the names around the
+//! position are saved: those of the last reply, of which the kernel may have used any part, and a
+//! few that follow.
+
+use std::collections::HashSet;
+use std::io;
+
+use fuser::FileHandle;
+use millpond_client::{Record, RecordKind};
+
+use super::SavedState;
+
+/// Number of names that are saved beyond those of a reply.
+const FOLLOWING: usize = 8;
+
+/// The record of an open directory.
+#[derive(Debug)]
+pub(super) struct SavedDir {
+    record: Record,
+    /// The position at which an earlier process has left it.
+    inherited: Option<DirPosition>,
+}
+
+/// The numbered names around the position of an open directory, in the order of the listing.
+#[derive(Debug, Clone)]
+pub(crate) struct DirPosition(Vec<(usize, Box<str>)>);
+
+impl SavedState {
+    /// Saves the `names` of a reply through the handle `fh`, and the first of those that follow.
+    pub(crate) fn save_dir_position<'a>(
+        &self,
+        fh: FileHandle,
+        mut names: Vec<(usize, &'a str)>,
+        following: impl Iterator<Item = (usize, &'a str)>,
+    ) {
+        // After the last entry, the names of the reply before still tell the position.
+        if names.is_empty() {
+            return;
+        }
+        names.extend(following.take(FOLLOWING));
+        let mut dirs = self.dirs.lock();
+        let dir = dirs.entry(fh.0).or_insert_with(|| SavedDir {
+            record: self.records.empty_record(),
+            inherited: None,
+        });
+        dir.record.save(RecordKind::DirHandle, &(fh.0, names));
+    }
+
+    /// Returns the position at which an earlier process has left the directory `fh`, once.
+    pub(crate) fn take_dir_position(&self, fh: FileHandle) -> Option<DirPosition> {
+        self.dirs.lock().get_mut(&fh.0)?.inherited.take()
+    }
+
+    /// Removes the position of a directory that was closed.
+    pub(crate) fn remove_dir_position(&self, fh: FileHandle) {
+        self.dirs.lock().remove(&fh.0);
+    }
+
+    /// Reads the positions that an earlier process has saved.
+    pub(super) fn restore_dirs(&self) -> io::Result<()> {
+        let mut dirs = self.dirs.lock();
+        for (id, (fh, names)) in self.records.read_all(RecordKind::DirHandle)? {
+            let dir = SavedDir {
+                record: self.records.adopt(id),
+                inherited: Some(DirPosition(names)),
+            };
+            dirs.insert(fh, dir);
+        }
+        Ok(())
+    }
+}
+
+impl DirPosition {
+    /// Reports whether the names tell where entry `number` is.
+    pub(crate) fn covers(&self, number: usize) -> bool {
+        let ends = self.0.first().zip(self.0.last());
+        number > 0 && ends.is_some_and(|(first, last)| (first.0..=last.0 + 1).contains(&number))
+    }
+
+    /// Begins to search a new listing for the first entry that was not among those before `number`.
+    pub(crate) fn search(&self, number: usize) -> NextEntrySearch<'_> {
+        let (returned, unread) = self
+            .0
+            .split_at(self.0.partition_point(|(at, _)| *at < number));
+        let is_sorted = self.0.len() > 1 && self.0.is_sorted_by_key(|(_, name)| name);
+        let last_returned = returned.last().or_else(|| unread.first());
+        NextEntrySearch {
+            returned: returned.iter().map(|(_, name)| &**name).collect(),
+            unread: unread.iter().map(|(_, name)| &**name).collect(),
+            sorts_after: last_returned.filter(|_| is_sorted).map(|(_, name)| &**name),
+            next: None,
+        }
+    }
+}
+
+/// A search for the entry with which a listing continues.
+#[derive(Debug)]
+pub(crate) struct NextEntrySearch<'a> {
+    returned: HashSet<&'a str>,
+    unread: HashSet<&'a str>,
+    /// If the listing is sorted, a name up to which all were returned. It tells the position if the
+    /// program has removed all saved names.
+    sorts_after: Option<&'a str>,
+    /// The best candidate so far.
+    next: Option<Box<str>>,
+}
+
+impl NextEntrySearch<'_> {
+    /// Looks at the next `name` of the new listing. Returns true if the search is over.
+    pub(crate) fn visit(&mut self, name: &str) -> bool {
+        if self.unread.contains(name) {
+            self.next = Some(name.into());
+            return true;
+        }
+        if self.returned.contains(name) {
+            // This is better evidence than the order, which may have looked sorted by chance.
+            (self.next, self.sorts_after) = (None, None);
+        } else if self.next.is_none() && self.sorts_after.is_none_or(|last| last < name) {
+            self.next = Some(name.into());
+        }
+        false
+    }
+
+    /// Returns the name with which the listing continues; `None` if it has ended.
+    pub(crate) fn finish(self) -> Option<Box<str>> {
+        self.next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the entry of `listing` that follows if `saved` were entries 10, 11, … and the kernel
+    /// asks for `number`. Each letter is a name.
+    fn next(saved: &str, number: usize, listing: &str) -> Option<String> {
+        let names = saved.chars().map(|name| name.to_string().into());
+        let position = DirPosition((10..).zip(names).collect());
+        assert!(position.covers(number));
+        let mut search = position.search(number);
+        let _ = listing.chars().any(|name| search.visit(&name.to_string()));
+        search.finish().map(Into::into)
+    }
+
+    #[test]
+    fn a_listing_continues_behind_what_was_returned() {
+        for (saved, number, listing, expected) in [
+            ("def", 11, "abcdefg", Some("e")),
+            ("def", 13, "abcdefg", Some("g")),
+            ("def", 13, "abcdef", None),
+            // The program removes what it has read.
+            ("def", 12, "fgh", Some("f")),
+            ("def", 13, "agh", Some("g")),
+            ("xfk", 13, "bz", Some("b")),
+            // Others have removed the next entry.
+            ("def", 11, "abcdfg", Some("f")),
+            ("xfk", 13, "axfkb", Some("b")),
+        ] {
+            let found = next(saved, number, listing);
+            assert_eq!(found.as_deref(), expected, "{saved} {number} {listing}");
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The facts about a mount that the kernel relies on. They stay as they are, whatever the settings
+//! of a later process say.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::time::SystemTime;
+
+use millpond_client::{RecordKind, saved_time};
+use serde::{Deserialize, Serialize};
+
+use super::kept::second_descriptor;
+use super::{KernelOffer, SavedState};
+use crate::mount_state::MountState;
+use crate::options::MountOptions;
+use crate::passthrough::Passthrough;
+
+/// The mount in the shared records.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct SavedMount {
+    pub(super) dir: OsString,
+    pub(super) device: (u32, u32),
+    pub(super) offer: KernelOffer,
+    /// True if the kernel repeats requests for the next process.
+    pub(super) resend: bool,
+    pub(super) read_only: bool,
+    pub(super) kernel_opens: bool,
+    pub(super) passthrough: bool,
+    pub(super) has_cluster_locks: bool,
+    pub(super) allow_other: bool,
+    pub(super) subtree: String,
+    #[serde(with = "saved_time")]
+    pub(super) started: SystemTime,
+    pub(super) takeovers: u64,
+}
+
+impl SavedMount {
+    /// Returns `options` with the settings that the kernel relies on.
+    pub(super) fn apply_to(&self, options: &MountOptions) -> MountOptions {
+        MountOptions {
+            read_only: self.read_only,
+            kernel_opens: self.kernel_opens,
+            passthrough: self.passthrough,
+            allow_other: self.allow_other,
+            subtree: self.subtree.clone(),
+            survives_process: true,
+            io_uring: false,
+            ..options.clone()
+        }
+    }
+}
+
+impl SavedState {
+    /// Saves the new `mount` at `dir`. Returns the descriptor of its `connection` for the supervisor.
+    pub(crate) fn save_mount(
+        &self,
+        mount: &MountState,
+        dir: &Path,
+        device: (u32, u32),
+        options: &MountOptions,
+        connection: &OwnedFd,
+    ) -> io::Result<OwnedFd> {
+        let offer = *mount
+            .kernel_offer
+            .get()
+            .ok_or(io::ErrorKind::NotConnected)?;
+        let saved = SavedMount {
+            dir: dir.into(),
+            device,
+            offer,
+            resend: options.resend && offer.has_resend(),
+            read_only: options.read_only,
+            kernel_opens: options.kernel_opens,
+            passthrough: mount.passthrough.state() != Passthrough::Off,
+            has_cluster_locks: options.locks.is_some(),
+            allow_other: options.allow_other,
+            subtree: options.subtree.clone(),
+            started: self.started,
+            takeovers: 0,
+        };
+        self.update_mount(&saved);
+        second_descriptor(connection, saved.resend)
+    }
+
+    /// Replaces the record of the mount.
+    pub(super) fn update_mount(&self, saved: &SavedMount) {
+        let (record, resend) = &mut *self.mount.lock();
+        record.save(RecordKind::Mount, saved);
+        *resend = saved.resend;
+    }
+}
