@@ -4,6 +4,7 @@ use std::io;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use millpond_process::logging::{self, LogArgs, LogConfig};
+use millpond_process::run::RunOptions;
 use millpond_process::{shutdown, telemetry};
 
 use crate::{
@@ -31,6 +32,7 @@ enum MillpondCommand {
     Dev(Box<dev::DevArgs>),
     Mount(Box<mount::MountArgs>),
     Umount(mount::UmountArgs),
+    Upgrade(mount::UpgradeArgs),
     Gateway(Box<gateway::GatewayArgs>),
     Csi(Box<csi::CsiArgs>),
     Stats(stats::StatsArgs),
@@ -73,6 +75,21 @@ enum MillpondCommand {
     DevNode(Box<dev_process::DevNodeArgs>),
     #[command(hide = true)]
     ExamineMount(doctor::mount_facts::ExamineMountArgs),
+    /// Print the version of the state that mounts pass to their next process
+    #[command(hide = true)]
+    TakeoverFormat,
+}
+
+impl MillpondCli {
+    /// Returns the settings of the runtime for this command.
+    pub(crate) fn run_options(&self) -> RunOptions {
+        // A thread for each CPU of a large host would be most of a supervisor's memory.
+        let only_waits =
+            matches!(&self.command, MillpondCommand::Mount(args) if args.is_supervisor());
+        RunOptions {
+            worker_threads: only_waits.then_some(2),
+        }
+    }
 }
 
 /// Runs a command.
@@ -122,6 +139,8 @@ pub(crate) async fn run(cli: MillpondCli) -> anyhow::Result<()> {
 async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
     match command {
         MillpondCommand::Umount(args) => mount::run_umount(args).await,
+        MillpondCommand::Upgrade(args) => mount::run_upgrade(args).await,
+        MillpondCommand::TakeoverFormat => mount::print_takeover_format(),
         MillpondCommand::Stats(args) => stats::run(args).await,
         MillpondCommand::Info(args) => info::run(args).await,
         MillpondCommand::Load(args) => jobs::load(args).await,

@@ -6,7 +6,7 @@
 //! | `reference` | shell completion scripts and man pages, generated from the command line |
 //! | `connect` | flags and connections of commands that use a cluster or a store |
 //! | `output` | everything that is printed |
-//! | `mount` | `millpond mount` and `umount` |
+//! | `mount` | `millpond mount`, `umount` and `upgrade` |
 //! | `gateway` | the S3 endpoint for the files of a cluster |
 //! | `csi` | the driver for Kubernetes |
 //! | `local_mount` | access to mounts on this host through their control files |
@@ -89,5 +89,5 @@ fn run(args: Vec<OsString>) -> ExitCode {
         return mount::helper::run(args.skip(1));
     }
     let cli = cli::MillpondCli::parse_from(args);
-    millpond_process::run::main(cli::run(cli))
+    millpond_process::run::main_with(cli.run_options(), cli::run(cli))
 }

@@ -1,4 +1,4 @@
-//! The `millpond mount` and `millpond umount` commands.
+//! The commands `millpond mount`, `umount` and `upgrade`.
 //!
 //! A mount is one process. It checks the mount point, opens the cluster's namespace or one store, and only then mounts.
 //! So a wrong address, key or bucket is an error message, and not a directory whose every use fails.
@@ -6,34 +6,39 @@
 mod background;
 mod flags;
 pub(crate) mod helper;
+mod link;
 mod locks;
 mod memory;
+mod process;
 mod settings;
 mod source;
+mod supervised;
 mod supervisor;
 mod umount;
+mod upgrade;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use millpond_client::{ClientError, FileSystem};
-use millpond_fuse::{FuseMetrics, MountError, MountedFs, dead, preflight};
+use millpond_fuse::{MountError, dead, preflight};
 use millpond_process::logging::LogArgs;
 use millpond_process::{
-    AdminServer, Readiness, SharedRegistry, UsageError, announce_ready, logging, shared_registry,
-    shutdown, telemetry,
+    AdminServer, Readiness, SharedRegistry, UsageError, logging, shared_registry, shutdown,
+    telemetry,
 };
-use millpond_proto::{Epoch, ErrorKind, MetadataMode};
-use tokio_util::sync::CancellationToken;
+use millpond_proto::{ErrorKind, MetadataMode};
 
 use crate::options::{StoreLimitArgs, parse_option};
 pub use memory::BESIDE_DATA;
 pub(crate) use memory::{MemoryCollector, data_limit, default_limit, shrink_under_pressure};
+use process::MountProcess;
 pub(crate) use settings::MountSettings;
 use source::{MountSource, parse_source};
+use supervised::SupervisorLink;
 pub(crate) use umount::{UmountArgs, run_umount};
+pub(crate) use upgrade::{UpgradeArgs, print_takeover_format, run_upgrade};
 
 /// Mount a store, or the namespace of a cluster, as a directory
 ///
@@ -210,9 +215,15 @@ pub(crate) struct MountArgs {
     metadata_ttl: Option<String>,
     /// Return once mounted, and keep the mount running in the background
     ///
-    /// If the mount's process is killed, the mount is made again.
+    /// The mount gets a supervisor, as with --supervise.
     #[arg(long)]
     background: bool,
+
+    /// Stay in the foreground, and serve the mount from a second process that is replaced if it dies
+    ///
+    /// Programs keep their open files if that process crashes or is killed, and through `millpond upgrade`.
+    #[arg(long, conflicts_with = "background")]
+    supervise: bool,
     /// Address for metrics and health checks (HTTP), or none [default: none]
     ///
     /// Serves /metrics, /healthz and /readyz.
@@ -239,6 +250,18 @@ pub(crate) struct MountArgs {
     /// Marks a mount process that replaces a dead one. It does not mount if the dead mount was removed meanwhile.
     #[arg(long, hide = true)]
     supervised_again: bool,
+
+    /// Marks a supervisor that has replaced its own program. It reads its state from stdin.
+    #[arg(long, hide = true)]
+    continued: bool,
+
+    /// Only checks that a process could start with these settings, before `millpond upgrade` ends the old one.
+    #[arg(long, hide = true)]
+    check_start: bool,
+
+    /// Acts as if the kernel could not repeat requests, for tests of what happens before Linux 6.9.
+    #[arg(long, hide = true)]
+    without_resend: bool,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -261,24 +284,49 @@ Examples:
   Unmount it:
     millpond umount /mnt/data";
 
+impl MountArgs {
+    /// Reports whether this process is the supervisor of the mount.
+    pub(crate) const fn is_supervisor(&self) -> bool {
+        self.detached || self.supervise
+    }
+}
+
 /// Runs `millpond mount`: returns when the mount has ended, or with --background once it is up.
 pub(crate) async fn run(args: MountArgs) -> anyhow::Result<()> {
-    let settings = MountSettings::load(&args)?;
+    let supervisor = SupervisorLink::open(args.supervised || args.supervised_again)?;
+    let result = Box::pin(run_in_role(&args, &supervisor)).await;
+    if let Err(error) = &result {
+        supervisor.report_failure(error).await;
+    }
+    result
+}
+
+/// Does the part of this process: starts a supervisor, is one, or serves the mount.
+async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::Result<()> {
+    let settings = MountSettings::load(args)?;
     if args.print_config {
         return settings.print();
     }
     let mut setup = settings.validate()?;
-    setup.apply_arguments(&args)?;
+    setup.apply_arguments(args)?;
+    if args.check_start {
+        return check_start(args, &setup).await;
+    }
     if args.background && !args.detached {
         return background::start(&args.dir, &setup.state_dir(&args.dir)).await;
     }
-    if args.detached {
+    if args.is_supervisor() {
         logging::init(settings.log())?;
-        return supervisor::run(&args.dir).await;
+        return supervisor::run(args).await;
     }
+    setup.mount.survives_process = supervisor.is_open();
     telemetry::init(settings.log(), "millpond-mount", settings.otlp_endpoint())?;
     let stop = shutdown::token();
-    let dir = check_mount_point(&args.dir)?;
+    let takeover = supervisor.takeover().await?;
+    let dir = match &takeover {
+        Some(takeover) => takeover.dir().to_owned(),
+        None => check_mount_point(&args.dir)?,
+    };
     preflight::check_device().map_err(mount_error)?;
 
     let registry = shared_registry();
@@ -294,18 +342,27 @@ pub(crate) async fn run(args: MountArgs) -> anyhow::Result<()> {
         None => None,
     };
     let fs = tokio::select! {
-        fs = open_file_system(&args, &setup, &dir, &registry) => fs?,
+        fs = open_file_system(args, &setup, &dir, &registry) => fs?,
         () = stop.cancelled() => anyhow::bail!("interrupted before the mount was made"),
     };
     let collector = MemoryCollector(fs.clone());
     registry.lock().register_collector(Box::new(collector));
-    let admin_ref = admin.as_ref();
-    let result = match remove_dead_mount(&args, &dir) {
-        Ok(true) => {
-            mount_until_end(&fs, &setup, &dir, &registry, &readiness, admin_ref, &stop).await
-        }
-        Ok(false) => Ok(()),
-        Err(error) => Err(error),
+    let mount = MountProcess {
+        fs: &fs,
+        setup: &setup,
+        dir: &dir,
+        registry: &registry,
+        admin: admin.as_ref().map(AdminServer::addr),
+        supervisor,
+    };
+    let mounted = match takeover {
+        // After a failure the client is not shut down: its drafts belong to the next process.
+        Some(takeover) => Ok(Some(mount.take_over(takeover).await?)),
+        None => mount.mount(args).await,
+    };
+    let result = match mounted {
+        Ok(Some(mounted)) => mount.serve(mounted, &readiness, &stop).await,
+        other => other.map(drop),
     };
     readiness.set_not_ready("unmounted");
     // After the unmount, during which programs still close files. This uploads closed files that no store has yet.
@@ -316,6 +373,20 @@ pub(crate) async fn run(args: MountArgs) -> anyhow::Result<()> {
     result
 }
 
+/// Checks that the store of a mount without a cluster can be opened, beside the process that serves it.
+async fn check_start(args: &MountArgs, setup: &settings::MountSetup) -> anyhow::Result<()> {
+    // A mount of a cluster needs no such check: it can start from its last view.
+    if let Some(MountSource::Store(source)) = &args.source {
+        let mut client = setup.client.clone();
+        // The running process has locked the cache directory.
+        client.disk = None;
+        let registry = shared_registry();
+        let opened = FileSystem::standalone(source, setup.options.clone(), client, &registry).await;
+        opened.map_err(|error| client_error(error, format!("cannot mount {source}")))?;
+    }
+    Ok(())
+}
+
 /// Checks that `dir` can be mounted on, and returns its resolved path.
 fn check_mount_point(dir: &Path) -> anyhow::Result<PathBuf> {
     // A dead mount does not count as an obstacle. It is removed just before the new one is made, so that programs see
@@ -323,76 +394,6 @@ fn check_mount_point(dir: &Path) -> anyhow::Result<PathBuf> {
     match dead::dead_mount(dir)? {
         Some(place) => Ok(place),
         None => preflight::check_mount_point(dir).map_err(mount_error),
-    }
-}
-
-/// Removes mounts at `dir` whose processes have died. Returns whether to mount now: not if this process should replace a
-/// dead mount and there is none, because somebody unmounted it.
-fn remove_dead_mount(args: &MountArgs, dir: &Path) -> anyhow::Result<bool> {
-    let is_wanted = dead::clear(dir)? > 0 || !args.supervised_again;
-    if !is_wanted {
-        tracing::info!(mount = %dir.display(), "unmounted by another process; not mounting again");
-    }
-    Ok(is_wanted)
-}
-
-/// Mounts `fs` at `dir` and waits until the mount ends by a signal or is unmounted.
-async fn mount_until_end(
-    fs: &FileSystem,
-    setup: &settings::MountSetup,
-    dir: &Path,
-    registry: &SharedRegistry,
-    readiness: &Readiness,
-    admin: Option<&AdminServer>,
-    stop: &CancellationToken,
-) -> anyhow::Result<()> {
-    let mut options = setup.mount.clone();
-    if options.fs_name.is_empty() {
-        options.fs_name = file_system_name(fs);
-    }
-    if !options.read_only && !fs.can_be_written().await {
-        tracing::info!("no store of this namespace can be written: mounting read-only");
-        options.read_only = true;
-        // Where nothing can be written, the kernel may open files without a request to the mount, which is many times
-        // faster.
-        options.kernel_opens = setup.opens_if_read_only;
-    }
-    // Changes that a killed mount left unfinished come first: a program must not see a half-renamed directory.
-    if !options.read_only {
-        fs.finish_renames().await;
-        fs.finish_writes(RECOVERY_WAIT).await;
-        fs.find_conditions();
-    }
-    options.admin = admin.map(AdminServer::addr);
-    options.locks = setup.locks.open(fs, dir)?;
-    options.metrics = Some(Arc::new(FuseMetrics::new(&mut registry.lock())));
-    let runtime = tokio::runtime::Handle::current();
-    let mounted = MountedFs::mount(fs.clone(), runtime, dir, &options).map_err(mount_error)?;
-    if setup.is_supervised {
-        // Not earlier: until the mount answers, an automount lets only this process group through.
-        background::start_own_session();
-    }
-    readiness.set_ready();
-    let admin = admin.map_or_else(|| "none".to_owned(), |admin| admin.addr().to_string());
-    announce_ready(&[("mount", dir.display().to_string()), ("admin", admin)]);
-    tokio::select! {
-        () = stop.cancelled() => {}
-        () = mounted.ended() => tracing::info!("unmounted by another process"),
-        () = shrink_under_pressure(fs) => {}
-    }
-    mounted
-        .unmount()
-        .await
-        .with_context(|| format!("cannot unmount {}", dir.display()))?;
-    Ok(())
-}
-
-/// Returns the name that `df` shows for the mount: the URI of a mounted store, or the name of the cluster.
-fn file_system_name(fs: &FileSystem) -> String {
-    let view = fs.view();
-    match view.mounts.iter().next() {
-        Some(only) if view.epoch == Epoch(0) => only.ufs.clone(),
-        _ => view.cluster.to_string(),
     }
 }
 
@@ -497,10 +498,6 @@ fn mount_error(error: MountError) -> anyhow::Error {
 
 /// Time that coordinators have to answer before a warning is logged.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Longest time that a mount waits for uploads which an earlier, killed mount left. After that they go on in the
-/// background.
-const RECOVERY_WAIT: Duration = Duration::from_secs(10);
 
 /// Further time that the client has to start from its last view of the cluster, after [`COORDINATOR_TIMEOUT`].
 const LAST_VIEW_TIMEOUT: Duration = Duration::from_secs(20);

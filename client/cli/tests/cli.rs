@@ -31,7 +31,9 @@ mod cli {
     mod released;
     mod retention;
     mod stopped;
+    mod takeover;
     mod telemetry;
+    mod upgrade;
     mod usage;
     mod support {
         pub(super) mod cluster;
@@ -44,6 +46,8 @@ mod cli {
         pub(super) mod process;
         pub(super) mod released_names;
         pub(super) mod slow;
+        pub(super) mod supervised;
+        pub(super) mod workloads;
     }
     mod transfer;
 }

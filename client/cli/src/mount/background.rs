@@ -98,15 +98,19 @@ fn open_log(state_dir: &Path) -> anyhow::Result<(File, PathBuf)> {
     Ok((log, path))
 }
 
-/// The part that a process plays in a background mount.
+/// The part that a process plays in a supervised mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MountProcessRole {
     /// Starts the mount process, and starts another if it dies.
     Supervisor,
     /// Mounts for the first time.
     Mount,
-    /// Mounts in place of a process that has died.
+    /// Follows a process that has ended: takes its mount over, or mounts in its place.
     Replacement,
+    /// Continues as the supervisor, in another program.
+    UpgradedSupervisor,
+    /// Checks that a replacement could start, and ends.
+    StartCheck,
 }
 
 /// Returns the command line `given` with the flag that gives a process the role `role`.
@@ -115,19 +119,25 @@ pub(super) fn arguments_for(
     given: impl Iterator<Item = OsString>,
 ) -> Vec<OsString> {
     // The roles form a chain: each process starts the next one with its own arguments, so only one flag changes.
-    let (from, to) = match role {
-        MountProcessRole::Supervisor => ("--background", "--detached"),
-        MountProcessRole::Mount => ("--detached", "--supervised"),
-        MountProcessRole::Replacement => ("--detached", "--supervised-again"),
-    };
-    let change = |argument| {
-        if argument == from {
-            to.into()
-        } else {
-            argument
+    let mut arguments = Vec::new();
+    for argument in given.filter(|argument| argument != "--continued") {
+        let supervises = argument == "--detached" || argument == "--supervise";
+        match role {
+            MountProcessRole::Supervisor if argument == "--background" => {
+                arguments.push("--detached".into())
+            }
+            MountProcessRole::Mount if supervises => arguments.push("--supervised".into()),
+            MountProcessRole::Replacement if supervises => {
+                arguments.push("--supervised-again".into())
+            }
+            MountProcessRole::StartCheck if supervises => arguments.push("--check-start".into()),
+            MountProcessRole::UpgradedSupervisor if supervises => {
+                arguments.extend([argument, "--continued".into()])
+            }
+            _ => arguments.push(argument),
         }
-    };
-    given.map(change).collect()
+    }
+    arguments
 }
 
 /// Time that an interrupted start has to unmount and end.

@@ -25,7 +25,13 @@ use generic_options::GenericOptions;
 const NAMES: [&str; 2] = ["mount.fuse.millpond", "mount.millpond"];
 
 /// Visible flags of `millpond mount` that are refused as mount options: they make no sense in fstab.
-const NOT_OPTIONS: [&str; 4] = ["background", "print-config", "coordinator", "option"];
+const NOT_OPTIONS: [&str; 5] = [
+    "background",
+    "supervise",
+    "print-config",
+    "coordinator",
+    "option",
+];
 
 /// Reports whether the program was started under a name of the helper.
 pub(crate) fn is_helper(program: Option<&OsString>) -> bool {

@@ -310,6 +310,7 @@ impl MountSetup {
     /// [`UsageError`] if flags for a store are given for a cluster.
     pub(super) fn apply_arguments(&mut self, args: &MountArgs) -> Result<(), UsageError> {
         self.is_supervised = args.supervised || args.supervised_again;
+        self.mount.resend = !args.without_resend;
         if !args.budget.is_empty() && !matches!(args.source, Some(MountSource::Store(_))) {
             return Err(UsageError::new(
                 "--ufs-bandwidth and --ufs-requests need a store as SOURCE; for the stores of a cluster, \

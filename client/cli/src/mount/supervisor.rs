@@ -1,166 +1,281 @@
-//! The supervisor of a background mount: it starts the mount in a child process, and again if that dies.
+//! The supervisor of a mount: it serves the mount from a child process, and replaces that if it dies.
 //!
-//! Until the new process mounts, calls below the mount point fail with "transport endpoint is not connected". The
-//! directory looks empty only for the few milliseconds in which the new mount replaces the dead one. Programs that had
-//! files open must open them again.
+//! The supervisor keeps the mount's connection to the kernel, so programs only wait until the next process has
+//! [taken it over](millpond_fuse::takeover). If none can, the supervisor lets the connection end and has the directory
+//! mounted anew. Programs then get "transport endpoint is not connected", and must open their files again.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `child` | one process of the mount |
+//! | `program` | the program that the processes run |
+//! | `restarts` | when the next process starts, and when takeovers are given up |
+//! | `upgrading` | the change to another program |
 
-use std::io::Write as _;
-use std::path::Path;
-use std::process::{ExitStatus, Stdio};
+mod child;
+mod program;
+mod restarts;
+mod upgrading;
+
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
+use millpond_fuse::takeover::KeptMount;
 use millpond_fuse::{dead, mountinfo};
 use millpond_process::shutdown;
-use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::Command;
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+use tokio::net::UnixListener;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::background::{MountProcessRole, arguments_for, start_own_session};
-use crate::terminate::terminate;
+use super::MountArgs;
+use super::background::{MountProcessRole, start_own_session};
+use super::link::{self, Link, Order, Report};
+use child::{Ending, MountChild};
+pub(super) use program::Program;
+use restarts::Restarts;
+use upgrading::Upgrade;
 
-/// Keeps a mount at `dir` running until it is unmounted or a signal comes.
-pub(super) async fn run(dir: &Path) -> anyhow::Result<()> {
-    let stop = shutdown::token();
-    let mut delays = RestartDelays::default();
-    let mut role = MountProcessRole::Mount;
+/// Keeps the mount of `args` running until it is unmounted or a signal comes.
+pub(super) async fn run(args: &MountArgs) -> anyhow::Result<()> {
+    let mut supervisor = Supervisor {
+        dir: args.dir.clone(),
+        is_detached: args.detached,
+        stop: shutdown::token(),
+        program: Program::own()?,
+        kept: None,
+        device: None,
+        listener: None,
+        upgrade: None,
+        restarts: Restarts::new(Instant::now()),
+        unreaped: Vec::new(),
+    };
+    let mut child = match args.continued {
+        true => supervisor.continue_after_upgrade().await?,
+        false => MountChild::start(&supervisor.program, MountProcessRole::Mount, None).await?,
+    };
     loop {
-        let started = Instant::now();
-        let (status, was_ready) = run_once(&stop, role).await?;
+        supervisor.watch(&mut child).await;
+        match supervisor.replace(child).await? {
+            Some(next) => child = next,
+            None => return Ok(()),
+        }
+    }
+}
+
+/// The state of a supervisor.
+#[derive(Debug)]
+struct Supervisor {
+    dir: PathBuf,
+    /// True for a background mount, which leaves the session of its terminal.
+    is_detached: bool,
+    stop: CancellationToken,
+    program: Program,
+    /// The mount for the next process. `None` if none is to continue it.
+    kept: Option<KeptMount>,
+    /// The mount's device number.
+    device: Option<(u32, u32)>,
+    /// Accepts `millpond upgrade`.
+    listener: Option<UnixListener>,
+    upgrade: Option<Upgrade>,
+    restarts: Restarts,
+    /// Dead processes with a thread that waits in the kernel until its mount answers again.
+    unreaped: Vec<Pid>,
+}
+
+impl Supervisor {
+    /// Handles reports, signals and upgrades until `child` has ended.
+    async fn watch(&mut self, child: &mut MountChild) {
+        let mut was_terminated = false;
+        loop {
+            // A process that takes over first has to serve: only then does it keep the unfinished files when it ends.
+            let may_terminate = !was_terminated && (child.is_serving || self.kept.is_none());
+            let listener = self
+                .listener
+                .as_ref()
+                .filter(|_| child.is_serving && self.upgrade.is_none());
+            tokio::select! {
+                report = child.link.receive() => match report {
+                    Some((report, descriptors)) => {
+                        self.handle(child, report, KeptMount::from_descriptors(descriptors)).await;
+                    }
+                    None => return,
+                },
+                () = self.stop.cancelled(), if may_terminate => {
+                    was_terminated = true;
+                    child.signal(Signal::SIGTERM);
+                }
+                Ok(caller) = accept(listener) => self.begin_upgrade(child, caller).await,
+                () = tokio::time::sleep(CHECK_INTERVAL) => self.check(child).await,
+            }
+        }
+    }
+
+    /// Handles a report of `child`, and the mount that came with it.
+    async fn handle(&mut self, child: &mut MountChild, report: Report, kept: Option<KeptMount>) {
+        match report {
+            Report::Serving { device } => {
+                child.is_serving = true;
+                // After a takeover the supervisor has the mount already.
+                self.kept = self.kept.take().or(kept);
+                self.device = device;
+                self.listen();
+                if self.is_detached && child.role == MountProcessRole::Mount {
+                    start_own_session();
+                }
+                child.order(&Order::Proceed).await;
+                self.finish_upgrade(child).await;
+            }
+            Report::Refused(why) => self.cancel_upgrade(why).await,
+            Report::Ending => self.release_mount(),
+            Report::Failed(why) => child.failure = Some(why),
+        }
+    }
+
+    /// Does what no event triggers.
+    async fn check(&mut self, child: &MountChild) {
+        self.listen();
+        self.unreaped.retain(|pid| child::try_reap(*pid).is_none());
+        self.check_upgrade(child).await;
+        let is_hopeless =
+            |kept: &KeptMount| !kept.is_alive() || self.restarts.is_overdue(Instant::now());
+        if !child.is_serving && self.kept.as_ref().is_some_and(is_hopeless) {
+            child.signal(Signal::SIGKILL);
+        }
+    }
+
+    /// Listens for `millpond upgrade`, unless it does already.
+    fn listen(&mut self) {
+        // A failure is tried again: the supervisor of an earlier mount with this device number may still be ending.
+        if let (None, Some(device)) = (&self.listener, self.device) {
+            self.listener = link::listen(device).ok();
+        }
+    }
+
+    /// Lets the mount end with its process.
+    fn release_mount(&mut self) {
+        (self.kept, self.device, self.listener) = (None, None, None);
+    }
+
+    /// Starts the process that follows `child`, which has ended. Returns `None` if the mount is over.
+    async fn replace(&mut self, child: MountChild) -> anyhow::Result<Option<MountChild>> {
+        let ending = child.reap(self.kept.is_some(), &mut self.unreaped).await;
+        let is_planned = self.note_end_in_upgrade(&ending);
+        let delay = self
+            .restarts
+            .delay_after(&ending, is_planned, Instant::now());
+        let Some(kept) = &self.kept else {
+            return self.mount_anew(&ending, delay).await;
+        };
+        if !kept.is_alive() {
+            tracing::info!(mount = %self.dir.display(), "unmounted by another process; not restarting it");
+            return Ok(None);
+        }
+        if let Err(error) = kept.resend_requests() {
+            tracing::debug!(%error, "this kernel does not repeat requests");
+        }
+        let is_last_attempt = self.stop.is_cancelled() && !ending.was_serving;
+        if is_last_attempt || self.restarts.is_overdue(Instant::now()) {
+            tracing::error!(
+                mount = %self.dir.display(),
+                "no process could take the mount over; programs must open their files again"
+            );
+            self.release_mount();
+            return self.mount_anew(&ending, Duration::ZERO).await;
+        }
+        let delay = delay.min(restarts::LONGEST_TAKEOVER_DELAY);
+        if !is_planned {
+            tracing::error!(
+                status = %ending,
+                mount = %self.dir.display(),
+                again_in_ms = delay.as_millis() as u64,
+                "the mount's process ended; another one takes over"
+            );
+        }
+        self.start_next(delay).await
+    }
+
+    /// Starts a process that replaces a dead mount, after `delay`. Returns `None` if the mount is not wanted any more.
+    async fn mount_anew(
+        &mut self,
+        ending: &Ending,
+        delay: Duration,
+    ) -> anyhow::Result<Option<MountChild>> {
+        self.release_mount();
+        self.cancel_upgrade("the mount has ended; see its log".to_owned())
+            .await;
+        let dir = &self.dir;
         // The process succeeds when it was unmounted or stopped by a signal. Both are meant to end the mount.
-        if status.success() {
-            return Ok(());
+        if ending.code() == Some(0) && dead::dead_mount(dir)?.is_none() {
+            return Ok(None);
         }
-        if role == MountProcessRole::Mount && !was_ready {
+        if ending.role == MountProcessRole::Mount && !ending.was_serving {
             // The child printed its error. `start` in the module `background` reads this exit code and ends with it.
-            std::process::exit(status.code().unwrap_or(1).max(1));
+            std::process::exit(ending.code().unwrap_or(1).max(1));
         }
-        role = MountProcessRole::Replacement;
-        if stop.is_cancelled() {
-            bail!("the mount's process failed ({status})");
+        if self.stop.is_cancelled() {
+            dead::clear(dir)?;
+            bail!("the mount's process failed ({ending})");
         }
         let Some(place) = dead::dead_mount(dir)? else {
-            bail!("the mount's process ended ({status}), and the mount is gone");
+            bail!("the mount's process ended ({ending}), and the mount is gone");
         };
         if mountinfo::is_automount(&place)? {
             // systemd mounts again at the next use of the directory. A new mount process that looks at it would count
             // as a use.
-            tracing::error!(%status, mount = %place.display(), "the mount's process ended");
+            tracing::error!(status = %ending, mount = %place.display(), "the mount's process ended");
             dead::clear(dir)?;
-            return Ok(());
+            return Ok(None);
         }
-        let delay = delays.next(started.elapsed());
         tracing::error!(
-            %status,
+            status = %ending,
             mount = %dir.display(),
             again_in_ms = delay.as_millis() as u64,
-            "the mount's process ended; restarting it"
+            "the mount's process ended; mounting again"
         );
-        tokio::select! {
-            () = tokio::time::sleep(delay) => {}
-            () = stop.cancelled() => {
-                dead::clear(dir)?;
-                return Ok(());
-            }
+        if self
+            .stop
+            .run_until_cancelled(tokio::time::sleep(delay))
+            .await
+            .is_none()
+        {
+            dead::clear(dir)?;
+            return Ok(None);
         }
         // Checked again after the pause: whoever has unmounted the directory meanwhile does not want the mount back.
         if dead::dead_mount(dir)?.is_none() {
             tracing::info!(mount = %dir.display(), "unmounted by another process; not restarting it");
-            return Ok(());
+            return Ok(None);
         }
+        self.start_next(Duration::ZERO).await
     }
-}
 
-/// Runs one mount process to its end. Returns its exit status, and whether the mount was ever up.
-async fn run_once(
-    stop: &CancellationToken,
-    role: MountProcessRole,
-) -> anyhow::Result<(ExitStatus, bool)> {
-    let program = std::env::current_exe().context("cannot find the millpond program itself")?;
-    let mut child = Command::new(program)
-        .args(arguments_for(role, std::env::args_os().skip(1)))
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()
-        .context("cannot start the mount's process")?;
-    let stdout = child.stdout.take().context("the child has no stdout")?;
-    let mut lines = BufReader::new(stdout).lines();
-    let (mut is_starting, mut was_ready, mut stopping) = (true, false, false);
-    loop {
-        tokio::select! {
-            line = lines.next_line(), if is_starting => {
-                is_starting = false;
-                // Without a line, the child closed its output before the mount was up, and is about to end.
-                if let Some(line) = line.context("cannot read from the mount's process")? {
-                    was_ready = true;
-                    if role == MountProcessRole::Mount {
-                        start_own_session();
-                        forward_ready_line(&line);
-                    }
+    /// Starts the next process after `delay`. Tries again for a while if the system refuses, as when memory is short.
+    async fn start_next(&self, delay: Duration) -> anyhow::Result<Option<MountChild>> {
+        tokio::time::sleep(delay).await;
+        loop {
+            let role = MountProcessRole::Replacement;
+            match MountChild::start(&self.program, role, self.kept.as_ref()).await {
+                Err(error)
+                    if !self.restarts.is_overdue(Instant::now()) && !self.stop.is_cancelled() =>
+                {
+                    tracing::error!(error = %millpond_process::run::chain(&error), "trying again");
+                    tokio::time::sleep(restarts::LONGEST_TAKEOVER_DELAY).await;
                 }
-            }
-            status = child.wait() => return Ok((status.context("lost the mount's process")?, was_ready)),
-            // A cancelled token stays ready, so without the condition this branch would run again and again.
-            () = stop.cancelled(), if !stopping => {
-                stopping = true;
-                terminate(&child);
+                started => return started.map(Some),
             }
         }
     }
 }
 
-/// Prints the line that reports the mount as ready.
-fn forward_ready_line(line: &str) {
-    // The reader may have gone. That must not end the supervisor.
-    let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
-}
-
-/// The delays between restarts. They double while processes die soon after their start.
-#[derive(Debug, Default)]
-struct RestartDelays {
-    short_lives: u32,
-}
-
-impl RestartDelays {
-    /// Returns the delay before the next start, after a process that lived for `life`.
-    fn next(&mut self, life: Duration) -> Duration {
-        if life >= STABLE_LIFETIME {
-            self.short_lives = 0;
-        }
-        let delay = FIRST_DELAY.saturating_mul(1 << self.short_lives.min(16));
-        self.short_lives = self.short_lives.saturating_add(1);
-        delay.min(MAX_DELAY)
+/// Waits for a connection to `listener`; for ever if there is none.
+async fn accept(listener: Option<&UnixListener>) -> std::io::Result<Link> {
+    match listener {
+        Some(listener) => Link::accept(listener).await,
+        None => std::future::pending().await,
     }
 }
 
-/// Delay before the first restart.
-const FIRST_DELAY: Duration = Duration::from_millis(100);
-
-/// Upper limit of the delay.
-const MAX_DELAY: Duration = Duration::from_secs(60);
-
-/// A process that lived this long did not fail for the same reason as the one before. The delay starts anew.
-const STABLE_LIFETIME: Duration = Duration::from_secs(120);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_delay_doubles_while_mounts_die_soon_after_their_start() {
-        let mut delays = RestartDelays::default();
-        let short = Duration::from_secs(1);
-        assert_eq!(delays.next(short), FIRST_DELAY);
-        assert_eq!(delays.next(short), 2 * FIRST_DELAY);
-        assert_eq!(delays.next(STABLE_LIFETIME), FIRST_DELAY);
-        let mut last = FIRST_DELAY;
-        for _ in 0..100 {
-            let next = delays.next(short);
-            assert!(next >= last && next <= MAX_DELAY, "{next:?}");
-            last = next;
-        }
-        assert_eq!(last, MAX_DELAY);
-    }
-}
+/// Interval of [`Supervisor::check`].
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -125,7 +125,7 @@ fn a_killed_background_mount_is_restarted() {
 }
 
 #[test]
-fn a_dead_mount_that_was_unmounted_is_not_restarted() {
+fn a_mount_that_is_unmounted_without_a_process_is_not_restarted() {
     let Some(fixture) = MountProcessFixture::new("a_dead_mount_that_was_unmounted") else {
         return;
     };
@@ -133,8 +133,7 @@ fn a_dead_mount_that_was_unmounted_is_not_restarted() {
     let supervisor = fixture.the_process("--detached");
     kill(supervisor, Signal::SIGSTOP).unwrap();
     kill(fixture.the_process("--supervised"), Signal::SIGKILL).unwrap();
-    wait_for("the mount to die", || !fixture.can_read());
-    succeeds(&millpond(&["umount"], &fixture.dir()));
+    succeeds(&millpond(&["umount", "--lazy"], &fixture.dir()));
     kill(supervisor, Signal::SIGCONT).unwrap();
     fixture.wait_for_the_end();
     assert!(!fixture.is_mounted());

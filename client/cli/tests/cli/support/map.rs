@@ -1,4 +1,4 @@
-//! A shared, writable memory mapping of a file.
+//! A shared memory mapping of a file.
 #![allow(
     unsafe_code,
     reason = "there is no safe way to write through a mapping"
@@ -16,7 +16,15 @@ pub(crate) struct Map {
 impl Map {
     /// Maps the first `len` bytes of `file`, which may be closed afterwards.
     pub(crate) fn of(file: &File, len: usize) -> Self {
-        let protection = libc::PROT_READ | libc::PROT_WRITE;
+        Self::new(file, len, libc::PROT_READ | libc::PROT_WRITE)
+    }
+
+    /// Does the same for a file that is open for reading only. Its bytes must not be changed.
+    pub(crate) fn read_only(file: &File, len: usize) -> Self {
+        Self::new(file, len, libc::PROT_READ)
+    }
+
+    fn new(file: &File, len: usize, protection: libc::c_int) -> Self {
         // SAFETY: a new mapping at an address of the kernel's choice touches no memory of ours.
         let start = unsafe {
             let (at, flags) = (std::ptr::null_mut(), libc::MAP_SHARED);
@@ -31,6 +39,13 @@ impl Map {
     pub(crate) fn bytes(&mut self) -> &mut [u8] {
         // SAFETY: the mapping is `len` bytes long and lives as long as `self`.
         unsafe { std::slice::from_raw_parts_mut(self.start.cast(), self.len) }
+    }
+
+    /// Unmaps the pages, so that the kernel may drop them and the next access faults.
+    pub(crate) fn release_pages(&self) {
+        // SAFETY: start and length are those of the mapping, and a shared one keeps its content.
+        let result = unsafe { libc::madvise(self.start, self.len, libc::MADV_DONTNEED) };
+        assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
     }
 
     /// Writes all changes back to the file, as `fsync` does.

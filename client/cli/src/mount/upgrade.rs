@@ -1,0 +1,76 @@
+//! The `millpond upgrade` command.
+
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, anyhow};
+use millpond_fuse::{takeover, unmount};
+
+use super::link::{Link, UpgradeAnswer, UpgradeRequest};
+use super::supervisor::Program;
+
+/// Replace the program of a running mount, without disturbing its users
+///
+/// Programs keep their open files, and their calls wait for a moment. The new program reads the mount's configuration
+/// file again. If it cannot start, the old one goes on. The mount must have been made with --background, --supervise or
+/// mount(8).
+#[derive(Debug, Clone, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct UpgradeArgs {
+    /// Mount point
+    #[arg(value_name = "DIR")]
+    dir: PathBuf,
+
+    /// The new millpond program [default: the one that runs this command]
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  After a new release was installed:
+    millpond upgrade /mnt/data
+  Go back to an earlier one:
+    millpond upgrade /mnt/data --program /opt/millpond-0.1.0/bin/millpond";
+
+/// Runs `millpond upgrade`.
+pub(crate) async fn run_upgrade(args: UpgradeArgs) -> anyhow::Result<()> {
+    let (dir, mount) = unmount::find_ours(&args.dir)?;
+    let program = match &args.program {
+        Some(path) => Program::open(path)?,
+        None => Program::own()?,
+    };
+    let answer = ask(mount.device, &program).await;
+    let process = answer.with_context(|| format!("cannot upgrade {}", dir.display()))?;
+    let (dir, program) = (dir.display(), program.path().display());
+    writeln!(
+        io::stdout(),
+        "{dir} is now served by {program} (process {process})"
+    )?;
+    Ok(())
+}
+
+/// Asks the supervisor of the mount with the number `device` to change to `program`. Returns the new process.
+async fn ask(device: (u32, u32), program: &Program) -> anyhow::Result<u32> {
+    let link = Link::to_supervisor(device).map_err(|error| match error.kind() {
+        io::ErrorKind::ConnectionRefused => anyhow!(
+            "it has no supervisor that this command can reach; run the command in the mount's container, or \
+             unmount it and mount it again with --background or --supervise"
+        ),
+        _ => anyhow!(error).context("cannot reach its supervisor"),
+    })?;
+    let path = program.path().into();
+    // If this fails, the supervisor has refused the caller, and its answer says so.
+    let _ = link
+        .send(&UpgradeRequest { path }, &[program.as_fd()])
+        .await;
+    let answer = link.receive::<UpgradeAnswer>().await;
+    let (answer, _) = answer.context("its supervisor has ended; see the mount's log")?;
+    answer.map_err(|why| anyhow!(why))
+}
+
+/// Prints the version of the state that this program can take over.
+pub(crate) fn print_takeover_format() -> anyhow::Result<()> {
+    Ok(writeln!(io::stdout(), "{}", takeover::FORMAT)?)
+}
