@@ -10,7 +10,7 @@ image:
   # Names of Secrets for a private registry.
   pullSecrets: []
 
-# Address at which coordinators and cache nodes listen: "0.0.0.0", or "[::]" where pods have IPv6 addresses.
+# Address at which coordinators and cache nodes listen: "0.0.0.0", or "[::]" where the first address of pods is IPv6.
 listenAddress: 0.0.0.0
 
 # Labels of Kubernetes nodes that name their zone. The first one that a node has counts.

@@ -119,6 +119,10 @@ spec:
                 millpond-coordinator-0.millpond-coordinator.$(NAMESPACE).svc:7000,\
                 millpond-coordinator-1.millpond-coordinator.$(NAMESPACE).svc:7000,\
                 millpond-coordinator-2.millpond-coordinator.$(NAMESPACE).svc:7000"
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # On the host's network, the route to a coordinator's pod may start at an address that only this host knows.
+            - {name: MILLPOND_ADVERTISE, value: "$(POD_IP):7100"}
             - {name: MILLPOND_TOKEN_FILE, value: /etc/millpond/token/token}
             - {name: MILLPOND_LISTEN, value: "0.0.0.0:7100"}
             - {name: MILLPOND_ADMIN, value: "0.0.0.0:7101"}

@@ -31,6 +31,8 @@ spec:
       tolerations:
         - operator: Exists
       automountServiceAccountToken: false
+      # A mount must tell the processes of pods apart, or a child's `close` would upload a file that its parent writes.
+      hostPID: true
       priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 45
       securityContext: {runAsUser: 0, runAsGroup: 0}

@@ -103,12 +103,16 @@ class Deployment:
         eventually("a whole group", lambda: sorted(row["state"] for row in self.listing("coordinators")) == whole)
         eventually("all nodes serve", lambda: list(self.node_states().values()).count("active") == nodes)
 
-    def read_through_nodes(self) -> int:
-        """Verifies the data set with a client that has cached nothing. Returns the number of reads of the store."""
+    def load(self) -> int:
+        """Makes each block's owner cache it. Returns the number of reads of the store that this took."""
         self.store.take_reads()
+        self.millpond("load", "/datasets", "--wait")
+        return self.store.take_reads()
+
+    def verify(self) -> None:
+        """Reads the data set with a client that has cached nothing."""
         script = f"millpond fs cat /datasets/{{00..{SHARDS - 1}}}.tar | sha256sum"
         assert self.shell("deployment/millpond-csi-controller", script, "millpond").split()[0] == self.checksum
-        return self.store.take_reads()
 
     def describe(self) -> str:
         """Returns the pods, the warnings and the latest log lines, for the report of a failure."""

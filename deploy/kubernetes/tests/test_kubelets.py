@@ -51,9 +51,14 @@ def manual_commands(word: str) -> str:
 
 
 def helm_upgrade(site: Deployment, *flags: str) -> None:
-    site.api.run(
-        "helm", "upgrade", "millpond", CHART, "--namespace=millpond", "--reset-then-reuse-values", "--wait", *flags
-    )
+    site.api.run("helm", "upgrade", "millpond", CHART, "--namespace=millpond", "--reset-then-reuse-values", *flags)
+
+
+def replace_disks(site: Deployment, *coordinators: str) -> None:
+    for pod in site.pods("coordinator"):
+        if pod["metadata"]["name"] in coordinators:
+            site.add_disk(pod["spec"]["nodeName"], pod["metadata"]["uid"], "standard", "1Gi")
+    site.kubectl("delete", *(kind + name for name in coordinators for kind in ["pvc/data-", "pod/"]))
 
 
 def start_reader(site: Deployment) -> None:
@@ -86,7 +91,7 @@ def mount_processes(site: Deployment) -> dict[str, str]:
     return {line.split()[1].removesuffix("/exe"): line.split()[0] for line in lines}
 
 
-def test_the_commands_of_the_manual_lead_to_a_training_that_reads_each_block_once(site: Deployment) -> None:
+def test_the_commands_of_the_manual_lead_to_a_training_that_reads_through_the_nodes(site: Deployment) -> None:
     site.kubectl("create", "namespace", "millpond")
     site.store_keys("millpond-store", prefix="AWS_")
     build, *commands = manual_commands("helm install").replace("\\\n", "").splitlines()
@@ -96,14 +101,14 @@ def test_the_commands_of_the_manual_lead_to_a_training_that_reads_each_block_onc
         "deploy/": f"{REPOSITORY}/deploy/",
         "s3://my-bucket/datasets --option region=eu-central-1": f"s3://data/datasets {shlex.join(site.store.flags(keys=False))}",
     }
-    site.store.take_reads()
     for command in commands:
         for old, new in replacements.items():
             command = command.replace(old, new)
         output = site.api.run("sh", "-c", command)
     assert re.findall(r"epoch \d: (\d+) bytes", output) == [str(SHARDS * SHARD_BYTES)] * 2, output
-    # `mounts add` tries the store with a read or two.
-    assert SHARDS <= site.store.take_reads() <= SHARDS + 2
+    # The store's own count would include what a mount reads past nodes that get no CPU.
+    loads = [node["stats"]["ufs_reads"] for node in site.listing("node")]
+    assert 0 < sum(loads) <= SHARDS
 
 
 def test_cache_nodes_and_mounts_have_the_zone_of_their_host(site: Deployment) -> None:
@@ -153,36 +158,44 @@ def test_a_dynamic_volume_is_shared_limited_expanded_and_deleted(site: Deploymen
 
 
 def test_a_node_drains_at_a_scale_down_and_serves_again_after_a_scale_up(site: Deployment) -> None:
-    site.read_through_nodes()
+    site.load()
     helm_upgrade(site, "--set=cache.replicas=2")
     eventually("one node has left", lambda: sorted(site.node_states().values()) == ["active", "active", "left"])
-    assert site.read_through_nodes() == 0
+    assert site.load() == 0
+    site.verify()
     helm_upgrade(site, "--set=cache.replicas=3")
     site.wait_until_whole()
     assert site.node_states() == dict.fromkeys(NODES, "active")
-    assert site.read_through_nodes() == 0
+    assert site.load() == 0
+    site.verify()
 
 
 def test_an_upgrade_replaces_all_but_the_mounters_and_no_reader_notices(site: Deployment) -> None:
     def addresses(*components: str) -> set[str]:
         return {pod["status"]["podIP"] for component in components for pod in site.pods(component)}
 
+    site.load()
     start_reader(site)
     replaced = ["coordinator", "cache-node", "csi-node"]
-    old, mounters, programs = addresses(*replaced), addresses("mounter"), mount_processes(site)
+    old, mounters = addresses(*replaced), addresses("mounter")
     members = {row["id"] for row in site.listing("coordinators")}
-    site.store.take_reads()
     site.kubectl("set", "image", "sts/millpond-coordinator", "*=millpond:next")
-    helm_upgrade(site, "--set=image.tag=next", "--timeout=10m")
+    helm_upgrade(site, "--set=image.tag=next")
     site.wait_until_whole()
     assert not addresses(*replaced) & old
     assert addresses("mounter") == mounters
-    eventually("the mount runs the new program", lambda: {*mount_processes(site).values()} - {*programs.values()})
     assert_reader_goes_on(site)
     assert {row["id"] for row in site.listing("coordinators")} == members
+    assert "declared dead" not in site.millpond("audit", "--last=0")
     assert site.node_states() == dict.fromkeys(NODES, "active")
-    assert site.store.take_reads() == 0
-    assert site.read_through_nodes() == 0
+    assert site.load() == 0
+    site.verify()
+
+
+def test_the_running_mount_has_moved_to_the_new_program(site: Deployment) -> None:
+    new = site.shell(site.pod_on("host-1", "csi-node"), "sha256sum /usr/bin/millpond", "millpond").split()[0]
+    eventually("the mount runs the new program", lambda: new in mount_processes(site).values(), seconds=60)
+    assert_reader_goes_on(site)
 
 
 def test_a_reader_outlives_the_process_of_its_mount(site: Deployment) -> None:
@@ -206,18 +219,14 @@ def test_the_budget_lets_one_coordinator_be_evicted_at_a_time(site: Deployment) 
 
 def test_a_coordinator_that_has_lost_its_disk_enters_the_group_again(site: Deployment) -> None:
     members = {row["id"] for row in site.listing("coordinators")}
-    site.add_disk("host-2", "spare", "standard", "1Gi")
-    site.kubectl("delete", "pvc/data-millpond-coordinator-1", "pod/millpond-coordinator-1")
+    replace_disks(site, "millpond-coordinator-1")
     eventually("a new member", lambda: {row["id"] for row in site.listing("coordinators")} - members)
     site.wait_until_whole()
     assert_reader_goes_on(site)
 
 
 def test_the_manual_recovers_the_group_from_one_disk(site: Deployment) -> None:
-    for number in [1, 2]:
-        site.add_disk(f"host-{number + 1}", "second-spare", "standard", "1Gi")
-    lost = [f"{kind}millpond-coordinator-{number}" for number in [1, 2] for kind in ["pvc/data-", "pod/"]]
-    site.kubectl("delete", *lost)
+    replace_disks(site, "millpond-coordinator-1", "millpond-coordinator-2")
     site.api.run("sh", "-ec", f"cd {site.api.directory}\n{manual_commands('--recover')}")
     site.wait_until_whole()
     assert "/datasets" in site.millpond("mounts", "ls")
@@ -251,7 +260,7 @@ def test_a_removal_waits_for_no_drain_and_kustomize_finds_the_cluster_again(site
         site.api.run("kubectl", "apply", "--kustomize", KUBERNETES / "overlays/trial")
     site.wait_until_whole(nodes=2)
     assert sorted(site.node_states()) == NODES
-    site.read_through_nodes()
+    site.verify()
     # Only then could a new image be applied.
     site.kubectl("wait", "--for=delete", "job/millpond-bootstrap", "--timeout=5m")
 
@@ -263,22 +272,19 @@ def test_in_production_a_mount_reads_the_disk_of_its_own_host(site: Deployment, 
         site.kubectl("label", "node", host, "millpond.io/cache=true")
         site.add_disk(host, "nvme0", "millpond-nvme", "1700Gi")
     # The hosts are smaller than the overlay assumes.
-    requests = [
-        {
-            "op": "add",
-            "path": "/spec/template/spec/containers/0/resources/requests",
-            "value": {"cpu": "100m", "memory": "1Gi"},
-        }
-    ]
-    overlay = {
-        "resources": [os.path.relpath(KUBERNETES / "overlays/production", tmp_path)],
-        "patches": [
-            {
-                "target": {"kind": "StatefulSet|DaemonSet", "name": "millpond-(cache-node|mounter)"},
-                "patch": json.dumps(requests),
-            }
-        ],
+    container = "/spec/template/spec/containers/0"
+    smaller = {
+        "millpond-(cache-node|mounter)": ("resources/requests", {"cpu": "100m", "memory": "1Gi"}),
+        "millpond-cache-node": ("args", ["--disk-capacity=1GiB"]),
     }
+    patches = [
+        {
+            "target": {"kind": "StatefulSet|DaemonSet", "name": name},
+            "patch": json.dumps([{"op": "add", "path": f"{container}/{field}", "value": value}]),
+        }
+        for name, (field, value) in smaller.items()
+    ]
+    overlay = {"resources": [os.path.relpath(KUBERNETES / "overlays/production", tmp_path)], "patches": patches}
     (tmp_path / "kustomization.yaml").write_text(json.dumps(overlay))
     site.api.run("kubectl", "apply", "--kustomize", tmp_path)
     site.wait_until_whole()

@@ -41,8 +41,10 @@ def rendered(variant: str) -> list[Object]:
 def settings(workload: Object) -> dict[str, str]:
     """Returns the variables of a workload's first container, as its first pod has them."""
     fields = {"metadata.namespace": "millpond", "metadata.name": f"{workload['metadata']['name']}-0"}
+    variables = workload["spec"]["template"]["spec"]["containers"][0]["env"]
+    fields["status.podIP"] = "fd00::7" if "[::]" in json.dumps(variables) else "10.0.0.7"
     values: dict[str, str] = {}
-    for variable in workload["spec"]["template"]["spec"]["containers"][0]["env"]:
+    for variable in variables:
         source = variable.get("valueFrom")
         text = fields[source["fieldRef"]["fieldPath"]] if source else variable["value"]
         # A reference to a later variable, as a patch can cause, is an error here. The kubelet would leave it as text.

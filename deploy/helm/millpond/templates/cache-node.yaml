@@ -61,6 +61,10 @@ spec:
           {{- end }}
           env:
             {{- include "millpond.coordinators" (list . "MILLPOND_COORDINATOR") | nindent 12 }}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # On the host's network, the route to a coordinator's pod may start at an address that only this host knows.
+            - {name: MILLPOND_ADVERTISE, value: "{{ eq .Values.listenAddress "[::]" | ternary "[$(POD_IP)]" "$(POD_IP)" }}:7100"}
             - {name: MILLPOND_TOKEN_FILE, value: /etc/millpond/token/token}
             - {name: MILLPOND_LISTEN, value: "{{ .Values.listenAddress }}:7100"}
             - {name: MILLPOND_ADMIN, value: "{{ .Values.listenAddress }}:7101"}

@@ -68,6 +68,8 @@ spec:
             - {name: MILLPOND_INSECURE_PLAINTEXT, value: "true"}
             - {name: MILLPOND_SECRET_FILE, value: /run/group/group.secret}
             - {name: MILLPOND_DATA_DIR, value: /var/lib/millpond/coordinator}
+            # A restarted leader waits twice this time for the nodes, to which DNS may give its old address for 30s.
+            - {name: MILLPOND_DEATH_TIMEOUT, value: 20s}
           ports:
             - {name: control, containerPort: 7000}
             - {name: admin, containerPort: 7001}

@@ -20,6 +20,8 @@ spec:
       {{- if .Values.hostNetwork }}
       {{- include "millpond.hostNetwork" . | nindent 6 }}
       {{- end }}
+      # A mount must tell the processes of pods apart, or a child's `close` would upload a file that its parent writes.
+      hostPID: true
       priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 45
       securityContext: {runAsUser: 0, runAsGroup: 0}
