@@ -133,7 +133,6 @@ pub(super) async fn bind(
         if inherited.to_kernel().contains(flags.to_kernel()) {
             return mount_bind(Some(&source), target, MsFlags::empty());
         }
-        detach_now(&scratch)?;
         create_mount_point(&scratch)?;
         let all = MsFlags::MS_REMOUNT | inherited.to_kernel() | flags.to_kernel();
         let bound = mount_bind(Some(&source), &scratch, MsFlags::empty())

@@ -40,12 +40,15 @@ impl Host {
         // Without a mount, the pod would get an empty directory of the host.
         let device = kernel::device(&record.mount_point)?;
         let device = device.ok_or_else(|| Status::unavailable("the volume's mount has ended"))?;
+        // A driver that was killed right after it had made `target` has left this one.
+        let scratch = self.dir(&record.id).bind_point;
+        kernel::detach(&scratch).await?;
         if kernel::device(target)? == Some(device) {
             return Ok(());
         }
         kernel::detach(target).await?;
         let source = (record.mount_point.as_path(), record.flags);
-        kernel::bind(source, (target, flags), &self.dir(&record.id).bind_point).await?;
+        kernel::bind(source, (target, flags), &scratch).await?;
         // It may also have ended just before the bind mount was made.
         if kernel::devices()?.get(target) != Some(&device) {
             kernel::undo_bind(target);

@@ -256,16 +256,23 @@ fn unstaging_sends_or_keeps_what_a_killed_mount_had() {
     kubelet.kill_driver();
     kubelet.kill_mounts();
     drop((open, closing));
-    // The request that the dead mount had sent must not reach the store either.
-    store.faults().fail_next_of(S3Op::Write, 1, 500);
+    // The requests that the dead mount had sent must not take effect either.
+    store.faults().fail_all(500);
     hold.release();
 
     // The driver would repair the mount by itself. With this mark it takes it for one of an earlier boot.
     mark_rebooted(&kubelet);
     kubelet.twice(&volume.unpublish(&pod));
-    assert!(store.object("lake", "data/closing").is_none());
+    // The empty file is there already, because `dd` closes a copy of its descriptor at the start.
+    let stored = || {
+        store
+            .object("lake", "data/closing")
+            .map_or(0, |it| it.content.len())
+    };
+    assert_eq!(stored(), 0);
+    store.faults().clear();
     kubelet.twice(&volume.unstage());
-    assert!(store.object("lake", "data/closing").is_some());
+    assert_eq!(stored(), 2 * MIB as u64);
     let dir = kubelet.volume_dirs().remove(0);
     assert!(!dir.join("mount.toml").exists());
     let kept = fs::read_dir(dir.join("staging/unsent")).unwrap();
