@@ -106,9 +106,9 @@ def test_the_commands_of_the_manual_lead_to_a_training_that_reads_through_the_no
             command = command.replace(old, new)
         output = site.api.run("sh", "-c", command)
     assert re.findall(r"epoch \d: (\d+) bytes", output) == [str(SHARDS * SHARD_BYTES)] * 2, output
-    # The store's own count would include what a mount reads past nodes that get no CPU.
+    # Not exactly one for each shard: a mount that waits long for a node asks the next one, too.
     loads = [node["stats"]["ufs_reads"] for node in site.listing("node")]
-    assert 0 < sum(loads) <= SHARDS
+    assert 0 < sum(loads) < 2 * SHARDS
 
 
 def test_cache_nodes_and_mounts_have_the_zone_of_their_host(site: Deployment) -> None:
