@@ -181,6 +181,7 @@ mod tests {
     fn millpond_mounts_are_recognized_by_type_and_source() {
         let source = |fs_type: &str, source: &str| {
             let entry = MountEntry {
+                owner: None,
                 device: (0, 1),
                 mount_point: PathBuf::from("/m"),
                 fs_type: fs_type.to_owned(),

@@ -293,6 +293,10 @@ impl MountArgs {
 
 /// Runs `millpond mount`: returns when the mount has ended, or with --background once it is up.
 pub(crate) async fn run(args: MountArgs) -> anyhow::Result<()> {
+    if args.supervised_again || args.continued {
+        // A program whose file was replaced is started by its descriptor, and `ps` would show that number as its name.
+        let _ = std::fs::write("/proc/self/comm", "millpond");
+    }
     let supervisor = SupervisorLink::open(args.supervised || args.supervised_again)?;
     let result = Box::pin(run_in_role(&args, &supervisor)).await;
     if let Err(error) = &result {

@@ -18,6 +18,8 @@ pub struct MountEntry {
     pub fs_type: String,
     /// The mounted device, or a name that the file system chose.
     pub source: String,
+    /// The user who has made the mount, if it is one of FUSE.
+    pub owner: Option<u32>,
 }
 
 /// Returns all mounts of this process's mount namespace, in the order in which they were made.
@@ -80,6 +82,7 @@ fn parse_line(line: &[u8]) -> Option<MountEntry> {
         mount_point: PathBuf::from(OsString::from_vec(mount_point)),
         fs_type: text(rest.next()?),
         source: text(rest.next()?),
+        owner: rest.next().and_then(|options| owner_in(&text(options))),
     })
 }
 
@@ -118,6 +121,12 @@ fn octal(digits: &[u8]) -> Option<u8> {
 /// The kernel's list of mounts.
 const MOUNTINFO: &str = "/proc/self/mountinfo";
 
+/// Returns the user in the `options` of a FUSE file system.
+fn owner_in(options: &str) -> Option<u32> {
+    let mut options = options.split(',');
+    options.find_map(|option| option.strip_prefix("user_id=")?.parse().ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,6 +135,7 @@ mod tests {
     fn a_line_is_parsed_with_and_without_optional_fields() {
         let plain = parse_line(b"36 35 0:41 / /mnt/a rw,ro - fuse millpond:s3://b rw,user_id=0");
         let expected = MountEntry {
+            owner: Some(0),
             device: (0, 41),
             mount_point: PathBuf::from("/mnt/a"),
             fs_type: "fuse".to_owned(),
@@ -134,7 +144,8 @@ mod tests {
         assert_eq!(plain, Some(expected.clone()));
         let mount =
             parse_line(b"36 35 0:41 / /mnt/a rw shared:1 master:2 - fuse millpond:s3://b rw");
-        assert_eq!(mount, Some(expected));
+        let owner = None;
+        assert_eq!(mount, Some(MountEntry { owner, ..expected }));
         assert_eq!(parse_line(b""), None);
     }
 

@@ -95,3 +95,15 @@ impl SavedState {
         self.takeovers << 42
     }
 }
+
+/// Checks that `value` is saved as it was when [`FORMAT`] got its number, by a `checksum`.
+#[cfg(test)]
+#[track_caller]
+pub(crate) fn assert_format(value: &impl serde::Serialize, checksum: u32) {
+    let found = millpond_proto::checksum::crc32c(&postcard::to_stdvec(value).unwrap());
+    assert_eq!(
+        (FORMAT, found),
+        (1, checksum),
+        "a changed record needs a new format"
+    );
+}

@@ -236,6 +236,7 @@ mod tests {
     #[test]
     fn a_millpond_mount_is_recognised_by_type_and_source() {
         let entry = |fs_type: &str, source: &str| MountEntry {
+            owner: None,
             device: (0, 1),
             mount_point: PathBuf::from("/m"),
             fs_type: fs_type.to_owned(),

@@ -7,11 +7,13 @@
 //! | module | holds |
 //! |---|---|
 //! | `child` | one process of the mount |
+//! | `footprint` | keeps the supervisor's memory small |
 //! | `program` | the program that the processes run |
 //! | `restarts` | when the next process starts, and when takeovers are given up |
 //! | `upgrading` | the change to another program |
 
 mod child;
+mod footprint;
 mod program;
 mod restarts;
 mod upgrading;
@@ -88,6 +90,7 @@ impl Supervisor {
     /// Handles reports, signals and upgrades until `child` has ended.
     async fn watch(&mut self, child: &mut MountChild) {
         let mut was_terminated = false;
+        let mut checks = tokio::time::interval(CHECK_INTERVAL);
         loop {
             // A process that takes over first has to serve: only then does it keep the unfinished files when it ends.
             let may_terminate = !was_terminated && (child.is_serving || self.kept.is_none());
@@ -107,7 +110,7 @@ impl Supervisor {
                     child.signal(Signal::SIGTERM);
                 }
                 Ok(caller) = accept(listener) => self.begin_upgrade(child, caller).await,
-                () = tokio::time::sleep(CHECK_INTERVAL) => self.check(child).await,
+                _ = checks.tick() => self.check(child).await,
             }
         }
     }
@@ -124,6 +127,7 @@ impl Supervisor {
                 if self.is_detached && child.role == MountProcessRole::Mount {
                     start_own_session();
                 }
+                footprint::release_program_pages();
                 child.order(&Order::Proceed).await;
                 self.finish_upgrade(child).await;
             }

@@ -4,7 +4,8 @@ use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
+use millpond_fuse::mountinfo::MountEntry;
 use millpond_fuse::{takeover, unmount};
 
 use super::link::{Link, UpgradeAnswer, UpgradeRequest};
@@ -41,7 +42,7 @@ pub(crate) async fn run_upgrade(args: UpgradeArgs) -> anyhow::Result<()> {
         Some(path) => Program::open(path)?,
         None => Program::own()?,
     };
-    let answer = ask(mount.device, &program).await;
+    let answer = ask(&mount, &program).await;
     let process = answer.with_context(|| format!("cannot upgrade {}", dir.display()))?;
     let (dir, program) = (dir.display(), program.path().display());
     writeln!(
@@ -51,15 +52,21 @@ pub(crate) async fn run_upgrade(args: UpgradeArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks the supervisor of the mount with the number `device` to change to `program`. Returns the new process.
-async fn ask(device: (u32, u32), program: &Program) -> anyhow::Result<u32> {
-    let link = Link::to_supervisor(device).map_err(|error| match error.kind() {
+/// Asks the supervisor of `mount` to change to `program`. Returns the new process.
+async fn ask(mount: &MountEntry, program: &Program) -> anyhow::Result<u32> {
+    let link = Link::to_supervisor(mount.device).map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => anyhow!(
             "it has no supervisor that this command can reach; run the command in the mount's container, or \
              unmount it and mount it again with --background or --supervise"
         ),
         _ => anyhow!(error).context("cannot reach its supervisor"),
     })?;
+    // Any user could have taken the address before the supervisor, and would then report a success.
+    let user = link.peer_user()?;
+    ensure!(
+        user == 0 || Some(user) == mount.owner,
+        "a process of the user {user} answers in place of its supervisor"
+    );
     let path = program.path().into();
     // If this fails, the supervisor has refused the caller, and its answer says so.
     let _ = link

@@ -56,6 +56,10 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
         Some(why) => format!("{}: {why}", config.passthrough),
         None => config.passthrough.clone(),
     };
+    let process = match config.takeovers {
+        Some(count) => format!("{}, supervised; takeovers so far: {count}", config.process),
+        None => format!("{}; open files end with it", config.process),
+    };
     let requests = match config.io_uring {
         true => "through io_uring",
         false => "through /dev/fuse",
@@ -85,6 +89,7 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
         ("cache", cache),
         ("passthrough", passthrough),
         ("requests", requests.to_owned()),
+        ("process", process),
         (
             "metadata",
             format!("{}, {} s", config.metadata_mode, config.metadata_ttl),

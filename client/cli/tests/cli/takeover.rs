@@ -4,15 +4,17 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
 use std::time::Duration;
 
 use millpond_fuse::control::Stats;
-use millpond_s3_fixture::S3Fixture;
+use millpond_s3_fixture::{FailurePoint, S3Fixture};
 use nix::sys::signal::{Signal, kill};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::support::cluster::Cluster;
 use super::support::lake::Lake;
@@ -92,14 +94,31 @@ fn readers_and_writers_survive_a_hundred_kills() {
 
     let status =
         fs::read_to_string(format!("/proc/{}/status", mount.supervisor_process())).unwrap();
-    let peak = status
+    let resident = status
         .lines()
         .find_map(|line| line.strip_prefix("VmRSS:"))
         .unwrap();
-    let peak_kib: u64 = peak.trim().trim_end_matches(" kB").parse().unwrap();
-    assert!(peak_kib < 20 << 10, "the supervisor has {peak_kib} KiB");
+    let kib: u64 = resident.trim().trim_end_matches(" kB").parse().unwrap();
+    assert!(kib < 20 << 10, "the supervisor has {kib} KiB");
     let descriptors = fs::read_dir(format!("/proc/{}/fd", mount.supervisor_process())).unwrap();
     assert!(descriptors.count() < 30);
+}
+
+#[test]
+fn listings_do_not_disturb_programs_that_follow_a_log() {
+    let Some(fixture) = MountFixture::new("listings_do_not_disturb_programs_that_follow_a_log")
+    else {
+        return;
+    };
+    workloads::prepare(&fixture.store());
+    let mount = SupervisedMount::start(&fixture, &fixture.uri(), &["--metadata-ttl", "50ms"]);
+    let followers = [workloads::follow_remote_log, workloads::follow_local_log];
+    workloads::run_during(&mount.dir(), &fixture.store(), &followers, || {
+        wait_for("fifty lines", || {
+            assert!(fs::read_dir(mount.dir()).unwrap().count() > 2);
+            fixture.store().get(workloads::LOG).unwrap().lines().count() > 50
+        });
+    });
 }
 
 #[test]
@@ -153,6 +172,73 @@ fn readers_of_files_that_are_passed_through_survive_kills() {
         reads() == before
     });
     kill_during(&mount, &fixture.store(), &READERS[..3], 5);
+}
+
+/// Makes one call of each kind that must not take effect twice, below `dir` of the mount.
+fn change_in_every_way(mount: &Path, store: &dyn Store, dir: &str) {
+    let at = |name: &str| mount.join(dir).join(name);
+    fs::create_dir(mount.join(dir)).unwrap();
+    let mut file = OpenOptions::new()
+        .append(true)
+        .create_new(true)
+        .open(at("new"))
+        .unwrap();
+    file.write_all(b"one ").unwrap();
+    file.sync_all().unwrap();
+    renameat_with(CWD, at("new"), CWD, at("renamed"), RenameFlags::NOREPLACE).unwrap();
+    file.write_all(b"two").unwrap();
+    close(file);
+    assert_eq!(store.get(&format!("{dir}/renamed")).unwrap(), b"one two");
+    assert_eq!(store.get(&format!("{dir}/new")), None);
+    let reader = File::open(at("renamed")).unwrap();
+    let moved = mount.join(format!("{dir}-moved"));
+    fs::rename(mount.join(dir), &moved).unwrap();
+    fs::remove_file(moved.join("renamed")).unwrap();
+    assert_eq!(read_again(&reader), b"one two");
+    fs::remove_dir(moved).unwrap();
+}
+
+#[test]
+fn each_change_takes_effect_once_at_whichever_request_the_process_is_killed() {
+    let Some(fixture) = MountFixture::new("each_change_takes_effect_once") else {
+        return;
+    };
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let s3 = runtime.block_on(S3Fixture::start());
+    s3.create_bucket("lake");
+    let options = s3.options().into_iter();
+    let flags: Vec<String> = options
+        .map(|(key, value)| format!("--option={key}={value}"))
+        .collect();
+    let flags: Vec<&str> = flags
+        .iter()
+        .map(String::as_str)
+        .chain(["--if-match"])
+        .collect();
+    let mount = SupervisedMount::start(&fixture, "s3://lake", &flags);
+    let (dir, mut kills) = (fixture.dir(), 0);
+    for request in 1.. {
+        let process = mount.process();
+        // Fails nothing, and counts the requests from here on.
+        s3.faults().fail_at(0, 0, FailurePoint::Before, 500);
+        let was_killed = std::thread::scope(|scope| {
+            let changes = scope.spawn(|| change_in_every_way(&dir, &s3, &format!("dir-{request}")));
+            while !changes.is_finished() {
+                if s3.faults().request_count() >= request {
+                    return kill(process, Signal::SIGKILL).is_ok();
+                }
+                std::thread::park_timeout(Duration::from_micros(200));
+            }
+            false
+        });
+        if !was_killed {
+            break;
+        }
+        kills += 1;
+        mount.wait_for_successor(process);
+    }
+    assert!(kills > 15, "{kills}");
+    mount.assert_nothing_staged();
 }
 
 #[test]

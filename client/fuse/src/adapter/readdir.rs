@@ -307,10 +307,15 @@ impl DirReply for ReplyDirectoryPlus {
             // Only a look-up decides whether the inode switches to the new version. Until then the
             // kernel must not use a size that does not match its cached pages.
             valid = Duration::ZERO;
-            // During a switch the draft has the new size already, and the pinned attributes the old.
-            if let Some(draft) = inodes.draft(ino).filter(|_| lookup.pinned_attr.is_none()) {
-                attr = mount.attr_defaults.file_attr(ino, &draft.attr());
-            }
+        }
+        // The listing may be older or newer than the draft that the handles read. The kernel fills
+        // its last page with zeros for any other size, and would return them later. During a switch
+        // the pinned attributes have the size of the pages.
+        if lookup.pinned_attr.is_none()
+            && let Some(draft) = inodes.draft(ino)
+        {
+            attr = mount.attr_defaults.file_attr(ino, &draft.attr());
+            valid = Duration::ZERO;
         }
         let generation = inodes.generation(ino);
         let full = Self::add(self, offset, item.name, &valid, &attr, generation);

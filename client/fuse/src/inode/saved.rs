@@ -268,6 +268,17 @@ mod tests {
         lines
     }
 
+    #[test]
+    fn the_format_is_unchanged() {
+        let mut inode = Inode::new(2, "a", FileType::RegularFile, 3);
+        inode.lookups = 4;
+        inode.attr_version = Some(FileId([5; 16]));
+        inode.version_attr = Some(CompactAttr::new(&crate::attr::placeholder_attr(
+            1, inode.kind,
+        )));
+        crate::takeover::assert_format(&inode.saved(6, &[(7, "b".into())]), 0xd8e5_e4dc);
+    }
+
     proptest! {
         #[test]
         fn another_build_restores_the_same_table(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+use super::SessionGate;
 use crate::mount_state::MountState;
 use crate::mounted::MountedFs;
 
@@ -52,7 +53,7 @@ impl MountedFs {
         Box::pin(async move {
             let mount = &*self.mount;
             let resend = check(mount)?;
-            mount.gate.close();
+            let closed = ClosedGate::new(&mount.gate);
             let limit = if resend {
                 WAIT_WITH_RESEND
             } else {
@@ -60,12 +61,28 @@ impl MountedFs {
             };
             let is_idle = wait_until_idle(mount, limit).await;
             // The requests in flight may have taken a lock.
-            let stopped = match check(mount) {
-                Ok(_) if !is_idle && !resend => Err(HandoverRefused::Busy),
-                checked => checked.map(drop),
-            };
-            stopped.inspect_err(|_| mount.gate.open())
+            if !check(mount)? && !is_idle {
+                return Err(HandoverRefused::Busy);
+            }
+            std::mem::forget(closed);
+            Ok(())
         })
+    }
+}
+
+/// A closed gate. It opens again if the handover is refused, or cancelled by an unmount.
+struct ClosedGate<'a>(&'a SessionGate);
+
+impl<'a> ClosedGate<'a> {
+    fn new(gate: &'a SessionGate) -> Self {
+        gate.close();
+        Self(gate)
+    }
+}
+
+impl Drop for ClosedGate<'_> {
+    fn drop(&mut self) {
+        self.0.open();
     }
 }
 

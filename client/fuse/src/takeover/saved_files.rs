@@ -148,3 +148,25 @@ impl SavedState {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_is_unchanged() {
+        let saved = SavedFile {
+            opening: Opening {
+                fh: 1,
+                request: 2,
+                registration: Some(3),
+            },
+            ino: 4,
+            version: None,
+            draft: Some(5),
+            writes: true,
+            processes: vec![6, 7],
+        };
+        crate::takeover::assert_format(&saved, 0xdab1_7a96);
+    }
+}

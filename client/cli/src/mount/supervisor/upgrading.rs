@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use super::child::{Ending, MountChild};
-use super::{Program, Supervisor};
+use super::{Program, Supervisor, footprint};
 use crate::mount::background::{MountProcessRole, arguments_for};
 use crate::mount::link::{Link, Order, UpgradeAnswer, UpgradeRequest};
 
@@ -200,6 +200,7 @@ impl Supervisor {
             MountProcessRole::Replacement,
         );
         child.is_serving = true;
+        footprint::release_program_pages();
         answer(&caller, Ok(state.child.cast_unsigned())).await;
         Ok(child)
     }

@@ -271,3 +271,30 @@ impl Drop for DraftRecord {
         transaction.remove(self.bytes_id);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_is_unchanged() {
+        #[rustfmt::skip]
+        let first: &[u8] = &[
+            // Number and path.
+            9, 2, b'/', b'a', 1,
+            // The base: path, ETag, id, size, three times, mode, owner, group and links.
+            1, 2, b'/', b'a', 1, 1, b'e', 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 5, 1, 2, 3, 0, 0, 1, 4, 0, 0, 0,
+            // No retained copy, attributes, their change, the time of the last write, and five flags.
+            0, 0, 0, 0, 0, 0, 0, 1, 6, 0, 0, 0, 0, 0, 2, 0, 0, 0, 1, 0, 0,
+            // The content: size, base, staged, its length, written, released, changed.
+            1, 8, 5, 1, 0, 8, 8, 1, 5, 8, 0, 1,
+            // The record of the bytes and their length; no note.
+            1, 1, 3, 8, 0,
+        ];
+        let why = "a changed record needs a new format";
+        let saved: SavedDraft<'_> = postcard::from_bytes(first).expect(why);
+        assert!(saved.is_open && saved.change.mode == Some(6), "{why}");
+        assert_eq!(postcard::to_stdvec(&saved).unwrap(), first, "{why}");
+        assert_eq!(SharedRecords::FORMAT, 1);
+    }
+}
