@@ -130,7 +130,7 @@ def test_all_stop_cleanly_and_come_back_with_their_state(cluster: Machine) -> No
     cluster.run(f"echo kept >/srv/millpond/data/note; {COMPOSE} stop")
     for name in ["mount", *SERVERS]:
         assert inspect(cluster, name)["State"]["ExitCode"] == 0, name
-    assert not cluster.succeeds("findmnt -t fuse,fuse.millpond")
+    assert not cluster.succeeds("grep ^millpond: /proc/mounts")
 
     cluster.run(f"{COMPOSE} down; {UP}; {VERIFY}")
     assert cluster.run("cat /srv/millpond/data/note") == "kept"

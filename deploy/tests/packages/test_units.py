@@ -37,7 +37,7 @@ def mount_process(host: Machine) -> str:
 
 
 def test_open_files_outlast_a_crash_a_reload_and_an_upgrade(host: Machine) -> None:
-    verdict = host.attempt(f"systemd-analyze verify {' '.join(SERVERS)} {MOUNT}")
+    verdict = host.attempt(f"systemd-analyze verify {'.service '.join(SERVERS)}.service {MOUNT}.service")
     assert (verdict.returncode, verdict.stderr) == (0, "")
     servers = [show(host, unit, "MainPID") for unit in SERVERS]
     assert host.run(f"ps -o user= {' '.join(servers)}").split() == ["millpond", "millpond"]
@@ -72,7 +72,7 @@ def test_a_mount_with_wrong_settings_fails_to_start(host: Machine) -> None:
 def test_removal_stops_the_units_and_a_purge_disables_them(host: Machine) -> None:
     host.run("dpkg --remove millpond")
     assert not host.succeeds("pgrep millpond")
-    assert not host.succeeds("findmnt -t fuse,fuse.millpond")
+    assert not host.succeeds("grep ^millpond: /proc/mounts")
     host.run("dpkg --purge millpond")
     assert host.run("find /etc /usr /var/lib -name '*millpond*'") == ""
     assert host.run("systemctl list-units --no-legend --failed 'millpond*'") == ""
