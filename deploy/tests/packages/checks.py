@@ -38,7 +38,7 @@ def start_reader(machine: Machine, path: str) -> None:
     machine.path("/tmp/reader").write_text("""
         exec <"$1"
         dd bs=1 count=1 status=none
-        read -r </tmp/continue
+        read -r _ </tmp/continue
         cat
         touch /tmp/finished
     """)
