@@ -91,6 +91,10 @@ fn readers_and_writers_survive_a_hundred_kills() {
     let mount = SupervisedMount::start(&fixture, &fixture.uri(), &["--metadata-ttl", "50ms"]);
     kill_during(&mount, &fixture.store(), &[READERS, WRITERS].concat(), 100);
     mount.assert_nothing_staged();
+    for entry in fs::read_dir(fixture.store()).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        assert!(!name.starts_with('.'), "{name} was left in the store");
+    }
 
     let status =
         fs::read_to_string(format!("/proc/{}/status", mount.supervisor_process())).unwrap();
@@ -127,7 +131,7 @@ fn readers_and_writers_of_a_cluster_with_s3_survive_kills() {
     else {
         return;
     };
-    let lake = Lake::start(1, 1, &[]);
+    let lake = Lake::start(1, 1, &["posix_attributes=full"]);
     workloads::prepare(&lake.store);
     let source = format!("{}/data", lake.addrs[0]);
     let mount = SupervisedMount::start(&fixture, &source, &["--metadata-ttl", "50ms"]);

@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use futures::StreamExt as _;
+
 use super::super::buffer::Buffer;
 use super::super::content::ContentMap;
 use super::super::note::{self, NoteLine};
@@ -54,6 +56,9 @@ impl ChangeService {
         let mut found = Vec::with_capacity(all.len());
         for (id, saved) in all {
             let target = self.cluster.find_target(&saved.path).await?;
+            if let Some(target) = target.as_ref().filter(|_| saved.may_be_stored) {
+                remove_unfinished_copies(target).await;
+            }
             let base = match &saved.base {
                 Some(base) => self.reading.reopen(base).await?,
                 None => None,
@@ -204,6 +209,21 @@ impl ChangeService {
         file.held.set_beyond_budget(content.staged_len());
         Ok((Staged::File(Arc::new(file)), content))
     }
+}
+
+/// Removes the hidden files in which a dead process was writing `target`, if that is in a local directory. No note has
+/// their names, and they would keep the directory from being removed.
+async fn remove_unfinished_copies(target: &Target) {
+    if !target.abilities.local_files {
+        return;
+    }
+    let dir = target.below.rsplit_once('/').map_or("", |(dir, _)| dir);
+    // The first page is that of the directory itself.
+    let Some(Ok(page)) = target.ufs.unfinished_uploads(dir).next().await else {
+        return;
+    };
+    let copies = page.into_iter().filter(|copy| copy.path == target.below);
+    abort_uploads(target, &copies.map(|copy| copy.id).collect::<Vec<_>>()).await;
 }
 
 impl DraftRecord {

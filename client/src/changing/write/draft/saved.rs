@@ -41,7 +41,7 @@ pub(super) struct SavedDraft<'a> {
     pub(super) shared: bool,
     /// True if a handle may write.
     pub(super) is_open: bool,
-    /// True if the store may have received the changes.
+    /// True if the store may have received the changes, or a part that no note tells of.
     pub(super) may_be_stored: bool,
     /// True if the base version was sent from here, and other clients may not have heard of it.
     pub(super) is_unannounced: bool,
@@ -241,7 +241,9 @@ impl DraftRecord {
             exclusive: state.exclusive,
             shared: state.shared,
             is_open: state.writers > 0,
-            may_be_stored: state.may_be_stored || matches!(state.progress, SendProgress::Sending),
+            may_be_stored: state.may_be_stored
+                || state.is_upload_starting
+                || matches!(state.progress, SendProgress::Sending),
             is_unannounced: matches!(state.progress, SendProgress::Committed),
             content: match bytes {
                 Some(_) => Some(Cow::Borrowed(&state.content)),
