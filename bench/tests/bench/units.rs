@@ -20,7 +20,7 @@ openssl rand -hex 32 >/etc/millpond/group.secret
 chown millpond /etc/millpond/group.secret && chmod 600 /etc/millpond/group.secret
 sed -i 's/^# secret_file/secret_file/' /etc/millpond/coordinator.toml
 install -d -o millpond /nvme/millpond
-sed -i 's|^disk = .*|disk = ["/nvme/millpond"]|; s/^disk_capacity = .*/disk_capacity = "100MiB"/; s/^memory = .*/memory = "64MiB"/' \
+sed -i 's|^disk = .*|disk = ["/nvme/millpond"]|; s/^# disk_capacity = .*/disk_capacity = "100MiB"/; s/^# memory = .*/memory = "64MiB"/' \
     /etc/millpond/cache-node.toml
 "#;
 
