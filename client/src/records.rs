@@ -179,7 +179,7 @@ impl Transaction<'_> {
 
     /// Makes the record `id` begin with `bytes`, of which only those in `changed` differ from the last call.
     ///
-    /// Where the record has room, it is changed in place and at once, not with the transaction.
+    /// A record that has room is changed in place and at once, not with the transaction.
     pub(crate) fn save_bytes(
         &mut self,
         id: &mut Option<RecordId>,

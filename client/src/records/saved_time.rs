@@ -9,7 +9,7 @@ use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 /// Writes `time` as seconds and nanoseconds since 1970.
 ///
 /// # Errors
-/// Those of the serializer.
+/// If the serializer fails.
 pub fn serialize<S: Serializer>(time: &SystemTime, to: S) -> Result<S::Ok, S::Error> {
     PathAttr::pack_time(*time).serialize(to)
 }
@@ -17,7 +17,7 @@ pub fn serialize<S: Serializer>(time: &SystemTime, to: S) -> Result<S::Ok, S::Er
 /// Reads a time.
 ///
 /// # Errors
-/// Those of the deserializer, and if the system has no such time.
+/// If the deserializer fails, or if the system has no such time.
 pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<SystemTime, D::Error> {
     let time = PathAttr::unpack_time(<(i64, u32)>::deserialize(from)?);
     time.ok_or_else(|| D::Error::custom("the time is out of range"))
