@@ -19,6 +19,7 @@
 //! | [`change`] | [`ChangeLog`]: paths that changed |
 //! | [`cluster`] | [`ClusterView`]: members, epoch and mounts as one immutable value |
 //! | [`special`] | [`SpecialFile`]: pipes, sockets, devices |
+//! | [`size`] | [`Size`](size::Size): numbers of bytes, as people write them |
 //! | [`text`] | decoding of text files in any common encoding |
 //! | [`trial`] | [`Finding`]: the result of testing a store before it is mounted |
 //! | [`job`], [`work`] | cache jobs, and their exchange between coordinators and nodes |
@@ -48,6 +49,7 @@ pub mod profile;
 pub mod refusal;
 pub mod ring;
 pub mod schedule;
+pub mod size;
 pub mod special;
 pub mod text;
 pub mod trial;

@@ -7,7 +7,6 @@
 mod env;
 mod keys;
 mod print;
-mod size;
 
 use std::fmt;
 use std::io;
@@ -21,8 +20,8 @@ use millpond_proto::ErrorKind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use millpond_proto::size::{BadSize, Size};
 pub use print::to_toml;
-pub use size::{BadSize, Size};
 
 /// The prefix of all environment variables of Millpond.
 pub const ENV_PREFIX: &str = "MILLPOND_";

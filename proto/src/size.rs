@@ -3,8 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use millpond_proto::ErrorKind;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::error::ErrorKind;
 
 /// A number of bytes, written as `4MiB`, `20GiB`, `1.5GB` or `65536`.
 ///
