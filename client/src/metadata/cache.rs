@@ -355,7 +355,7 @@ impl MetadataCache {
 
     /// Reports whether any change after number `seq` fulfils `concerned`. If there were too many to remember, it counts
     /// as if one did.
-    fn changed_since(&self, seq: u64, concerned: impl Fn(&PathChange) -> bool) -> bool {
+    pub(crate) fn changed_since(&self, seq: u64, concerned: impl Fn(&PathChange) -> bool) -> bool {
         match self.changes.lock().since(seq) {
             Some(mut news) => news.any(concerned),
             None => true,

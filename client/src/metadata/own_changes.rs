@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use millpond_proto::change::is_below;
 use millpond_proto::{MetadataMode, PathChange};
 
 use crate::attr::Attr;
@@ -74,11 +75,14 @@ impl MetadataService {
         self.cache.put(path, PathState::Present(attr), asked);
     }
 
-    /// Caches the directory `target` as empty. It did not exist at the time `at`, and was made since.
-    pub(crate) fn cache_empty_directory(&self, target: &Target, at: Instant) {
+    /// Caches the directory `target` as empty. It did not exist at the time `at`, when `seq` was the last known change,
+    /// and was made since.
+    pub(crate) fn cache_empty_directory(&self, target: &Target, at: Instant, seq: u64) {
         let asked = self.lookup_context(&self.cluster.snapshot(), Some(target.mount));
+        // An object store takes files below a directory that is still being made.
+        let is_filled = |change: &PathChange| is_below(&change.path, &target.path);
         // In other modes the listing would never expire, although other clients may create files there.
-        if asked.trust.mode == MetadataMode::Ttl {
+        if asked.trust.mode == MetadataMode::Ttl && !self.cache.changed_since(seq, is_filled) {
             let asked = LookupContext { at, ..asked };
             self.cache.put_directory(&target.path, Vec::new(), asked);
         }

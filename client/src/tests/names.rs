@@ -531,3 +531,17 @@ async fn a_file_can_be_renamed_and_removed_while_it_is_written() {
     assert_eq!(store.get("gone"), None);
     fs.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_file_that_appears_while_its_directory_is_made_is_not_hidden() {
+    let (store, uri) = fresh_store();
+    let fs = standalone(&uri, small()).await;
+    let (cluster, metadata) = (&fs.services.cluster, &fs.services.metadata);
+    let (started, seq) = (std::time::Instant::now(), metadata.cache.seq());
+    store.put("d/a", "copied meanwhile");
+    fs.refresh("/d/a", false).await.unwrap();
+    // The last step of `mkdir`.
+    let target = cluster.find_target("/d").await.unwrap().unwrap();
+    metadata.cache_empty_directory(&target, started, seq);
+    assert_eq!(listed_names(&fs, "/d").await, ["a"]);
+}

@@ -28,10 +28,11 @@ impl ChangeService {
         let call = target.ufs.create_dir(&target.below, &attributes);
         // The time is taken before the directory exists, since from then on other clients may create files in it.
         let (changes, at) = (entry_changes(&target), Instant::now());
+        let seq = self.metadata.cache.seq();
         self.make_change("making the directory", &target, &changes, call)
             .await?;
         self.marked.insert(path);
-        self.metadata.cache_empty_directory(&target, at);
+        self.metadata.cache_empty_directory(&target, at, seq);
         self.new_attr(&target).await
     }
 
