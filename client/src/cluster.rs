@@ -28,8 +28,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use millpond_net::block_client::PeerAddr;
 use millpond_net::control::{Routing, UsageReporter};
-use millpond_proto::MountId;
+use millpond_proto::{BlockId, MountId};
 use millpond_ufs::{Ufs, UfsContext};
 
 use crate::accounts::{Accounts, ReadAccount};
@@ -122,6 +123,14 @@ impl ClusterService {
     pub(crate) fn count_read(&self, account: &ReadAccount, bytes: OriginBytes) {
         self.metrics.count_read(bytes);
         account.count_read(bytes);
+    }
+
+    /// Returns the node that this client asks first for `block`, leaving aside the replicas of popular files; `None` if
+    /// there is no node.
+    pub(crate) fn first_owner(&self, block: &BlockId) -> Option<PeerAddr> {
+        let peers = self.peers.as_ref()?;
+        let owners = peers.owners(&self.snapshot(), block, &self.config.zone, true);
+        owners.peers.into_iter().next()
     }
 
     /// Returns the error of a call that used up the client's deadline. `action` is a verb, as in "reading".

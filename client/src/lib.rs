@@ -9,7 +9,7 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | `attr`, `config`, `error`, `metrics`, `sources` | attributes, settings, errors and counters |
+//! | `attr`, `config`, `error`, `errno`, `metrics`, `sources` | attributes, settings, errors and counters |
 //! | `accounts`, `read_times` | usage by directory, and time by hop |
 //! | `pieces`, `flights`, `tasks`, `retry` | pieces of files, single-flight, background tasks, pauses between attempts |
 //! | `records` | state in shared memory, which outlives this process |
@@ -33,6 +33,7 @@ mod changing;
 mod cluster;
 mod config;
 mod data;
+mod errno;
 mod error;
 mod filesystem;
 mod flights;
@@ -60,6 +61,7 @@ pub use config::ClientConfig;
 pub use data::disk::Backing;
 pub use data::load::LoadSummary;
 pub use data::location::{BlockLocation, BlockReport, CachedAt, FileLocation, LocationReport};
+pub use errno::{kind_errno, refusal_errno};
 pub use error::ClientError;
 pub use filesystem::{ClientStats, FileSystem, MemoryUse};
 pub use metadata::cache::Directory;
@@ -69,6 +71,7 @@ pub use metadata::owner::Refreshed;
 pub use metadata::remote_changes::Changes;
 pub use metrics::disk::DiskStats;
 pub use millpond_disk::DiskError;
+pub use millpond_net::block_client::BlockMapping;
 pub use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, RenameMode, Space};
 pub use read_times::{HopTimes, ReadTimes};
 pub use reading::cached_object::CachedObject;

@@ -12,6 +12,7 @@ mod modes;
 mod names;
 mod namespace;
 mod node;
+mod own_buffers;
 mod owners;
 mod prefetch;
 mod recall;

@@ -1,44 +1,17 @@
-//! Maps [`ErrorKind`], [`Refusal`] and [`LockError`] to errnos. No other file does.
+//! Maps [`ErrorKind`], [`Refusal`] and [`LockError`] to the errnos of fuser.
 
 use fuser::Errno;
-use millpond_client::LockError;
+use millpond_client::{LockError, kind_errno, refusal_errno};
 use millpond_proto::{ErrorKind, Refusal};
 
 /// Returns the errno that an application gets for a failure of `kind`.
-///
-/// `Busy`, `Unavailable`, `Corrupt` and `Internal` are all `EIO`: a failure that gets here has
-/// tried every source, and programs that read regular files do not expect `EAGAIN`.
-pub const fn errno_of(kind: ErrorKind) -> Errno {
-    match kind {
-        ErrorKind::NotFound => Errno::ENOENT,
-        ErrorKind::Invalid => Errno::EINVAL,
-        ErrorKind::Unsupported => Errno::EOPNOTSUPP,
-        ErrorKind::Denied => Errno::EACCES,
-        ErrorKind::Stale => Errno::ESTALE,
-        ErrorKind::Timeout => Errno::ETIMEDOUT,
-        ErrorKind::Busy | ErrorKind::Unavailable | ErrorKind::Corrupt | ErrorKind::Internal => {
-            Errno::EIO
-        }
-    }
+pub fn errno_of(kind: ErrorKind) -> Errno {
+    Errno::from_i32(kind_errno(kind))
 }
 
 /// Returns the errno that an application gets for a refused change.
-pub const fn errno_of_refusal(refusal: Refusal) -> Errno {
-    match refusal {
-        Refusal::Exists => Errno::EEXIST,
-        Refusal::NotEmpty => Errno::ENOTEMPTY,
-        Refusal::NotADirectory => Errno::ENOTDIR,
-        Refusal::IsADirectory => Errno::EISDIR,
-        Refusal::NameTooLong => Errno::ENAMETOOLONG,
-        Refusal::ReadOnly => Errno::EROFS,
-        Refusal::OtherMount => Errno::EXDEV,
-        Refusal::NoSpace => Errno::ENOSPC,
-        Refusal::Quota => Errno::EDQUOT,
-        Refusal::TooLarge => Errno::EFBIG,
-        Refusal::NotPermitted => Errno::EPERM,
-        Refusal::InUse => Errno::EBUSY,
-        Refusal::Archived => Errno::ENODATA,
-    }
+pub fn errno_of_refusal(refusal: Refusal) -> Errno {
+    Errno::from_i32(refusal_errno(refusal))
 }
 
 /// Returns the errno that an application gets for a failed lock request: `ENOLCK` if no coordinator

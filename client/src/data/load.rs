@@ -4,6 +4,8 @@
 //! the first makes its owner fill it, the second asks whether the owner kept it. Reading the file instead would not do,
 //! since a reader may bypass a node that is slow for a moment, and that node would then have nothing.
 
+mod ranges;
+
 use std::sync::Arc;
 use std::time::Duration;
 

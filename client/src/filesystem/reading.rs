@@ -1,12 +1,13 @@
 //! Look-ups, listings and open files.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use millpond_proto::FileId;
+use millpond_proto::{FileId, FileVersion};
 
 use super::FileSystem;
 use crate::attr::{Attr, DirEntry};
@@ -102,6 +103,21 @@ impl FileSystem {
         Box::pin(self.services.reading.open(path))
     }
 
+    /// Opens the file `path` in the `version` and `size` that a listing or [`stat`](Self::stat) has returned, however
+    /// long ago. Asks no node and no store. If the file was replaced since, reads fail with `Stale` where its blocks
+    /// are not cached.
+    ///
+    /// # Errors
+    /// `NotFound` if no mount holds `path`; the error by which its store could not be opened.
+    pub fn open_listed<'a>(
+        &'a self,
+        path: &'a str,
+        version: FileVersion,
+        size: u64,
+    ) -> BoxFuture<'a, Result<FileHandle, ClientError>> {
+        Box::pin(self.services.reading.open_listed(path, version, size))
+    }
+
     /// Returns the identity that the content of `attr` has at `path`, another name of the same file. Equal identities
     /// mean equal bytes, as with those of one path.
     pub fn identity_at(&self, path: &str, attr: &Attr) -> Option<FileId> {
@@ -128,6 +144,21 @@ impl FileSystem {
         on_block: impl Fn(u64) + Sync,
     ) -> Result<LoadSummary, ClientError> {
         self.services.reading.load(path, &on_block).await
+    }
+
+    /// Fills the cache nodes with the blocks that hold `ranges` of open files, in about that order. Blocks that are cached
+    /// cost no request of their own, so this suits many small files. The result counts the bytes of whole blocks.
+    ///
+    /// # Errors
+    /// The first error of [`load`](Self::load), after all other blocks were tried.
+    pub fn load_ranges<'a>(
+        &'a self,
+        ranges: &'a [(FileHandle, Range<u64>)],
+    ) -> BoxFuture<'a, Result<LoadSummary, ClientError>> {
+        let ranges = ranges
+            .iter()
+            .map(|(file, range)| (&**file.source(), range.clone()));
+        Box::pin(self.services.data.load_ranges(ranges.collect()))
     }
 
     /// Fetches the files of `list` ahead of their readers, in its order. Replaces the previous list; an empty one only

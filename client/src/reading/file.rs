@@ -1,11 +1,13 @@
 //! An open file.
 
+mod own_buffers;
+
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::FileId;
@@ -41,6 +43,8 @@ pub struct FileHandle {
     file: Arc<OpenFile>,
     attr: Arc<Attr>,
     streams: Mutex<Streams>,
+    /// End of the last [`read_into`](Self::read_into) that had to fetch bytes; `u64::MAX` before the first.
+    fetched_to: AtomicU64,
     /// Keeps this version in the local disk tier although a newer one is known.
     _reader: Option<DiskReader>,
 }
@@ -60,6 +64,7 @@ impl FileHandle {
             file,
             attr,
             streams: Mutex::new(Streams::new(serial)),
+            fetched_to: AtomicU64::new(u64::MAX),
             _reader: reader,
         }
     }
@@ -230,24 +235,26 @@ impl FileHandle {
             (Some(first), Some(second)) => {
                 let total = u64::from(len).min(self.file.size - offset) as usize;
                 let spans = [first, second].into_iter().chain(spans);
-                let gathered = self.gather(spans, total, mode, deadline, &mut counted);
-                gathered.await?
+                let mut whole = BytesMut::with_capacity(total);
+                self.gather(spans, &mut whole, mode, deadline, &mut counted)
+                    .await?;
+                whole.freeze()
             }
         };
         self.service.cluster.count_read(&self.file.account, counted);
         Ok(data)
     }
 
-    /// Returns the bytes of `spans`, `total` in all. They are fetched a few spans at a time and copied into one buffer,
-    /// so that a read may be larger than the client's memory limit.
+    /// Copies the bytes of `spans` into `out`. They are fetched a few spans at a time, so that a read may be larger than
+    /// the client's memory limit.
     async fn gather(
         &self,
         spans: impl Iterator<Item = PieceSpan> + Send,
-        total: usize,
+        out: &mut (impl BufMut + Send),
         mode: FetchMode,
         deadline: Instant,
         counted: &mut OriginBytes,
-    ) -> Result<Bytes, ClientError> {
+    ) -> Result<(), ClientError> {
         let fetch = |span: PieceSpan| {
             let (service, file) = (Arc::clone(&self.service), Arc::clone(&self.file));
             async move {
@@ -259,11 +266,10 @@ impl FileHandle {
         };
         let fetched: Vec<_> = spans.map(fetch).collect();
         let mut parts = stream::iter(fetched).buffered(AT_ONCE);
-        let mut whole = BytesMut::with_capacity(total);
         while let Some(part) = parts.try_next().await? {
-            part.copy_out(&mut whole, counted);
+            part.copy_out(out, counted);
         }
-        Ok(whole.freeze())
+        Ok(())
     }
 
     /// Returns `len` bytes at `offset` if the local disk tier has all of them.

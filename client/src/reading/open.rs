@@ -57,6 +57,30 @@ impl ReadService {
         Ok((Arc::new(self.handle(file, Arc::new(attr))), info))
     }
 
+    /// Opens `version` of the file `path`, which has `size` bytes, without asking its store.
+    pub(crate) async fn open_listed(
+        self: &Arc<Self>,
+        path: &str,
+        version: FileVersion,
+        size: u64,
+    ) -> Result<FileHandle, ClientError> {
+        let path = namespace::normalize(path)?;
+        let Some(target) = self.cluster.find_target(path).await? else {
+            let path = path.to_owned();
+            return Err(ClientError::NotFound { path });
+        };
+        let uri = target.ufs.object_uri(&target.below);
+        let attr = Attr {
+            kind: FileKind::File,
+            size,
+            file_id: Some(FileId::derive(&uri, &version, size)),
+            version: Some(version),
+            ..Attr::mount_root(target.mount, &uri)
+        };
+        let file = self.file_at_target(&target, &attr)?;
+        Ok(self.handle(file, Arc::new(attr)))
+    }
+
     /// Returns a handle on `file`, whose attributes are `attr`.
     pub(crate) fn handle(self: &Arc<Self>, file: OpenFile, attr: Arc<Attr>) -> FileHandle {
         FileHandle::new(Arc::clone(self), file, attr)

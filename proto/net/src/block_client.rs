@@ -37,6 +37,8 @@ use crate::tls::TlsIdentity;
 use crate::{NetError, quic, tls};
 
 use local::LocalSockets;
+pub use local::direct::{BlockPart, LocalCopy};
+pub use local::mapping::BlockMapping;
 use peer::PeerState;
 pub use response::Response;
 

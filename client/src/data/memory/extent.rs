@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::sources::{Origin, OriginBytes};
 
@@ -65,11 +65,11 @@ impl Extent {
     pub(crate) fn copy_out(
         &self,
         range: Range<u32>,
-        out: &mut BytesMut,
+        out: &mut impl BufMut,
         counted: &mut OriginBytes,
     ) {
         self.count(range.end - range.start, counted);
-        out.extend_from_slice(&self.data[self.within(range)]);
+        out.put_slice(&self.data[self.within(range)]);
     }
 
     /// Returns where `range` of the piece lies in the data.
@@ -150,7 +150,7 @@ impl PieceData {
     }
 
     /// Copies the bytes into `out`, and counts them as read.
-    pub(crate) fn copy_out(&self, out: &mut BytesMut, counted: &mut OriginBytes) {
+    pub(crate) fn copy_out(&self, out: &mut impl BufMut, counted: &mut OriginBytes) {
         for (extent, range) in self.spans() {
             extent.copy_out(range, out, counted);
         }

@@ -7,7 +7,9 @@
 
 mod channel;
 mod descriptors;
+pub(super) mod direct;
 mod file;
+pub(super) mod mapping;
 
 use std::io;
 use std::sync::Arc;
@@ -69,6 +71,8 @@ pub(super) struct NodeSocket {
     state: Mutex<SocketState>,
     idle: Mutex<Vec<SocketChannel>>,
     channels: Semaphore,
+    /// Cancelled when the first look-up of the socket has ended, however it ended.
+    looked_up: CancellationToken,
 }
 
 struct SocketState {
@@ -146,6 +150,7 @@ impl NodeSocket {
             }),
             idle: Mutex::default(),
             channels: Semaphore::new(MAX_CHANNELS),
+            looked_up: CancellationToken::new(),
         }
     }
 
@@ -407,6 +412,7 @@ impl Drop for SocketLookup {
         if matches!(state.phase, SocketPhase::LookingUp) {
             state.phase = SocketPhase::Unknown;
         }
+        self.peer.socket.looked_up.cancel();
     }
 }
 

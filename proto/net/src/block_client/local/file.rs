@@ -4,7 +4,9 @@
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::mem::MaybeUninit;
+use std::ops::Range;
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::Instant as StdInstant;
@@ -103,31 +105,65 @@ impl BlockFile {
             Err(ReadFailure::Io(error)) if would_wait(&error) => {}
             done => return done,
         }
-        let late = || ReadFailure::Io(io::ErrorKind::TimedOut.into());
-        // Reads of a hanging disk must not take all threads that tokio has for blocking work. The permit goes with the
-        // read, which continues after its caller has given up.
-        let permit = timeout_at(deadline, Arc::clone(readers).acquire_owned()).await;
-        let permit = permit.map_err(|_| late())?.map_err(|_| late())?;
         let this = Arc::clone(self);
-        let read = tokio::task::spawn_blocking(move || {
-            let read = this.read(offset, len, ReadMode::Wait);
-            drop(permit);
-            read
-        });
-        match timeout_at(deadline, read).await {
-            Ok(Ok(read)) => read,
-            Ok(Err(_)) | Err(_) => Err(late()),
-        }
+        let read = move || this.read(offset, len, ReadMode::Wait);
+        on_reader_thread(readers, deadline, read).await
+    }
+
+    /// Fills `out` with the verified bytes at `offset`, which the block must [contain](Self::contains). Fails if they
+    /// are not all in the page cache. After a failure, `out` may hold bytes that were not verified.
+    pub(super) fn copy_cached(&self, offset: u32, out: &mut [u8]) -> Result<(), ReadFailure> {
+        // SAFETY: both types have the same layout, and `fill` writes only initialised bytes.
+        let out = unsafe { &mut *(std::ptr::from_mut(out) as *mut [MaybeUninit<u8>]) };
+        self.fill(offset, out, ReadMode::NoWait, None)
+    }
+
+    /// Returns the smallest range of whole pages that contains `range`.
+    pub(super) fn whole_pages(&self, range: &Range<u32>) -> Range<u32> {
+        range.start / PAGE_SIZE * PAGE_SIZE..range.end.next_multiple_of(PAGE_SIZE).min(self.len)
+    }
+
+    /// Returns the descriptor, and the position in its file of the block's byte `offset`.
+    pub(super) fn position(&self, offset: u32) -> (BorrowedFd<'_>, u64) {
+        (self.file.as_fd(), self.start + u64::from(offset))
+    }
+
+    /// Verifies `data`, the whole pages from byte `offset` of the block on.
+    pub(super) fn verify_pages(&self, offset: u32, data: &[u8]) -> Result<(), ReadFailure> {
+        let mut pages = (offset / PAGE_SIZE..).zip(data.chunks(PAGE_SIZE as usize));
+        pages.try_for_each(|(page, data)| self.verify(page, data).map(drop))
     }
 
     /// Reads and verifies a range on this thread.
     fn read(&self, offset: u32, len: u32, mode: ReadMode) -> Result<VerifiedData, ReadFailure> {
         let mut out = Vec::with_capacity(len as usize);
         let mut sums = Vec::with_capacity(piece_count(offset, len) as usize);
-        let mut todo = pieces(offset, len).peekable();
+        let room = &mut out.spare_capacity_mut()[..len as usize];
+        self.fill(offset, room, mode, Some(&mut sums))?;
+        // SAFETY: `fill` succeeded, so it has written all of these bytes.
+        unsafe { out.set_len(len as usize) };
+        Ok(VerifiedData {
+            bytes: out.into(),
+            checksums: sums,
+        })
+    }
+
+    /// Fills `out` with the verified bytes at `offset`. Appends the checksum of each page piece to `sums`.
+    fn fill(
+        &self,
+        offset: u32,
+        out: &mut [MaybeUninit<u8>],
+        mode: ReadMode,
+        mut sums: Option<&mut Vec<u32>>,
+    ) -> Result<(), ReadFailure> {
+        let mut todo = pieces(offset, out.len() as u32).peekable();
         while let Some(piece) = todo.next() {
+            let out = &mut out[piece.start as usize..];
             if !self.is_whole(&piece) {
-                self.read_part(&piece, offset, mode, &mut out, &mut sums)?;
+                let part = self.read_part(&piece, offset, mode, out)?;
+                if let Some(sums) = &mut sums {
+                    sums.push(crc32c(part));
+                }
                 continue;
             }
             let (mut bytes, mut count) = (piece.len as usize, 1);
@@ -137,49 +173,38 @@ impl BlockFile {
                 bytes += next.len as usize;
                 count += 1;
             }
-            let from = out.len();
-            append_from(
-                &self.file,
-                self.page_offset(piece.page),
-                bytes,
-                mode,
-                &mut out,
-            )?;
-            for (page, data) in (piece.page..).zip(out[from..].chunks(PAGE_SIZE as usize)) {
-                sums.push(self.verify(page, data)?);
+            let at = self.page_offset(piece.page);
+            let pages = read_exact_at(&self.file, at, mode, &mut out[..bytes])?;
+            for (page, data) in (piece.page..).zip(pages.chunks(PAGE_SIZE as usize)) {
+                let sum = self.verify(page, data)?;
+                if let Some(sums) = &mut sums {
+                    sums.push(sum);
+                }
             }
         }
-        Ok(VerifiedData {
-            bytes: out.into(),
-            checksums: sums,
-        })
+        Ok(())
     }
 
-    /// Reads and verifies the whole page that `piece` belongs to. Appends the piece to `out`, and its checksum to
-    /// `sums`.
-    fn read_part(
+    /// Reads and verifies the whole page that `piece` belongs to. Copies the piece to the start of `out`, and returns it.
+    fn read_part<'a>(
         &self,
         piece: &PagePiece,
         offset: u32,
         mode: ReadMode,
-        out: &mut Vec<u8>,
-        sums: &mut Vec<u32>,
-    ) -> Result<(), ReadFailure> {
+        out: &'a mut [MaybeUninit<u8>],
+    ) -> Result<&'a [u8], ReadFailure> {
         // The whole page is needed to verify a part of it. A buffer for each thread saves an allocation for each such
         // read.
         thread_local! {
-            static PAGE: RefCell<Vec<u8>> = RefCell::new(Vec::with_capacity(PAGE_SIZE as usize));
+            static PAGE: RefCell<Box<[MaybeUninit<u8>]>> = RefCell::new(Box::new_uninit_slice(PAGE_SIZE as usize));
         }
-        PAGE.with_borrow_mut(|page| {
-            page.clear();
-            let len = self.page_len(piece.page) as usize;
-            append_from(&self.file, self.page_offset(piece.page), len, mode, page)?;
+        PAGE.with_borrow_mut(|room| {
+            let room = &mut room[..self.page_len(piece.page) as usize];
+            let page = read_exact_at(&self.file, self.page_offset(piece.page), mode, room)?;
             self.verify(piece.page, page)?;
             let from = ((offset + piece.start) % PAGE_SIZE) as usize;
             let part = &page[from..from + piece.len as usize];
-            sums.push(crc32c(part));
-            out.extend_from_slice(part);
-            Ok(())
+            Ok(&*out[..part.len()].write_copy_of_slice(part))
         })
     }
 
@@ -225,46 +250,60 @@ enum ReadMode {
 }
 
 /// Reports whether a read without waiting failed because it would have to wait.
-fn would_wait(error: &io::Error) -> bool {
+pub(super) fn would_wait(error: &io::Error) -> bool {
     let kind = error.kind();
     // File systems without support for RWF_NOWAIT refuse the flag.
     kind == io::ErrorKind::WouldBlock || kind == io::ErrorKind::Unsupported
 }
 
-/// Appends exactly `len` bytes of `file`, starting at `offset`, to `into`. With [`ReadMode::NoWait`], fails if they are
-/// not all in the page cache.
-fn append_from(
+/// Runs `read`, which may wait for a disk, on another thread once `readers` admits it.
+pub(super) async fn on_reader_thread<T: Send + 'static>(
+    readers: &Arc<Semaphore>,
+    deadline: Instant,
+    read: impl FnOnce() -> Result<T, ReadFailure> + Send + 'static,
+) -> Result<T, ReadFailure> {
+    let late = || ReadFailure::Io(io::ErrorKind::TimedOut.into());
+    // Reads of a hanging disk must not take all threads that tokio has for blocking work. The permit goes with the
+    // read, which continues after its caller has given up.
+    let permit = timeout_at(deadline, Arc::clone(readers).acquire_owned()).await;
+    let permit = permit.map_err(|_| late())?.map_err(|_| late())?;
+    let read = tokio::task::spawn_blocking(move || {
+        let read = read();
+        drop(permit);
+        read
+    });
+    match timeout_at(deadline, read).await {
+        Ok(Ok(read)) => read,
+        Ok(Err(_)) | Err(_) => Err(late()),
+    }
+}
+
+/// Fills `into` with the bytes of `file` from `offset` on, and returns them. With [`ReadMode::NoWait`], fails if they
+/// are not all in the page cache.
+fn read_exact_at<'a>(
     file: &File,
     offset: u64,
-    len: usize,
     mode: ReadMode,
-    into: &mut Vec<u8>,
-) -> io::Result<()> {
+    into: &'a mut [MaybeUninit<u8>],
+) -> io::Result<&'a [u8]> {
     let flags = match mode {
         ReadMode::NoWait => libc::RWF_NOWAIT,
         ReadMode::Wait => 0,
     };
-    let end = into.len() + len;
-    into.reserve(len);
-    let begin = into.len();
+    let mut filled = 0;
     // With RWF_NOWAIT the kernel returns the part that is in the page cache, so a read may be short.
-    while into.len() < end {
-        let at = offset + (into.len() - begin) as u64;
-        let at = i64::try_from(at).map_err(io::Error::other)?;
-        let missing = end - into.len();
-        let spare = &mut into.spare_capacity_mut()[..missing];
+    while filled < into.len() {
+        let at = i64::try_from(offset + filled as u64).map_err(io::Error::other)?;
+        let rest = &mut into[filled..];
         let part = libc::iovec {
-            iov_base: spare.as_mut_ptr().cast(),
-            iov_len: spare.len(),
+            iov_base: rest.as_mut_ptr().cast(),
+            iov_len: rest.len(),
         };
-        // SAFETY: `part` is a part of `into`'s own spare capacity, which nothing else uses
-        // until the call returns.
+        // SAFETY: `part` is a part of `into`, which nothing else uses until the call returns.
         let read = unsafe { libc::preadv2(file.as_raw_fd(), &raw const part, 1, at, flags) };
         match usize::try_from(read) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            // SAFETY: the kernel wrote `read` bytes behind those that were there, at most as
-            // many as there was room for.
-            Ok(read) => unsafe { into.set_len(into.len() + read) },
+            Ok(read) => filled += read,
             Err(_) => {
                 let error = io::Error::last_os_error();
                 if error.kind() != io::ErrorKind::Interrupted {
@@ -273,18 +312,22 @@ fn append_from(
             }
         }
     }
-    Ok(())
+    // SAFETY: the kernel has written every byte.
+    Ok(unsafe { into.assume_init_ref() })
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use millpond_proto::checksum::page_checksums;
     use proptest::prelude::*;
 
     use super::*;
 
     /// Writes `content` at offset `start` of a new file, and returns the file and the block in it.
-    fn block(content: &[u8], start: u64) -> (tempfile::NamedTempFile, BlockFile) {
+    pub(in crate::block_client::local) fn block(
+        content: &[u8],
+        start: u64,
+    ) -> (tempfile::NamedTempFile, BlockFile) {
         let named = tempfile::NamedTempFile::new().unwrap();
         let mut bytes = vec![0xee; start as usize];
         bytes.extend_from_slice(content);
@@ -301,7 +344,7 @@ mod tests {
         (named, file.unwrap())
     }
 
-    fn content(len: usize) -> Vec<u8> {
+    pub(in crate::block_client::local) fn content(len: usize) -> Vec<u8> {
         (0..len).map(|i| (i * 31 % 251) as u8).collect()
     }
 
@@ -327,6 +370,12 @@ mod tests {
                 .map(|p| crc32c(&data.bytes[p.start as usize..][..p.len as usize]))
                 .collect();
             prop_assert_eq!(data.checksums, expected);
+            let mut copy = vec![0; to - from];
+            match file.copy_cached(offset, &mut copy) {
+                // Some file systems cannot read without waiting.
+                Err(ReadFailure::Io(error)) if error.kind() == io::ErrorKind::Unsupported => {}
+                copied => prop_assert!(copied.is_ok() && copy == content[from..to]),
+            }
         }
     }
 
