@@ -12,7 +12,7 @@ use millpond_bench::scenario::{CommonArgs, Context, OutputArgs};
 use millpond_bench::verdict::Missed;
 use millpond_bench::{
     accelerators, checkpoint, compare, control, epochs, faults, field, gateway, herd, limits,
-    memory, peer, read, report, ring, scale, small_files, soak, store, summary,
+    memory, peer, python, read, report, ring, scale, small_files, soak, store, summary,
 };
 use millpond_process::shutdown;
 
@@ -49,6 +49,7 @@ enum Command {
     SmallFiles(small_files::SmallFilesArgs),
     Peer(peer::PeerArgs),
     Gateway(gateway::GatewayBenchArgs),
+    Python(python::PythonArgs),
     Herd(herd::HerdArgs),
     Epochs(epochs::EpochsArgs),
     Accelerators(accelerators::AcceleratorsArgs),
@@ -105,6 +106,9 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
         }
         Command::Gateway(args) => {
             run_scenario(args.common.clone(), move |c| gateway::run(c, &args)).await
+        }
+        Command::Python(args) => {
+            run_scenario(args.common.clone(), move |c| python::run(c, &args)).await
         }
         Command::Herd(args) => {
             run_scenario(args.common.clone(), move |c| herd::run(c, &args)).await

@@ -8,7 +8,7 @@
 //! | [`measure`] | samples, interleaved runs, medians with their spread |
 //! | [`record`] | the JSON document that a run writes |
 //! | [`scenario`] | flags and context that all scenarios share |
-//! | [`limits`], [`read`], [`peer`], [`gateway`], [`small_files`], [`herd`], [`epochs`], [`accelerators`], [`checkpoint`], [`faults`], [`control`], [`field`], [`ring`], [`memory`], [`store`], [`scale`], [`soak`] | the scenarios, one subcommand each |
+//! | [`limits`], [`read`], [`peer`], [`gateway`], [`python`], [`small_files`], [`herd`], [`epochs`], [`accelerators`], [`checkpoint`], [`faults`], [`control`], [`field`], [`ring`], [`memory`], [`store`], [`scale`], [`soak`] | the scenarios, one subcommand each |
 //! | [`cluster`] | clusters for scenarios, as tasks or as processes |
 //! | [`goals`] | `bench/goals.toml`, and the judgement of figures by it |
 //! | [`plan`] | the run of all scenarios, one after the other |
@@ -37,6 +37,7 @@ pub mod memory;
 pub mod peer;
 pub mod plan;
 pub mod process_cluster;
+pub mod python;
 pub mod read;
 pub mod record;
 pub mod report;

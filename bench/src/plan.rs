@@ -10,7 +10,7 @@ use crate::record::{GoalRow, Row, Status};
 use crate::scenario::{CaseFilter, CommonArgs, Context};
 use crate::{
     accelerators, checkpoint, control, epochs, faults, field, gateway, herd, limits, memory, peer,
-    read, ring, scale, small_files, store,
+    python, read, ring, scale, small_files, store,
 };
 
 /// Runs a scenario with its default flags.
@@ -18,7 +18,7 @@ type ScenarioFn = fn(&Context, CommonArgs) -> Result<Vec<Row>>;
 
 /// All scenarios in the order in which they run. The most important figures come first, so that an interrupted run has
 /// them.
-const SCENARIOS: [(&str, ScenarioFn); 16] = [
+const SCENARIOS: [(&str, ScenarioFn); 17] = [
     ("read", |c, a| read::run(c, &read::ReadArgs::standard(a))),
     ("small-files", |c, a| {
         small_files::run(c, &small_files::SmallFilesArgs::standard(a))
@@ -48,6 +48,9 @@ const SCENARIOS: [(&str, ScenarioFn); 16] = [
     }),
     ("checkpoint", |c, a| {
         checkpoint::run(c, &checkpoint::CheckpointArgs::standard(a))
+    }),
+    ("python", |c, a| {
+        python::run(c, &python::PythonArgs::standard(a))
     }),
     ("store", |c, a| {
         store::run(c, &store::StoreArgs::standard(a))

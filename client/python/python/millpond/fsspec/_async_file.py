@@ -1,0 +1,108 @@
+"""The files of `open_async`."""
+
+from __future__ import annotations
+
+import io
+import os
+from typing import TYPE_CHECKING
+
+from millpond import _native
+from millpond._asyncio import finished
+
+if TYPE_CHECKING:
+    from typing_extensions import Buffer, Self
+
+
+class AsyncFile:
+    """A binary file for asyncio. A written one is stored at `close`, unless its `async with` block fails."""
+
+    def __init__(self, url: str, mode: str, file: _native.Reader | _native.Writer) -> None:
+        self.path = url
+        self.mode = mode
+        self.loc = file.size if "a" in mode else 0
+        self._file: _native.Reader | _native.Writer | None = file
+
+    @classmethod
+    async def open(cls, client: _native.Client, url: str, mode: str) -> AsyncFile:
+        if mode not in ("rb", "wb", "xb", "ab"):
+            raise ValueError(f"the mode of open_async must be rb, wb, xb or ab, not {mode!r}")
+        if mode == "rb":
+            return cls(url, mode, await finished(client.open(url)))
+        return cls(url, mode, await finished(client.open_for_writing(url, mode[0])))
+
+    def __repr__(self) -> str:
+        return f"<millpond async file {self.path!r} mode={self.mode!r}{' closed' if self.closed else ''}>"
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        if error_type is None:
+            await self.close()
+        else:
+            self.discard()
+
+    @property
+    def closed(self) -> bool:
+        return self._file is None
+
+    @property
+    def size(self) -> int:
+        return self._open_file().size
+
+    def tell(self) -> int:
+        return self.loc
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        position = offset + (0, self.loc, self.size)[whence]
+        if position < 0:
+            raise ValueError("cannot seek before the start of the file")
+        self.loc = position
+        return position
+
+    async def read(self, length: int | None = -1) -> bytes:
+        left = max(0, self.size - self.loc)
+        buffer = bytearray(left if length is None or length < 0 else min(length, left))
+        await self.readinto(buffer)
+        return bytes(buffer)
+
+    async def readinto(self, buffer: Buffer) -> int:
+        file = self._open_file()
+        if not isinstance(file, _native.Reader):
+            raise io.UnsupportedOperation("the file is not open for reading")
+        count = await finished(file.read_into(self.loc, buffer))
+        self.loc += count
+        return count
+
+    async def write(self, data: Buffer) -> int:
+        file = self._open_file()
+        if not isinstance(file, _native.Writer):
+            raise io.UnsupportedOperation("the file is not open for writing")
+        call = file.write(self.loc, data)
+        try:
+            count = await finished(call)
+        except BaseException:
+            # A file with a gap must never be stored.
+            self.discard()
+            raise
+        self.loc += count
+        return count
+
+    async def flush(self) -> None:
+        """Does nothing: the store gets the file at `close`."""
+
+    async def close(self) -> None:
+        file, self._file = self._file, None
+        if isinstance(file, _native.Writer):
+            await finished(file.close())
+
+    def discard(self) -> None:
+        """Closes the file without storing it."""
+        file, self._file = self._file, None
+        if isinstance(file, _native.Writer):
+            file.discard()
+
+    def _open_file(self) -> _native.Reader | _native.Writer:
+        if self._file is None:
+            raise ValueError(f"I/O operation on closed file {self.path!r}")
+        return self._file

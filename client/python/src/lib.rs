@@ -1,0 +1,53 @@
+//! The native part of the Python package `millpond`: the client library behind the module `millpond._native`.
+//!
+//! Every operation returns a [`Call`](call::Call), which Python waits for, starts in the background, or awaits. The
+//! client's threads never take the GIL. So they cannot deadlock with a fork, and outlive the interpreter without harm.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `process`, `fork` | the runtime of this process; what happens to it at a fork |
+//! | `call`, `completions` | one operation; the news of finished ones, for asyncio |
+//! | `error`, `log` | exceptions; log lines for Python's `logging` |
+//! | `settings`, `url`, `connections` | from options and a URL to a client of the right cluster or store |
+//! | `location` | one path at such a client |
+//! | `client` | the operations on URLs |
+//! | `reader`, `writer`, `file_list` | open files; the files of a data set |
+//! | `buffer`, `memory_view` | Python's memory in Rust; Rust's memory in Python |
+
+mod buffer;
+mod call;
+mod client;
+mod completions;
+mod connections;
+mod error;
+mod file_list;
+mod fork;
+mod location;
+mod log;
+mod memory_view;
+mod process;
+mod reader;
+mod settings;
+mod url;
+mod writer;
+
+use pyo3::prelude::*;
+
+/// The client library of Millpond. Programs use it through the package `millpond`.
+#[pymodule(gil_used = true)]
+mod _native {
+    use pyo3::prelude::*;
+
+    #[pymodule_export]
+    use crate::{
+        buffer::use_huge_pages, call::Call, client::Client, completions::Completions,
+        connections::disconnect, connections::stats, file_list::FileList, location::Entry,
+        log::start_logging, reader::Reader, settings::parse_size, writer::Writer,
+    };
+
+    #[pymodule_init]
+    fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        crate::fork::register_handlers()?;
+        module.add("VERSION", env!("CARGO_PKG_VERSION"))
+    }
+}

@@ -1,0 +1,209 @@
+//! Files that are being written.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use millpond_client::{Attributes, ClientError, Condition, Draft, UploadSource};
+use pyo3::prelude::*;
+
+use crate::buffer::{Source, Target};
+use crate::call::{Call, GiveUp};
+use crate::error::{AtUrl as _, Failure};
+use crate::location::Location;
+use crate::process::{Process, ProcessBound};
+
+/// Bytes of a long write or read that are handled at a time.
+const STEP: usize = 4 << 20;
+
+/// A file that is open for writing. Its store gets it when it is closed, and never if the writer is dropped before.
+#[pyclass(module = "millpond._native")]
+#[derive(Debug)]
+pub(crate) struct Writer {
+    process: &'static Process,
+    url: Arc<str>,
+    handle: ProcessBound<Unsent>,
+}
+
+/// Discards the written bytes when it is dropped. The client would send them, although they may be incomplete.
+#[derive(Debug)]
+struct Unsent(Option<millpond_client::Writer>);
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        // The bytes may be another handle's too.
+        if let Some(handle) = self.0.take().filter(|handle| !handle.is_shared()) {
+            handle.discard();
+        }
+    }
+}
+
+impl Writer {
+    /// Opens the file at `at` as Python's mode `w`, `x`, `a` or `r+` does.
+    pub(crate) async fn open(
+        process: &'static Process,
+        mut at: Location,
+        mode: char,
+    ) -> Result<Self, Failure> {
+        match at.follow().await {
+            Err(failure) if mode == 'r' || failure.errno != libc::ENOENT => return Err(failure),
+            _ => {}
+        }
+        let create = || {
+            at.client
+                .create(&at.path, Attributes::default(), mode == 'x')
+        };
+        let handle = at.with_parents(create).await?;
+        let draft = Arc::clone(handle.draft());
+        let handle = ProcessBound::new(process, Unsent(Some(handle)));
+        if mode == 'w' && draft.size() > 0 {
+            draft.truncate(0).await.at(&at.url)?;
+        }
+        let url = at.url.into();
+        Ok(Self {
+            process,
+            url,
+            handle,
+        })
+    }
+
+    /// Returns the file's content, and its URL for errors.
+    fn draft(&self) -> Result<(Arc<Draft>, Arc<str>), Failure> {
+        let handle = self.handle.get().and_then(|handle| handle.0.as_ref());
+        let why = "the file is closed, or was opened for writing by the parent of this process";
+        let handle = handle.ok_or_else(|| Failure::new(libc::EBADF, why, &self.url))?;
+        Ok((Arc::clone(handle.draft()), Arc::clone(&self.url)))
+    }
+}
+
+#[pymethods]
+impl Writer {
+    /// The present length of the file in bytes.
+    #[getter]
+    fn size(&self) -> PyResult<u64> {
+        Ok(self.draft()?.0.size())
+    }
+
+    /// True in a forked child of the process that opened the file.
+    #[getter]
+    fn is_inherited(&self) -> bool {
+        self.handle.is_inherited()
+    }
+
+    /// Writes `data` at `offset`, and returns its length.
+    fn write(&self, offset: u64, data: &Bound<'_, PyAny>) -> PyResult<Call> {
+        let ((draft, url), source) = (self.draft()?, Source::borrow(data)?);
+        // The caller may reuse its memory as soon as it has given up, so the write must not go on.
+        Ok(Call::new(self.process, GiveUp::Stop, async move {
+            let data = source.as_ref();
+            for (at, step) in (offset..).step_by(STEP).zip(data.chunks(STEP)) {
+                match draft
+                    .try_write(at, step)
+                    .or_else(|| draft.try_write_to_disk(at, step))
+                {
+                    Some(()) => tokio::task::yield_now().await,
+                    None => draft
+                        .write(at, Bytes::copy_from_slice(step))
+                        .await
+                        .at(&url)?,
+                }
+            }
+            Ok(data.len())
+        }))
+    }
+
+    /// Fills `buffer` with the bytes at `offset`, and returns their number. It may be short before the end of the file.
+    fn read_into(&self, offset: u64, buffer: &Bound<'_, PyAny>) -> PyResult<Call> {
+        let ((draft, url), mut target) = (self.draft()?, Target::borrow(buffer)?);
+        Ok(Call::new(self.process, GiveUp::Stop, async move {
+            let data = draft
+                .read(offset, target.len().min(STEP) as u32)
+                .await
+                .at(&url)?;
+            target.bytes_mut()[..data.len()].copy_from_slice(&data);
+            Ok(data.len())
+        }))
+    }
+
+    /// Cuts the file to `size`, or extends it with zeros.
+    fn truncate(&self, size: u64) -> PyResult<Call> {
+        let (draft, url) = self.draft()?;
+        let truncate = async move { draft.truncate(size).await.at(&url) };
+        Ok(Call::new(self.process, GiveUp::Finish, truncate))
+    }
+
+    /// Sends the file to its store.
+    fn close(&mut self) -> PyResult<Call> {
+        let (_, url) = self.draft()?;
+        let mut unsent = self.handle.take().unwrap_or(Unsent(None));
+        Ok(Call::new(self.process, GiveUp::Finish, async move {
+            if let Some(handle) = &unsent.0 {
+                // After a failure `unsent` discards the bytes, so that no later attempt replaces the file unnoticed.
+                handle.flush().await.at(&url)?;
+            }
+            drop(unsent.0.take());
+            Ok(())
+        }))
+    }
+
+    /// Closes the file without sending it. The store keeps the version that it has.
+    fn discard(&mut self) {
+        drop(
+            self.handle
+                .take()
+                .map(|unsent| ProcessBound::new(self.process, unsent)),
+        );
+    }
+}
+
+/// The whole content of a file, in the memory of a Python object.
+struct WholeFile(Bytes);
+
+impl UploadSource for WholeFile {
+    type Error = ClientError;
+
+    fn size(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    async fn read(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
+        Ok(self.0.slice(range.start as usize..range.end as usize))
+    }
+
+    fn sent(&self, _bytes: u64) {}
+
+    async fn check(&self) -> Result<(), ClientError> {
+        Ok(())
+    }
+
+    async fn given_up(&self) -> ClientError {
+        std::future::pending().await
+    }
+}
+
+/// Replaces the file at `at` by `data`, without staging it. With `exclusive` the file must not exist.
+pub(crate) async fn write_whole(
+    mut at: Location,
+    data: Source,
+    exclusive: bool,
+) -> Result<(), Failure> {
+    match at.follow().await {
+        // An object store would take a key beside the directory, which would hide the new file.
+        Ok(attr) if attr.is_dir() => return Err(Failure::of_errno(libc::EISDIR, &at.url)),
+        Err(failure) if failure.errno != libc::ENOENT => return Err(failure),
+        _ => {}
+    }
+    let (content, attributes) = (WholeFile(Bytes::from_owner(data)), Attributes::default());
+    let condition = if exclusive {
+        Condition::Absent
+    } else {
+        Condition::Any
+    };
+    let send = || {
+        at.client
+            .send_if(&at.path, &attributes, &condition, &content)
+            .boxed()
+    };
+    at.with_parents(send).await.map(drop)
+}

@@ -1,0 +1,27 @@
+"""`millpond-bench python`, which needs this environment."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from processes import run
+from servers import PROGRAMS
+
+pytest.importorskip("torch")
+
+BENCH = (PROGRAMS / "millpond-bench", "python", "--quick", "--runs=1", "--json")
+
+
+@pytest.mark.timeout(900)
+def test_every_goal_gets_a_figure(is_quick: bool) -> None:
+    cases = ["--case=one-host/sequential"] if is_quick else []
+    goals = json.loads(run(*BENCH, *cases, "--python", sys.executable))["goals"]
+    assert len([goal for goal in goals if goal["ratio"] > 0]) == (1 if is_quick else 8)
+
+
+def test_a_missing_interpreter_is_named() -> None:
+    done = subprocess.run([*BENCH, "--python=none"], capture_output=True, text=True, check=False)
+    [row] = json.loads(done.stdout)["figures"]
+    assert row["status"] == "impossible"
+    assert "cannot start none" in row["note"]

@@ -1,0 +1,208 @@
+"""Forks, threads, signals, and servers that fail."""
+
+import errno
+import logging
+import os
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import millpond
+import pytest
+from processes import free_ports, wait_until
+from scripts import MIB, noise, run_python, write_script
+from servers import Cluster, frozen
+
+FORKS = """
+    import multiprocessing, os, sys, threading, warnings, zlib
+    import millpond
+
+    def read(url):
+        return zlib.crc32(millpond.read(url))
+
+    def read_forever(url):
+        while True:
+            millpond.read(url, options=options)
+
+    if __name__ == "__main__":
+        warnings.simplefilter("ignore", DeprecationWarning)
+        url, forks = sys.argv[1], int(sys.argv[2])
+        data = millpond.read(f"{url}/file")
+        # Little memory and the network keep the client's threads busy.
+        options = millpond.Options(memory="8MiB", local_socket=False)
+        threading.Thread(target=read_forever, args=[f"{url}/file"], daemon=True).start()
+        reader, writer = millpond.open(f"{url}/file", "rb"), millpond.open(f"{url}/written", "wb")
+        reader.read(10)
+        writer.write(b"by the parent")
+        for _ in range(forks):
+            if (child := os.fork()) == 0:
+                assert reader.read() == data[10:]
+                sys.exit()
+            assert os.waitpid(child, 0)[1] == 0
+        assert not millpond.exists(f"{url}/written", options=options)
+        writer.close()
+        assert reader.read() == data[10:]
+        for method in ("spawn", "forkserver"):
+            with multiprocessing.get_context(method).Pool(1) as pool:
+                assert pool.apply(read, [f"{url}/file"]) == zlib.crc32(data)
+"""
+
+
+@pytest.mark.interpreter
+def test_children_read_while_their_parent_is_busy(url: str, tmp_path: Path, is_quick: bool) -> None:
+    millpond.write(f"{url}/file", noise(6 * MIB))
+    abandoned = tmp_path / "millpond-python-of-a-killed-program"
+    abandoned.mkdir()
+    os.utime(abandoned, (0, 0))
+    run_python(write_script(tmp_path, FORKS), url, 3 if is_quick else 100, TMPDIR=str(tmp_path))
+    assert list(tmp_path.glob("millpond-*")) == []
+    assert millpond.read(f"{url}/written") == b"by the parent"
+
+
+def test_many_threads_read_and_write_at_once(url: str) -> None:
+    def write_and_read(number: int) -> bool:
+        with millpond.open(f"{url}/dir/{number}", "wb") as file:
+            file.write(noise(100_000, number))
+        return millpond.read(f"{url}/dir/{number}") == noise(100_000, number)
+
+    with ThreadPoolExecutor(16) as threads:
+        assert all(threads.map(write_and_read, range(48)))
+
+
+WAITS = """
+    import asyncio, sys, threading, time
+    import fsspec, millpond
+
+    url = sys.argv[1]
+    millpond.configure(timeout="10min", metadata="strict")
+    fs, file = fsspec.filesystem("millpond"), millpond.open(f"{url}/file", "rb")
+
+    def announce():
+        # This thread runs only while the waiting one does not hold the GIL.
+        time.sleep(0.2)
+        print("waiting", flush=True)
+
+    def write():
+        with millpond.open(f"{url}/new", "wb") as file:
+            file.write(b"new")
+
+    print("ready", flush=True)
+    input()
+    calls = [file.read, write, lambda: millpond.listdir(url), lambda: millpond.load(url), lambda: fs.ls(url)]
+    for call in [*calls, lambda: millpond.write(f"{url}/whole", b""), lambda: asyncio.run(fs._cat_file(f"{url}/file"))]:
+        threading.Thread(target=announce).start()
+        try:
+            call()
+        except KeyboardInterrupt:
+            print("interrupted", flush=True)
+    print("done", flush=True)
+    input()
+    print(len(file.read()))
+"""
+
+
+@pytest.mark.interpreter
+def test_ctrl_c_ends_any_call_and_other_threads_run_meanwhile(cluster: Cluster, url: str, tmp_path: Path) -> None:
+    cluster.write_to_store(f"{url}/file", noise(MIB))
+    command = [sys.executable, str(write_script(tmp_path, WAITS)), url]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as child:
+        try:
+            assert child.stdout.readline() == "ready\n"
+            with frozen(cluster.store):
+                child.stdin.write("\n")
+                for _ in range(7):
+                    assert child.stdout.readline() == "waiting\n"
+                    child.send_signal(signal.SIGINT)
+                    assert child.stdout.readline() == "interrupted\n"
+                assert child.stdout.readline() == "done\n"
+            assert child.communicate("\n")[0] == f"{MIB}\n"
+        finally:
+            child.kill()
+    assert not millpond.exists(f"{url}/new")
+
+
+def test_a_silent_store_is_a_timeout_error(cluster: Cluster, url: str) -> None:
+    options = millpond.Options(timeout=0.5)
+    assert millpond.exists(url, options=options)
+    with frozen(cluster.store), pytest.raises(TimeoutError) as failure:
+        millpond.read(f"{url}/file", options=options)
+    assert failure.value.filename == f"{url}/file"
+
+
+def test_an_absent_coordinator_is_a_connection_error() -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    with pytest.raises(ConnectionError, match=address):
+        millpond.exists(f"millpond://{address}/data")
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_reads_go_on_without_nodes_and_workers_start_without_a_coordinator(own_cluster: Cluster) -> None:
+    file, data = f"{own_cluster.url}/file", noise(12 * MIB)
+    millpond.write(file, data)
+    with millpond.open(file, "rb") as opened:
+        assert opened.read(MIB) == data[:MIB]
+        own_cluster.nodes[0].child.kill()
+        own_cluster.nodes[1].stop()
+        own_cluster.coordinator.child.kill()
+        assert opened.read() == data[MIB:]
+    if (child := os.fork()) == 0:
+        try:
+            os._exit(millpond.read(file) != data)
+        finally:
+            os._exit(2)
+    assert os.waitpid(child, 0)[1] == 0
+
+
+@pytest.mark.parametrize("flags", [("--disk-capacity=0",), ("--disk-capacity=1GiB", "--encrypt-disks")], ids=str)
+def test_nodes_without_plain_files_serve_copies(tmp_path: Path, flags: tuple[str, ...]) -> None:
+    with ExitStack() as cleanup:
+        cluster = Cluster(cleanup, tmp_path, 1, flags)
+        millpond.write(file := f"{cluster.url}/file", data := noise(5 * MIB))
+        millpond.load(file)
+        cluster.store_requests()
+        assert millpond.view(file, 7) == data[7:]
+        assert cluster.store_requests()["gets"] == 0
+
+
+@pytest.mark.parametrize("transport", ["quic", "tcp"])
+def test_blocks_come_through_the_network_with_a_token(
+    cluster: Cluster, url: str, tmp_path: Path, transport: str
+) -> None:
+    (token := tmp_path / "token").write_text(cluster.command("token", "create", "--role=client"))
+    millpond.write(f"{url}/file", data := noise(9 * MIB))
+    millpond.load(url)
+    options = millpond.Options(
+        token_file=token, local_socket=False, transport=transport, nodes_only=True, memory="8MiB"
+    )
+    before = millpond.stats()
+    assert millpond.read(f"{url}/file", options=options) == data
+    assert millpond.stats().nodes - before.nodes == len(data)
+
+
+def test_variables_name_the_cluster(cluster: Cluster, url: str, tmp_path: Path) -> None:
+    millpond.write(f"{url}/file", b"found")
+    paths = url.replace(cluster.address, ""), cluster.in_store(url)[0]
+    script = write_script(tmp_path, f"import millpond\nprint([millpond.read(path + '/file') for path in {paths}])")
+    assert run_python(script, MILLPOND_COORDINATOR=cluster.address) == "[b'found', b'found']\n"
+
+
+def test_a_store_that_the_cluster_lacks_is_read_directly_with_a_warning(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    options = millpond.Options(coordinator=cluster.address, store=cluster.store_options)
+    with caplog.at_level(logging.WARNING, "millpond"):
+        millpond.write("millpond+s3://data/lakeside/file", b"direct", options=options)
+        wait_until(lambda: millpond.exists("millpond+s3://data/lakeside", options=options) and caplog.messages)
+    assert "the cluster has no mount of s3://data/" in caplog.text
+    assert not millpond.exists(f"{cluster.url}/side/file")
+    assert cluster.store_options["secret_access_key"] not in repr(options)
+
+
+def test_wrong_keys_of_a_store_are_a_permission_error(cluster: Cluster) -> None:
+    options = millpond.Options(store={**cluster.store_options, "secret_access_key": "wrong"})
+    with pytest.raises(PermissionError) as failure:
+        millpond.read("millpond+s3://data/lake/file", options=options)
+    assert failure.value.errno == errno.EACCES
