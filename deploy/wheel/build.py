@@ -1,4 +1,4 @@
-"""Packs the programs that `.ci/package` has staged as a Python wheel.
+"""Adds the programs that `.ci/package` has staged to the wheel of the Python package.
 
 The programs are the wheel's scripts, so pip puts them on PATH and no interpreter runs in between. The format is
 described at https://packaging.python.org/en/latest/specifications/binary-distribution-format/.
@@ -11,6 +11,7 @@ import os
 import platform
 import re
 import subprocess
+import tempfile
 import time
 import zipfile
 from pathlib import Path
@@ -45,17 +46,22 @@ def record_line(name: str, content: bytes) -> str:
     return f"{name},sha256={digest},{len(content)}\n"
 
 
-def write_wheel(tree: Path, version: str, level: int, out: Path) -> None:
-    commands = sorted((tree / "bin").iterdir())
-    tag = f"py3-none-{platform_tag(commands)}"
+def write_wheel(tree: Path, module: Path, version: str, level: int, out: Path) -> None:
     scripts, info = f"millpond-{version}.data/scripts", f"millpond-{version}.dist-info"
+    with zipfile.ZipFile(module) as wheel:
+        files = {name: wheel.read(name) for name in sorted(wheel.namelist())}
+    if files.pop(f"{info}/RECORD", None) is None:
+        raise SystemExit(f"{module} is no wheel of version {version}, which the programs have")
 
-    files = {}
+    commands = sorted((tree / "bin").iterdir())
     for command in commands:
         alias = ALIAS.format(program=command.resolve().name).encode()
         files[f"{scripts}/{command.name}"] = alias if command.is_symlink() else command.read_bytes()
-    files[f"{info}/licenses/LICENSE"] = (tree / "share/doc/millpond/LICENSE").read_bytes()
-    files[f"{info}/METADATA"] = Path(__file__).with_name("METADATA").read_text().format(version=version).encode()
+    with tempfile.NamedTemporaryFile() as library:
+        library.write(files["millpond/_native.abi3.so"])
+        library.flush()
+        python, abi, _ = module.stem.split("-")[-3:]
+        tag = f"{python}-{abi}-{platform_tag([*commands, Path(library.name)])}"
     files[f"{info}/WHEEL"] = f"Wheel-Version: 1.0\nGenerator: millpond\nRoot-Is-Purelib: false\nTag: {tag}\n".encode()
     record = "".join(record_line(name, content) for name, content in files.items())
     files[f"{info}/RECORD"] = f"{record}{info}/RECORD,,\n".encode()
@@ -71,6 +77,7 @@ def write_wheel(tree: Path, version: str, level: int, out: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("tree", type=Path)
+    parser.add_argument("module", type=Path, help="the wheel that maturin has built")
     parser.add_argument("version", type=python_version)
     parser.add_argument("level", type=int, help="level of compression, 1 (none) to 9")
     parser.add_argument("out", type=Path)

@@ -28,7 +28,8 @@ def packages(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         yield given.resolve()
         return
     out = tmp_path_factory.mktemp("packages")
-    run(REPOSITORY / ".ci/package", "--fast", "--programs", os.environ["MILLPOND_BIN_DIR"], "--out", out)
+    built = "--programs", os.environ["MILLPOND_BIN_DIR"], "--module", os.environ["MILLPOND_TEST_MODULE"]
+    run(REPOSITORY / ".ci/package", "--fast", *built, "--out", out)
     yield out
     shutil.rmtree(out)
 

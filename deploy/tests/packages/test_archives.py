@@ -31,6 +31,8 @@ def test_the_wheel_is_installed_replaced_and_removed(cleanup: ExitStack, package
     machine.run(f"python3 -m venv --without-pip /opt/env; {install}")
     check_commands(machine, "/opt/env/bin")
     check_dev(machine, "/opt/env/bin/millpond", dev_flags)
+    read = "import millpond; print(millpond.read('millpond+file:///usr/share/common-licenses/GPL-3').split()[0])"
+    assert machine.run(f'/opt/env/bin/python -c "{read}"').strip() == "b'GNU'"
     # As pipx does.
     machine.run("ln -s /opt/env/bin/cache-node /usr/local/bin; cache-node --version")
 
@@ -55,7 +57,8 @@ def test_the_tools_of_pypi_accept_the_wheel_and_its_platform(packages: Path, tmp
 
 @pytest.mark.long
 def test_the_same_programs_give_the_same_packages(tmp_path: Path) -> None:
-    pack = [REPOSITORY / ".ci/package", "--fast", "--programs", os.environ["MILLPOND_BIN_DIR"], "--out"]
+    built = "--programs", os.environ["MILLPOND_BIN_DIR"], "--module", os.environ["MILLPOND_TEST_MODULE"]
+    pack = [REPOSITORY / ".ci/package", "--fast", *built, "--out"]
     run(*pack, tmp_path / "first")
     run("env", "TZ=Asia/Tokyo", "sh", "-c", 'umask 077; exec "$@"', "sh", *pack, tmp_path / "the second")
     sums = (tmp_path / "first/SHA256SUMS").read_text()
