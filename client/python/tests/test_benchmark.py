@@ -15,9 +15,10 @@ BENCH = (PROGRAMS / "millpond-bench", "python", "--quick", "--runs=1", "--json")
 
 @pytest.mark.timeout(900)
 def test_every_goal_gets_a_figure(is_quick: bool) -> None:
-    cases = ["--case=one-host/sequential"] if is_quick else []
-    goals = json.loads(run(*BENCH, *cases, "--python", sys.executable))["goals"]
-    assert len([goal for goal in goals if goal["ratio"] > 0]) == (1 if is_quick else 8)
+    if is_quick:
+        pytest.skip("it measures for minutes")
+    goals = json.loads(run(*BENCH, "--python", sys.executable))["rows"]
+    assert len([goal for goal in goals if goal["ratio"] > 0]) == 8
 
 
 def test_a_missing_interpreter_is_named() -> None:

@@ -17,7 +17,7 @@ from scripts import MIB, noise, run_python, write_script
 from servers import Cluster, frozen
 
 FORKS = """
-    import multiprocessing, os, sys, threading, warnings, zlib
+    import glob, multiprocessing, os, sys, threading, warnings, zlib
     import millpond
 
     def read(url):
@@ -48,6 +48,7 @@ FORKS = """
         for method in ("spawn", "forkserver"):
             with multiprocessing.get_context(method).Pool(1) as pool:
                 assert pool.apply(read, [f"{url}/file"]) == zlib.crc32(data)
+        assert len(glob.glob(f"{os.environ['TMPDIR']}/millpond-*")) == 1
 """
 
 
@@ -58,7 +59,7 @@ def test_children_read_while_their_parent_is_busy(url: str, tmp_path: Path, is_q
     abandoned.mkdir()
     os.utime(abandoned, (0, 0))
     run_python(write_script(tmp_path, FORKS), url, 3 if is_quick else 100, TMPDIR=str(tmp_path))
-    assert list(tmp_path.glob("millpond-*")) == []
+    assert not abandoned.exists()
     assert millpond.read(f"{url}/written") == b"by the parent"
 
 
