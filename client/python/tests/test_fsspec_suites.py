@@ -1,4 +1,4 @@
-"""fsspec's own abstract suites: on an object store and a local directory in a cluster, and on a store alone."""
+"""fsspec's own abstract suites: on each kind of store in a cluster, and on a store alone."""
 
 import secrets
 from collections.abc import Callable
@@ -7,23 +7,30 @@ from typing import Any
 import fsspec
 import pytest
 from fsspec.tests import abstract
+from other_stores import mount_azurite, mount_seaweedfs
 from servers import Cluster
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    stores = ["object store", "local store", "millpond+s3"]
-    metafunc.parametrize("store", stores[:1] if metafunc.config.getoption("quick") else stores)
+    stores = ["object store", "local store", "millpond+s3", "seaweedfs", "azurite"]
+    metafunc.parametrize("root", stores[:1] if metafunc.config.getoption("quick") else stores, indirect=True)
+
+
+@pytest.fixture(scope="module")
+def root(request: pytest.FixtureRequest, cluster: Cluster) -> Any:
+    """A file system, and the path of a directory in it."""
+    if request.param == "millpond+s3":
+        return fsspec.url_to_fs("millpond+s3://data/alone", **cluster.store_options)
+    urls = {
+        "object store": lambda: cluster.url,
+        "local store": lambda: request.getfixturevalue("local_mount")[0],
+        "seaweedfs": lambda: mount_seaweedfs(cluster),
+        "azurite": lambda: mount_azurite(cluster),
+    }
+    return fsspec.url_to_fs(urls[request.param]())
 
 
 class Fixtures(abstract.AbstractFixtures):
-    @pytest.fixture
-    def root(self, request: pytest.FixtureRequest, cluster: Cluster, store: str) -> tuple[Any, str]:
-        if store == "object store":
-            return fsspec.url_to_fs(cluster.url)
-        if store == "local store":
-            return fsspec.url_to_fs(request.getfixturevalue("local_mount")[0])
-        return fsspec.url_to_fs("millpond+s3://data/alone", **cluster.store_options)
-
     @pytest.fixture
     def fs(self, root: tuple[Any, str]) -> Any:
         return root[0]

@@ -24,6 +24,12 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
     /// that does not end in a slash.
     fn pages_show_their_prefix(&self) -> bool;
 
+    /// Reports whether a prefix stays in the listing of its parent after its last key was removed, until it is removed
+    /// like a marker.
+    fn keeps_empty_prefixes(&self) -> bool {
+        false
+    }
+
     /// Lists up to `max` keys and common prefixes (delimiter `/`) that begin with `prefix`, in byte
     /// order. `token` comes from the page before.
     async fn page(

@@ -220,7 +220,13 @@ impl<B: ObjectBackend> ObjectTree<B> {
                 (Some(_), false) => refused(Refusal::NotADirectory, "it is a file"),
                 // Another client has created the first file meanwhile.
                 (_, true) => refused(Refusal::NotEmpty, "it is not empty"),
-                (None, false) => Err(self.not_found(UfsOp::RemoveDir, path)),
+                (None, false) => {
+                    if self.backend.keeps_empty_prefixes() {
+                        // Otherwise the parent could never be removed.
+                        self.writer().delete(UfsOp::RemoveDir, &below).await?;
+                    }
+                    Err(self.not_found(UfsOp::RemoveDir, path))
+                }
             };
         };
         if let Some(marker) = parent_marker? {

@@ -26,7 +26,7 @@ use crate::ufs::ByteStream;
 pub(crate) struct StoreBackend<S> {
     bucket: Arc<BucketReader<S>>,
     service: StoreService,
-    /// A response came from SeaweedFS, which treats a backslash in a key as a slash.
+    /// A response came from SeaweedFS, which treats a backslash in a key as a slash, and keeps empty prefixes.
     is_seaweed: AtomicBool,
     writer: Box<dyn ObjectWriter>,
 }
@@ -93,6 +93,10 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
     // directory's marker.
     fn pages_show_their_prefix(&self) -> bool {
         self.service != StoreService::Azure
+    }
+
+    fn keeps_empty_prefixes(&self) -> bool {
+        self.is_seaweed.load(Ordering::Relaxed)
     }
 
     fn backslash(&self) -> Backslash {
