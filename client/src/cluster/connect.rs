@@ -52,10 +52,9 @@ pub(crate) async fn connect(
         });
     }
     make_private_dir(&config.state_dir)?;
-    let access = ControlAccess::from_saved(
-        config.token_file.as_deref(),
-        saved_identity(&config.state_dir),
-    )?;
+    let saved = saved_identity(&config.state_dir);
+    let is_new = saved.is_none();
+    let access = ControlAccess::from_saved(config.token_file.as_deref(), saved)?;
     let coordinators = config.coordinators.clone();
     let control = ControlClient::with_access(coordinators, ControlConfig::default(), access)?;
     let view_file = config.state_dir.join(VIEW_FILE);
@@ -65,10 +64,13 @@ pub(crate) async fn connect(
         true => CredentialScope::None,
         false => CredentialScope::AsMountsSay,
     };
-    let (identity, watch) = tokio::join!(
-        obtain_identity(&control, &config.state_dir),
-        follow_views(control.clone(), view_file, credentials),
-    );
+    let identity = obtain_identity(&control, &config.state_dir);
+    let watch = follow_views(control.clone(), view_file, credentials);
+    let (identity, watch) = match is_new {
+        // A token alone does not allow to follow the views, and each refusal would be logged.
+        true => (Ok(identity.await?), watch.await),
+        false => tokio::join!(identity, watch),
+    };
     // Both fail when no coordinator answers; only this error names the addresses that were tried.
     let (identity, watch) = (identity?, watch?);
     let dir = config.state_dir.clone();
