@@ -1,6 +1,6 @@
 //! The native part of the Python package `millpond`: the client library behind the module `millpond._native`.
 //!
-//! Every operation returns a [`Call`](call::Call), which Python waits for, starts in the background, or awaits. The
+//! Every operation returns a `Call`, which Python waits for, starts in the background, or awaits. The
 //! client's threads never take the GIL. So they cannot deadlock with a fork, and outlive the interpreter without harm.
 //!
 //! | module | holds |

@@ -155,5 +155,12 @@ def test_ray(tmp_path: Path, is_quick: bool) -> None:
         pytest.skip("Ray takes half a minute to start")
     require("ip")
     # Ray looks for the cloud that it runs in. So it gets a network of its own, which has only the loopback device.
-    isolated = ("unshare", "--net", "--map-root-user", "env", f"PYTHONPATH={os.pathsep.join(sys.path)}")
+    isolated = (
+        "unshare",
+        "--net",
+        "--map-root-user",
+        "env",
+        f"HOME={tmp_path}",
+        f"PYTHONPATH={os.pathsep.join(sys.path)}",
+    )
     assert run(*isolated, sys.executable, write_script(tmp_path, RAY), tmp_path).count(f"total {TOTAL}") == 2

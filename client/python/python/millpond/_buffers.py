@@ -11,6 +11,8 @@ if TYPE_CHECKING:
 
 def as_buffer(target: Any) -> Buffer:
     """Returns the memory of `target` without a copy. Only tensors need a conversion for that."""
+    if type(target) is memoryview:
+        return target
     torch = sys.modules.get("torch")
     if torch is None or not isinstance(target, torch.Tensor):
         return cast("Buffer", target)
