@@ -141,11 +141,12 @@ RAY = """
 
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     with contextlib.ExitStack() as cleanup:
-        url = Cluster(cleanup, pathlib.Path(sys.argv[1])).url
+        cluster = Cluster(cleanup, pathlib.Path(sys.argv[1]))
+        fs = fsspec.filesystem("millpond", coordinator=cluster.address.replace("127.0.0.1", "localhost"))
         ray.init(num_cpus=2, include_dashboard=False, _node_ip_address="127.0.0.1")
-        for table in (f"{url}/first", f"{url}/second".replace("127.0.0.1", "localhost")):
-            ray.data.range(1000).write_parquet(table, filesystem=fsspec.filesystem("millpond"))
-            print("total", sum(row["id"] for row in ray.data.read_parquet(table).take_all()))
+        ray.data.range(1000).write_parquet("millpond:///data/table", filesystem=fs)
+        for table, filesystem in (("millpond:///data/table", fs), (f"fsspec+{cluster.url}/table", None)):
+            print("total", sum(row["id"] for row in ray.data.read_parquet(table, filesystem=filesystem).take_all()))
         ray.shutdown()
 """
 
