@@ -163,8 +163,10 @@ impl Location {
     pub(crate) async fn make_directories(&self, path: &str) -> Result<(), Failure> {
         for dir in self.missing_directories(path).await?.into_iter().rev() {
             match self.client.mkdir(dir, &Attributes::default()).await {
-                // Another process was faster.
-                Err(error) if error.refusal() == Some(Refusal::Exists) => {}
+                // Another caller was faster. Its announcement may not have arrived, and the next step needs the directory.
+                Err(error) if error.refusal() == Some(Refusal::Exists) => {
+                    self.client.refresh(dir, false).await.at(&self.url)?;
+                }
                 made => drop(made.at(&self.url)?),
             }
         }

@@ -73,10 +73,19 @@ def test_many_threads_read_and_write_at_once(url: str) -> None:
         assert all(threads.map(write_and_read, range(48)))
 
 
+def test_directories_are_made_by_many_at_once(url: str) -> None:
+    paths = [f"{url}/{round}/a/b/{number % 2}/{number}" for round in range(5) for number in range(8)]
+    with ThreadPoolExecutor(8) as threads:
+        list(threads.map(millpond.makedirs, paths))
+    assert all(map(millpond.exists, paths))
+
+
 WAITS = """
-    import asyncio, sys, threading, time
+    import asyncio, signal, sys, threading, time
     import fsspec, millpond
 
+    # A shell makes its background jobs ignore this signal.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     url = sys.argv[1]
     millpond.configure(timeout="10min", metadata="strict")
     fs, file = fsspec.filesystem("millpond"), millpond.open(f"{url}/file", "rb")
