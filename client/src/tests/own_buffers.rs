@@ -43,6 +43,8 @@ async fn a_listed_version_is_read_as_far_as_it_is_cached_after_it_was_replaced()
         (2, 2, 2 * BLOCK)
     );
 
+    // The nodes of these tests keep no bytes, so the client's own memory stands in for them.
+    open().await.unwrap().read(BLOCK - 50, 100).await.unwrap();
     store.put("f", pattern(2, 4 * BLOCK));
     let (file, mut buffer) = (open().await.unwrap(), [0; 100]);
     file.read_into(BLOCK - 50, &mut buffer).await.unwrap();
