@@ -151,7 +151,7 @@ impl Location {
                 self.client.refresh(highest, true).await.at(&self.url)?;
                 Ok(created)
             }
-            (Err(error), Some(_)) if error.kind() == ErrorKind::NotFound => {
+            (Err(error), _) if error.kind() == ErrorKind::NotFound => {
                 self.make_directories(dir).await?;
                 create().await.at(&self.url)
             }
@@ -161,6 +161,20 @@ impl Location {
 
     /// Creates the directory `path` and those above it, as far as they are missing.
     pub(crate) async fn make_directories(&self, path: &str) -> Result<(), Failure> {
+        match self.make_missing_directories(path).await {
+            // While others make the same directories, a look-up may still answer that one of them is absent.
+            Err(failure) if failure.errno == libc::ENOENT => {
+                for dir in std::iter::successors(Some(path), |dir| parent(dir)) {
+                    self.client.refresh(dir, false).await.at(&self.url)?;
+                }
+                self.make_missing_directories(path).await
+            }
+            made => made,
+        }
+    }
+
+    /// Makes one attempt of [`make_directories`](Self::make_directories).
+    async fn make_missing_directories(&self, path: &str) -> Result<(), Failure> {
         for dir in self.missing_directories(path).await?.into_iter().rev() {
             match self.client.mkdir(dir, &Attributes::default()).await {
                 // Another caller was faster. Its announcement may not have arrived, and the next step needs the directory.
