@@ -160,12 +160,18 @@ pub struct NodeArgs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub local_users: Option<Vec<u32>>,
 
-    /// Protocol for requests to other nodes: quic or tcp [default: quic]
+    /// Protocol for requests to other nodes: auto, quic or tcp [default: auto]
     ///
-    /// Use tcp where the network drops or throttles UDP. The node itself answers both.
-    #[arg(long, value_name = "quic|tcp")]
+    /// With auto, block data take TCP where packets are small, and everything does where UDP is blocked. The node itself
+    /// answers both.
+    #[arg(long, value_name = "auto|quic|tcp")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transport: Option<String>,
+
+    /// Number of QUIC endpoints, each of which uses up to one CPU [default: one for two CPUs, at most 16]
+    #[arg(long, value_name = "N")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quic_endpoints: Option<u8>,
 
     /// Encryption of block data over TCP: on or off [default: on]
     ///
@@ -269,8 +275,10 @@ pub struct NodeSettings {
     /// User ids that the socket admits besides root and the node's own user.
     #[serde(deserialize_with = "list_or_text")]
     pub local_users: Vec<u32>,
-    /// `quic` or `tcp`: the transport for requests to other nodes.
+    /// `auto`, `quic` or `tcp`: the transport for requests to other nodes.
     pub transport: String,
+    /// Number of QUIC endpoints. 0 for as many as suit the host.
+    pub quic_endpoints: u8,
     /// `on` or `off`: whether block data over TCP are always encrypted.
     pub encryption: String,
     /// Failure domain. Empty for none.
@@ -311,7 +319,8 @@ impl Default for NodeSettings {
             scrub_rate: DEFAULT_SCRUB_RATE,
             local_socket: "auto".to_owned(),
             local_users: Vec::new(),
-            transport: "quic".to_owned(),
+            transport: "auto".to_owned(),
+            quic_endpoints: 0,
             encryption: "on".to_owned(),
             zone: String::new(),
             weight: None,
@@ -353,6 +362,8 @@ pub struct NodeConfig {
     pub local_users: Option<Vec<u32>>,
     /// Transport for requests to other nodes.
     pub transport: Transport,
+    /// Number of QUIC endpoints. 0 for as many as suit the host.
+    pub quic_endpoints: u8,
     /// [`Encryption::Off`] if clients may read without encryption, and this node reads so from others.
     pub encryption: Encryption,
     /// Failure domain. Empty for none.
@@ -450,6 +461,7 @@ impl NodeSettings {
         Ok(NodeConfig {
             local_users,
             transport,
+            quic_endpoints: self.quic_endpoints,
             encryption,
             coordinators,
             token_file: self.token_file,

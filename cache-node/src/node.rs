@@ -13,12 +13,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
 
-use millpond_net::block_client::{BlockClient, BlockClientConfig};
+use millpond_net::block_client::{BlockClient, BlockClientConfig, Transport};
 use millpond_net::block_server::{BlockServer, ExtraListeners, LocalSocket, ServerLimits};
 use millpond_net::control::{ControlClient, Routing, StoreTrial};
 use millpond_net::metrics::{BlockClientMetrics, BlockServerMetrics, Component};
 use millpond_net::quic;
-use millpond_net::tcp::TcpIdentity;
+use millpond_net::tcp::{Encryption, TcpIdentity};
 use millpond_net::tls::TlsIdentity;
 use millpond_process::{AdminServer, Readiness, shared_registry};
 use millpond_proto::{MetadataOptions, NodeId, NodeStats, PathChange};
@@ -77,6 +77,7 @@ pub fn run(
             mut agent,
             admin,
             endpoint,
+            outgoing,
             tcp,
             plan,
             disks,
@@ -89,7 +90,7 @@ pub fn run(
             member,
             watch,
             routing,
-        }) = startup::first_view(&mut agent, &endpoint.quinn, &stop).await?
+        }) = startup::first_view(&mut agent, &endpoint, &stop).await?
         else {
             info!("shutting down before any coordinator answered");
             shutdown_admin(admin).await;
@@ -124,11 +125,14 @@ pub fn run(
         };
         let peer_config = BlockClientConfig {
             transport: config.transport,
-            encryption: config.encryption,
+            // `--encryption off` alone only permits it to others.
+            encryption: match config.transport {
+                Transport::Tcp => config.encryption,
+                Transport::Auto | Transport::Quic => Encryption::On,
+            },
             ..BlockClientConfig::default()
         };
-        let peers = BlockClient::new(endpoint.clone(), peer_config, peer_metrics);
-        let endpoint = endpoint.quinn;
+        let peers = BlockClient::new(outgoing, peer_config, peer_metrics);
         if let Some(grant) = &grant {
             // The endpoint still uses a temporary certificate, or one from an earlier run.
             peers.replace_identity(&grant.identity)?;
@@ -375,7 +379,7 @@ type OnReady = Box<dyn FnOnce(Ready) + Send>;
 /// The node as its agent sees it.
 struct NodeHost {
     service: Arc<NodeService>,
-    endpoint: quinn::Endpoint,
+    endpoint: quic::QuicEndpoint,
     tcp_identity: TcpIdentity,
     peers: BlockClient,
     listen: SocketAddr,
@@ -410,7 +414,7 @@ impl AgentHost for NodeHost {
     }
 
     fn use_identity(&self, identity: &TlsIdentity) -> Result<(), NodeError> {
-        quic::replace_identity(&self.endpoint, identity)?;
+        self.endpoint.replace_identity(identity)?;
         self.tcp_identity.replace(identity)?;
         self.peers.replace_identity(identity)?;
         Ok(())

@@ -49,7 +49,7 @@ pub struct ClientConfig {
     pub local_socket: bool,
     /// Transport to cache nodes on other hosts.
     pub transport: Transport,
-    /// [`Encryption::Off`] to read blocks without encryption from the nodes that permit it. Needs [`Transport::Tcp`].
+    /// [`Encryption::Off`] to read blocks without encryption from the nodes that permit it. Not with [`Transport::Quic`].
     pub encryption: Encryption,
     /// Failure domain of this client; empty for none. If one of a block's owners is in it, that one is asked first.
     pub zone: String,
@@ -100,7 +100,7 @@ impl ClientConfig {
             return wrong("deadline", "it must be at least 100ms".to_owned());
         }
         if self.encryption == Encryption::Off && self.transport == Transport::Quic {
-            let why = "off needs TCP, because QUIC always encrypts; add --transport tcp";
+            let why = "off needs TCP, because QUIC always encrypts; use --transport tcp or auto";
             return wrong("encryption", why.to_owned());
         }
         if let Some((dir, capacity)) = &self.disk
@@ -136,7 +136,7 @@ impl Default for ClientConfig {
             readahead: 256 << 20,
             block_size: BlockSize::DEFAULT,
             local_socket: true,
-            transport: Transport::Quic,
+            transport: Transport::Auto,
             encryption: Encryption::On,
             zone: String::new(),
             label: String::new(),

@@ -12,10 +12,11 @@ use std::fs::OpenOptions;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
 use millpond_proto::ErrorKind;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
 
 /// Fewest characters of a secret. A generated one has 64, from 256 random bits.
 pub const MIN_CHARS: usize = 32;
@@ -125,11 +126,11 @@ impl GroupSecret {
     /// Returns the key that seals data on disk.
     pub fn sealer(&self) -> Sealer {
         Sealer {
-            key: LessSafeKey::new(UnboundKey::from(
+            key: Arc::new(LessSafeKey::new(UnboundKey::from(
                 self.key
                     .expand(&[b"at rest"], &AES_256_GCM)
                     .unwrap_or_else(|_| unreachable!("the length is that of a key")),
-            )),
+            ))),
         }
     }
 
@@ -162,7 +163,7 @@ fn write_new_file(path: &Path, text: &str) -> io::Result<()> {
     std::fs::rename(&temporary, path)
 }
 
-/// The length of an Ed25519 seed, as `ring` wants to know it.
+/// The length of an Ed25519 seed, as HKDF wants to know it.
 struct AuthoritySeed;
 
 impl KeyType for AuthoritySeed {
@@ -181,7 +182,7 @@ impl fmt::Debug for GroupSecret {
 /// SP 800-38D, 8.3), more than any log will have.
 #[derive(Clone)]
 pub struct Sealer {
-    key: LessSafeKey,
+    key: Arc<LessSafeKey>,
 }
 
 /// First byte of a sealed value. Earlier releases wrote plain JSON, which never begins with it.

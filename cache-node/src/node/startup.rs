@@ -1,6 +1,5 @@
 //! Prepares everything that a node needs before it can serve.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,7 +8,7 @@ use tracing::{info, warn};
 
 use millpond_net::ca::ClusterCa;
 use millpond_net::control::{Routing, ViewWatch, WatchConfig};
-use millpond_net::tcp::{self, Encryption, TcpEndpoint};
+use millpond_net::tcp::{self, TcpEndpoint};
 use millpond_net::tls::PeerRole;
 use millpond_net::{NetError, quic};
 use millpond_process::{AdminServer, Readiness, SharedRegistry, Size};
@@ -34,6 +33,8 @@ pub(super) struct LocalResources {
     pub(super) agent: Agent,
     pub(super) admin: Option<AdminServer>,
     pub(super) endpoint: quic::QuicEndpoint,
+    /// The endpoint for requests to other nodes.
+    pub(super) outgoing: quic::QuicEndpoint,
     pub(super) tcp: TcpEndpoint,
     pub(super) plan: MemoryPlan,
     pub(super) disks: Vec<DiskTierDir>,
@@ -57,7 +58,7 @@ pub(super) async fn open_local(
     readiness: Readiness,
 ) -> anyhow::Result<LocalResources> {
     let data_dir = NodeDataDir::open(&config.data_dir)?;
-    let (endpoint, tcp) = listen(config.listen, config.encryption, &data_dir)?;
+    let (endpoint, outgoing, tcp) = listen(config, &data_dir)?;
     let listen = endpoint.quinn.local_addr().map_err(|source| {
         let addr = config.listen;
         NetError::Bind { addr, source }
@@ -99,6 +100,7 @@ pub(super) async fn open_local(
         agent,
         admin,
         endpoint,
+        outgoing,
         tcp,
         plan,
         disks,
@@ -113,7 +115,7 @@ pub(super) async fn open_local(
 /// 3. a join, however long it takes.
 pub(super) async fn first_view(
     agent: &mut Agent,
-    endpoint: &quinn::Endpoint,
+    endpoint: &quic::QuicEndpoint,
     stop: &CancellationToken,
 ) -> anyhow::Result<Option<InitialView>> {
     let saved = match (agent.data_dir().member(), agent.data_dir().identity()?) {
@@ -153,10 +155,10 @@ pub(super) async fn first_view(
 /// Starts to use the identity that a join granted, and to watch for later views. Returns the first view.
 async fn start_joined(
     agent: &Agent,
-    endpoint: &quinn::Endpoint,
+    endpoint: &quic::QuicEndpoint,
     grant: JoinGrant,
 ) -> anyhow::Result<InitialView> {
-    quic::replace_identity(endpoint, &grant.identity)?;
+    endpoint.replace_identity(&grant.identity)?;
     let watch = watch_view(
         agent,
         WatchConfig {
@@ -234,18 +236,30 @@ async fn watch_view(agent: &Agent, config: WatchConfig) -> Result<ViewWatch, Net
 }
 
 /// Binds the port for block requests over QUIC and TCP, with the node's saved certificate or a temporary one.
+/// The second endpoint is for requests to other nodes.
 fn listen(
-    addr: SocketAddr,
-    encryption: Encryption,
+    config: &NodeConfig,
     data_dir: &NodeDataDir,
-) -> Result<(quic::QuicEndpoint, TcpEndpoint), NodeError> {
+) -> Result<(quic::QuicEndpoint, quic::QuicEndpoint, TcpEndpoint), NodeError> {
     let identity = match data_dir.identity()? {
         Some(identity) => identity,
         // A node that has never joined has no certificate. Nobody trusts this temporary one, but nobody knows the
         // node's address yet either.
         None => ClusterCa::create(&ClusterId([0; 16]))?.issue(PeerRole::Node(NodeId(0)))?,
     };
-    tcp::listen_with_reports(addr, &identity, encryption).map_err(|error| match error {
+    let (addr, count) = match config.quic_endpoints {
+        0 => (config.listen, quic::endpoint_count()),
+        count => (config.listen, count.into()),
+    };
+    let bound = || {
+        let (incoming, tcp) = tcp::listen_with_reports(addr, &identity, config.encryption)?;
+        let outgoing = match count {
+            1 => incoming.clone(),
+            _ => quic::QuicEndpoint::client(&identity)?.spread(count)?,
+        };
+        Ok((incoming.spread(count)?, outgoing, tcp))
+    };
+    bound().map_err(|error| match error {
         error @ NetError::Bind { .. } => NodeError::Listen {
             addr,
             source: error,

@@ -88,7 +88,7 @@ impl Node {
 }
 
 /// Creates a client that sends its requests through `endpoint`.
-fn client(endpoint: quinn::Endpoint) -> BlockClient {
+fn client(endpoint: impl Into<quic::QuicEndpoint>) -> BlockClient {
     let metrics = Arc::new(BlockClientMetrics::default());
     BlockClient::new(endpoint, BlockClientConfig::default(), metrics)
 }

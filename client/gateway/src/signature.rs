@@ -6,10 +6,10 @@
 
 use std::cell::RefCell;
 
+use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::hmac::{self, HMAC_SHA256, Key};
 use hyper::Request;
 use hyper::header::AUTHORIZATION;
-use ring::digest::{SHA256, digest};
-use ring::hmac::{self, HMAC_SHA256, Key};
 use s3s::auth::SecretKey;
 use subtle::ConstantTimeEq as _;
 use time::{Date, OffsetDateTime};

@@ -42,7 +42,7 @@ impl CertificateFiles {
             path: self.key.clone(),
             why: error.to_string(),
         })?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .and_then(|versions| {

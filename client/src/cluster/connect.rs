@@ -151,9 +151,8 @@ pub(crate) async fn start(
         encryption: config.encryption,
         ..BlockClientConfig::default()
     };
-    let endpoint = quic::QuicEndpoint::client(identity)?;
+    let endpoint = quic::QuicEndpoint::client(identity)?.spread(quic::endpoint_count())?;
     let client = BlockClient::new(endpoint, settings, Arc::new(peer_metrics));
-    client.replace_identity(identity)?;
     let views = watch.subscribe();
     let service = ClusterService::new(
         config,

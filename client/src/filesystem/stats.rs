@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use futures::future::BoxFuture;
+use millpond_net::block_client::TransportChoice;
 use millpond_proto::{NodeId, NodeStats};
 use serde::{Deserialize, Serialize};
 
@@ -127,6 +128,11 @@ impl FileSystem {
         data.memory.set_capacity(bytes.min(data.budget.tier));
         let live = data.memory.live_bytes() as i64;
         self.services.cluster.metrics.cached_bytes.set(live);
+    }
+
+    /// Returns the transport in use for `node`; `None` while this client is not connected to it.
+    pub fn transport_to(&self, node: NodeId) -> Option<TransportChoice> {
+        (self.services.cluster.peers.as_ref()?.client).transport_to(node)
     }
 
     /// Returns the bytes handed to readers so far, by where they came from.

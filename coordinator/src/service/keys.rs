@@ -1,8 +1,8 @@
 //! Keys that the coordinators keep for others: access keys for gateways, and disk keys for nodes.
 
+use aws_lc_rs::hmac;
 use millpond_proto::NodeId;
 use millpond_proto::wire::pb;
-use ring::hmac;
 
 use super::ControlService;
 use super::failure::CallFailure;

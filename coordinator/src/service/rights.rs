@@ -11,11 +11,11 @@
 
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use millpond_net::control::JoinToken;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::clock::unix_ms;
 use millpond_proto::{ErrorKind, NodeId};
-use ring::digest::{SHA256, digest};
 use tonic::Request;
 
 use super::audit::{audited, caller_name};

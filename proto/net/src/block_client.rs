@@ -1,10 +1,12 @@
 //! Requests blocks from cache nodes ("peers"), and transfers blocks to them.
 //!
-//! All requests to a peer share one QUIC connection, or use a pool of TCP connections. A peer on the same host can be
+//! All requests to a peer share one QUIC connection, or use a pool of TCP connections: see [`Transport`]. A peer on the same host can be
 //! reached through its Unix socket. Every request has a deadline. A peer that fails is paused for a moment, so that a
 //! dead one costs one wait instead of one per request.
 
 mod breaker;
+mod choice;
+mod link;
 mod liveness;
 mod local;
 mod manage;
@@ -36,11 +38,12 @@ use crate::tcp::{Encryption, may_be_clear};
 use crate::tls::TlsIdentity;
 use crate::{NetError, quic, tls};
 
+pub use choice::{Transport, TransportChoice};
 use local::LocalSockets;
 pub use local::direct::{BlockPart, LocalCopy};
 pub use local::mapping::BlockMapping;
 use peer::PeerState;
-pub use response::Response;
+pub use response::{FetchedData, Response};
 
 /// The id and address of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,34 +72,8 @@ pub struct BlockClientConfig {
     pub local: bool,
     /// The transport for all other requests.
     pub transport: Transport,
-    /// [`Encryption::Off`] to read blocks without encryption from the nodes that permit it. Needs [`Transport::Tcp`].
+    /// [`Encryption::Off`] to read blocks without encryption from the nodes that permit it. Not with [`Transport::Quic`].
     pub encryption: Encryption,
-}
-
-/// The transport for requests to peers.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-// There is no automatic change from QUIC to TCP. A network that drops UDP looks like dead nodes: trying TCP after each
-// failure would double the cost of every dead node, and hide from the operator what is wrong.
-pub enum Transport {
-    /// One QUIC connection per peer for all requests.
-    // The default: requests can be withdrawn without losing the connection, and acknowledgements tell a slow node from
-    // a dead one.
-    #[default]
-    Quic,
-    /// A TCP connection for each request in flight. Needs [`BlockClient::replace_identity`].
-    Tcp,
-}
-
-impl std::str::FromStr for Transport {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "quic" => Ok(Self::Quic),
-            "tcp" => Ok(Self::Tcp),
-            _ => Err(format!("{text:?} is neither quic nor tcp")),
-        }
-    }
 }
 
 impl Default for BlockClientConfig {
@@ -108,7 +85,7 @@ impl Default for BlockClientConfig {
             backoff: Duration::from_millis(500),
             longest_backoff: Duration::from_secs(10),
             local: false,
-            transport: Transport::Quic,
+            transport: Transport::Auto,
             encryption: Encryption::On,
         }
     }
@@ -135,7 +112,8 @@ struct ClientState {
 
 impl BlockClient {
     /// Returns a client that connects from `endpoint`. The endpoint needs a default client configuration, as
-    /// [`QuicEndpoint::client`] and [`QuicEndpoint::server`] set it.
+    /// [`QuicEndpoint::client`] and [`QuicEndpoint::server`] set it. With any other, TCP needs
+    /// [`replace_identity`](Self::replace_identity).
     pub fn new(
         endpoint: impl Into<QuicEndpoint>,
         config: BlockClientConfig,
@@ -144,11 +122,13 @@ impl BlockClient {
         let local = config
             .local
             .then(|| LocalSockets::new(Arc::clone(&metrics)));
+        let endpoint: QuicEndpoint = endpoint.into();
+        let tls = (endpoint.identity.as_ref()).and_then(|known| tls::tcp_client_config(known).ok());
         let shared = ClientState {
-            endpoint: endpoint.into(),
+            endpoint,
             local,
             identity: ArcSwapOption::empty(),
-            tls: ArcSwapOption::empty(),
+            tls: ArcSwapOption::from_pointee(tls),
             config,
             metrics,
             peers: Mutex::default(),
@@ -192,21 +172,44 @@ impl BlockClient {
         let shared = &self.shared;
         let state = shared.peer(peer);
         let started = Instant::now();
-        if let Some(local) = state.answer_locally(shared, request, deadline).await {
-            return Ok(local);
+        match state.answer_locally(shared, request, deadline).await {
+            Some(local) => Ok(local),
+            None => (shared.ask_network(&state, request, started.elapsed(), deadline)).await,
         }
-        // Whatever the socket cannot answer goes over the network, so that callers see no difference.
+    }
+
+    /// Sends `request` to `peer`, and receives all data of the response. Over QUIC this takes less CPU time than
+    /// [`request`](Self::request) and [`Response::read_data`] do.
+    ///
+    /// # Errors
+    /// Those of the two.
+    ///
+    /// # Cancel safety
+    /// Like [`request`](Self::request).
+    pub async fn fetch(
+        &self,
+        peer: &PeerAddr,
+        request: NodeRequest,
+        deadline: Instant,
+    ) -> Result<FetchedData, NetError> {
+        let shared = &self.shared;
+        let state = shared.peer(peer);
+        let started = Instant::now();
+        if let Some(local) = state.answer_locally(shared, &request, deadline).await {
+            return local.fetch(started).await;
+        }
         let local_wait = started.elapsed();
-        let mut result = state.request(shared, request, deadline).await;
-        if let Ok(response) = &mut result {
-            response.local_wait = local_wait;
+        let takes_tcp = (state.transport(&shared.config)).is_some_and(|it| it.takes_tcp());
+        let (in_task, asked) = (Arc::clone(shared), Arc::clone(&state));
+        let fetching = async move {
+            let response = in_task.ask_network(&asked, &request, local_wait, deadline);
+            response.await?.fetch(started).await
+        };
+        if takes_tcp {
+            return fetching.await;
         }
-        if let Err(error) = &result {
-            shared
-                .metrics
-                .request_ended(request.op, error.kind().into());
-        }
-        result
+        let fetched = shared.endpoint.for_node(peer.id).run(fetching).await;
+        fetched.unwrap_or_else(|| Err(state.lost("the endpoint is closed")))
     }
 
     /// Transfers a whole block to `peer`. `request` names the block, and `block` has all its bytes and the checksum of
@@ -295,8 +298,14 @@ impl BlockClient {
     pub fn ping(&self, node: NodeId) {
         let state = self.shared.peers.lock().get(&node).map(Arc::clone);
         if let Some(addr) = state.and_then(|state| state.connected_address()) {
-            self.shared.endpoint.ping(addr);
+            self.shared.endpoint.for_node(node).ping(addr);
         }
+    }
+
+    /// Returns the transport in use for `node`; `None` if the node was not asked yet, or does not answer.
+    pub fn transport_to(&self, node: NodeId) -> Option<TransportChoice> {
+        let state = self.shared.peers.lock().get(&node).map(Arc::clone);
+        state?.transport(&self.shared.config)
     }
 
     /// Reports whether `node` is paused after a failure, so that a request would fail at once.
@@ -347,6 +356,34 @@ impl fmt::Debug for BlockClient {
 }
 
 impl ClientState {
+    /// Sends `request` over the network, and waits for the head of the response. `local_wait` was spent in vain on
+    /// this host before.
+    // Whatever the socket cannot answer goes over the network, so that callers see no difference.
+    async fn ask_network(
+        self: &Arc<Self>,
+        peer: &Arc<PeerState>,
+        request: &NodeRequest,
+        local_wait: Duration,
+        deadline: Instant,
+    ) -> Result<Response, NetError> {
+        let mut result = peer.request(self, request, deadline).await;
+        match &mut result {
+            Ok(response) => response.local_wait = local_wait,
+            Err(error) => self.metrics.request_ended(request.op, error.kind().into()),
+        }
+        result
+    }
+
+    /// Waits for a connection `attempt`, at most for the connect timeout.
+    async fn in_time<T>(
+        &self,
+        attempt: impl Future<Output = Result<T, Arc<str>>>,
+    ) -> Result<T, Arc<str>> {
+        let limit = self.config.connect_timeout;
+        let late = |_| Err(format!("no answer within {}ms", limit.as_millis()).into());
+        timeout(limit, attempt).await.unwrap_or_else(late)
+    }
+
     /// Returns the encryption to ask for in a request for `op`.
     fn encryption_of(&self, op: NodeOp) -> Encryption {
         match self.config.encryption {

@@ -24,6 +24,7 @@ use tracing::{Instrument, debug, info_span};
 
 use crate::NetError;
 use crate::metrics::{BlockServerMetrics, RejectReason};
+use crate::quic::QuicEndpoint;
 use crate::tcp::TcpEndpoint;
 use crate::tls::PeerIdentity;
 
@@ -88,7 +89,7 @@ pub trait BlockService: Send + Sync + 'static {
 /// The limits of a server.
 #[derive(Debug, Clone)]
 pub struct ServerLimits {
-    /// The most open connections. Further ones are refused.
+    /// The most open connections over QUIC, and the most over TCP. Further ones are refused.
     pub connections: usize,
     /// The most requests served at one time. Further ones fail with `Busy`.
     pub requests: usize,
@@ -137,7 +138,7 @@ pub struct ExtraListeners {
 /// A running server of block requests.
 #[derive(Debug)]
 pub struct BlockServer {
-    endpoint: Endpoint,
+    endpoint: QuicEndpoint,
     stop: CancellationToken,
     tasks: TaskTracker,
     drain_timeout: Duration,
@@ -162,13 +163,13 @@ impl BlockServer {
 
     /// Starts to accept connections on `endpoint` and on `listeners`. Needs a tokio runtime.
     pub fn start_with<S: BlockService>(
-        endpoint: Endpoint,
+        endpoint: impl Into<QuicEndpoint>,
         listeners: ExtraListeners,
         service: Arc<S>,
         limits: ServerLimits,
         metrics: Arc<BlockServerMetrics>,
     ) -> Self {
-        let stop = CancellationToken::new();
+        let (endpoint, stop) = (endpoint.into(), CancellationToken::new());
         let tasks = TaskTracker::new();
         let drain_timeout = limits.drain_timeout;
         let (listener, socket_guard) = listeners.socket.map(LocalSocket::into_parts).unzip();
@@ -193,7 +194,9 @@ impl BlockServer {
         if let Some(endpoint) = listeners.tcp {
             tasks.spawn(tcp::accept(endpoint, Arc::clone(&shared)));
         }
-        tasks.spawn(accept(endpoint.clone(), shared));
+        for each in endpoint.all() {
+            tasks.spawn(accept(each.clone(), Arc::clone(&shared)));
+        }
         Self {
             endpoint,
             stop,
@@ -202,15 +205,16 @@ impl BlockServer {
         }
     }
 
-    /// Returns the endpoint, which can also be used to connect to others.
+    /// Returns the first endpoint.
     pub const fn endpoint(&self) -> &Endpoint {
-        &self.endpoint
+        &self.endpoint.quinn
     }
 
     /// Stops accepting, waits for requests in flight, and closes all connections of the endpoint.
     pub async fn shutdown(self) {
-        // Without a server configuration the endpoint refuses new connections.
-        self.endpoint.set_server_config(None);
+        let endpoints = || self.endpoint.all().map(|each| &each.quinn);
+        // Without a server configuration an endpoint refuses new connections.
+        endpoints().for_each(|each| each.set_server_config(None));
         self.stop.cancel();
         // The tracker's `wait` never ends before it is closed, even without tasks.
         self.tasks.close();
@@ -220,9 +224,10 @@ impl BlockServer {
         {
             debug!("requests were still in flight at shutdown");
         }
-        self.endpoint.close(VarInt::from_u32(0), b"shutdown");
+        endpoints().for_each(|each| each.close(VarInt::from_u32(0), b"shutdown"));
         // Gives the closing packets time to leave. The wait is short, because a dead peer never acknowledges them.
-        let _ = timeout(Duration::from_millis(500), self.endpoint.wait_idle()).await;
+        let idle = futures::future::join_all(endpoints().map(Endpoint::wait_idle));
+        let _ = timeout(Duration::from_millis(500), idle).await;
         let _ = timeout(Duration::from_secs(1), self.tasks.wait()).await;
     }
 }
@@ -242,11 +247,11 @@ struct ServerState<S> {
 }
 
 /// Accepts QUIC connections until the server stops.
-async fn accept<S: BlockService>(endpoint: Endpoint, shared: Arc<ServerState<S>>) {
+async fn accept<S: BlockService>(endpoint: QuicEndpoint, shared: Arc<ServerState<S>>) {
     loop {
         let incoming = tokio::select! {
             () = shared.stop.cancelled() => return,
-            incoming = endpoint.accept() => incoming,
+            incoming = endpoint.quinn.accept() => incoming,
         };
         let Some(incoming) = incoming else {
             return;
@@ -258,14 +263,11 @@ async fn accept<S: BlockService>(endpoint: Endpoint, shared: Arc<ServerState<S>>
             continue;
         };
         let span = info_span!("connection", peer = %incoming.remote_address());
-        let shared = Arc::clone(&shared);
-        let tasks = shared.tasks.clone();
-        tasks.spawn(
-            async move {
-                connection::run(incoming, &shared).await;
-                drop(permit);
-            }
-            .instrument(span),
-        );
+        let (in_task, endpoint) = (Arc::clone(&shared), endpoint.clone());
+        let serving = async move {
+            connection::run(incoming, &in_task).await;
+            drop(permit);
+        };
+        (shared.tasks).spawn(async move { endpoint.run(serving.instrument(span)).await });
     }
 }

@@ -136,7 +136,11 @@ impl BlockClientMetrics {
     }
 
     /// Counts an attempt to connect to a peer.
-    pub(crate) fn connect_ended(&self, outcome: CallOutcome) {
+    pub(crate) fn connect_ended(&self, succeeded: bool) {
+        let outcome = match succeeded {
+            true => CallOutcome::Ok,
+            false => CallOutcome::Failed(ErrorKind::Unavailable),
+        };
         self.connects
             .get_or_create(&OutcomeLabels { outcome })
             .inc();

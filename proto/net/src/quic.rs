@@ -1,30 +1,51 @@
 //! QUIC endpoints with the settings that all of Millpond's connections use.
 //!
 //! The number of bytes per packet decides throughput and CPU time, so packets may grow up to [`MAX_DATAGRAM`].
+//!
+//! | module | contains |
+//! |---|---|
+//! | `task` | the one task in which an endpoint, its connections and their readers work |
+//! | `socket`, `batch` | the UDP socket, and the batches of packets that it sends |
+//! | `closed_ports` | reports of peers whose process has ended |
 
+mod batch;
 pub(crate) mod closed_ports;
 mod socket;
+mod task;
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use millpond_proto::NodeId;
 use quinn::{
-    ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig,
-    TokioRuntime, TransportConfig, VarInt,
+    AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
+    Runtime as _, ServerConfig, TransportConfig, VarInt,
 };
+use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::sync::oneshot;
+use tracing::Instrument as _;
 
 use crate::NetError;
 use crate::tls::{self, TlsIdentity, tls_error};
 use closed_ports::ClosedPorts;
 use socket::EndpointSocket;
+use task::EndpointTask;
 
-/// The largest datagram in bytes.
-// quinn sends up to ten datagrams in one system call, which the kernel limits to 64 KiB. Above 6553 bytes whole batches
-// are lost without an error.
-pub const MAX_DATAGRAM: u16 = 6500;
+/// The largest datagram in bytes: a jumbo frame of 9,000 bytes, less the headers of IPv6 and UDP.
+pub const MAX_DATAGRAM: u16 = 8952;
+
+/// Number of packets that a receiver may leave unacknowledged for up to [`MAX_ACK_DELAY`]. QUIC's default is 1.
+// Fewer than a congestion window has after losses, or each window would wait for that delay.
+const PACKETS_PER_ACK: u32 = 7;
+
+/// Longest delay of an acknowledgement.
+const MAX_ACK_DELAY: Duration = Duration::from_millis(2);
+
+/// The most endpoints that [`endpoint_count`] suggests.
+const MAX_ENDPOINTS: usize = 16;
 
 /// The most unread bytes of one stream: two blocks of the default size.
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -43,7 +64,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// Size of the kernel's socket buffer in bytes, for each direction.
-const SOCKET_BUFFER: usize = 4 << 20;
+const SOCKET_BUFFER: usize = 8 << 20;
 
 /// An endpoint, together with its reports of peers whose process has ended. With them, a
 /// [`BlockClient`](crate::block_client::BlockClient) need not wait for such a peer.
@@ -54,6 +75,19 @@ pub struct QuicEndpoint {
     pub(crate) closed_ports: ClosedPorts,
     /// The socket, which `quinn` owns.
     socket: Weak<EndpointSocket>,
+    /// `None` for an endpoint that quinn runs in tasks of its own.
+    task: Option<Arc<EndpointTask>>,
+    /// The identity with which it was made; `None` if that is not known.
+    pub(crate) identity: Option<Arc<TlsIdentity>>,
+    listens: bool,
+    /// The endpoints that [`spread`](Self::spread) has added.
+    others: Vec<Self>,
+}
+
+/// Returns the number of endpoints that this host can keep busy. Each uses at most one CPU.
+pub fn endpoint_count() -> usize {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    (cpus / 2).clamp(1, MAX_ENDPOINTS)
 }
 
 impl QuicEndpoint {
@@ -62,10 +96,8 @@ impl QuicEndpoint {
     /// # Errors
     /// `Invalid` for an unusable identity; [`NetError::Bind`] if the port is taken.
     pub fn server(addr: SocketAddr, identity: &TlsIdentity) -> Result<Self, NetError> {
-        let server = server_settings(identity)?;
-        let client = client_settings(identity)?;
-        let socket = bind(addr).map_err(|source| NetError::Bind { addr, source })?;
-        endpoint(socket, Some(server), client, addr)
+        let socket = bind(addr, false).map_err(|source| NetError::Bind { addr, source })?;
+        endpoint(socket, identity, true, addr)
     }
 
     /// Creates an endpoint that only connects to others, on any free port.
@@ -73,14 +105,77 @@ impl QuicEndpoint {
     /// # Errors
     /// `Invalid` for an unusable identity; [`NetError::Bind`] if no port is free.
     pub fn client(identity: &TlsIdentity) -> Result<Self, NetError> {
-        let client = client_settings(identity)?;
         let v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
         let v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         // One socket serves IPv6 and IPv4. Hosts without IPv6 get a socket for IPv4 alone.
-        let socket = bind(v6)
-            .or_else(|_| bind(v4))
+        let socket = bind(v6, false)
+            .or_else(|_| bind(v4, false))
             .map_err(|source| NetError::Bind { addr: v4, source })?;
-        endpoint(socket, None, client, v4)
+        endpoint(socket, identity, false, v4)
+    }
+
+    /// Adds endpoints like this one until there are `count`, among which the peers are divided. Those of a listening
+    /// endpoint share its port. It must not connect to others then, because their answers could reach any of them.
+    ///
+    /// # Errors
+    /// [`NetError::Bind`] if the system refuses a socket.
+    pub fn spread(mut self, count: usize) -> Result<Self, NetError> {
+        let (Some(identity), Some(first)) = (self.identity.clone(), self.socket.upgrade()) else {
+            return Ok(self);
+        };
+        let addr = (self.quinn.local_addr()).map_err(|e| tls_error("set up QUIC", e))?;
+        while self.others.len() + 1 < count {
+            self.others.push(if self.listens {
+                // The first socket was bound alone, so the port was free.
+                let socket = first.share_port().and_then(|()| bind(addr, true));
+                let socket = socket.map_err(|source| NetError::Bind { addr, source })?;
+                endpoint(socket, &identity, true, addr)?
+            } else {
+                Self::client(&identity)?
+            });
+        }
+        Ok(self)
+    }
+
+    /// Uses `identity` for connections that are accepted from here on.
+    ///
+    /// # Errors
+    /// `Invalid` for an unusable identity.
+    pub fn replace_identity(&self, identity: &TlsIdentity) -> Result<(), NetError> {
+        self.all()
+            .try_for_each(|each| replace_identity(&each.quinn, identity))
+    }
+
+    /// Returns this endpoint, and those that were added to it.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.others)
+    }
+
+    /// Returns the endpoint that connects to `node`.
+    pub(crate) fn for_node(&self, node: NodeId) -> &Self {
+        let number = node.0 % (self.others.len() as u64 + 1);
+        self.others.get(number as usize).unwrap_or(self)
+    }
+
+    /// Runs `work` in the endpoint's task, where it reads the packets of its streams without waking a thread. Returns
+    /// `None` if that task has ended. Dropping the future ends the work.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let Some(task) = &self.task else {
+            return Some(work.await);
+        };
+        let (mut done, result) = oneshot::channel();
+        let work = async move {
+            tokio::select! {
+                biased;
+                result = work => drop(done.send(result)),
+                () = done.closed() => {}
+            }
+        };
+        task.spawn(Box::pin(work.in_current_span()));
+        result.await.ok()
     }
 
     /// Sends `addr` a packet that has no effect, except for a report if the port is closed.
@@ -99,6 +194,10 @@ impl From<Endpoint> for QuicEndpoint {
             quinn,
             closed_ports,
             socket: Weak::new(),
+            task: None,
+            identity: None,
+            listens: false,
+            others: Vec::new(),
         }
     }
 }
@@ -162,8 +261,12 @@ fn transport() -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(MAX_DATAGRAM);
     let idle = IdleTimeout::try_from(IDLE_TIMEOUT).expect("ten seconds are within range");
+    let mut acks = AckFrequencyConfig::default();
+    acks.ack_eliciting_threshold(VarInt::from_u32(PACKETS_PER_ACK))
+        .max_ack_delay(Some(MAX_ACK_DELAY));
     let mut transport = TransportConfig::default();
     transport
+        .ack_frequency_config(Some(acks))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW))
@@ -181,13 +284,15 @@ fn transport() -> TransportConfig {
     transport
 }
 
-/// Creates an endpoint on `socket`. `addr` is for errors.
+/// Creates an endpoint on `socket`, which accepts connections if it `listens`. `addr` is for errors.
 fn endpoint(
     socket: UdpSocket,
-    server: Option<ServerConfig>,
-    client: ClientConfig,
+    identity: &TlsIdentity,
+    listens: bool,
     addr: SocketAddr,
 ) -> Result<QuicEndpoint, NetError> {
+    let server = listens.then(|| server_settings(identity)).transpose()?;
+    let client = client_settings(identity)?;
     let mut config = EndpointConfig::default();
     config
         // Packets of the peer grow only up to the size that this endpoint declares, so both ends have to declare it.
@@ -196,27 +301,51 @@ fn endpoint(
     let failed = |source| NetError::Bind { addr, source };
     let closed_ports = ClosedPorts::new();
     let socket = Arc::new(EndpointSocket::new(socket, closed_ports.clone()).map_err(failed)?);
-    let for_pings = Arc::downgrade(&socket);
-    let quinn = Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime));
+    let (weak_socket, task) = (Arc::downgrade(&socket), EndpointTask::new());
+    let quinn = Endpoint::new_with_abstract_socket(config, server, socket, Arc::clone(&task) as _);
     let mut quinn = quinn.map_err(failed)?;
     quinn.set_default_client_config(client);
+    task.start(Weak::clone(&weak_socket));
     Ok(QuicEndpoint {
         quinn,
         closed_ports,
-        socket: for_pings,
+        socket: weak_socket,
+        task: Some(task),
+        identity: Some(Arc::new(identity.clone())),
+        listens,
+        others: Vec::new(),
     })
 }
 
-/// Opens a UDP socket with large buffers. One for IPv6 also serves IPv4.
-fn bind(addr: SocketAddr) -> io::Result<UdpSocket> {
+/// Returns the length of the largest IP packet that this host sends to `peer`; `None` if the kernel does not tell.
+pub(crate) fn route_mtu(peer: SocketAddr) -> Option<u32> {
+    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+    let socket = Socket::new(Domain::for_address(peer), Type::DGRAM, None).ok()?;
+    // This looks up the route, and sends nothing.
+    socket.connect(&peer.into()).ok()?;
+    match peer {
+        SocketAddr::V4(_) => sockopt::ip_mtu(&socket).ok(),
+        SocketAddr::V6(_) => sockopt::ipv6_mtu(&socket).ok(),
+    }
+}
+
+/// Opens a UDP socket with large buffers, which `shares` its port or not. One for IPv6 also serves IPv4.
+fn bind(addr: SocketAddr, shares: bool) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
     if addr.is_ipv6() {
         // The system's default (`net.ipv6.bindv6only`) may be to refuse IPv4 on such a socket.
         socket.set_only_v6(false)?;
     }
-    // The kernel limits these to net.core.{r,w}mem_max. A smaller buffer is slower, but works.
-    let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
-    let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
+    if shares {
+        sockopt::set_socket_reuseport(&socket, true)?;
+    }
+    // Without CAP_NET_ADMIN, the kernel limits them to net.core.{r,w}mem_max. A smaller buffer is slower, but works.
+    if sockopt::set_socket_recv_buffer_size_force(&socket, SOCKET_BUFFER).is_err() {
+        let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
+    }
+    if sockopt::set_socket_send_buffer_size_force(&socket, SOCKET_BUFFER).is_err() {
+        let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
+    }
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
     Ok(socket.into())

@@ -1,4 +1,4 @@
-//! Block requests over TCP, for networks that treat UDP badly. The frames are those of QUIC streams.
+//! Block requests over TCP, for networks with small packets or without UDP. The frames are those of QUIC streams.
 //!
 //! A connection carries one request at a time. So no request waits behind the bytes of another, and an abandoned
 //! response costs only its own connection. Both ends know from the frames how many bytes belong to a request.
@@ -9,11 +9,13 @@
 //! | module | contains |
 //! |---|---|
 //! | `connection` | a connection, and the two directions of one request on it |
-//! | `handshake` | the step from the TLS handshake to the connection |
+//! | `handshake` | the TLS handshake, by rustls |
+//! | `records` | the TLS records that follow it |
 //! | `socket` | reading and writing, encrypted or in the clear, and files that the kernel sends |
 
 mod connection;
 mod handshake;
+mod records;
 mod socket;
 
 use std::fmt;
@@ -33,7 +35,7 @@ use crate::quic::{self, KEEP_ALIVE};
 use crate::tls::{self, TlsIdentity};
 
 pub(crate) use connection::{TcpConnection, TcpReceiveHalf, TcpSendHalf};
-pub(crate) use handshake::{after_accept, after_connect};
+pub(crate) use handshake::{accept, connect};
 
 /// Number of ports that are tried until one is free for both QUIC and TCP.
 const PORT_TRIES: u32 = 20;

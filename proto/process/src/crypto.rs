@@ -1,11 +1,11 @@
 //! The TLS provider of the process.
 
-/// Installs *ring* as the rustls provider of the whole process. Call it first in every `main`; further calls have no
+/// Installs AWS-LC as the rustls provider of the whole process. Call it first in every `main`; further calls have no
 /// effect.
 pub fn init_crypto() {
     // An error means that a provider is installed already, which is what is wanted.
     // HTTP clients are built without a provider of their own, and panic if the process has none.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use crate::error::UsageError;
 
 /// Filters that apply unless the user sets others for the same target.
 // openraft reports ordinary races of elections as errors, and a missing coordinator twice a second, which Millpond's
-// own log reports once. fuser warns about unmounts that Millpond made itself, and about each call that was interrupted
-// where requests come through io_uring. object_store logs each retry, which the final error sums up. s3s reports every
+// own log reports once. fuser warns about unmounts that Millpond made itself, and about each call whose caller was
+// killed. object_store logs each retry, which the final error sums up. s3s reports every
 // request with a wrong signature as an error of the server. The OTLP exporter warns about every failed export, which
 // `telemetry` reports once.
 const DEFAULT_FILTERS: &str = "openraft=error,openraft::replication=off,fuser::session=error,fuser::reply=off,\

@@ -5,8 +5,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use millpond_proto::error::error_chain;
-use nix::sched::{sched_getaffinity, sched_setaffinity};
-use nix::unistd::Pid;
 use tokio::runtime::Runtime;
 
 use crate::config::{BadSize, ConfigError};
@@ -71,18 +69,8 @@ fn new_runtime(options: RunOptions) -> std::io::Result<Runtime> {
     let cpus = std::thread::available_parallelism().map_or(2, usize::from);
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(options.worker_threads.unwrap_or(cpus).max(2))
-        .on_thread_start(use_all_cpus)
         .enable_all()
         .build()
-}
-
-/// Lets the calling thread run on all CPUs of the process.
-// A thread inherits the CPUs of the one that starts it, and some threads of a mount stay on one CPU.
-fn use_all_cpus() {
-    // The process's number is also that of its first thread.
-    if let Ok(cpus) = sched_getaffinity(Pid::this()) {
-        let _ = sched_setaffinity(Pid::from_raw(0), &cpus);
-    }
 }
 
 /// Prints `error` and its causes on stderr.

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
 use parking_lot::Mutex;
-use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
 
 use super::binding::Binding;
 use super::segments::{HEADER, SegmentCipher, SegmentLayout, SegmentWriter};

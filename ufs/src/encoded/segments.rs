@@ -11,8 +11,8 @@
 
 use std::ops::Range;
 
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
-use ring::hkdf::{HKDF_SHA256, Salt};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
+use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 
 /// Bytes of the header.
 pub(super) const HEADER: usize = 40;

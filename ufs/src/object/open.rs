@@ -88,7 +88,7 @@ impl Default for TreeRules {
 /// Installs the cryptography of TLS, unless the process has done so. Tests and tools may not have.
 pub(crate) fn install_crypto() {
     // An error means that the process has installed one before.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 }
 
 /// Creates the file tree over `backend`.

@@ -12,12 +12,12 @@
 use std::io;
 use std::path::Path;
 
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
+use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
 use bytes::Bytes;
 use millpond_proto::BlockId;
 use millpond_proto::checksum::{PAGE_SIZE, page_count};
 use millpond_proto::wire::frame::Tier;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
-use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 
 use super::files::{DiskFiles, OpenBlockFile};
 use super::format::{self, BlockReadError, read_exact};
@@ -90,7 +90,7 @@ impl DiskKey {
         let mut pages = read_exact(file, start as u64, end - start)?;
         for (number, page) in (first..).zip(pages.chunks_mut(PAGE)) {
             let tag = tags.as_chunks::<TAG>().0[number as usize];
-            key.open_in_place_separate_tag(nonce(number), Aad::empty(), tag.into(), page, 0..)
+            key.open_in_place_separate_tag(nonce(number), Aad::empty(), &tag, page)
                 .map_err(|_| BlockReadError::Damaged("an encrypted page is not authentic"))?;
         }
         let skip = offset as usize - start;

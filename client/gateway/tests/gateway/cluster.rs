@@ -160,7 +160,8 @@ fn node_config(dir: &TempDir, coordinators: &[String]) -> NodeConfig {
         drain_rate: Size::gib(1),
         drain_timeout: None,
         local_users: None,
-        transport: Transport::Quic,
+        transport: Transport::Auto,
+        quic_endpoints: 0,
         encryption: Encryption::On,
     }
 }

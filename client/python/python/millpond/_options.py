@@ -43,8 +43,8 @@ class Options:
     """Caching of sizes and listings on mounts that do not set it; ``ttl`` by default."""
     metadata_ttl: float | str | None = None
     """Time for which they are cached in mode ``ttl``; 1 s by default."""
-    transport: Literal["quic", "tcp"] | None = None
-    """Transport to nodes on other hosts; ``quic`` by default."""
+    transport: Literal["auto", "quic", "tcp"] | None = None
+    """Transport to nodes on other hosts; ``auto`` by default."""
     encryption: Literal["on", "off"] | None = None
     """``off`` reads blocks over plain TCP from nodes that permit it."""
     local_socket: bool | None = None

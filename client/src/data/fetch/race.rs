@@ -373,20 +373,17 @@ impl<'a> Race<'a> {
             let started = Instant::now();
             let (mut first, mut owners, mut effort) = (Duration::ZERO, 0, NodeEffort::default());
             let mut local_wait = Duration::ZERO;
-            let result = async {
-                let response = peers.client.request(&peer, &request, deadline).await?;
-                first = started.elapsed();
-                local_wait = response.local_wait;
-                (owners, effort) = (response.head.owners, response.head.effort);
-                let (tier, epoch) = (response.head.tier, response.head.epoch);
-                let data = response.read_data().await?;
-                Ok((data.bytes, tier, epoch))
-            };
+            let fetched = peers.client.fetch(&peer, request, deadline).await;
+            let result = fetched.map(|fetched| {
+                (first, local_wait) = (fetched.first, fetched.local_wait);
+                (owners, effort) = (fetched.head.owners, fetched.head.effort);
+                (fetched.data.bytes, fetched.head.tier, fetched.head.epoch)
+            });
             RaceEvent::Node(NodeAnswer {
                 peers,
                 node: peer.id,
                 peeked: op == NodeOp::Peek,
-                result: result.await,
+                result,
                 load: under_way.average_load(),
                 owners,
                 effort,

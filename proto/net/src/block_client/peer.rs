@@ -1,45 +1,34 @@
 //! The state of one peer, and requests to it.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant as StdInstant;
 
-use futures::FutureExt;
-use futures::future::{BoxFuture, Shared as SharedFuture};
-use millpond_proto::backoff::Backoff;
+use millpond_proto::NodeId;
 use millpond_proto::wire::frame::{
     FrameError, MAX_TRAILER_LEN, NodeOp, NodeRequest, RESPONSE_HEADER_LEN, ResponseHead,
 };
 use millpond_proto::wire::local::MAX_OFFER_LEN;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
 use millpond_proto::wire::status;
-use millpond_proto::{ErrorKind, NodeId};
 use parking_lot::Mutex;
-use quinn::Connection;
-use tokio::time::{Instant, timeout, timeout_at};
-use tokio_util::task::AbortOnDropHandle;
-use tracing::{debug, info};
+use tokio::time::Instant;
 
-use super::breaker::{PeerBreaker, PeerPaused};
+use super::link::PeerLink;
 use super::liveness::{PeerLiveness, WaitFailure};
 use super::response::{EncryptedRepetition, IncomingData, Response};
 use super::tcp::{TcpLease, TcpPool};
-use super::{BlockClient, BlockClientConfig, CLOSE_CODE, ClientState, PeerAddr, Transport, local};
+use super::{BlockClient, BlockClientConfig, ClientState, PeerAddr, local};
 use crate::NetError;
-use crate::metrics::{BlockClientMetrics, CallOutcome};
+use crate::metrics::BlockClientMetrics;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf};
 use crate::tcp::Encryption;
 
-/// An attempt to connect that several requests can wait for.
-type Dial = SharedFuture<BoxFuture<'static, Result<Connection, Arc<str>>>>;
-
 /// The connections and the circuit breaker of one peer at one address.
 pub(super) struct PeerState {
-    node: NodeId,
-    addr: String,
-    metrics: Arc<BlockClientMetrics>,
-    link: Mutex<PeerLink>,
+    pub(super) node: NodeId,
+    pub(super) addr: String,
+    pub(super) metrics: Arc<BlockClientMetrics>,
+    pub(super) link: Mutex<PeerLink>,
     /// The peer's Unix socket, if it is on this host.
     pub(super) socket: local::NodeSocket,
     /// The TCP connections to the peer.
@@ -79,18 +68,6 @@ impl PeerExchange {
     }
 }
 
-/// The QUIC connection to a peer, and its circuit breaker.
-struct PeerLink {
-    connection: Option<Connection>,
-    /// The task that closes `connection` when the peer's process has ended.
-    port_watch: Option<AbortOnDropHandle<()>>,
-    /// The connection attempt in progress, shared by all requests that wait for it.
-    dial: Option<Dial>,
-    breaker: PeerBreaker,
-    /// True when the peer has left or has another address. A new connection is then not kept.
-    retired: bool,
-}
-
 impl PeerState {
     /// Returns the state of a peer to which no connection was made yet.
     pub(super) fn new(
@@ -102,13 +79,7 @@ impl PeerState {
             node: peer.id,
             addr: peer.addr.clone(),
             metrics: Arc::clone(metrics),
-            link: Mutex::new(PeerLink {
-                connection: None,
-                port_watch: None,
-                dial: None,
-                breaker: PeerBreaker::new(Backoff::new(config.backoff, config.longest_backoff)),
-                retired: false,
-            }),
+            link: Mutex::new(PeerLink::new(config)),
             socket: local::NodeSocket::new(),
             pool: Arc::new(TcpPool::new()),
             clear_pool: Arc::new(TcpPool::new()),
@@ -125,39 +96,6 @@ impl PeerState {
 
     pub(super) fn metrics(&self) -> &BlockClientMetrics {
         &self.metrics
-    }
-
-    /// Reports whether a request would fail at once, because the peer is paused after a failure.
-    pub(super) fn is_down(&self) -> bool {
-        self.link.lock().breaker.pause(StdInstant::now()).is_some()
-    }
-
-    /// Returns the address at the other end of the QUIC connection, if there is one.
-    pub(super) fn connected_address(&self) -> Option<SocketAddr> {
-        Some(self.link.lock().connection.as_ref()?.remote_address())
-    }
-
-    /// Closes the connection. Requests on it fail.
-    pub(super) fn close(&self, why: &[u8]) {
-        if let Some(connection) = self.give_up_connection() {
-            connection.close(CLOSE_CODE, why);
-        }
-    }
-
-    /// Gives up the connection without closing it, so that requests on it can still end.
-    pub(super) fn retire(&self) {
-        drop(self.give_up_connection());
-    }
-
-    /// Closes the idle connections to the socket and over TCP. Returns the QUIC connection, for the caller to close or to
-    /// drop. One that is established later is not kept.
-    fn give_up_connection(&self) -> Option<Connection> {
-        self.socket.close();
-        self.pool.close();
-        self.clear_pool.close();
-        let mut link = self.link.lock();
-        link.retired = true;
-        link.take(&self.metrics)
     }
 
     /// Sends a request and reads the head of the response.
@@ -185,7 +123,7 @@ impl PeerState {
             mut send,
             mut input,
         } = self
-            .open_exchange(shared, encryption, deadline, doing)
+            .open_exchange(shared, request.op, encryption, deadline, doing)
             .await?;
         let frame = encode_with_deadline(request, deadline)?.into();
         let ResponseInput { recv, liveness, .. } = &mut input;
@@ -243,18 +181,27 @@ impl PeerState {
         Response::incoming(head, request, Arc::clone(self), data)
     }
 
-    /// Opens the two directions for one request, by `deadline`.
+    /// Opens the two directions for one request for `op`, by `deadline`.
     pub(super) async fn open_exchange(
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
+        op: NodeOp,
         encryption: Encryption,
         deadline: Instant,
         doing: &'static str,
     ) -> Result<PeerExchange, NetError> {
-        if shared.config.transport == Transport::Tcp {
+        let Some(connection) = self.connect(shared, deadline).await? else {
             return self.open_tcp(shared, encryption, deadline).await;
+        };
+        let moves_data = matches!(
+            op,
+            NodeOp::Read | NodeOp::Peek | NodeOp::Put | NodeOp::Store
+        );
+        if moves_data
+            && let Some(exchange) = (self.try_tcp(shared, &connection, encryption, deadline)).await
+        {
+            return Ok(exchange);
         }
-        let connection = self.connect(shared, deadline).await?;
         // Opening a stream may have to wait for others to end. Nothing is in flight then, so only keep-alives show that
         // the peer lives.
         let mut liveness = PeerLiveness::new(connection.clone(), shared.config.silence_timeout);
@@ -327,192 +274,12 @@ impl PeerState {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Fails if the peer is paused. Otherwise a connection may be attempted.
-    pub(super) fn admit(&self) -> Result<(), NetError> {
-        let admitted = self.link.lock().breaker.admit(StdInstant::now());
-        admitted.map_err(|rejected| self.paused(rejected))
-    }
-
-    /// Counts a connection attempt that has ended, and updates the circuit breaker. `failure` is `None` if it
-    /// succeeded.
-    pub(super) fn record_attempt(&self, failure: Option<&Arc<str>>) {
-        self.metrics.connect_ended(match failure {
-            None => CallOutcome::Ok,
-            Some(_) => CallOutcome::Failed(ErrorKind::Unavailable),
-        });
-        let mut link = self.link.lock();
-        match failure {
-            None => {
-                if link.breaker.failures() > 0 {
-                    info!(node = %self.node, addr = self.addr, "node answers again");
-                }
-                link.breaker.succeed();
-            }
-            Some(why) => {
-                self.open_breaker(&mut link);
-                debug!(node = %self.node, addr = self.addr, %why, "connection failed");
-            }
-        }
-    }
-
     /// Returns the error for a failed attempt to connect.
     pub(super) fn not_connected(&self, why: Arc<str>) -> NetError {
         NetError::Connect {
             node: self.node,
             addr: self.addr.clone(),
             why,
-        }
-    }
-
-    /// Returns the open connection, or waits until `deadline` for a new one.
-    pub(super) async fn connect(
-        self: &Arc<Self>,
-        shared: &Arc<ClientState>,
-        deadline: Instant,
-    ) -> Result<Connection, NetError> {
-        let dial = {
-            let mut link = self.link.lock();
-            if let Some(connection) = link.usable(&self.metrics) {
-                return Ok(connection);
-            }
-            let now = StdInstant::now();
-            match &link.dial {
-                Some(dial) => {
-                    // While one request tries a failed peer again, others do not wait for the result.
-                    if let Some(rejected) = link.breaker.pause(now) {
-                        return Err(self.paused(rejected));
-                    }
-                    dial.clone()
-                }
-                None => {
-                    let admitted = link.breaker.admit(now);
-                    admitted.map_err(|rejected| self.paused(rejected))?;
-                    let dial = self.start_dial(shared);
-                    link.dial = Some(dial.clone());
-                    dial
-                }
-            }
-        };
-        match timeout_at(deadline, dial).await {
-            Ok(Ok(connection)) => Ok(connection),
-            Ok(Err(why)) => Err(self.not_connected(why)),
-            Err(_) => Err(NetError::Timeout {
-                node: self.node,
-                doing: "connecting to",
-            }),
-        }
-    }
-
-    /// Starts a connection attempt in a task of its own.
-    fn start_dial(self: &Arc<Self>, shared: &Arc<ClientState>) -> Dial {
-        let peer = Arc::clone(self);
-        let in_task = Arc::clone(shared);
-        // A request that is dropped must not end the attempt for the others that wait for it.
-        let task = shared.tasks.spawn(async move {
-            let limit = in_task.config.connect_timeout;
-            let result = match timeout(limit, peer.dial(&in_task)).await {
-                Ok(result) => result,
-                Err(_) => Err(format!("no answer within {}ms", limit.as_millis()).into()),
-            };
-            peer.dial_ended(&in_task, &result);
-            result
-        });
-        async move {
-            task.await
-                .unwrap_or_else(|_| Err("the attempt was cancelled".into()))
-        }
-        .boxed()
-        .shared()
-    }
-
-    /// Connects to the first of the peer's addresses that accepts.
-    async fn dial(&self, shared: &ClientState) -> Result<Connection, Arc<str>> {
-        let addrs: Vec<SocketAddr> = tokio::net::lookup_host(&self.addr)
-            .await
-            .map_err(|e| Arc::from(format!("cannot resolve the address: {e}")))?
-            .collect();
-        let mut last: Arc<str> = "the name has no address".into();
-        let name = self.node.to_string();
-        for addr in addrs {
-            let closed = shared.endpoint.closed_ports.listen().wait_for(addr);
-            let connecting = match shared.identity.load_full() {
-                Some(config) => shared
-                    .endpoint
-                    .quinn
-                    .connect_with((*config).clone(), addr, &name),
-                None => shared.endpoint.quinn.connect(addr, &name),
-            };
-            match connecting {
-                Ok(connecting) => tokio::select! {
-                    connected = connecting => match connected {
-                        Ok(connection) => return Ok(connection),
-                        Err(error) => last = error.to_string().into(),
-                    },
-                    () = closed => last = "nothing listens on that UDP port".into(),
-                },
-                Err(error) => last = error.to_string().into(),
-            }
-        }
-        Err(last)
-    }
-
-    /// Records the result of a connection attempt, and keeps the connection for later requests.
-    fn dial_ended(self: &Arc<Self>, shared: &ClientState, result: &Result<Connection, Arc<str>>) {
-        self.record_attempt(result.as_ref().err());
-        let mut link = self.link.lock();
-        link.dial = None;
-        if let Ok(connection) = result {
-            // The requests that wait for this attempt still use the connection, but a retired peer gets no further
-            // ones.
-            if !link.retired {
-                link.connection = Some(connection.clone());
-                link.port_watch = Some(self.watch_port(shared, connection.clone()));
-                self.metrics.connections.inc();
-            }
-            debug!(node = %self.node, addr = self.addr, "connected");
-        }
-    }
-
-    /// Starts a task that abandons `connection` when the peer's host reports its port as closed.
-    fn watch_port(
-        self: &Arc<Self>,
-        shared: &ClientState,
-        connection: Connection,
-    ) -> AbortOnDropHandle<()> {
-        let (reports, peer) = (shared.endpoint.closed_ports.listen(), Arc::downgrade(self));
-        AbortOnDropHandle::new(shared.tasks.spawn(async move {
-            tokio::select! {
-                biased;
-                // A peer that has said goodbye has not failed.
-                _ = connection.closed() => {}
-                () = reports.wait_for(connection.remote_address()) => {
-                    if let Some(peer) = peer.upgrade() {
-                        peer.abandon(&connection, b"port closed");
-                    }
-                }
-            }
-        }))
-    }
-
-    /// Closes the connection to a peer that seems dead, so that all requests on it fail at once, and pauses the peer.
-    fn abandon(&self, connection: &Connection, why: &[u8]) {
-        let mut link = self.link.lock();
-        let present = link.connection.as_ref().map(Connection::stable_id);
-        // Many requests may notice the same death; it counts as one failure.
-        if present == Some(connection.stable_id()) {
-            drop(link.take(&self.metrics));
-            self.open_breaker(&mut link);
-            connection.close(CLOSE_CODE, why);
-        }
-    }
-
-    /// Records a failure in the circuit breaker, which pauses the peer. Logs the first failure in a row.
-    fn open_breaker(&self, link: &mut PeerLink) {
-        let first = link.breaker.failures() == 0;
-        link.breaker.fail(StdInstant::now(), rand::random());
-        self.metrics.breaker_opens.inc();
-        if first && !link.retired {
-            info!(node = %self.node, addr = self.addr, "node does not answer");
         }
     }
 
@@ -567,15 +334,6 @@ impl PeerState {
             why: error.to_string(),
         }
     }
-
-    /// Returns the error for a request while the peer is paused.
-    const fn paused(&self, rejected: PeerPaused) -> NetError {
-        NetError::Down {
-            node: self.node,
-            failures: rejected.failures,
-            retry_in: rejected.retry_in,
-        }
-    }
 }
 
 /// Prints the peer's id alone.
@@ -597,26 +355,6 @@ pub(super) fn encode_with_deadline(
         ..request.clone()
     };
     request.encode()
-}
-
-impl PeerLink {
-    /// Returns the connection if it is still open.
-    fn usable(&mut self, metrics: &BlockClientMetrics) -> Option<Connection> {
-        let open = self.connection.as_ref()?.close_reason().is_none();
-        if open {
-            return self.connection.clone();
-        }
-        drop(self.take(metrics));
-        None
-    }
-
-    /// Removes the connection, so that the next request opens a new one.
-    fn take(&mut self, metrics: &BlockClientMetrics) -> Option<Connection> {
-        let connection = self.connection.take()?;
-        self.port_watch = None;
-        metrics.connections.dec();
-        Some(connection)
-    }
 }
 
 /// Longest response to a request for counters, in bytes.

@@ -61,7 +61,7 @@ impl PeerState {
         deadline: Instant,
     ) -> Result<(PeerExchange, Tier), NetError> {
         let mut exchange = self
-            .open_exchange(shared, Encryption::On, deadline, DOING)
+            .open_exchange(shared, request.op, Encryption::On, deadline, DOING)
             .await?;
         let frame = encode_with_deadline(request, deadline)?.into();
         let PeerExchange { send, input } = &mut exchange;

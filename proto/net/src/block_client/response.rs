@@ -32,6 +32,19 @@ pub struct Response {
     body: ResponseBody,
 }
 
+/// A successful response with all its data.
+#[derive(Debug)]
+pub struct FetchedData {
+    /// The head: the tier and length of the data, and the peer's epoch.
+    pub head: ResponseHead,
+    /// Time from the request to the head.
+    pub first: Duration,
+    /// The part of `first` that is [`Response::local_wait`].
+    pub local_wait: Duration,
+    /// The data.
+    pub data: VerifiedData,
+}
+
 /// The data of a response.
 #[derive(Debug)]
 enum ResponseBody {
@@ -119,6 +132,16 @@ impl Response {
         }
         peer.metrics().request_ended(op, CallOutcome::of(&result));
         result
+    }
+
+    /// Receives all data of the response, whose head has just arrived, to a request that was `started` then.
+    pub(super) async fn fetch(self, started: Instant) -> Result<FetchedData, NetError> {
+        Ok(FetchedData {
+            head: self.head,
+            first: started.elapsed(),
+            local_wait: self.local_wait,
+            data: self.read_data().await?,
+        })
     }
 
     /// Receives the data and the checksums, and compares them.

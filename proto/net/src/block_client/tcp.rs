@@ -1,27 +1,36 @@
 //! A pool of TCP connections to one peer. Each connection carries one request at a time.
 
 use std::fmt;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant as StdInstant};
 
 use futures::FutureExt;
+use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
+use quinn::Connection;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout, timeout_at};
-use tokio_rustls::TlsConnector;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
 use tracing::{debug, info};
 
 use super::ClientState;
+use super::choice::TransportChoice;
+use super::link::datagram_len;
 use super::peer::{PeerExchange, PeerState};
 use crate::NetError;
 use crate::stream::{ReceiveHalf, SendHalf};
 use crate::tcp::{self, Encryption, TcpConnection, configure_socket};
 
-/// The most connections to one peer. Further requests wait.
+/// The most connections to one peer. Further requests wait, or take QUIC if they may.
 const MAX_CONNECTIONS: usize = 128;
+
+/// Longest wait for a new connection, if the request may take QUIC instead.
+const DIAL_PATIENCE: Duration = Duration::from_millis(100);
 
 /// Age after which an idle connection is not used again, because the node may be closing it.
 const MAX_IDLE: Duration = Duration::from_secs(30);
@@ -57,8 +66,24 @@ impl TcpPool {
         self.idle.lock().clear();
     }
 
+    /// Keeps `connection` for a later request.
+    pub(super) fn add(&self, connection: TcpConnection) {
+        self.idle.lock().push((connection, StdInstant::now()));
+    }
+
+    /// Lends an idle connection to the request that holds `permit`. Returns the permit if there is none.
+    fn lend(
+        self: &Arc<Self>,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<TcpLease, OwnedSemaphorePermit> {
+        match self.take() {
+            Some(connection) => Ok(TcpLease::new(connection, self, permit)),
+            None => Err(permit),
+        }
+    }
+
     /// Takes an idle connection that the peer has not closed, the most recently used first.
-    fn take(&self) -> Option<(TcpConnection, SendHalf, ReceiveHalf)> {
+    fn take(&self) -> Option<TcpConnection> {
         loop {
             let (connection, used) = self.idle.lock().pop()?;
             if used.elapsed() > MAX_IDLE {
@@ -66,22 +91,38 @@ impl TcpPool {
                 self.idle.lock().clear();
                 return None;
             }
-            let Some((send, mut recv)) = connection.exchange() else {
+            let Some(mut recv) = connection.idle_input() else {
                 continue;
             };
             // If there is something to read before any request was sent, the peer has closed the connection.
             if recv.fill().now_or_never().is_none() {
-                return Some((connection, SendHalf::Tcp(send), ReceiveHalf::Tcp(recv)));
+                return Some(connection);
             }
         }
+    }
+}
+
+impl TcpLease {
+    fn new(connection: TcpConnection, pool: &Arc<TcpPool>, permit: OwnedSemaphorePermit) -> Self {
+        Self {
+            connection: Some(connection),
+            pool: Arc::clone(pool),
+            _permit: permit,
+        }
+    }
+
+    /// Returns the two directions for the request; `None` if the connection is broken.
+    fn into_exchange(self) -> Option<PeerExchange> {
+        let (send, recv) = self.connection.as_ref()?.exchange()?;
+        let (send, recv) = (SendHalf::Tcp(send), ReceiveHalf::Tcp(recv));
+        Some(PeerExchange::over_tcp(send, recv, self))
     }
 }
 
 impl Drop for TcpLease {
     fn drop(&mut self) {
         if let Some(connection) = self.connection.take().filter(TcpConnection::is_free) {
-            let mut idle = self.pool.idle.lock();
-            idle.push((connection, StdInstant::now()));
+            self.pool.add(connection);
         }
     }
 }
@@ -105,73 +146,122 @@ impl PeerState {
             node: self.node(),
             doing: "connecting to",
         };
-        let pool = match encryption {
-            Encryption::On => &self.pool,
-            Encryption::Off => &self.clear_pool,
-        };
+        let pool = self.pool_for(encryption);
         let permit = Arc::clone(&pool.permits).acquire_owned();
         // The semaphore is never closed.
         let permit = timeout_at(deadline, permit).await.map_err(|_| timeout())?;
-        let permit = permit.map_err(|_| timeout())?;
-        let (connection, send, recv) = match pool.take() {
-            Some(idle) => idle,
-            None => {
+        let lease = match pool.lend(permit.map_err(|_| timeout())?) {
+            Ok(idle) => idle,
+            Err(permit) => {
                 self.admit()?;
-                // In a task of its own, because the breaker must hear of the result even if the request is dropped.
-                let (peer, in_task) = (Arc::clone(self), Arc::clone(shared));
-                let dial = shared.tasks.spawn(async move {
-                    let dialled = peer.dial_tcp(&in_task, encryption).await;
-                    peer.record_attempt(dialled.as_ref().err());
-                    dialled
-                });
+                let dial = self.start_tcp_dial(shared, encryption, permit, None);
                 let dialled = timeout_at(deadline, dial).await.map_err(|_| timeout())?;
                 let dialled = dialled.unwrap_or_else(|_| Err("the attempt was cancelled".into()));
-                let connection = dialled.map_err(|why| self.not_connected(why))?;
-                let exchange = connection.exchange();
-                let (send, recv) = exchange.ok_or_else(|| self.lost("it is closed already"))?;
-                (connection, SendHalf::Tcp(send), ReceiveHalf::Tcp(recv))
+                dialled.map_err(|why| self.not_connected(why))?
             }
         };
-        let lease = TcpLease {
-            connection: Some(connection),
-            pool: Arc::clone(pool),
-            _permit: permit,
-        };
-        Ok(PeerExchange::over_tcp(send, recv, lease))
+        (lease.into_exchange()).ok_or_else(|| self.lost("it is closed already"))
     }
 
-    /// Connects to the peer over TCP and completes the TLS handshake.
-    async fn dial_tcp(
+    /// Returns a connection for a request that moves block data, if TCP is chosen for them and a connection is to be had
+    /// soon. Otherwise the request takes `quic`, so a peer never fails only because of TCP.
+    pub(super) async fn try_tcp(
+        self: &Arc<Self>,
+        shared: &Arc<ClientState>,
+        quic: &Connection,
+        encryption: Encryption,
+        deadline: Instant,
+    ) -> Option<PeerExchange> {
+        let choice = self.transport(&shared.config)?;
+        let retries = matches!(choice, TransportChoice::TcpFails(_))
+            && self
+                .link
+                .lock()
+                .path
+                .as_mut()?
+                .take_retry(StdInstant::now());
+        if !choice.takes_tcp() && !retries {
+            return None;
+        }
+        let pool = self.pool_for(encryption);
+        let permit = Arc::clone(&pool.permits).try_acquire_owned().ok()?;
+        if retries {
+            drop(self.start_tcp_dial(shared, encryption, permit, Some(quic.clone())));
+            return None;
+        }
+        let lease = match pool.lend(permit) {
+            Ok(idle) => idle,
+            Err(permit) => {
+                let dial = self.start_tcp_dial(shared, encryption, permit, Some(quic.clone()));
+                let until = deadline.min(Instant::now() + DIAL_PATIENCE);
+                timeout_at(until, dial).await.ok()?.ok()?.ok()?
+            }
+        };
+        lease.into_exchange()
+    }
+
+    const fn pool_for(&self, encryption: Encryption) -> &Arc<TcpPool> {
+        match encryption {
+            Encryption::On => &self.pool,
+            Encryption::Off => &self.clear_pool,
+        }
+    }
+
+    /// Connects in a task of its own, which records the result and keeps the connection even if the request is gone.
+    /// Only without a connection over `quic` does a failure pause the peer.
+    fn start_tcp_dial(
+        self: &Arc<Self>,
+        shared: &Arc<ClientState>,
+        encryption: Encryption,
+        permit: OwnedSemaphorePermit,
+        quic: Option<Connection>,
+    ) -> JoinHandle<Result<TcpLease, Arc<str>>> {
+        let (peer, in_task) = (Arc::clone(self), Arc::clone(shared));
+        shared.tasks.spawn(async move {
+            let dialling = peer.dial_tcp(&in_task, encryption, quic.as_ref());
+            let dialled = in_task.in_time(dialling).await;
+            let failure = dialled.as_ref().err();
+            if quic.is_none() {
+                peer.record_attempt(failure);
+            } else {
+                peer.metrics.connect_ended(failure.is_none());
+                if let Some(path) = &mut peer.link.lock().path {
+                    path.record_tcp(failure.cloned(), StdInstant::now());
+                }
+            }
+            Ok(TcpLease::new(dialled?, peer.pool_for(encryption), permit))
+        })
+    }
+
+    /// Connects to the peer over TCP, along the path of `quic` if there is one, and completes the TLS handshake.
+    pub(super) async fn dial_tcp(
         &self,
         shared: &ClientState,
         encryption: Encryption,
+        quic: Option<&Connection>,
     ) -> Result<TcpConnection, Arc<str>> {
-        let limit = shared.config.connect_timeout;
         let Some(mut tls) = shared.tls.load_full() else {
             return Err("there is no certificate to show yet".into());
         };
         if encryption == Encryption::Off {
             tls = Arc::new(tcp::ask_for_clear(&tls));
         }
-        let silence = shared.config.silence_timeout;
         let name = ServerName::try_from(self.node().to_string()).map_err(|e| e.to_string())?;
         let connecting = async {
-            let stream = TcpStream::connect(self.addr()).await?;
-            configure_socket(&stream, silence)?;
-            tcp::after_connect(TlsConnector::from(tls).connect(name, stream).await?).await
+            let stream = match quic {
+                Some(quic) => connect_beside(quic).await?,
+                None => TcpStream::connect(self.addr()).await?,
+            };
+            configure_socket(&stream, shared.config.silence_timeout)?;
+            tcp::connect(stream, tls, name).await
         };
-        match timeout(limit, connecting).await {
-            Ok(Ok(connection)) => {
-                let is_clear = connection.is_clear();
-                debug!(node = %self.node(), addr = self.addr(), is_clear, "connected over TCP");
-                if encryption == Encryption::Off && !is_clear {
-                    self.tell_encrypted();
-                }
-                Ok(connection)
-            }
-            Ok(Err(error)) => Err(error.to_string().into()),
-            Err(_) => Err(format!("no answer within {}ms", limit.as_millis()).into()),
+        let connection = connecting.await.map_err(|error| error.to_string())?;
+        let is_clear = connection.is_clear();
+        debug!(node = %self.node(), addr = self.addr(), is_clear, "connected over TCP");
+        if encryption == Encryption::Off && !is_clear {
+            self.tell_encrypted();
         }
+        Ok(connection)
     }
 
     /// Says in the log that the peer demands encryption, the first time that it does.
@@ -183,4 +273,20 @@ impl PeerState {
             );
         }
     }
+}
+
+/// Connects to the address of `quic`, with packets no longer than those that it has found to arrive.
+// Where a link drops long packets without a report, QUIC does with shorter ones, and TCP would hang.
+async fn connect_beside(quic: &Connection) -> io::Result<TcpStream> {
+    let mut addr = quic.remote_address();
+    addr.set_ip(addr.ip().to_canonical());
+    let socket = match addr {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    // The header of TCP is 12 bytes longer than that of UDP.
+    let segment_len = u32::from(datagram_len(quic)) - 12;
+    // Some sandboxes refuse the option.
+    let _ = setsockopt(&socket, sockopt::TcpMaxSeg, &segment_len);
+    socket.connect(addr).await
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 use tracing::{Instrument, debug, info_span};
 
 use super::connection::{HANDSHAKE_TIMEOUT, RequestStream};
@@ -14,7 +13,7 @@ use super::{BlockService, ServerState};
 use crate::metrics::RejectReason;
 use crate::stream::{ReceiveHalf, SendHalf};
 use crate::tcp::{self, TcpConnection, TcpEndpoint, TcpIdentity, configure_socket};
-use crate::tls::{PeerIdentity, identity_in_chain};
+use crate::tls::PeerIdentity;
 
 /// Time after which an idle connection is closed. Clients close theirs earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,6 +26,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts TCP connections until the server stops.
 pub(super) async fn accept<S: BlockService>(endpoint: TcpEndpoint, shared: Arc<ServerState<S>>) {
+    // Counted apart from those of QUIC. A client has many, and reads over QUIC if it gets no more.
+    let connections = Arc::new(Semaphore::new(shared.limits.connections));
     loop {
         let accepted = tokio::select! {
             () = shared.stop.cancelled() => return,
@@ -40,7 +41,7 @@ pub(super) async fn accept<S: BlockService>(endpoint: TcpEndpoint, shared: Arc<S
                 continue;
             }
         };
-        let Ok(permit) = Arc::clone(&shared.connections).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else {
             shared.metrics.count_rejected(RejectReason::Connections);
             continue;
         };
@@ -69,15 +70,12 @@ async fn handshake(
     identity: &TcpIdentity,
 ) -> Result<(TcpConnection, Arc<PeerIdentity>), String> {
     let accepting = async {
-        configure_socket(&stream, SILENCE_TIMEOUT).map_err(|e| e.to_string())?;
-        let accepting = TlsAcceptor::from(identity.config()).accept(stream);
-        let stream = accepting.await.map_err(|e| e.to_string())?;
-        let caller = identity_in_chain(stream.get_ref().1.peer_certificates())?;
-        let connection = tcp::after_accept(stream).await;
-        Ok((connection.map_err(|e| e.to_string())?, Arc::new(caller)))
+        configure_socket(&stream, SILENCE_TIMEOUT)?;
+        tcp::accept(stream, identity.config()).await
     };
     match timeout(HANDSHAKE_TIMEOUT, accepting).await {
-        Ok(accepted) => accepted,
+        Ok(Ok((connection, caller))) => Ok((connection, Arc::new(caller))),
+        Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the handshake took too long".into()),
     }
 }

@@ -1,5 +1,6 @@
-//! The UDP socket of an endpoint. It differs from quinn's own in two ways:
+//! The UDP socket of an endpoint. It differs from quinn's own in these ways:
 //!
+//! - It sends [larger batches](super::batch), and receives no more at a time than fits into the CPU's cache.
 //! - It passes on reports of [closed ports](super::closed_ports).
 //! - It waits for room to send only while its buffer is full. Otherwise the kernel would wake a thread for each batch of
 //!   packets that has left.
@@ -8,18 +9,26 @@ use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use rustix::net::sockopt::set_socket_reuseport;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::MAX_DATAGRAM;
+use super::batch::{MAX_BATCH, PacketBatch};
 use super::closed_ports::{self, ClosedPorts};
+
+/// Received bytes after which the connections get a turn to decrypt them.
+const RECEIVED_PER_TURN: usize = 100_000;
 
 /// A socket that all connections of an endpoint share.
 #[derive(Debug)]
@@ -28,6 +37,11 @@ pub(super) struct EndpointSocket {
     state: UdpSocketState,
     /// While the buffer is full, a second descriptor of the socket, which is watched for room.
     full: ArcSwapOption<AsyncFd<UdpSocket>>,
+    batch: Mutex<PacketBatch>,
+    /// Bytes that were received since the connections had their turn.
+    received: AtomicUsize,
+    /// Length of the last datagram, or batch of them, that was received.
+    last_len: AtomicUsize,
     _reporting: AbortOnDropHandle<()>,
 }
 
@@ -41,15 +55,79 @@ impl EndpointSocket {
         let reporting = Handle::current().spawn(closed.forward(Arc::clone(&socket)));
         Ok(Self {
             socket,
+            batch: Mutex::new(PacketBatch::new(state.max_gso_segments())),
+            received: AtomicUsize::new(0),
+            last_len: AtomicUsize::new(0),
             state,
             full: ArcSwapOption::empty(),
             _reporting: AbortOnDropHandle::new(reporting),
         })
     }
 
+    /// Lets further sockets of this process bind the same port. The kernel then divides the peers among them.
+    pub(super) fn share_port(&self) -> io::Result<()> {
+        Ok(set_socket_reuseport(self.socket.get_ref(), true)?)
+    }
+
     /// Sends `addr` one byte, which QUIC drops as too short. It may get lost like any packet.
     pub(super) fn ping(&self, addr: SocketAddr) {
         let _ = self.socket.get_ref().send_to(&[0], addr);
+    }
+
+    /// Returns a function that sends the packets that wait in `socket`. If its buffer is full, the function's caller is
+    /// woken when it has room.
+    pub(super) fn flusher(socket: Weak<Self>) -> impl FnMut(&mut Context<'_>) + Send + use<> {
+        let mut waiting = None;
+        move |context| {
+            let Some(socket) = socket.upgrade() else {
+                return;
+            };
+            while socket.send_batch(&mut socket.batch.lock()).is_err()
+                && matches!(socket.poll_room(&mut waiting, context), Poll::Ready(Ok(())))
+            {
+            }
+        }
+    }
+
+    /// Sends the packets of `batch`. Fails only with `WouldBlock`, and keeps them then.
+    fn send_batch(&self, batch: &mut PacketBatch) -> io::Result<()> {
+        if let Some(waiting) = batch.waiting() {
+            self.send(&waiting)?;
+            batch.clear();
+        }
+        Ok(())
+    }
+
+    /// Passes packets to the kernel. Fails only with `WouldBlock`.
+    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let socket = self.socket.get_ref();
+        let sent = match self.state.try_send(socket.into(), transmit) {
+            // After a report about any peer, the kernel fails the next call, whatever that sends.
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                self.state.send(socket.into(), transmit)
+            }
+            sent => sent,
+        };
+        // Only `WouldBlock` is left. If no descriptor is free to wait with, the packets count as lost on the way.
+        sent.or_else(|full| self.mark_full().map_or(Ok(()), |()| Err(full)))
+    }
+
+    /// Waits until the buffer has room. `waiting` belongs to the caller, and keeps its wait between calls.
+    fn poll_room(
+        &self,
+        waiting: &mut Option<RoomWait>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Some(full) = self.full.load_full() else {
+            *waiting = None;
+            return Poll::Ready(Ok(()));
+        };
+        let wait = || -> RoomWait { Box::pin(async move { full.writable().await.map(drop) }) };
+        let room = ready!(waiting.get_or_insert_with(wait).as_mut().poll(context));
+        *waiting = None;
+        // If the buffer is full again by now, the next attempt to send finds that out.
+        self.full.store(None);
+        Poll::Ready(room)
     }
 
     /// Makes senders wait until the buffer has room.
@@ -69,17 +147,18 @@ impl AsyncUdpSocket for EndpointSocket {
         })
     }
 
+    /// The packets may wait for others, until the endpoint's task [flushes](EndpointSocket::flusher) them.
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let socket = self.socket.get_ref();
-        let sent = match self.state.try_send(socket.into(), transmit) {
-            // After a report about any peer, the kernel fails the next call, whatever that sends.
-            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                self.state.send(socket.into(), transmit)
-            }
-            sent => sent,
-        };
-        // Only `WouldBlock` is left. If no descriptor is free to wait with, the packets count as lost on the way.
-        sent.or_else(|full| self.mark_full().map_or(Ok(()), |()| Err(full)))
+        let mut batch = self.batch.lock();
+        if batch.add(transmit) {
+            return Ok(());
+        }
+        self.send_batch(&mut batch)?;
+        if batch.add(transmit) {
+            return Ok(());
+        }
+        drop(batch);
+        self.send(transmit)
     }
 
     fn poll_recv(
@@ -88,11 +167,23 @@ impl AsyncUdpSocket for EndpointSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        let received = self.received.swap(0, Ordering::Relaxed);
+        if received >= RECEIVED_PER_TURN {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        // One buffer if the kernel joins datagrams, and many if it does not.
+        let wanted = RECEIVED_PER_TURN / self.last_len.load(Ordering::Relaxed).max(1);
+        let wanted = wanted.clamp(1, buffers.len());
         loop {
             let mut readable = ready!(self.socket.poll_read_ready(context))?;
+            let (buffers, meta) = (&mut buffers[..wanted], &mut meta[..wanted]);
             let receive = |socket: &AsyncFd<_>| self.state.recv(socket.into(), buffers, meta);
             // Errors concern single peers, and quinn would end the whole endpoint for them.
             if let Ok(Ok(count)) = readable.try_io(receive) {
+                let len: usize = meta[..count].iter().map(|datagram| datagram.len).sum();
+                self.received.store(received + len, Ordering::Relaxed);
+                self.last_len.store(len / count.max(1), Ordering::Relaxed);
                 return Poll::Ready(Ok(count));
             }
         }
@@ -103,7 +194,9 @@ impl AsyncUdpSocket for EndpointSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.state.max_gso_segments()
+        // The kernel drops a longer batch without an error.
+        let most = MAX_BATCH / usize::from(MAX_DATAGRAM);
+        self.state.max_gso_segments().min(most)
     }
 
     fn max_receive_segments(&self) -> usize {
@@ -125,27 +218,19 @@ fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSock
     Ok(unsafe { AsyncFd::register_with_interest(socket, interest) }?)
 }
 
+/// A wait for room in the socket's buffer.
+type RoomWait = Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>;
+
 /// Lets one connection wait for room in the socket's buffer.
 struct RoomPoller {
     socket: Arc<EndpointSocket>,
-    waiting: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+    waiting: Option<RoomWait>,
 }
 
 impl UdpPoller for RoomPoller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { socket, waiting } = self.get_mut();
-        let Some(full) = socket.full.load_full() else {
-            *waiting = None;
-            return Poll::Ready(Ok(()));
-        };
-        let wait = || -> Pin<Box<dyn Future<Output = _> + Send + Sync>> {
-            Box::pin(async move { full.writable().await.map(drop) })
-        };
-        let room = ready!(waiting.get_or_insert_with(wait).as_mut().poll(context));
-        *waiting = None;
-        // If the buffer is full again by now, the next attempt to send finds that out.
-        socket.full.store(None);
-        Poll::Ready(room)
+        socket.poll_room(waiting, context)
     }
 }
 

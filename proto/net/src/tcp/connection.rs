@@ -7,19 +7,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpStream;
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use tokio_rustls::TlsStream;
 use tokio_util::sync::CancellationToken;
 
+use super::records::RETIRE_AFTER;
 use super::socket::{SMALL_WRITE, SocketReader, SocketWriter};
 
-/// The most bytes that are read into the buffer at once: the data of a TLS record (RFC 8446, 5.1).
-// A connection in the clear could return more at a time. But what is in the buffer has to be copied out of it.
-const MAX_RECORD: usize = 16 << 10;
+/// The most bytes that are read into the buffer at once: enough for a request, a head or checksums.
+// A connection could return more at a time. But data that are in the buffer have to be copied out of it.
+const MAX_BUFFERED: usize = 1 << 10;
 
-/// Bytes of memory that are allocated at once for incoming data.
-const READ_BUFFER: usize = 256 << 10;
+/// Bytes of memory that are allocated at once for the buffer.
+const READ_BUFFER: usize = 4 << 10;
 
 /// The most bytes that are read at once to their final place.
 // So few that their checksums are computed while they are in the CPU's cache.
@@ -43,25 +42,9 @@ struct BufferedReader {
 }
 
 impl TcpConnection {
-    /// Returns the encrypted connection over `stream`.
-    pub(super) fn encrypted(stream: impl Into<TlsStream<TcpStream>>) -> Self {
-        let (reader, writer) = tokio::io::split(stream.into());
-        Self::new(SocketReader::Tls(reader), SocketWriter::Tls(writer), false)
-    }
-
-    /// Returns the connection without encryption over `socket`.
-    pub(super) fn clear(socket: TcpStream) -> Self {
-        let (reader, writer) = socket.into_split();
-        Self::new(
-            SocketReader::Clear(reader),
-            SocketWriter::Clear(writer),
-            true,
-        )
-    }
-
     /// Returns the connection with these directions.
-    fn new(socket: SocketReader, writer: SocketWriter, is_clear: bool) -> Self {
-        let buffer = BytesMut::new();
+    pub(super) fn new(socket: SocketReader, writer: SocketWriter) -> Self {
+        let (buffer, is_clear) = (BytesMut::new(), writer.is_clear());
         Self {
             reading: Arc::new(Mutex::new(BufferedReader { socket, buffer })),
             writing: Arc::new(Mutex::new(writer)),
@@ -75,16 +58,22 @@ impl TcpConnection {
         self.is_clear
     }
 
-    /// Reports whether another request can use the connection.
+    /// Reports whether a client can keep the connection for another request.
     pub(crate) fn is_free(&self) -> bool {
-        !self.broken.load(Ordering::Acquire)
-            && self.reading.try_lock().is_ok()
-            && self.writing.try_lock().is_ok()
+        self.is_usable(RETIRE_AFTER)
     }
 
-    /// Returns the two directions for one request. `None` while another request has them, and on a broken connection.
+    /// Reports whether the connection is intact and unused, with fewer than `records` TLS records in each direction.
+    fn is_usable(&self, records: u64) -> bool {
+        !self.broken.load(Ordering::Acquire)
+            && (self.reading.try_lock()).is_ok_and(|half| half.socket.records() < records)
+            && (self.writing.try_lock()).is_ok_and(|half| half.records() < records)
+    }
+
+    /// Returns the two directions for one request. `None` while another request has them, on a broken connection, and
+    /// when its keys have been used enough.
     pub(crate) fn exchange(&self) -> Option<(TcpSendHalf, TcpReceiveHalf)> {
-        if self.broken.load(Ordering::Acquire) {
+        if !self.is_usable(2 * RETIRE_AFTER) {
             return None;
         }
         let sending = TcpSendHalf {
@@ -95,13 +84,17 @@ impl TcpConnection {
             broken: Arc::clone(&self.broken),
             is_clear: self.is_clear,
         };
-        let receiving = TcpReceiveHalf {
+        Some((sending, self.idle_input()?))
+    }
+
+    /// Returns the receiving direction alone; `None` while a request has it.
+    pub(crate) fn idle_input(&self) -> Option<TcpReceiveHalf> {
+        Some(TcpReceiveHalf {
             half: Arc::clone(&self.reading).try_lock_owned().ok()?,
             left: 0,
             broken: Arc::clone(&self.broken),
             is_clear: self.is_clear,
-        };
-        Some((sending, receiving))
+        })
     }
 }
 
@@ -266,10 +259,10 @@ impl TcpReceiveHalf {
             return Ok(());
         }
         // Little room may be left behind the last chunk. Reads into that would return a few bytes each.
-        if buffer.capacity() < MAX_RECORD {
+        if buffer.capacity() < MAX_BUFFERED {
             buffer.reserve(READ_BUFFER);
         }
-        match socket.take(MAX_RECORD as u64).read_buf(buffer).await? {
+        match socket.take(MAX_BUFFERED as u64).read_buf(buffer).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
         }

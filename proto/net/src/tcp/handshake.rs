@@ -1,58 +1,125 @@
-//! The step from a TLS handshake to the connection that follows it.
+//! The TLS handshake of a TCP connection.
 //!
-//! A connection leaves TLS at a byte that both ends know. Once the node has accepted the client's certificate, it sends
-//! one last encrypted byte, and the client sends nothing before it has read that. So neither end's TLS reads plain
-//! bytes by mistake, and a client whose certificate is refused learns the reason.
+//! rustls gets one record at a time, so that it never has bytes that follow the handshake. Then it hands out its keys.
+//!
+//! A connection without encryption leaves TLS at a byte that both ends know. Once the node has accepted the client's
+//! certificate, it sends one last encrypted byte, and the client sends nothing before it has read that. So neither end
+//! takes plain bytes for a record, and a client whose certificate is refused learns the reason.
 
 use std::io;
+use std::sync::Arc;
 
+use bytes::BytesMut;
 use millpond_proto::wire::frame::CLEAR_ALPN;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio_rustls::{client, server};
 
 use super::connection::TcpConnection;
+use super::records::{HEADER_LEN, RecordKey, RecordReader, RecordSealer, body_len};
+use super::socket::{SocketReader, SocketWriter};
+use crate::tls::{PeerIdentity, identity_in_chain};
 
 /// The last encrypted byte of a connection that leaves TLS.
 const READY: u8 = 1;
 
-/// Returns the connection of a client that has completed its handshake.
+/// Completes the handshake with the node `name`.
 ///
 /// # Errors
 /// Fails if the node refuses the client, as far as it says so now. On an encrypted connection the first request fails
 /// instead.
-pub(crate) async fn after_connect(
-    mut stream: client::TlsStream<TcpStream>,
+pub(crate) async fn connect(
+    mut socket: TcpStream,
+    config: Arc<ClientConfig>,
+    name: ServerName<'static>,
 ) -> io::Result<TcpConnection> {
-    if stream.get_ref().1.alpn_protocol() != Some(CLEAR_ALPN) {
-        return Ok(TcpConnection::encrypted(stream));
+    let mut tls = ClientConnection::new(config, name).map_err(invalid)?.into();
+    shake_hands(&mut tls, &mut socket).await?;
+    let is_clear = tls.alpn_protocol() == Some(CLEAR_ALPN);
+    let (mut reader, writer) = encrypted_halves(tls, socket)?;
+    if !is_clear {
+        return Ok(TcpConnection::new(reader, writer));
     }
-    let ready = stream.read_u8().await.map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => {
-            io::Error::new(error.kind(), "the node refused the connection")
-        }
-        _ => error,
-    })?;
-    let (socket, session) = stream.into_inner();
-    if ready != READY || session.wants_write() {
-        let why = "the node did not leave TLS as expected";
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    match reader.read_u8().await {
+        Ok(READY) => leave_tls(reader, writer),
+        Ok(_) => Err(invalid("the node did not leave TLS as expected")),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(io::Error::new(
+            error.kind(),
+            "the node refused the connection",
+        )),
+        Err(error) => Err(error),
     }
-    Ok(TcpConnection::clear(socket))
 }
 
-/// Returns the connection of a node that has completed its handshake and accepted the client's certificate.
+/// Completes the handshake with a client. Returns the connection, and the identity in the client's certificate.
 ///
 /// # Errors
-/// Fails if the client is gone.
-pub(crate) async fn after_accept(
-    mut stream: server::TlsStream<TcpStream>,
-) -> io::Result<TcpConnection> {
-    if stream.get_ref().1.alpn_protocol() != Some(CLEAR_ALPN) {
-        return Ok(TcpConnection::encrypted(stream));
+/// Fails if the client is gone, or its certificate is not accepted.
+pub(crate) async fn accept(
+    mut socket: TcpStream,
+    config: Arc<ServerConfig>,
+) -> io::Result<(TcpConnection, PeerIdentity)> {
+    let mut tls = ServerConnection::new(config).map_err(invalid)?.into();
+    shake_hands(&mut tls, &mut socket).await?;
+    let caller = identity_in_chain(tls.peer_certificates()).map_err(invalid)?;
+    let is_clear = tls.alpn_protocol() == Some(CLEAR_ALPN);
+    let (reader, mut writer) = encrypted_halves(tls, socket)?;
+    if !is_clear {
+        return Ok((TcpConnection::new(reader, writer), caller));
     }
-    stream.write_u8(READY).await?;
-    stream.flush().await?;
-    let (socket, _) = stream.into_inner();
-    Ok(TcpConnection::clear(socket))
+    writer.send(&mut BytesMut::new(), &[READY], false).await?;
+    Ok((leave_tls(reader, writer)?, caller))
+}
+
+/// Passes records between `tls` and `socket` until the handshake is complete.
+async fn shake_hands(tls: &mut Connection, socket: &mut TcpStream) -> io::Result<()> {
+    send_pending(tls, socket).await?;
+    while tls.is_handshaking() {
+        let mut header = [0; HEADER_LEN];
+        socket.read_exact(&mut header).await?;
+        let mut record = header.to_vec();
+        record.resize(HEADER_LEN + body_len(header)?, 0);
+        socket.read_exact(&mut record[HEADER_LEN..]).await?;
+        let mut unread = &record[..];
+        while !unread.is_empty() && tls.read_tls(&mut unread)? > 0 {}
+        let processed = tls.process_new_packets();
+        // After a failure this is the alert that tells the reason.
+        let sent = send_pending(tls, socket).await;
+        processed.map_err(invalid).and(sent)?;
+    }
+    Ok(())
+}
+
+/// Sends the records that `tls` has made.
+async fn send_pending(tls: &mut Connection, socket: &mut TcpStream) -> io::Result<()> {
+    let mut records = Vec::new();
+    while tls.wants_write() {
+        tls.write_tls(&mut records)?;
+    }
+    socket.write_all(&records).await
+}
+
+/// Returns the two directions of `socket`, with the keys of `tls`.
+fn encrypted_halves(
+    tls: Connection,
+    socket: TcpStream,
+) -> io::Result<(SocketReader, SocketWriter)> {
+    let secrets = tls.dangerous_extract_secrets().map_err(invalid)?;
+    let (reader, writer) = socket.into_split();
+    let reader = RecordReader::new(reader, RecordKey::new(secrets.rx)?);
+    let sealer = RecordSealer::new(RecordKey::new(secrets.tx)?);
+    Ok((SocketReader::Tls(reader), SocketWriter::new(writer, sealer)))
+}
+
+/// Returns the connection without encryption.
+fn leave_tls(reader: SocketReader, writer: SocketWriter) -> io::Result<TcpConnection> {
+    let early = || invalid("the peer sent bytes before it left TLS");
+    let reader = reader.into_clear().ok_or_else(early)?;
+    Ok(TcpConnection::new(reader, writer.into_clear()))
+}
+
+/// Returns the error for a failed handshake.
+fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }

@@ -8,10 +8,11 @@ use std::task::{Context, Poll};
 use bytes::BytesMut;
 use rustix::fs::sendfile;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
-use tokio::io::{AsyncRead, AsyncWriteExt as _, Interest, ReadBuf, ReadHalf, WriteHalf};
+use tokio::io::{AsyncRead, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio_rustls::TlsStream;
+
+use super::records::{RecordReader, RecordSealer};
 
 /// Writes up to this size in bytes may be combined with the next one.
 pub(super) const SMALL_WRITE: usize = 8 << 10;
@@ -19,15 +20,34 @@ pub(super) const SMALL_WRITE: usize = 8 << 10;
 /// The receiving direction.
 #[derive(Debug)]
 pub(super) enum SocketReader {
-    Tls(ReadHalf<TlsStream<TcpStream>>),
+    Tls(RecordReader<OwnedReadHalf>),
     Clear(OwnedReadHalf),
 }
 
 /// The sending direction.
 #[derive(Debug)]
-pub(super) enum SocketWriter {
-    Tls(WriteHalf<TlsStream<TcpStream>>),
-    Clear(OwnedWriteHalf),
+pub(super) struct SocketWriter {
+    socket: OwnedWriteHalf,
+    /// `None` in the clear.
+    sealer: Option<RecordSealer>,
+}
+
+impl SocketReader {
+    /// Returns the direction without encryption; `None` if encrypted bytes were received and not read.
+    pub(super) fn into_clear(self) -> Option<Self> {
+        match self {
+            Self::Tls(reader) => reader.into_socket().map(Self::Clear),
+            clear @ Self::Clear(_) => Some(clear),
+        }
+    }
+
+    /// Returns the number of TLS records that were received.
+    pub(super) const fn records(&self) -> u64 {
+        match self {
+            Self::Tls(reader) => reader.records(),
+            Self::Clear(_) => 0,
+        }
+    }
 }
 
 impl AsyncRead for SocketReader {
@@ -44,6 +64,31 @@ impl AsyncRead for SocketReader {
 }
 
 impl SocketWriter {
+    /// Returns the encrypted direction over `socket`.
+    pub(super) const fn new(socket: OwnedWriteHalf, sealer: RecordSealer) -> Self {
+        Self {
+            socket,
+            sealer: Some(sealer),
+        }
+    }
+
+    /// Returns the direction without encryption.
+    pub(super) fn into_clear(self) -> Self {
+        Self {
+            sealer: None,
+            ..self
+        }
+    }
+
+    pub(super) const fn is_clear(&self) -> bool {
+        self.sealer.is_none()
+    }
+
+    /// Returns the number of TLS records that were sent.
+    pub(super) fn records(&self) -> u64 {
+        self.sealer.as_ref().map_or(0, RecordSealer::records)
+    }
+
     /// Sends `pending`, which has at most [`SMALL_WRITE`] bytes, and then `bytes`. Clears `pending`. Set `more` if
     /// other bytes follow at once.
     pub(super) async fn send(
@@ -52,20 +97,10 @@ impl SocketWriter {
         bytes: &[u8],
         more: bool,
     ) -> io::Result<()> {
-        match self {
-            Self::Tls(half) => {
-                // A head and the beginning of its data share one system call and one TLS record.
-                let joined = match pending.len() {
-                    0 => 0,
-                    len => bytes.len().min(SMALL_WRITE - len),
-                };
-                let (joined, rest) = bytes.split_at(joined);
-                pending.extend_from_slice(joined);
-                half.write_all(pending).await?;
-                half.write_all(rest).await?;
-                half.flush().await?;
-            }
-            Self::Clear(half) => send_all(half.as_ref(), [pending, bytes], more).await?,
+        let socket = self.socket.as_ref();
+        match &mut self.sealer {
+            Some(sealer) => send_sealed(socket, sealer, [pending, bytes], more).await?,
+            None => send_all(socket, [pending, bytes], more).await?,
         }
         pending.clear();
         Ok(())
@@ -83,16 +118,38 @@ impl SocketWriter {
         offset: &mut u64,
         most: usize,
     ) -> io::Result<()> {
-        let Self::Clear(half) = self else {
+        if !self.is_clear() {
             return Err(io::ErrorKind::Unsupported.into());
-        };
-        let socket: &TcpStream = half.as_ref();
+        }
+        let socket: &TcpStream = self.socket.as_ref();
         let send = || Ok(sendfile(socket, file, Some(&mut *offset), most)?);
         match socket.async_io(Interest::WRITABLE, send).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
         }
     }
+}
+
+/// Seals and sends both parts. With `more`, the last records wait in `sealer` for the bytes that follow.
+async fn send_sealed(
+    socket: &TcpStream,
+    sealer: &mut RecordSealer,
+    parts: [&[u8]; 2],
+    more: bool,
+) -> io::Result<()> {
+    for part in parts {
+        let mut rest = sealer.seal(part)?;
+        while !rest.is_empty() {
+            send_all(socket, [sealer.sealed(), &[]], true).await?;
+            sealer.clear();
+            rest = sealer.seal(rest)?;
+        }
+    }
+    if !more {
+        send_all(socket, [sealer.sealed(), &[]], false).await?;
+        sealer.clear();
+    }
+    Ok(())
 }
 
 /// Sends both parts without copying them together. With `more`, the kernel may wait for the bytes that follow before it

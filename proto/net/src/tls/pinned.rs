@@ -81,7 +81,7 @@ impl ServerCertVerifier for PinnedVerifier {
 
 /// Returns the SHA-256 of `bytes`.
 pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
-    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes);
     let mut sum = [0; 32];
     sum.copy_from_slice(digest.as_ref());
     sum

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use aws_lc_rs::digest::{Digest, SHA256, digest};
 use bytes::Bytes;
 use object_store::aws::AwsAuthorizer;
 use object_store::client::HttpRequest;
-use ring::digest::{Digest, SHA256, digest};
 
 use super::keys::S3KeySource;
 use super::missing_features::{MissingFeature, MissingFeatures};

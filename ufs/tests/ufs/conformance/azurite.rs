@@ -49,7 +49,7 @@ impl Azurite {
     }
 
     pub(crate) async fn create_container(&self, name: &str) {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = reqwest::Method::PUT;
         let uri = format!("{}/{name}?restype=container", self.endpoint());
