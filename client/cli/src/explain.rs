@@ -24,6 +24,7 @@ use self::observation::{Hop, Observation};
 use crate::connect::ClusterArgs;
 use crate::local_mount::LocalMount;
 use crate::namespace_paths::PathResolver;
+use crate::node_transport::NodeTransport;
 use crate::output::{self, PrintArgs, human, printable};
 
 /// Most files that a sample is drawn from.
@@ -68,6 +69,8 @@ struct Explanation {
     slowest: Hop,
     /// The node that takes most of the time at that hop, if the hop is at nodes or on the way to them.
     node: Option<NodeId>,
+    /// The transports to the nodes, with their reasons.
+    transports: Vec<NodeTransport>,
     advice: String,
 }
 
@@ -93,6 +96,7 @@ pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
         slowest,
         node: observed.slowest_node(slowest),
         advice: advice::sentence(&observed, slowest),
+        transports: observed.transports,
     };
     match args.output.is_json() {
         true => output::json(&explanation),
@@ -184,6 +188,10 @@ fn print(explanation: &Explanation) -> std::io::Result<()> {
             "█".repeat((40.0 * share).round() as usize)
         );
         output::line(line.trim_end())?;
+    }
+    for (number, transport) in explanation.transports.iter().enumerate() {
+        let (gap, text) = (if number == 0 { "\n" } else { "" }, transport.to_string());
+        output::line(format!("{gap}{:<12}{}", "transport", printable(&text)))?;
     }
     output::line(format!("\n{}", printable(&explanation.advice)))
 }

@@ -50,6 +50,7 @@ mod locks;
 mod mount;
 mod mounts;
 mod namespace_paths;
+mod node_transport;
 mod nodes;
 mod options;
 mod output;

@@ -99,11 +99,14 @@ pub(crate) struct MountArgs {
     /// allowed to ask for it.
     #[arg(long, value_name = "auto|off")]
     passthrough: Option<String>,
-    /// Exchange requests with the kernel through io_uring: auto or off [default: off]
+    /// Use of the kernel's page cache: auto, always or never [default: auto]
     ///
-    /// Direct reads are faster then, and long reads through the page cache slower. With auto, the mount does this where the kernel offers it: Linux 6.14
-    /// and later with `Y` in /sys/module/fuse/parameters/enable_uring, and not with --locks cluster.
-    #[arg(long, value_name = "auto|off")]
+    /// With auto, files of 1MiB or more bypass it, until they are read a second time and fit into memory, or are mapped
+    /// or read in short pieces. Use always for a data set that fits and is read many times.
+    #[arg(long, value_name = "auto|always|never")]
+    page_cache: Option<String>,
+    /// Has no effect
+    #[arg(long, value_name = "auto|off", hide = true)]
     io_uring: Option<String>,
     /// Offer extended attributes: auto or off [default: auto]
     ///
@@ -115,14 +118,15 @@ pub(crate) struct MountArgs {
     /// With auto, a node that does not let this user in is asked over the network.
     #[arg(long, value_name = "auto|off")]
     local_socket: Option<String>,
-    /// Protocol for cache nodes on other hosts: quic or tcp [default: quic]
+    /// Protocol for cache nodes on other hosts: auto, quic or tcp [default: auto]
     ///
-    /// Use tcp where the network drops or throttles UDP.
-    #[arg(long, value_name = "quic|tcp")]
+    /// With auto, QUIC carries everything where the network has jumbo frames. Block data take TCP where packets are
+    /// smaller, and everything does where UDP is blocked. `millpond status DIR` shows the choice.
+    #[arg(long, value_name = "auto|quic|tcp")]
     transport: Option<String>,
     /// Encryption of block data over TCP: on or off [default: on]
     ///
-    /// off needs --transport tcp, and nodes with the same setting; from others the data stay encrypted. Whoever can tap
+    /// With off, block data take TCP. It needs nodes with the same setting; from others the data stay encrypted. Whoever can tap
     /// the network then sees the data that are read. All other traffic stays encrypted.
     #[arg(long, value_name = "on|off")]
     encryption: Option<String>,

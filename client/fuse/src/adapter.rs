@@ -23,6 +23,7 @@ mod open;
 mod open_readers;
 mod opendir;
 mod read;
+mod read_direct;
 mod read_only;
 mod read_unopened;
 mod readdir;
@@ -57,6 +58,7 @@ use fuser::{
 
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
+use crate::page_cache::ReadKind;
 use crate::reply::{
     ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
@@ -64,8 +66,8 @@ use crate::reply::{
 use crate::{caller, control};
 use logged::Subject;
 
-/// Answers the requests of one mount. Each was received by `device_requests` or `queues`, which
-/// have recorded its caller.
+/// Answers the requests of one mount. Each was received by `device_requests`, which has
+/// recorded its caller.
 #[derive(Debug, Clone)]
 pub(crate) struct Adapter {
     pub(crate) mount: Arc<MountState>,
@@ -105,6 +107,7 @@ impl Adapter {
         if gone {
             self.mount.handle_cache.remove(ino.0);
             self.mount.kernel_listings.forget(ino.0);
+            self.mount.page_cache.forget(ino.0);
         }
         timer.finish(FuseOutcome::Hit);
     }
@@ -140,24 +143,23 @@ impl Adapter {
         (ino, fh): (INodeNo, FileHandle),
         offset: u64,
         size: u32,
-        flags: OpenFlags,
+        kind: ReadKind,
         reply: ReplyData,
     ) {
         let reply = self.logged("read", Subject::Range(ino, offset, size.into()), reply);
-        // A direct read bypasses the page cache, and the kernel never repeats it.
-        let is_direct = flags.0 & libc::O_DIRECT != 0;
-        let failed = &self.mount.failed_reads;
-        if !is_direct && let Some(errno) = failed.answer_to_repeat(ino.0, offset, caller::current())
-        {
-            return reply.error(errno);
+        let (mount, tid) = (&self.mount, caller::current());
+        if control::is_control(ino) {
+            return control::read(mount, ino, offset, size, reply);
         }
-        if fh == read_unopened::NO_HANDLE {
-            if control::is_control(ino) {
-                return control::read(&self.mount, ino, offset, size, reply);
-            }
-            return read_unopened::read(&self.mount, ino, offset, size, reply);
+        mount.page_cache.note_read(ino.0, (offset, size), kind, tid);
+        // The kernel never repeats a direct read.
+        if kind != ReadKind::Pages {
+            return read_direct::read(mount, (ino, fh), offset, size, reply);
         }
-        read::read(&self.mount, fh, offset, size, reply);
+        match mount.failed_reads.answer_to_repeat(ino.0, offset, tid) {
+            Some(errno) => reply.error(errno),
+            None => read::read(mount, (ino, fh), offset, size, kind, reply),
+        }
     }
 
     /// Handles a `close`: uploads what was written and releases the caller's cluster locks.
@@ -187,6 +189,7 @@ impl Adapter {
         if control::is_control(ino) {
             return reply.ok();
         }
+        self.mount.page_cache.note_release(ino.0);
         unlock_on_close::release(&self.mount, ino, fh);
         close::release(&self.mount, fh, reply);
     }

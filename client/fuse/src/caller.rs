@@ -53,7 +53,7 @@ pub(crate) fn set_request(number: RequestNumber) {
     REQUEST.set(number);
 }
 
-/// Returns the number of the request that this thread serves; 0 if it came through a queue.
+/// Returns the number of the request that this thread serves.
 pub(crate) fn request() -> RequestNumber {
     REQUEST.get()
 }
@@ -119,6 +119,17 @@ async fn wait_for_kill(tid: u32) {
             return;
         }
     }
+}
+
+/// Returns the name of the program of the thread `tid`, padded with zeros. All zeros if the thread
+/// cannot be seen.
+pub(crate) fn program_name(tid: u32) -> [u8; 16] {
+    let mut name = [0; 16];
+    if tid != 0 && proc_shows_our_pids() {
+        let file = std::fs::File::open(format!("/proc/{tid}/comm"));
+        let _ = file.and_then(|mut file| std::io::Read::read(&mut file, &mut name));
+    }
+    name
 }
 
 /// Reports whether the process of the thread `pid` was killed by a signal and is exiting.

@@ -16,6 +16,7 @@ use fuser::{
 
 use crate::adapter::{Adapter, LockRequest, SetattrRequest, XattrMode};
 use crate::caller::RequestNumber;
+use crate::page_cache::ReadKind;
 use crate::reply::Reply;
 use crate::takeover::KernelOffer;
 use crate::{caller, session, takeover};
@@ -64,14 +65,18 @@ impl Filesystem for DeviceRequests {
         if mount.locks.is_some() {
             session::negotiate_locks(config)?;
         }
-        let _ = mount.kernel_offer.set(KernelOffer::new(config));
+        let offer = KernelOffer::new(config);
+        mount
+            .page_cache
+            .set_kernel_support(offer.maps_direct_files());
+        let _ = mount.kernel_offer.set(offer);
         mount.passthrough.negotiate(config);
         mount.metrics.set_passthrough(mount.passthrough.state());
         Ok(())
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.enter(req).lookup(parent, name, Reply::Device(reply));
+        self.enter(req).lookup(parent, name, Reply::new(reply));
     }
 
     fn forget(&self, req: &Request, ino: INodeNo, nlookup: u64) {
@@ -79,11 +84,11 @@ impl Filesystem for DeviceRequests {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        self.enter(req).getattr(ino, Reply::Device(reply));
+        self.enter(req).getattr(ino, Reply::new(reply));
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        self.enter(req).readlink(ino, Reply::Device(reply));
+        self.enter(req).readlink(ino, Reply::new(reply));
     }
 
     fn open(
@@ -94,7 +99,7 @@ impl Filesystem for DeviceRequests {
         _kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
-        self.enter(req).open(ino, flags, Reply::Device(reply));
+        self.enter(req).open(ino, flags, Reply::new(reply));
     }
 
     fn read(
@@ -105,11 +110,11 @@ impl Filesystem for DeviceRequests {
         offset: u64,
         size: u32,
         flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let reply = Reply::Device(reply);
-        self.enter(req).read((ino, fh), offset, size, flags, reply);
+        let (kind, reply) = (ReadKind::new(flags, lock_owner), Reply::new(reply));
+        self.enter(req).read((ino, fh), offset, size, kind, reply);
     }
 
     fn flush(
@@ -120,7 +125,7 @@ impl Filesystem for DeviceRequests {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req).flush(ino, fh, lock_owner, reply);
     }
 
@@ -134,7 +139,7 @@ impl Filesystem for DeviceRequests {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.enter(req).release(ino, fh, Reply::Device(reply));
+        self.enter(req).release(ino, fh, Reply::new(reply));
     }
 
     fn fsync(
@@ -145,11 +150,11 @@ impl Filesystem for DeviceRequests {
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
-        self.enter(req).fsync(ino, fh, Reply::Device(reply));
+        self.enter(req).fsync(ino, fh, Reply::new(reply));
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        self.enter(req).opendir(ino, Reply::Device(reply));
+        self.enter(req).opendir(ino, Reply::new(reply));
     }
 
     fn readdir(
@@ -160,7 +165,7 @@ impl Filesystem for DeviceRequests {
         offset: u64,
         reply: ReplyDirectory,
     ) {
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req).readdir(ino, fh, offset, reply);
     }
 
@@ -172,7 +177,7 @@ impl Filesystem for DeviceRequests {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req).readdirplus(ino, fh, offset, reply);
     }
 
@@ -184,7 +189,7 @@ impl Filesystem for DeviceRequests {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.enter(req).releasedir(fh, Reply::Device(reply));
+        self.enter(req).releasedir(fh, Reply::new(reply));
     }
 
     fn fsyncdir(
@@ -195,24 +200,24 @@ impl Filesystem for DeviceRequests {
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
-        self.enter(req).fsyncdir(ino, Reply::Device(reply));
+        self.enter(req).fsyncdir(ino, Reply::new(reply));
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        self.enter(req).statfs(ino, Reply::Device(reply));
+        self.enter(req).statfs(ino, Reply::new(reply));
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req).getxattr(ino, name, size, reply);
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.enter(req).listxattr(ino, size, Reply::Device(reply));
+        self.enter(req).listxattr(ino, size, Reply::new(reply));
     }
 
     fn access(&self, _req: &Request, _ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        self.0.access(mask, Reply::Device(reply));
+        self.0.access(mask, Reply::new(reply));
     }
 
     fn lseek(
@@ -224,8 +229,7 @@ impl Filesystem for DeviceRequests {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.enter(req)
-            .lseek(fh, offset, whence, Reply::Device(reply));
+        self.enter(req).lseek(fh, offset, whence, Reply::new(reply));
     }
 
     fn getlk(
@@ -274,7 +278,7 @@ impl Filesystem for DeviceRequests {
             pid,
             tid: req.pid(),
         };
-        self.enter(req).setlk(wanted, sleep, Reply::Device(reply));
+        self.enter(req).setlk(wanted, sleep, Reply::new(reply));
     }
 
     /// Refuses every `ioctl` with ENOTTY.
@@ -340,8 +344,7 @@ impl Filesystem for DeviceRequests {
     ) {
         let owner = (uid, gid);
         let wanted = SetattrRequest::new(size, mode, owner, (atime, mtime), kill_suid_gid);
-        self.enter(req)
-            .setattr(ino, fh, wanted, Reply::Device(reply));
+        self.enter(req).setattr(ino, fh, wanted, Reply::new(reply));
     }
 
     fn mknod(
@@ -355,7 +358,7 @@ impl Filesystem for DeviceRequests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req)
             .mknod((parent, name), (mode, rdev), owner, reply);
     }
@@ -370,16 +373,16 @@ impl Filesystem for DeviceRequests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req).mkdir((parent, name), mode, owner, reply);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.enter(req).unlink(parent, name, Reply::Device(reply));
+        self.enter(req).unlink(parent, name, Reply::new(reply));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.enter(req).rmdir(parent, name, Reply::Device(reply));
+        self.enter(req).rmdir(parent, name, Reply::new(reply));
     }
 
     fn symlink(
@@ -391,7 +394,7 @@ impl Filesystem for DeviceRequests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req)
             .symlink((parent, link_name), target, owner, reply);
     }
@@ -408,8 +411,7 @@ impl Filesystem for DeviceRequests {
         reply: ReplyEmpty,
     ) {
         let (from, to) = ((parent, name), (newparent, newname));
-        self.enter(req)
-            .rename(from, to, flags, Reply::Device(reply));
+        self.enter(req).rename(from, to, flags, Reply::new(reply));
     }
 
     fn link(
@@ -420,7 +422,7 @@ impl Filesystem for DeviceRequests {
         newname: &OsStr,
         reply: ReplyEntry,
     ) {
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req).link(ino, (newparent, newname), reply);
     }
 
@@ -437,7 +439,7 @@ impl Filesystem for DeviceRequests {
         reply: ReplyCreate,
     ) {
         let (new, how) = ((parent, name), (flags, kill_suid_gid));
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req).create(new, mode, how, owner, reply);
     }
 
@@ -453,7 +455,7 @@ impl Filesystem for DeviceRequests {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let (how, reply) = ((write_flags, flags), Reply::Device(reply));
+        let (how, reply) = ((write_flags, flags), Reply::new(reply));
         self.enter(req).write((ino, fh), offset, data, how, reply);
     }
 
@@ -467,13 +469,13 @@ impl Filesystem for DeviceRequests {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let (mode, reply) = (XattrMode::from_flags(flags), Reply::Device(reply));
+        let (mode, reply) = (XattrMode::from_flags(flags), Reply::new(reply));
         self.enter(req)
             .change_xattr(ino, name, Some(value), mode, reply);
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (mode, reply) = (XattrMode::Replace, Reply::Device(reply));
+        let (mode, reply) = (XattrMode::Replace, Reply::new(reply));
         self.enter(req).change_xattr(ino, name, None, mode, reply);
     }
 
@@ -487,7 +489,7 @@ impl Filesystem for DeviceRequests {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let reply = Reply::Device(reply);
+        let reply = Reply::new(reply);
         self.enter(req).fallocate(fh, (offset, length), mode, reply);
     }
 
@@ -504,6 +506,6 @@ impl Filesystem for DeviceRequests {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        self.0.copy_file_range(Reply::Device(reply));
+        self.0.copy_file_range(Reply::new(reply));
     }
 }

@@ -149,11 +149,22 @@ pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) {
 
 /// Has the kernel drop the pages and attributes of `ino`. The returned handle ends when it has.
 pub(crate) fn drop_pages(mount: &Arc<MountState>, ino: u64) -> JoinHandle<()> {
+    drop_range(mount, ino, 0, 0)
+}
+
+/// Does the same for the pages of `len` bytes at `offset`; with 0, for all from there on.
+pub(crate) fn drop_range(
+    mount: &Arc<MountState>,
+    ino: u64,
+    offset: u64,
+    len: u32,
+) -> JoinHandle<()> {
+    let (offset, len) = (offset.cast_signed(), len.into());
     let task = Arc::clone(mount);
     // The kernel needs the locks of the pages, which reads in flight hold.
     let notify = move || {
         if let Some(notifier) = task.notifier.get()
-            && let Err(error) = notifier.send(|to| to.inval_inode(INodeNo(ino), 0, 0))
+            && let Err(error) = notifier.send(|to| to.inval_inode(INodeNo(ino), offset, len))
         {
             tracing::debug!(%error, "the kernel did not drop pages");
         }

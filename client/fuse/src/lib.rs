@@ -15,7 +15,7 @@
 //! | [`unmount`], [`dead`] | unmounting; mounts whose process has ended |
 //! | `own_mount`, [`mountinfo`] | identifies the mount of this process; the kernel's list of mounts |
 //! | `mount_state` | the state that all requests of a mount share |
-//! | `device_requests`, `queues` | receive requests: through fuser from `/dev/fuse`, and through io_uring |
+//! | `device_requests` | receives requests through fuser |
 //! | `adapter`, `reply` | one file for each kernel call; the replies |
 //! | `inode` | inode numbers, lookup counts, and the file version of each inode |
 //! | `attr` | converts the client's attributes into the kernel's |
@@ -24,6 +24,7 @@
 //! | `handle_cache` | files that the kernel opened without a request |
 //! | `failed_reads` | answers the kernel's second request after a failed read |
 //! | `link_targets` | cached targets of symbolic links |
+//! | `page_cache` | decides which files bypass the kernel's page cache |
 //! | `passthrough` | files that the kernel reads from the cache directory itself |
 //! | `dir_cursor`, `in_memory_dir` | open directories: streamed from the store, or listed in memory |
 //! | `kernel_listings` | which directory listings the kernel may cache |
@@ -75,10 +76,10 @@ pub mod mountinfo;
 mod notifier;
 pub mod options;
 mod own_mount;
+mod page_cache;
 mod passthrough;
 pub mod preflight;
 mod proc_status;
-mod queues;
 mod quota;
 mod reply;
 pub mod session;
@@ -95,5 +96,6 @@ pub use metrics::FuseMetrics;
 pub use mount_flags::{MountFlags, remount};
 pub use mounted::{MountError, MountStats, MountedFs, Unmounted};
 pub use options::MountOptions;
+pub use page_cache::PageCacheMode;
 pub use passthrough::Passthrough;
 pub use quota::QUOTA_FILE;

@@ -32,6 +32,7 @@ use crate::locks::FileLocks;
 use crate::metrics::FuseMetrics;
 use crate::notifier::KernelNotifier;
 use crate::options::MountOptions;
+use crate::page_cache::PageCache;
 use crate::passthrough::PassthroughFiles;
 use crate::quota::Quota;
 use crate::takeover::{HandleRecord, KernelOffer, SavedState, SessionGate};
@@ -45,7 +46,7 @@ pub(crate) struct MountState {
     pub(crate) attr_defaults: AttrDefaults,
     /// Time for which the kernel may cache the attributes of a version that is open.
     pub(crate) open_attr_ttl: Duration,
-    /// True if the kernel opens files without a request.
+    /// True if the kernel may open files without a request. They have no handles then.
     pub(crate) kernel_opens: bool,
     /// True if every change is refused with EROFS.
     pub(crate) read_only: bool,
@@ -75,6 +76,8 @@ pub(crate) struct MountState {
     /// A random number of this mount. It names files without a path in lock requests, together with
     /// their inode numbers, so that two mounts never lock the same name by accident.
     pub(crate) unnamed_lock_id: u64,
+    /// Decides which files bypass the kernel's page cache.
+    pub(crate) page_cache: PageCache,
     /// Files that the kernel reads from the cache directory itself.
     pub(crate) passthrough: PassthroughFiles,
     /// The limit on the size of all files; `None` if the mount has none.
@@ -89,8 +92,6 @@ pub(crate) struct MountState {
     pub(crate) kernel_offer: OnceLock<KernelOffer>,
     /// Stops the threads of the session between two requests.
     pub(crate) gate: SessionGate,
-    /// True if the kernel passes requests through io_uring.
-    pub(crate) has_queues: AtomicBool,
     /// Requests and other work in flight; an unmount waits for them.
     pub(crate) tasks: TaskTracker,
     /// Tasks that belong to no request. A handover does not wait for them.
@@ -203,13 +204,13 @@ impl MountState {
             dirs: Handles::new(used_numbers + 1),
             kernel_listings: KernelListings::new(),
             control: Control::new(dir.to_owned(), options.clone(), used_numbers),
+            page_cache: PageCache::new(options.page_cache),
             passthrough: PassthroughFiles::new(wants_passthrough),
             metrics,
             notifier: OnceLock::new(),
             saved,
             kernel_offer: OnceLock::new(),
             gate: SessionGate::default(),
-            has_queues: AtomicBool::new(false),
             tasks: TaskTracker::new(),
             services: TaskTracker::new(),
             ending: CancellationToken::new(),
@@ -300,7 +301,10 @@ impl MountState {
     /// reaches it. An append is recognised by that.
     pub(crate) fn note_read(&self, ino: u64, file: &FileHandle, offset: u64, data: &[u8]) {
         if !data.is_empty() && offset + data.len() as u64 >= file.attr().size {
-            let end = VersionEnd::new(file.file_id(), data);
+            let from = file.attr().size.saturating_sub(VersionEnd::MAX_LEN.into());
+            let is_too_short = offset > from && (data.len() as u64) < VersionEnd::MIN_COMPARED;
+            let more = is_too_short.then(|| file.try_read(from, VersionEnd::MAX_LEN.into()));
+            let end = VersionEnd::new(file.file_id(), more.flatten().as_deref().unwrap_or(data));
             self.inodes.lock().note_end(ino, end);
         }
     }

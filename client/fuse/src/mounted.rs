@@ -4,7 +4,6 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -25,7 +24,6 @@ use crate::notifier::KernelNotifier;
 use crate::options::MountOptions;
 use crate::own_mount::OwnMount;
 use crate::passthrough::Passthrough;
-use crate::queues::{self, Queues};
 use crate::takeover::{KeptMount, SavedState};
 use crate::unmount::UnmountError;
 use crate::{control, invalidation, mount_flags, preflight, session};
@@ -65,7 +63,7 @@ pub struct MountStats {
     pub passthrough: Passthrough,
     /// Opens of files that the kernel then read itself.
     pub passthrough_opens: u64,
-    /// True if the kernel passes requests through io_uring.
+    /// Always false: requests come through `/dev/fuse`.
     pub io_uring: bool,
 }
 
@@ -101,25 +99,12 @@ impl MountedFs {
             dir: dir.clone(),
             source,
         };
-        // The kernel's queues belong to this process, and no other could serve them.
-        let options = &MountOptions {
-            survives_process: options.survives_process && !queues::are_wanted(options),
-            ..options.clone()
-        };
         let saved = options.survives_process.then(SavedState::create);
         let saved = saved.transpose().map_err(failed)?;
         let mount = Arc::new(MountState::new(fs, runtime, &dir, options, saved));
-        let adapter = Adapter::new(Arc::clone(&mount));
-        let with_queues = queues::mount(&adapter, &dir, options);
-        let has_queues = with_queues.is_some();
-        let session = match with_queues {
-            Some(session) => session,
-            None => {
-                let requests = DeviceRequests(adapter.clone());
-                Session::new(requests, &dir, &session::config(options))
-                    .map_err(|source| mount_error(&dir, source))?
-            }
-        };
+        let requests = DeviceRequests(Adapter::new(Arc::clone(&mount)));
+        let session = Session::new(requests, &dir, &session::config(options))
+            .map_err(|source| mount_error(&dir, source))?;
         let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
         let connection = Arc::new(connection);
         mount.passthrough.set_connection(&connection);
@@ -135,19 +120,7 @@ impl MountedFs {
         let _ = mount
             .notifier
             .set(KernelNotifier::new(&session, kept.clone()));
-        let queues = match has_queues
-            .then(|| Queues::start(&adapter, &connection))
-            .transpose()
-        {
-            Ok(queues) => queues.flatten(),
-            Err(error) => {
-                // Closed first, so that nothing waits for an answer.
-                drop((session, connection));
-                let _ = own.as_ref().map(OwnMount::detach);
-                return Err(failed(error));
-            }
-        };
-        let session = SessionThread::spawn(session, queues).map_err(failed)?;
+        let session = SessionThread::spawn(session).map_err(failed)?;
         let mounted = Self::start_services(dir.clone(), mount, session, own, kept);
         if let Some(own) = &mounted.own {
             session::raise_read_ahead(own.device(), options);
@@ -227,7 +200,7 @@ impl MountedFs {
             open_dirs: mount.dirs.len(),
             passthrough: mount.passthrough.state(),
             passthrough_opens: mount.metrics.passthrough_opens.get(),
-            io_uring: mount.has_queues.load(Ordering::Relaxed),
+            io_uring: false,
         }
     }
 
@@ -321,11 +294,8 @@ pub(crate) struct SessionThread {
 }
 
 impl SessionThread {
-    /// Runs `session`, and ends `queues` with it.
-    pub(crate) fn spawn(
-        session: Session<DeviceRequests>,
-        queues: Option<Queues>,
-    ) -> io::Result<Self> {
+    /// Runs `session`.
+    pub(crate) fn spawn(session: Session<DeviceRequests>) -> io::Result<Self> {
         let (ending, ended) = watch::channel(false);
         let thread = std::thread::Builder::new()
             .name("fuse-session".to_owned())
@@ -333,7 +303,6 @@ impl SessionThread {
                 if let Err(error) = session.run() {
                     tracing::warn!(%error, "the FUSE session ended with an error");
                 }
-                drop(queues);
                 let _ = ending.send(true);
             })?;
         Ok(Self { thread, ended })

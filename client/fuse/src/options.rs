@@ -6,6 +6,7 @@ use millpond_client::ClusterLocks;
 
 use crate::metrics::FuseMetrics;
 use crate::mount_flags::MountFlags;
+use crate::page_cache::PageCacheMode;
 
 /// Options for the appearance of a mount to its users (owners and modes where the store has none),
 /// for access to it, and for the kernel's use of it.
@@ -39,7 +40,9 @@ pub struct MountOptions {
     /// The kernel opens and closes files without a request, so that opening costs what it costs on
     /// a local file system. A replaced file then has a new inode, also if it was not open, and an
     /// opened file is as fresh as the cached name. Needs a read-only mount, and excludes
-    /// passthrough. Default: off.
+    /// passthrough. Such files cannot bypass the page cache, so with [`PageCacheMode::Auto`] this
+    /// begins after many small files were opened, and with [`PageCacheMode::Never`] not at all.
+    /// Default: off.
     pub kernel_opens: bool,
     /// Refuses every change with EROFS before any store is asked. If off, the stores decide, and
     /// the kernel sends a request for each open. Default: on.
@@ -56,13 +59,13 @@ pub struct MountOptions {
     /// Lets the kernel read files itself that the cache directory holds completely, if kernel and
     /// rights allow it. Ignored with [`kernel_opens`](Self::kernel_opens). Default: on.
     pub passthrough: bool,
-    /// Has the kernel pass requests through io_uring, if it offers that (Linux 6.14 with the module
-    /// parameter `enable_uring`) and this process may mount by itself. Each CPU then has a thread
-    /// that answers, and the [`threads`](Self::threads) have little to do. Ignored with
-    /// [`locks`](Self::locks). Default: off.
+    /// Decides which files bypass the kernel's page cache. Default: [`PageCacheMode::Auto`].
+    pub page_cache: PageCacheMode,
+    /// Has no effect.
+    #[doc(hidden)]
     pub io_uring: bool,
     /// Saves the state from which another process can [take the mount over](crate::takeover).
-    /// Ignored if requests come through [`io_uring`](Self::io_uring). Default: off.
+    /// Default: off.
     pub survives_process: bool,
     /// Has the kernel repeat, after a takeover, the requests that the dead process had received
     /// (Linux 6.9). Otherwise they fail with ECONNABORTED. Default: on.
@@ -101,6 +104,7 @@ impl Default for MountOptions {
             memory_limit: None,
             allocated: None,
             passthrough: true,
+            page_cache: PageCacheMode::Auto,
             io_uring: false,
             survives_process: false,
             resend: true,

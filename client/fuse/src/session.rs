@@ -54,6 +54,8 @@ pub fn negotiate(config: &mut KernelConfig) {
         // kernel would also drop them when a listing shows another modification time.
         InitFlags::FUSE_EXPLICIT_INVAL_DATA,
         InitFlags::FUSE_BIG_WRITES,
+        // Files that bypass the page cache can still be mapped shared.
+        InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
         // Look-ups by inode number, for NFS: see `adapter::lookup_by_inode`.
         InitFlags::FUSE_EXPORT_SUPPORT,
     ];
@@ -96,6 +98,15 @@ pub const fn open_flags(keep_pages: bool, writes: bool) -> FopenFlags {
     }
 }
 
+/// Returns the flag of the reply to an open that has reads and writes bypass the page cache, if they
+/// are to be `direct`.
+pub const fn direct_flag(direct: bool) -> FopenFlags {
+    match direct {
+        true => FopenFlags::FOPEN_DIRECT_IO,
+        false => FopenFlags::empty(),
+    }
+}
+
 /// Returns the flags of the reply to an `opendir`.
 pub(crate) const fn open_dir_flags(caching: ListingCaching) -> FopenFlags {
     match caching {
@@ -110,11 +121,7 @@ pub(crate) const fn open_dir_flags(caching: ListingCaching) -> FopenFlags {
 pub const fn passed_flags(direct: bool) -> FopenFlags {
     // A direct read through the kernel would go to the disk below the cache directory. The mount
     // serves it faster, from memory. Mappings still use the kernel's path.
-    if direct {
-        FopenFlags::FOPEN_NOFLUSH.union(FopenFlags::FOPEN_DIRECT_IO)
-    } else {
-        FopenFlags::FOPEN_NOFLUSH
-    }
+    FopenFlags::FOPEN_NOFLUSH.union(direct_flag(direct))
 }
 
 /// Sets the kernel's readahead of the mount on `device` (major, minor) to the value in `options`,

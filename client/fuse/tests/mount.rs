@@ -23,7 +23,6 @@ mod mount {
     mod passthrough;
     mod posix;
     mod privileges;
-    mod queues;
     mod read_only;
     mod readers;
     mod reading;

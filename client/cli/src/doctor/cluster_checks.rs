@@ -52,7 +52,7 @@ pub(super) fn check(cluster: &ClusterFacts, now: SystemTime) -> Vec<DoctorFindin
         )),
         None => findings.extend(node_checks::reachability(
             &cluster.nodes,
-            cluster.mounts_use_tcp,
+            &cluster.mount_transports,
         )),
     }
     findings.extend(node_reports(status, cluster.clock_ahead_ms));

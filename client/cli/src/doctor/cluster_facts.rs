@@ -50,8 +50,8 @@ pub(crate) struct ClusterFacts {
     /// The reason why this command has no certificate, without which no node answers.
     pub(super) certificate_error: Option<String>,
     pub(super) nodes: Vec<NodeContact>,
-    /// True if there are mounts of the cluster, and all of them use TCP.
-    pub(super) mounts_use_tcp: bool,
+    /// The setting of `--transport` of each mount of the cluster on this host.
+    pub(super) mount_transports: Vec<String>,
 }
 
 /// The reason why a coordinator gave no status.
@@ -97,12 +97,8 @@ impl ClusterFacts {
             .iter()
             .filter(|mount| mount.config().is_some_and(is_member))
             .collect();
-        let uses_tcp = |mount: &&MountFacts| {
-            mount
-                .config()
-                .is_some_and(|config| config.transport == "tcp")
-        };
-        facts.mounts_use_tcp = !members.is_empty() && members.iter().all(uses_tcp);
+        let configs = members.iter().filter_map(|mount| mount.config());
+        facts.mount_transports = configs.map(|it| it.transport.clone()).collect();
         let saved = members.iter().find_map(|mount| saved_identity(mount));
         let mut access = ControlAccess::from_saved(scope.token_file.as_deref(), None)
             .unwrap_or_else(|error| {

@@ -8,15 +8,16 @@ use super::node_facts::NodeContact;
 const NODES: Check = Check("nodes");
 const DISKS: Check = Check("disks");
 
-/// Judges the outcomes of contacting all nodes. Blocked UDP does no harm if the `mounts_use_tcp`.
-pub(super) fn reachability(nodes: &[NodeContact], mounts_use_tcp: bool) -> Vec<DoctorFinding> {
+/// Judges the outcomes of contacting all nodes. A blocked transport is a failure if it is among the `settings` of
+/// this host's mounts, which then have no other.
+pub(super) fn reachability(nodes: &[NodeContact], settings: &[String]) -> Vec<DoctorFinding> {
     if nodes.is_empty() {
         let message = "the cluster has no cache node, so all reads go to the stores".to_owned();
         return vec![NODES.warning(message, "start one with `cache-node --join COORDINATOR`")];
     }
     let mut findings: Vec<_> = nodes
         .iter()
-        .filter_map(|node| problem(node, mounts_use_tcp))
+        .filter_map(|node| problem(node, settings))
         .collect();
     let (healthy, all) = (nodes.len() - findings.len(), nodes.len());
     if healthy > 0 {
@@ -34,10 +35,10 @@ pub(super) fn reachability(nodes: &[NodeContact], mounts_use_tcp: bool) -> Vec<D
 }
 
 /// Returns the finding about a node that is not healthy.
-fn problem(contact: &NodeContact, mounts_use_tcp: bool) -> Option<DoctorFinding> {
+fn problem(contact: &NodeContact, settings: &[String]) -> Option<DoctorFinding> {
     let NodeContact { node, addr, .. } = contact;
-    let severity = |is_used| {
-        if is_used {
+    let severity = |blocked: &str| {
+        if settings.iter().any(|setting| setting == blocked) {
             Severity::Failure
         } else {
             Severity::Warning
@@ -57,14 +58,14 @@ fn problem(contact: &NodeContact, mounts_use_tcp: bool) -> Option<DoctorFinding>
             "see if its process runs; if so, open its port for UDP and TCP, and check its --advertise",
         ),
         (Err(why), Ok(_)) => NODES.with_remedy(
-            severity(!mounts_use_tcp),
+            severity("quic"),
             format!("{node} at {addr} answers over TCP but not over QUIC ({why}): UDP is blocked"),
-            "open its port for UDP in the firewalls on the way, or mount with --transport tcp",
+            "open its port for UDP in the firewalls on the way; until then, mounts need --transport auto or tcp",
         ),
         (Ok(_), Err(why)) => NODES.with_remedy(
-            severity(mounts_use_tcp),
+            severity("tcp"),
             format!("{node} at {addr} answers over QUIC but not over TCP ({why})"),
-            "open its port for TCP, which --transport tcp needs",
+            "open its port for TCP, which takes less CPU time without jumbo frames, and which --transport tcp needs",
         ),
         (Ok(_), Ok(_)) => return None,
     })
@@ -103,29 +104,24 @@ mod tests {
     #[test]
     fn the_two_transports_tell_a_firewall_from_a_dead_node() {
         let outcome = |works: bool| works.then_some(Duration::ZERO).ok_or_else(String::new);
-        for (quic, tcp, is_dead, uses_tcp, severity, text) in [
-            (true, true, false, false, Severity::Ok, "1 of 1"),
+        let blocked = "UDP is blocked";
+        for (quic, tcp, is_dead, setting, severity, text) in [
+            (true, true, false, "auto", Severity::Ok, "1 of 1"),
+            (false, true, false, "quic", Severity::Failure, blocked),
+            (false, true, false, "auto", Severity::Warning, blocked),
+            (false, true, false, "tcp", Severity::Warning, blocked),
             (
-                false,
                 true,
                 false,
                 false,
-                Severity::Failure,
-                "UDP is blocked",
-            ),
-            (
-                false,
-                true,
-                false,
-                true,
+                "auto",
                 Severity::Warning,
-                "UDP is blocked",
+                "not over TCP",
             ),
-            (true, false, false, false, Severity::Warning, "not over TCP"),
-            (true, false, false, true, Severity::Failure, "not over TCP"),
-            (false, false, false, false, Severity::Failure, "neither"),
-            (false, false, true, false, Severity::Failure, "is dead"),
-            (true, true, true, false, Severity::Failure, "no heartbeat"),
+            (true, false, false, "tcp", Severity::Failure, "not over TCP"),
+            (false, false, false, "auto", Severity::Failure, "neither"),
+            (false, false, true, "auto", Severity::Failure, "is dead"),
+            (true, true, true, "auto", Severity::Failure, "no heartbeat"),
         ] {
             let node = NodeContact {
                 node: NodeId(1),
@@ -134,7 +130,7 @@ mod tests {
                 quic: outcome(quic),
                 tcp: outcome(tcp),
             };
-            let found = reachability(&[node], uses_tcp);
+            let found = reachability(&[node], &[setting.to_owned()]);
             assert!(
                 found.len() == 1 && found[0].message.contains(text),
                 "{found:?}"

@@ -26,7 +26,7 @@ pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
         (Hop::Mount, _) if is_most(observed.mount_memory) => ("in the mount, waiting for memory".to_owned(), "raise its --memory-limit".to_owned()),
         (Hop::Mount, _) => ("in the mount".to_owned(), "give its process more processor time, by a higher CPU limit or fewer busy programs on this host".to_owned()),
         (Hop::Network, Some(node)) => (format!("on the network to {node}"), format!("check that link with `millpond doctor`, and meanwhile run `millpond node cordon {node}`")),
-        (Hop::Network, None) => ("on the network to the cache nodes".to_owned(), "run `millpond doctor`, and mount with --transport tcp or with a --cache-dir".to_owned()),
+        (Hop::Network, None) => ("on the network to the cache nodes".to_owned(), "run `millpond doctor`, and mount with a --cache-dir".to_owned()),
         (Hop::NodeMemory, Some(node)) => (format!("in the node memory and processor of {node}"), format!("give it more processor time, or run `millpond node cordon {node}`")),
         (Hop::NodeMemory, None) => ("in node memory and on the nodes' processors".to_owned(), "give the nodes more processor time, or add nodes".to_owned()),
         (Hop::NodeDisk, Some(node)) => (format!("on the node disk of {node}"), format!("replace that disk, and meanwhile run `millpond node cordon {node}`")),

@@ -10,6 +10,8 @@ use millpond_client::{ClientStats, HopTimes};
 use millpond_proto::NodeId;
 use serde::Serialize;
 
+use crate::node_transport::NodeTransport;
+
 /// A stage on the way from a program to the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -69,6 +71,8 @@ pub(super) struct Observation {
     pub(super) mount_memory: f64,
     /// True if the reads have no cache node to ask.
     pub(super) is_standalone: bool,
+    /// The transports to the nodes at the end of the period.
+    pub(super) transports: Vec<NodeTransport>,
 }
 
 impl Observation {

@@ -11,6 +11,7 @@ use rand::seq::SliceRandom as _;
 use super::observation::Observation;
 use super::{SAMPLE_BYTES, SAMPLE_FILE_BYTES, SAMPLE_FILES, SAMPLE_READ};
 use crate::connect::ClusterArgs;
+use crate::node_transport::NodeTransport;
 
 /// Reads files at `path` for at most `duration`.
 pub(super) async fn sample(
@@ -53,6 +54,7 @@ async fn read_sample(
         if bytes == 0 { Duration::ZERO } else { elapsed },
     );
     (observed.elapsed, observed.reads) = (elapsed, reads);
+    observed.transports = NodeTransport::of_client(fs);
     Ok(observed)
 }
 

@@ -19,6 +19,7 @@ use rand::seq::SliceRandom as _;
 use super::observation::Observation;
 use super::{SAMPLE_BYTES, SAMPLE_FILE_BYTES, SAMPLE_FILES, SAMPLE_READ};
 use crate::local_mount::LocalMount;
+use crate::node_transport::NodeTransport;
 
 /// Time in which programs must read for the mount to count as busy.
 const BUSY_WITHIN: Duration = Duration::from_secs(1);
@@ -108,7 +109,9 @@ fn measure(
         .fold((0, Duration::ZERO), |sum, op| (sum.0 + op.0, sum.1 + op.1));
     let mut observed = Observation::of_client(&before.client, &after.client, busy);
     (observed.elapsed, observed.reads) = (elapsed, growth("read").0);
-    observed.is_standalone = mount.config()?.cluster.is_none();
+    let config = mount.config()?;
+    observed.is_standalone = config.cluster.is_none();
+    observed.transports = NodeTransport::of_mount(&config);
     observed.bytes = sampled.unwrap_or(observed.bytes);
     observed.add_kernel(match sampled {
         Some(0) => Duration::ZERO,

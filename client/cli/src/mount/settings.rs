@@ -41,6 +41,8 @@ struct MountSection {
     cache_dir: Option<PathBuf>,
     cache_size: Size,
     passthrough: String,
+    page_cache: String,
+    /// Has no effect.
     io_uring: String,
     xattr: String,
     local_socket: String,
@@ -83,10 +85,11 @@ impl Default for MountSection {
             cache_dir: None,
             cache_size: Size::gib(10),
             passthrough: "auto".to_owned(),
+            page_cache: "auto".to_owned(),
             io_uring: "off".to_owned(),
             xattr: "auto".to_owned(),
             local_socket: "auto".to_owned(),
-            transport: "quic".to_owned(),
+            transport: "auto".to_owned(),
             encryption: "on".to_owned(),
             nodes_only: false,
             zone: String::new(),
@@ -133,6 +136,7 @@ struct MountSectionOverrides {
     cache_dir: Option<PathBuf>,
     cache_size: Option<String>,
     passthrough: Option<String>,
+    page_cache: Option<String>,
     io_uring: Option<String>,
     xattr: Option<String>,
     local_socket: Option<String>,
@@ -273,6 +277,8 @@ impl MountSettings {
             // Where files can be written, the kernel must ask at each open which version is current.
             kernel_opens: mount.read_only && opens_if_read_only,
             passthrough,
+            page_cache: (mount.page_cache.parse())
+                .map_err(|why| UsageError(format!("--page-cache {why}")))?,
             io_uring: parse_auto("io-uring", &mount.io_uring)?,
             xattr: parse_auto("xattr", &mount.xattr)?,
             ..defaults
@@ -359,6 +365,7 @@ impl MountOverrides {
                 cache_dir: args.cache_dir.clone(),
                 cache_size: args.cache_size.clone(),
                 passthrough: args.passthrough.clone(),
+                page_cache: args.page_cache.clone(),
                 io_uring: args.io_uring.clone(),
                 xattr: args.xattr.clone(),
                 local_socket: args.local_socket.clone(),
@@ -469,6 +476,8 @@ mod tests {
     fn data_without_encryption_need_tcp() {
         let mut settings = MountSettings::default();
         settings.mount.encryption = "off".to_owned();
+        assert!(settings.validate().is_ok());
+        settings.mount.transport = "quic".to_owned();
         let error = settings.validate().unwrap_err();
         assert!(error.is::<UsageError>(), "{error}");
         assert!(error.to_string().contains("--transport tcp"), "{error}");

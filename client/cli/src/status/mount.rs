@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::memory::MountMemory;
 use crate::local_mount::LocalMount;
+use crate::node_transport::NodeTransport;
 use crate::output::{self, PrintArgs, human};
 
 /// The JSON output for a mount.
@@ -60,10 +61,14 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
         Some(count) => format!("{}, supervised; takeovers so far: {count}", config.process),
         None => format!("{}; open files end with it", config.process),
     };
-    let requests = match config.io_uring {
-        true => "through io_uring",
-        false => "through /dev/fuse",
+    let page_cache = match &config.page_cache_because {
+        Some(why) => format!("{}: {why}", config.page_cache),
+        // A mount of an earlier release does not tell.
+        None if config.page_cache.is_empty() => "always".to_owned(),
+        None => config.page_cache.clone(),
     };
+    let transports = NodeTransport::of_mount(config).into_iter();
+    let transports = transports.map(|transport| ("transport", transport.to_string()));
     let hints = if config.takes_hints {
         "taken"
     } else {
@@ -82,13 +87,15 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
         ("mount", config.directory.clone()),
         ("source", config.source.clone()),
         ("cluster", cluster),
+    ];
+    let rest = vec![
         (
             "memory",
             format!("{} for data, limit {limit}", human(config.memory)),
         ),
         ("cache", cache),
         ("passthrough", passthrough),
-        ("requests", requests.to_owned()),
+        ("page cache", page_cache),
         ("process", process),
         (
             "metadata",
@@ -98,7 +105,8 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
         ("hints", hints.to_owned()),
         ("version", config.version.clone()),
     ];
-    lines.into_iter().chain(caveats).chain(unsent).collect()
+    let lines = lines.into_iter().chain(transports).chain(rest);
+    lines.chain(caveats).chain(unsent).collect()
 }
 
 /// Describes a written file that could not be uploaded.
@@ -146,6 +154,8 @@ mod tests {
             zone: String::new(),
             bypassed: false,
             gone_round: false,
+            transport: None,
+            transport_because: None,
         };
         let mut all = [node(1), node(2)];
         assert_eq!(describe_nodes(&all), "2 nodes");

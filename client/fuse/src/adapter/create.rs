@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, INodeNo, Owner};
+use fuser::{Errno, INodeNo, OpenFlags, Owner};
 use millpond_client::{Attributes, Writer};
 use tracing::Instrument;
 
@@ -64,13 +64,14 @@ pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: Re
     let (task, number) = (Arc::clone(mount), caller::request());
     close::release_unanswered(mount, number);
     let request = async move {
-        let pid = creation.pid;
+        let (pid, flags) = (creation.pid, OpenFlags(creation.flags));
         match create_file(&task, creation, number.is_resent()).await {
             Ok((entry, valid, mut opened)) => {
                 opened.writer_processes = WriterProcesses::opened_by(pid, &task.process_ids);
                 timer.finish(FuseOutcome::Miss);
+                let is_direct = open::choose_for_draft(&task, &opened, flags, None);
                 let fh = takeover::add_file(&task, opened, number, None);
-                let flags = session::open_flags(false, true);
+                let flags = session::open_flags(false, true) | session::direct_flag(is_direct);
                 reply.created(&valid, &entry.attr, entry.generation, fh, flags);
             }
             Err(errno) => {

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo};
+use millpond_client::ClientError;
 
 use super::changes::run_change;
 use super::close;
 use crate::control;
-use crate::mount_state::MountState;
+use crate::mount_state::{FuseFile, MountState};
 use crate::reply::ReplyEmpty;
 
 /// Uploads the file and has the store make it durable; for a directory, its names. Answers when
@@ -27,14 +28,24 @@ pub(super) fn fsync(
     let open = fh.and_then(|fh| mount.files.get(fh.0));
     let task = Arc::clone(mount);
     run_change(mount, "fsync", reply, async move {
-        // The upload comes first, because a store can only make durable what it has received.
-        if let Some(writer) = open.as_ref().and_then(|open| open.writer.as_ref()) {
-            close::upload(&task, ino.0, writer.draft()).await?;
-        }
-        let path = task.inodes.lock().current_path(ino.0);
-        match path {
-            Some(path) => task.fs.sync(&path).await,
-            None => Ok(()),
-        }
+        make_durable(&task, ino.0, open.as_deref()).await
     });
+}
+
+/// Uploads what was written through `open`, and has the store make the file or directory `ino`
+/// durable.
+pub(super) async fn make_durable(
+    mount: &Arc<MountState>,
+    ino: u64,
+    open: Option<&FuseFile>,
+) -> Result<(), ClientError> {
+    // The upload comes first, because a store can only make durable what it has received.
+    if let Some(writer) = open.and_then(|open| open.writer.as_ref()) {
+        close::upload(mount, ino, writer.draft()).await?;
+    }
+    let path = mount.inodes.lock().current_path(ino);
+    match path {
+        Some(path) => mount.fs.sync(&path).await,
+        None => Ok(()),
+    }
 }

@@ -77,7 +77,7 @@ pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
 
 /// Returns the attributes of the version that is open or bound, if there is one, and whether the
 /// file is being written here.
-fn open_attributes(mount: &MountState, ino: u64) -> (Option<FileAttr>, bool) {
+pub(super) fn open_attributes(mount: &MountState, ino: u64) -> (Option<FileAttr>, bool) {
     let (pinned_attr, draft) = {
         let inodes = mount.inodes.lock();
         (inodes.pinned_attr(ino), inodes.draft(ino))
@@ -109,7 +109,7 @@ async fn stored_attributes(
 
 /// Returns the current attributes of the open file `ino` with the name `path`. Falls back to
 /// `known` if the store does not answer in time.
-async fn refreshed_attributes(
+pub(super) async fn refreshed_attributes(
     mount: &Arc<MountState>,
     ino: u64,
     path: &str,

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use fuser::{Errno, INodeNo, OpenAccMode, OpenFlags};
+use fuser::{Errno, FileAttr, INodeNo, OpenAccMode, OpenFlags};
 use millpond_client::{Draft, Writer};
 use tracing::Instrument;
 
+use super::read_unopened::NO_HANDLE;
 use super::{close, read_only, version_switch};
 use crate::caller::{self, RequestNumber};
 use crate::inode::{CacheAdvice, Replaced};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState, log_failure};
+use crate::page_cache::{OpenedVersion, is_usually_mapped};
 use crate::reply::ReplyOpen;
 use crate::takeover::{self, HandleRecord};
 use crate::writer_processes::WriterProcesses;
@@ -34,8 +36,7 @@ pub(super) fn open(
         return read_only::refuse(mount, |errno| reply.error(errno));
     }
     if mount.kernel_opens {
-        // After ENOSYS the kernel opens files itself and sends no more `open`.
-        return reply.error(Errno::ENOSYS);
+        return open_without_handle(mount, ino.0, (flags, pid), reply);
     }
     let timer = mount.metrics.start(FuseOp::Open);
     let (task, number) = (Arc::clone(mount), caller::request());
@@ -51,7 +52,7 @@ pub(super) fn open(
                     opened.writer_processes = WriterProcesses::opened_by(pid, &task.process_ids);
                 }
                 timer.finish(FuseOutcome::Miss);
-                reply_opened(&task, opened, flags, number, reply);
+                reply_opened(&task, opened, (flags, pid), number, reply);
             }
             Err(errno) => {
                 timer.finish(FuseOutcome::Error);
@@ -62,11 +63,51 @@ pub(super) fn open(
     mount.run(request.instrument(tracing::debug_span!("open", ino = ino.0)));
 }
 
+/// Answers an open on a mount whose inodes are bound to versions. The answer only tells whether the
+/// file bypasses the page cache.
+fn open_without_handle(mount: &MountState, ino: u64, by: (OpenFlags, u32), reply: ReplyOpen) {
+    let bound = mount.inodes.lock().bound_version(ino);
+    let file = bound.map(|(version, FileAttr { size, .. })| OpenedVersion { ino, version, size });
+    if (mount.page_cache).leaves_opens_to_kernel(file.map_or(0, |file| file.size)) {
+        // After ENOSYS the kernel opens files itself and sends no more `open`.
+        return reply.error(Errno::ENOSYS);
+    }
+    let timer = mount.metrics.start(FuseOp::Open);
+    let is_direct = file.is_some_and(|file| choose_for_version(mount, file, by));
+    timer.finish(FuseOutcome::Hit);
+    let flags = session::open_flags(true, false) | session::direct_flag(is_direct);
+    reply.opened(NO_HANDLE, flags);
+}
+
+/// Decides whether `file` bypasses the page cache if it is opened `by` these flags and this thread.
+fn choose_for_version(mount: &MountState, file: OpenedVersion, by: (OpenFlags, u32)) -> bool {
+    mount.page_cache.open_version(file, by, || {
+        let inodes = mount.inodes.lock();
+        (inodes.name_of(file.ino)).is_some_and(|(_, name)| is_usually_mapped(name))
+    })
+}
+
+/// Decides whether `opened`, a handle of a draft, bypasses the page cache. `size` is `None` for a new
+/// file.
+pub(super) fn choose_for_draft(
+    mount: &MountState,
+    opened: &FuseFile,
+    flags: OpenFlags,
+    size: Option<u64>,
+) -> bool {
+    let shared = &opened.group.is_direct;
+    let has_others = mount.inodes.lock().has_several_handles(opened.ino);
+    let others = has_others.then(|| shared.load(Ordering::Relaxed));
+    let is_direct = mount.page_cache.open_draft(flags, size, others);
+    shared.fetch_or(is_direct, Ordering::Relaxed);
+    is_direct
+}
+
 /// Registers the handle and answers the open. Decides whether the kernel reads the file itself.
 fn reply_opened(
     mount: &Arc<MountState>,
     opened: FuseFile,
-    flags: OpenFlags,
+    (flags, pid): (OpenFlags, u32),
     request: RequestNumber,
     reply: ReplyOpen,
 ) {
@@ -93,6 +134,15 @@ fn reply_opened(
         return reply.error(Errno::ESTALE);
     }
     let registration = passed.as_ref().map(|passed| passed.kernel_file.id());
+    let is_direct = passed.is_none()
+        && match (opened.draft(), &opened.file) {
+            (Some(draft), _) => choose_for_draft(mount, &opened, flags, Some(draft.size())),
+            (None, Some(file)) => {
+                let (version, size) = (file.file_id(), file.attr().size);
+                choose_for_version(mount, OpenedVersion { ino, version, size }, (flags, pid))
+            }
+            (None, None) => false,
+        };
     let fh = takeover::add_file(mount, opened, request, registration);
     match passed {
         Some(passed) => {
@@ -105,7 +155,8 @@ fn reply_opened(
             // The kernel has to report each `close`, because that uploads the file or releases
             // locks.
             let is_told = writes || mount.locks.is_some();
-            reply.opened(fh, session::open_flags(keep_pages, is_told));
+            let flags = session::open_flags(keep_pages, is_told);
+            reply.opened(fh, flags | session::direct_flag(is_direct));
         }
     }
 }

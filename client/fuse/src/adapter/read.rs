@@ -1,25 +1,32 @@
-//! The FUSE call `read`, for files that were opened through the mount.
+//! The FUSE call `read`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use fuser::{Errno, FileHandle};
+use fuser::{Errno, FileHandle, INodeNo};
 use millpond_client::Draft;
 use tracing::Instrument;
 
 use super::open::confirm_open;
+use super::read_unopened;
 use crate::caller;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::MountState;
+use crate::page_cache::ReadKind;
 use crate::reply::ReplyData;
 
-/// Answers a read through an open handle.
+/// Answers a read, through an open handle if the file has one.
 pub(super) fn read(
     mount: &Arc<MountState>,
-    fh: FileHandle,
+    (ino, fh): (INodeNo, FileHandle),
     offset: u64,
     size: u32,
+    kind: ReadKind,
     reply: ReplyData,
 ) {
+    if fh == read_unopened::NO_HANDLE {
+        return read_unopened::read(mount, ino, offset, size, reply);
+    }
     let timer = mount.metrics.start(FuseOp::Read);
     let open = match mount.file(fh) {
         Ok(open) => open,
@@ -29,6 +36,11 @@ pub(super) fn read(
         }
     };
     confirm_open(mount, &open);
+    // Before the data are read, so that a direct write which comes too late for them finds it set.
+    let has_filled = &open.group.has_filled_pages;
+    if kind == ReadKind::Pages && !has_filled.load(Ordering::SeqCst) {
+        has_filled.store(true, Ordering::SeqCst);
+    }
     if let Some(draft) = open.draft() {
         return read_draft(mount, (open.ino, draft), offset, size, timer, reply);
     }

@@ -22,10 +22,6 @@ use crate::mount_state::MountState;
 /// wants them next.
 const MAX_FIRST_READ: u64 = 1 << 20;
 
-/// A file is only taken for a longer version of another one if at least this many bytes before its old end are the same.
-// A line feed alone is at the same place in many files that have nothing else in common.
-const MIN_COMPARED: u64 = 16;
-
 /// The longest wait for the kernel to drop pages.
 const PAGES_WAIT: Duration = Duration::from_secs(5);
 
@@ -173,8 +169,8 @@ pub(crate) fn resume_switch(mount: &Arc<MountState>, ino: u64, end: VersionEnd) 
 
 /// Has the kernel drop the pages of `ino`: now, and again when it has learnt the new size.
 async fn drop_old_pages(mount: &Arc<MountState>, ino: u64) {
-    // A read that has a page locked may wait in a queue for the place of this request. So this ends
-    // after a while; the pages are dropped again below.
+    // A read that has a page locked may wait long for its store. So this ends after a while; the
+    // pages are dropped again below.
     let dropped = invalidation::drop_pages(mount, ino);
     let _ = tokio::time::timeout(PAGES_WAIT, dropped).await;
     // Linux 6.19 fills whole groups of pages, also after that. So it drops them once more when it
@@ -260,7 +256,7 @@ impl OldVersion {
             return Ok(false);
         }
         let end = match self.end {
-            Some(end) if u64::from(end.len()) >= old_size.min(MIN_COMPARED) => end,
+            Some(end) if u64::from(end.len()) >= old_size.min(VersionEnd::MIN_COMPARED) => end,
             None if old_size == 0 => VersionEnd::new(self.version, &[]),
             _ => return Ok(false),
         };

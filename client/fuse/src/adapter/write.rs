@@ -9,7 +9,7 @@ use millpond_client::{ClientError, Writer};
 use tracing::Instrument;
 
 use super::open::confirm_open;
-use super::setid_bits;
+use super::{fsync, setid_bits};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState, log_failure};
 use crate::reply::ReplyWrite;
@@ -41,6 +41,10 @@ pub(super) fn write(
     let appends = flags.0 & libc::O_APPEND != 0
         && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
         && !is_repeated_append(&open, offset, data);
+    if caller::request().is_resent() {
+        // An earlier process may have filled pages while the write was on its way.
+        open.group.has_filled_pages.store(true, Ordering::SeqCst);
+    }
     let written = data.len() as u32;
     let clears_setid_bits = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
         && (open.writer.as_ref())
@@ -62,7 +66,7 @@ pub(super) fn write(
     {
         mount.metrics.add_written_bytes(data.len());
         timer.finish(FuseOutcome::Hit);
-        return reply.written(written);
+        return acknowledge(mount, &open, (offset, written), how, reply);
     }
     // The writes above wait for no more than a disk. The others may have to wait for the store.
     let data = Bytes::copy_from_slice(data);
@@ -94,7 +98,7 @@ pub(super) fn write(
                 }
                 task.metrics.add_written_bytes(written as usize);
                 timer.finish(FuseOutcome::Miss);
-                reply.written(written);
+                acknowledge(&task, &open, (offset, written), how, reply);
             }
             Some(Err(error)) => {
                 timer.finish(FuseOutcome::Error);
@@ -105,6 +109,42 @@ pub(super) fn write(
         caller::answer_when_done(tid, work, answer).await;
     };
     mount.spawn_to_end(request.instrument(tracing::debug_span!("write", offset, bytes = written)));
+}
+
+/// Answers a write of `len` bytes at `offset` that is in the draft. For a direct write, first does
+/// what the kernel does only for cached ones: keeps its pages current, and honours `O_SYNC`.
+fn acknowledge(
+    mount: &Arc<MountState>,
+    open: &Arc<FuseFile>,
+    (offset, len): (u64, u32),
+    (write_flags, flags): (WriteFlags, OpenFlags),
+    reply: ReplyWrite,
+) {
+    let is_direct = write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER);
+    // The kernel drops the pages before it sends the write, and may have filled them again since.
+    let has_pages = is_direct && open.group.has_filled_pages.load(Ordering::SeqCst);
+    let syncs = is_direct && flags.0 & libc::O_DSYNC != 0;
+    if !has_pages && !syncs {
+        return reply.written(len);
+    }
+    let (task, open, tid) = (Arc::clone(mount), Arc::clone(open), caller::current());
+    mount.spawn_to_end(async move {
+        let work = Box::pin(async {
+            if has_pages {
+                let _ = invalidation::drop_range(&task, open.ino, offset, len).await;
+            }
+            match syncs {
+                true => fsync::make_durable(&task, open.ino, Some(&open)).await,
+                false => Ok(()),
+            }
+        });
+        let answer = |done| match done {
+            Some(Ok(())) => reply.written(len),
+            Some(Err(error)) => reply.error(log_failure("write", &error)),
+            None => reply.error(Errno::EINTR),
+        };
+        caller::answer_when_done(tid, work, answer).await;
+    });
 }
 
 /// Reports whether an earlier process may have appended `data` at `offset`, or a part of it, before
@@ -119,11 +159,7 @@ fn is_repeated_append(open: &FuseFile, offset: u64, data: &[u8]) -> bool {
 /// Writes `data` to the staging directory on this thread, without a copy. Reports whether that was
 /// possible.
 fn write_to_disk(mount: &MountState, writer: &Writer, offset: u64, data: &[u8]) -> bool {
-    // While a slow disk delays one thread of the session, the others answer reads. A queue has only
-    // one thread.
-    if mount.has_queues.load(Ordering::Relaxed) {
-        return false;
-    }
+    // While a slow disk delays one thread of the session, the others answer reads.
     let turn = mount.disk_turn.as_ref().and_then(|turn| turn.try_lock());
     turn.is_some() && writer.try_write_to_disk(offset, data).is_some()
 }

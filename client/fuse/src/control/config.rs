@@ -1,7 +1,6 @@
 //! The content of `.millpond/config`.
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use millpond_client::Unsent;
@@ -51,7 +50,7 @@ pub struct Config {
     pub staging_size: u64,
     /// Directory for the certificate, the last view and the log of a background mount.
     pub state_dir: Option<String>,
-    /// Protocol for cache nodes on other hosts: `quic` or `tcp`.
+    /// Protocol for cache nodes on other hosts: `auto`, `quic` or `tcp`.
     pub transport: String,
     /// Address of the process's metrics. `None` if it serves none.
     pub admin: Option<String>,
@@ -61,7 +60,11 @@ pub struct Config {
     pub passthrough: String,
     /// The reason why passthrough is off. `None` if it is on.
     pub passthrough_off_because: Option<String>,
-    /// True if the kernel passes requests through io_uring.
+    /// Use of the kernel's page cache: `auto`, `always` or `never`.
+    pub page_cache: String,
+    /// The reason why that is not the setting. `None` if it is.
+    pub page_cache_because: Option<String>,
+    /// Always false: requests come through `/dev/fuse`.
     pub io_uring: bool,
     /// The ID of the process that serves the mount, in its own PID namespace.
     pub process: u32,
@@ -118,6 +121,12 @@ pub struct ConfigNode {
     /// The same as `bypassed`, under the name that scripts know from the first release.
     #[serde(default)]
     pub gone_round: bool,
+    /// The transport of block data, `quic` or `tcp`. `None` while this mount is not connected.
+    #[serde(default)]
+    pub transport: Option<String>,
+    /// The reason for that transport.
+    #[serde(default)]
+    pub transport_because: Option<String>,
 }
 
 /// An entry of the mount table.
@@ -138,7 +147,14 @@ impl Config {
         let alone = client.coordinators.is_empty();
         let passthrough_state = mount.passthrough.state();
         let bypassed_nodes = mount.fs.stats().bypassed_nodes;
-        let node = |member: &Member| ConfigNode::new(member, bypassed_nodes.contains(&member.id));
+        let node = |member: &Member| {
+            let choice = mount.fs.transport_to(member.id);
+            ConfigNode {
+                transport: choice.as_ref().map(|choice| choice.name().to_owned()),
+                transport_because: choice.map(|choice| choice.to_string()),
+                ..ConfigNode::new(member, bypassed_nodes.contains(&member.id))
+            }
+        };
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             directory: mount.control.dir.display().to_string(),
@@ -179,7 +195,9 @@ impl Config {
             }),
             process: std::process::id(),
             takeovers: mount.saved.as_ref().map(|saved| saved.takeovers),
-            io_uring: mount.has_queues.load(Ordering::Relaxed),
+            page_cache: mount.page_cache.mode().to_string(),
+            page_cache_because: mount.page_cache.reason().map(str::to_owned),
+            io_uring: false,
             locks: if mount.locks.is_some() {
                 "cluster"
             } else {
@@ -214,6 +232,8 @@ impl ConfigNode {
             zone: member.zone.clone(),
             bypassed,
             gone_round: bypassed,
+            transport: None,
+            transport_because: None,
         }
     }
 }

@@ -17,6 +17,10 @@ pub(crate) struct HandleGroup {
     draft: Mutex<Option<Arc<Draft>>>,
     /// The version that the kernel's pages belonged to when the file was last locked or unlocked.
     pages_version: Mutex<Option<FileId>>,
+    /// True if the handles of the draft bypass the page cache.
+    pub(crate) is_direct: AtomicBool,
+    /// True if the kernel has filled pages since the first of the handles was opened.
+    pub(crate) has_filled_pages: AtomicBool,
     /// Held while a request decides whether the handles switch to another version.
     pub(crate) switch_lock: Arc<tokio::sync::Mutex<()>>,
 }

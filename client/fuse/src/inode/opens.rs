@@ -1,6 +1,7 @@
 //! The open handles of one inode, and the file version that they read.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use fuser::FileAttr;
 use millpond_client::Draft;
@@ -148,6 +149,8 @@ impl InodeOpens {
         self.count = self.count.saturating_sub(1);
         if self.count == 0 {
             self.previous = None;
+            self.group.is_direct.store(false, Ordering::Relaxed);
+            self.group.has_filled_pages.store(false, Ordering::Relaxed);
             if let Some(draft) = self.group.draft() {
                 // A draft that was not uploaded has no version yet, so its pages cannot be
                 // identified later.
@@ -205,6 +208,11 @@ impl InodeOpens {
     /// Returns the state shared by all handles.
     pub(crate) const fn group(&self) -> &Arc<HandleGroup> {
         &self.group
+    }
+
+    /// Reports whether several handles are open.
+    pub(crate) const fn is_shared(&self) -> bool {
+        self.count > 1
     }
 
     /// Reports whether no handle is open.

@@ -13,6 +13,12 @@ impl InodeTable {
         opens.is_some_and(|opens| !opens.is_closed() && opens.group().draft().is_none())
     }
 
+    /// Reports whether several handles are open on `ino`.
+    pub(crate) fn has_several_handles(&self, ino: u64) -> bool {
+        let opens = self.inodes.get(&ino).and_then(|inode| inode.opens.as_ref());
+        opens.is_some_and(|opens| opens.is_shared())
+    }
+
     /// Lets the open handles of `ino` read `draft`, if it was written over the version that they
     /// read. Otherwise they keep their version.
     pub(crate) fn attach_draft(&mut self, ino: u64, draft: &Arc<Draft>) {

@@ -20,6 +20,11 @@ impl VersionEnd {
     /// The most bytes that are hashed: enough to recognise an append to a log.
     pub(crate) const MAX_LEN: u16 = 1024;
 
+    /// A file is only taken for a longer version of another one if at least this many bytes before
+    /// its old end are the same.
+    // A line feed alone is at the same place in many files that have nothing else in common.
+    pub(crate) const MIN_COMPARED: u64 = 16;
+
     /// Describes the end of `version`, of which `read` are the last bytes.
     pub(crate) fn new(version: FileId, read: &[u8]) -> Self {
         let bytes = &read[read.len().saturating_sub(usize::from(Self::MAX_LEN))..];

@@ -13,9 +13,7 @@ use crate::mounted::MountedFs;
 #[derive(Debug, thiserror::Error)]
 pub enum HandoverRefused {
     /// The mount saves no state.
-    #[error(
-        "its requests come through io_uring, which no other process can continue; unmount it and mount it again"
-    )]
+    #[error("it saves no state for another process; unmount it and mount it again")]
     NotSaved,
     /// Memory for the state was refused.
     #[error("its state could not be saved, as its log says; unmount it and mount it again")]

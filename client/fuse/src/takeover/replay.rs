@@ -25,13 +25,24 @@ pub(crate) struct KernelOffer {
     capabilities: u64,
 }
 
+/// A bit that the kernel does not use. Among the saved capabilities, it says that
+/// `FUSE_DIRECT_IO_ALLOW_MMAP` was not only offered, but also accepted.
+const MAPS_DIRECT_FILES: u64 = 1 << 63;
+
 impl KernelOffer {
     pub(crate) fn new(config: &KernelConfig) -> Self {
-        let version = config.kernel_abi();
+        let (version, offered) = (config.kernel_abi(), config.capabilities());
+        let maps = offered.contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
         Self {
             version: (version.0, version.1),
-            capabilities: (config.capabilities() | InitFlags::FUSE_INIT_EXT).bits(),
+            capabilities: (offered | InitFlags::FUSE_INIT_EXT).bits()
+                | if maps { MAPS_DIRECT_FILES } else { 0 },
         }
+    }
+
+    /// Reports whether files that bypass the page cache can be mapped shared.
+    pub(crate) const fn maps_direct_files(self) -> bool {
+        self.capabilities & MAPS_DIRECT_FILES != 0
     }
 
     /// Reports whether the kernel can repeat requests.
@@ -41,7 +52,8 @@ impl KernelOffer {
 
     /// Returns the body of the first request, a `fuse_init_in`.
     fn body(self) -> Vec<u8> {
-        let (low, high) = (self.capabilities as u32, (self.capabilities >> 32) as u32);
+        let offered = self.capabilities & !MAPS_DIRECT_FILES;
+        let (low, high) = (offered as u32, (offered >> 32) as u32);
         let words = [
             self.version.0,
             self.version.1,

@@ -119,13 +119,15 @@ async fn serve(
     let own = OwnMount::inherited(dir.clone(), saved.device, connection.try_clone()?);
     let requests = DeviceRequests(Adapter::new(Arc::clone(&mount)));
     let (session, stand_in) = StandIn::greet(requests, saved.offer, options)?;
+    // The process that has mounted may be of a release that did not ask for it.
+    (mount.page_cache).set_kernel_support(saved.offer.maps_direct_files());
     let kept = Some(Arc::new(kept));
     let _ = mount
         .notifier
         .set(KernelNotifier::new(&session, kept.clone()));
     mount.passthrough.set_connection(&connection);
     mount.gate.close();
-    let session = SessionThread::spawn(session, None)?;
+    let session = SessionThread::spawn(session)?;
     stand_in.connect(&mount.gate, connection.as_fd())?;
 
     restore(&mount).await?;

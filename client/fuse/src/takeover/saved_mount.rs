@@ -45,7 +45,6 @@ impl SavedMount {
             allow_other: self.allow_other,
             subtree: self.subtree.clone(),
             survives_process: true,
-            io_uring: false,
             ..options.clone()
         }
     }

@@ -81,7 +81,6 @@ impl Rig {
             .unwrap();
         let mut options = MountOptions {
             fs_name: "test".to_owned(),
-            io_uring: true,
             ..MountOptions::default()
         };
         adjust(&mut options);

@@ -1,0 +1,58 @@
+//! Reads that bypass the page cache.
+//!
+//! The kernel ends a cached read at the size that it shows, and asks for the attributes again when a
+//! program reads beyond that. So the program finds what another client has appended. For direct
+//! reads it does neither, and the mount does both.
+
+use std::sync::Arc;
+
+use fuser::{FileHandle, INodeNo};
+
+use super::getattr::{open_attributes, refreshed_attributes};
+use super::read;
+use crate::invalidation;
+use crate::metrics::{FuseOp, FuseOutcome};
+use crate::mount_state::MountState;
+use crate::page_cache::ReadKind;
+use crate::reply::ReplyData;
+
+/// Answers a direct read.
+pub(super) fn read(
+    mount: &Arc<MountState>,
+    (ino, fh): (INodeNo, FileHandle),
+    offset: u64,
+    size: u32,
+    reply: ReplyData,
+) {
+    let read_up_to = move |mount: &Arc<MountState>, end: u64, reply| {
+        let size = (end - offset).min(size.into()) as u32;
+        read::read(mount, (ino, fh), offset, size, ReadKind::Direct, reply);
+    };
+    let known = match open_attributes(mount, ino.0) {
+        (Some(known), false) if !mount.is_lost(fh) => known,
+        _ => return read_up_to(mount, u64::MAX, reply),
+    };
+    if offset < known.size {
+        return read_up_to(mount, known.size, reply);
+    }
+    let (task, timer) = (Arc::clone(mount), mount.metrics.start(FuseOp::Getattr));
+    mount.run(async move {
+        let path = task.inodes.lock().current_path(ino.0);
+        let end = match path {
+            Some(path) => {
+                refreshed_attributes(&task, ino.0, &path, known)
+                    .await
+                    .0
+                    .size
+            }
+            None => known.size,
+        };
+        timer.finish(FuseOutcome::Hit);
+        if end <= offset {
+            return reply.data(&[]);
+        }
+        // `tail` takes a size below its position for a truncation.
+        invalidation::drop_attributes(&task, ino.0);
+        read_up_to(&task, end, reply);
+    });
+}
