@@ -13,11 +13,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use futures::{StreamExt, TryStreamExt};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_client::FileSystem;
 use millpond_fuse::{dead, preflight};
 use millpond_process::{Size, shutdown};
 use millpond_proto::NodeId;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use args::DevArgs;
@@ -29,10 +31,14 @@ use passes::{DevWorkload, ReadAccess};
 use report::{DatasetSummary, DevReport};
 use source::{DatasetSource, SourceFile, open_store};
 
+use crate::node_transport::NodeTransport;
 use crate::output::notice;
 
 /// Smallest disk cache of a node, in bytes.
 const MIN_NODE_DISK: u64 = 1 << 30;
+
+/// The store whose latency and speed the directory of the sample dataset is given.
+const SAMPLE_SHAPE: &str = "s3-same-region";
 
 /// Runs `millpond dev`.
 pub(crate) async fn run(args: DevArgs) -> anyhow::Result<()> {
@@ -64,6 +70,7 @@ async fn start_and_measure(
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
     let dataset = SourceDataset::prepare(plan, environment, stop).await?;
+    let checksums = dataset.checksums(plan.readers).await?;
     let bytes: u64 = dataset.files.iter().map(|file| file.size).sum();
     notice(format!(
         "starting a coordinator and {} cache nodes",
@@ -74,7 +81,7 @@ async fn start_and_measure(
         .connect(plan, &dataset.uri, dataset.options.clone())
         .await?;
     let mount = environment.mount(&plan.mount).await?;
-    let workload = Arc::new(dataset.workload(plan, &fs, &mount, stop));
+    let workload = Arc::new(dataset.workload(plan, &fs, &mount, checksums, stop));
     let report = measure(
         plan,
         environment,
@@ -95,7 +102,7 @@ async fn start_and_measure(
     wait_for_signal(environment, mount.ok(), stop).await
 }
 
-/// Reads the dataset three times: with cold caches, with warm caches, and while a node is killed.
+/// Reads the dataset three times: from the store, from the nodes, and while a node is killed.
 async fn measure(
     plan: &DevPlan,
     environment: &mut DevEnvironment,
@@ -104,11 +111,12 @@ async fn measure(
     no_mount: Option<&String>,
 ) -> anyhow::Result<DevReport> {
     let cold = workload.pass("cold", async { Ok(()) }).await?;
+    workload.drop_page_cache().await?;
     let warm = workload.pass("warm", async { Ok(()) }).await?;
+    let transports = NodeTransport::of_client(&workload.fs);
     let nodes: Vec<NodeId> = environment.cluster()?.node_ids().collect();
     // Read before the third pass: a killed node cannot report its counters.
     let ufs_bytes = ufs_bytes(&workload.fs, &nodes).await?;
-    // Otherwise the kernel would answer the third pass, and no node would be needed.
     workload.drop_page_cache().await?;
     let victim = *nodes.last().context("there is no node")?;
     let kill = async { environment.cluster()?.kill(victim).await };
@@ -126,6 +134,7 @@ async fn measure(
             ufs: uri.to_owned(),
             files: workload.files.len(),
             bytes: workload.bytes(),
+            shape: matches!(plan.origin, DatasetOrigin::Sample { .. }).then_some(SAMPLE_SHAPE),
         },
         nodes: nodes.len(),
         block_size: plan.block_size.bytes(),
@@ -136,6 +145,7 @@ async fn measure(
             "library"
         },
         no_mount: no_mount.cloned(),
+        transports,
         killed: victim.to_string(),
     })
 }
@@ -215,12 +225,26 @@ impl SourceDataset {
         }
     }
 
+    /// Reads all files from the source, `readers` at once, and returns their checksums. No pass then has to wait for
+    /// the source.
+    async fn checksums(&self, readers: usize) -> anyhow::Result<Vec<Vec<u32>>> {
+        let of_file = |file: SourceFile| {
+            let (source, runtime) = (self.source.clone(), Handle::current());
+            let cannot = format!("cannot read {} from the source", file.path);
+            let sum = move || source.checksums(&file, &runtime).context(cannot);
+            async { tokio::task::spawn_blocking(sum).await? }
+        };
+        let files = futures::stream::iter(self.files.clone());
+        files.map(of_file).buffered(readers).try_collect().await
+    }
+
     /// Returns the reads to be made, through the mount if there is one.
     fn workload(
         &self,
         plan: &DevPlan,
         fs: &FileSystem,
         mount: &Result<PathBuf, String>,
+        checksums: Vec<Vec<u32>>,
         stop: &CancellationToken,
     ) -> DevWorkload {
         let access = match mount {
@@ -235,8 +259,8 @@ impl SourceDataset {
         DevWorkload {
             fs: fs.clone(),
             access,
-            source: self.source.clone(),
             files: self.files.clone(),
+            checksums,
             readers: plan.readers,
             stop: stop.clone(),
         }
@@ -275,7 +299,7 @@ async fn create_sample(
             .map(|f| SourceFile::local(f.path, f.size))
             .collect(),
         uri,
-        options: BTreeMap::new(),
+        options: BTreeMap::from([("shape".to_owned(), SAMPLE_SHAPE.to_owned())]),
     })
 }
 

@@ -10,12 +10,13 @@ use crate::options::{option_map, parse_option};
 
 /// Try Millpond on this host: start a cluster and a mount, and check every byte read
 ///
-/// The command starts a coordinator, cache nodes and a mount, and reads a dataset three times: with cold caches, with
-/// warm caches, and while a node is killed. It then keeps everything running, with its metrics, until Ctrl-C. All files
-/// are in one temporary directory (below TMPDIR), which takes about twice the dataset's size and is removed at the end.
+/// The command starts a coordinator, cache nodes and a mount, and reads a dataset three times: from the store, from the
+/// nodes, and while a node is killed. It then keeps everything running, with its metrics, until Ctrl-C. All files are
+/// in one temporary directory (below TMPDIR), which takes about twice the dataset's size and is removed at the end.
 ///
-/// Without --ufs, the command generates a sample dataset in a local directory, which serves as the store: 3 files of
-/// 128 MiB and 2000 files of 1 byte to 128 KiB, about 512 MiB. The bytes are pseudo-random and the same each time.
+/// Without --ufs, the command generates a sample dataset in a local directory, which serves as a store with the latency
+/// of S3: 3 files of 128 MiB and 2000 files of 1 byte to 128 KiB, about 512 MiB. The bytes are pseudo-random and the
+/// same each time.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond dev

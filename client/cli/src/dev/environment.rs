@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use millpond_client::{ClientConfig, FileSystem};
-use millpond_fuse::{FuseMetrics, MountError, MountOptions, MountedFs};
+use millpond_fuse::{FuseMetrics, MountError, MountOptions, MountedFs, PageCacheMode};
 use millpond_net::control::ControlClient;
 use millpond_process::{SharedRegistry, shared_registry, telemetry};
 use millpond_proto::{ErrorKind, MountPath};
@@ -95,6 +95,8 @@ impl DevEnvironment {
             coordinators,
             state_dir: self.root().join("client"),
             memory: plan.client_memory.bytes(),
+            // The nodes stand for other hosts.
+            local_socket: false,
             ..ClientConfig::default()
         };
         let registry = shared_registry();
@@ -129,6 +131,8 @@ impl DevEnvironment {
         let options = MountOptions {
             fs_name: "dev".to_owned(),
             metrics: Some(metrics.into()),
+            // Otherwise the kernel would answer the later passes, and no node would be needed.
+            page_cache: PageCacheMode::Never,
             ..MountOptions::default()
         };
         let runtime = Handle::current();

@@ -1,4 +1,4 @@
-//! Parallel reading of the dataset, with every byte compared.
+//! Parallel reading of the dataset, with every byte checked.
 
 use std::fs::File;
 use std::io::Read;
@@ -10,6 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, bail};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_client::{FileHandle, FileSystem};
+use millpond_proto::checksum::crc32c;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -17,10 +18,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::report::{PassFigures, PassSources};
-use super::source::{DatasetSource, SourceFile};
-
-/// Bytes of one read request.
-const READ_SIZE: usize = 1 << 20;
+use super::source::{READ_SIZE, SourceFile};
 
 /// Number of problems that the report describes.
 const MAX_PROBLEMS: usize = 10;
@@ -39,8 +37,9 @@ pub(crate) enum ReadAccess {
 pub(crate) struct DevWorkload {
     pub(crate) fs: FileSystem,
     pub(crate) access: ReadAccess,
-    pub(crate) source: DatasetSource,
     pub(crate) files: Vec<SourceFile>,
+    /// The source's checksums of each of `files`.
+    pub(crate) checksums: Vec<Vec<u32>>,
     pub(crate) readers: usize,
     pub(crate) stop: CancellationToken,
 }
@@ -146,17 +145,18 @@ impl DevWorkload {
         runtime: &Handle,
     ) -> ReaderResults {
         let mut results = ReaderResults::default();
-        let mut buffers = Buffers::default();
+        let mut buffer = vec![0; READ_SIZE];
         while !self.stop.is_cancelled() {
-            let Some(file) = self.files.get(next.fetch_add(1, Ordering::Relaxed)) else {
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            let Some(file) = self.files.get(index) else {
                 break;
             };
-            match self.compare(file, &mut buffers, &mut results.bytes, progress, runtime) {
+            match self.check(index, &mut buffer, &mut results.bytes, progress, runtime) {
                 Ok(None) => {}
                 Ok(Some(at)) => {
                     results.mismatches += 1;
                     results.add_problem(format!(
-                        "{}: differs from the source at byte {at}",
+                        "{}: differs from the source in the MiB from byte {at}",
                         file.path
                     ));
                 }
@@ -171,43 +171,35 @@ impl DevWorkload {
         results
     }
 
-    /// Reads `file` to its end. Returns the offset of the first byte that differs from the source, or `None` if all are
-    /// equal.
-    fn compare(
+    /// Reads the file with `index` to its end. Returns the offset of the first piece whose checksum is not the
+    /// source's, or `None` if all are.
+    fn check(
         &self,
-        file: &SourceFile,
-        buffers: &mut Buffers,
+        index: usize,
+        buffer: &mut [u8],
         bytes: &mut u64,
         progress: &PassProgress,
         runtime: &Handle,
     ) -> anyhow::Result<Option<u64>> {
-        let mut expected = self.source.open(file, runtime)?;
-        let mut opened = self.access.open(&file.path, runtime)?;
-        let mut at = 0;
-        let mut wrong = None;
+        let mut opened = self.access.open(&self.files[index].path, runtime)?;
+        let mut expected = self.checksums[index].iter();
+        let (mut at, mut wrong) = (0, None);
         loop {
             if self.stop.is_cancelled() {
                 bail!("interrupted");
             }
-            let read = opened.read(at, &mut buffers.data, runtime)?;
+            let read = opened.read(at, buffer, runtime)?;
+            // After a difference, the rest of the file is still read, so that the figures cover whole files.
+            if expected.next().copied() != (read > 0).then(|| crc32c(&buffer[..read])) {
+                wrong.get_or_insert(at);
+            }
             if read == 0 {
-                break;
+                return Ok(wrong);
             }
             *bytes += read as u64;
             progress.add(read as u64);
-            let data = &buffers.data[..read];
-            // After a difference, the rest of the file is still read, so that the figures cover whole files.
-            if wrong.is_none() {
-                let known = file.size.saturating_sub(at).min(read as u64) as usize;
-                wrong = expected.difference(at, &data[..known], &mut buffers.scratch)?;
-                if wrong.is_none() && known < read {
-                    wrong = Some(file.size);
-                }
-            }
             at += read as u64;
         }
-        // A file that is too short differs at its end.
-        Ok(wrong.or_else(|| (at < file.size).then_some(at)))
     }
 }
 
@@ -231,7 +223,8 @@ enum OpenDatasetFile {
 }
 
 impl OpenDatasetFile {
-    /// Reads the next bytes, which begin at the offset `at`. Returns their number, which is 0 at the end of the file.
+    /// Reads the next bytes, which begin at the offset `at`. Returns their number, which is below
+    /// [`READ_SIZE`] only at the end of the file.
     fn read(&mut self, at: u64, buffer: &mut [u8], runtime: &Handle) -> anyhow::Result<usize> {
         match self {
             Self::File(file) => Ok(file.read(buffer)?),
@@ -244,21 +237,6 @@ impl OpenDatasetFile {
                 buffer[..data.len()].copy_from_slice(&data);
                 Ok(data.len())
             }
-        }
-    }
-}
-
-/// The memory of one reader, reused for each file.
-struct Buffers {
-    data: Vec<u8>,
-    scratch: Vec<u8>,
-}
-
-impl Default for Buffers {
-    fn default() -> Self {
-        Self {
-            data: vec![0; READ_SIZE],
-            scratch: Vec::new(),
         }
     }
 }

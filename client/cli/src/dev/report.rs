@@ -3,6 +3,7 @@
 use millpond_client::SourceBytes;
 use serde::Serialize;
 
+use crate::node_transport::NodeTransport;
 use crate::output::{self, human};
 
 /// The results of all passes.
@@ -22,6 +23,8 @@ pub(crate) struct DevReport {
     pub(crate) access: &'static str,
     /// Reason why nothing was mounted. `None` if there was a mount.
     pub(crate) no_mount: Option<String>,
+    /// The transports that carried the warm pass.
+    pub(crate) transports: Vec<NodeTransport>,
     /// Name of the node that was killed.
     pub(crate) killed: String,
     /// Descriptions of the first errors and mismatches.
@@ -34,6 +37,8 @@ pub(crate) struct DatasetSummary {
     pub(crate) ufs: String,
     pub(crate) files: usize,
     pub(crate) bytes: u64,
+    /// The store whose latency and speed are simulated. `None` for a store of the user.
+    pub(crate) shape: Option<&'static str>,
 }
 
 /// The figures of one pass.
@@ -41,7 +46,6 @@ pub(crate) struct DatasetSummary {
 pub(crate) struct PassFigures {
     /// Bytes that the readers received.
     pub(crate) bytes: u64,
-    /// Duration, including the comparison.
     pub(crate) seconds: f64,
     pub(crate) sources: PassSources,
     /// Number of files that could not be read to their end.
@@ -188,20 +192,32 @@ impl DevReport {
 
     /// Returns the explanations below the table.
     fn notes(&self) -> String {
-        let kernel = match &self.no_mount {
-            None => {
-                "The warm pass keeps the kernel's page cache; it is dropped before the node-loss \
-                 pass, so that cache nodes are asked again."
-                    .to_owned()
+        let mut lines = vec![match self.dataset.shape {
+            Some(shape) => {
+                format!("cold: from the store, which is made as slow as S3 (shape={shape}).")
             }
-            Some(why) => format!("No mount: {why}."),
-        };
-        format!(
-            "kernel: page cache; memory, disk: this host's tiers; peer: held by a cache node; \
-             UFS: read for this.\n{kernel}\n{} was killed while the node-loss pass was reading. \
-             Times include the comparison of every byte with the source.",
-            self.killed,
-        )
+            None => "cold: from the store.".to_owned(),
+        }];
+        let speedup = self.cold.seconds / self.warm.seconds.max(f64::MIN_POSITIVE);
+        lines.push(format!(
+            "warm: from the cache nodes, over the network of this host: {speedup:.1} times as fast."
+        ));
+        lines.extend(
+            self.transports
+                .iter()
+                .map(|transport| format!("  {transport}")),
+        );
+        lines.push(format!(
+            "node loss: the same, while {} was killed.",
+            self.killed
+        ));
+        lines.push(
+            "kernel, memory, disk: this host's caches; peer: a cache node; UFS: the store.\n\
+             Every byte was checked against the source's CRC32C."
+                .to_owned(),
+        );
+        lines.extend(self.no_mount.iter().map(|why| format!("No mount: {why}.")));
+        lines.join("\n")
     }
 }
 
@@ -231,12 +247,14 @@ mod tests {
                 ufs: "file:///x".to_owned(),
                 files: 3,
                 bytes: 1024,
+                shape: None,
             },
             nodes: 3,
             block_size: 4 << 20,
             readers: 4,
             access: "mount",
             no_mount: None,
+            transports: Vec::new(),
             killed: "node-3".to_owned(),
             problems: vec!["a/b: differs at byte 7".to_owned()],
         }

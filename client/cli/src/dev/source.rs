@@ -1,18 +1,20 @@
-//! The expected contents of the dataset that `millpond dev` reads, taken from its source without the cluster.
+//! The checksums of the dataset that `millpond dev` reads, taken from its source without the cluster.
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
-use bytes::{Buf, Bytes};
-use futures::TryStreamExt;
-use futures::stream::StreamExt;
+use futures::{AsyncRead, AsyncReadExt, TryStreamExt};
 use millpond_proto::FileVersion;
+use millpond_proto::checksum::crc32c;
 use millpond_ufs::{EntryKind, Ufs};
 use tokio::runtime::Handle;
+
+/// Bytes of one read request, and of the data that one checksum covers.
+pub(crate) const READ_SIZE: usize = 1 << 20;
 
 /// The place from which the expected contents are read.
 #[derive(Debug, Clone)]
@@ -95,100 +97,50 @@ fn entry_path(dir: &str, name: &str) -> String {
 }
 
 impl DatasetSource {
-    /// Opens `file` to compare it from its start to its end. Blocks. The store's requests run on `runtime`.
-    pub(crate) fn open(
+    /// Reads `file` from the source, and returns the CRC32C of each [`READ_SIZE`] bytes. Blocks. The store's requests
+    /// run on `runtime`.
+    pub(crate) fn checksums(
         &self,
         file: &SourceFile,
         runtime: &Handle,
-    ) -> anyhow::Result<ExpectedBytes> {
+    ) -> anyhow::Result<Vec<u32>> {
         match self {
-            Self::Directory(root) => {
-                let path = root.join(&file.path);
-                let cannot = || format!("cannot open the source {}", path.display());
-                Ok(ExpectedBytes::File(File::open(&path).with_context(cannot)?))
-            }
+            Self::Directory(root) => Ok(checksums_of(File::open(root.join(&file.path))?)?),
             Self::Store(ufs) => {
                 let version = file
                     .version
                     .as_ref()
                     .context("the store gives no version")?;
-                let read = ufs.read(&file.path, version, 0..file.size);
-                let stream = runtime.block_on(read)?;
-                Ok(ExpectedBytes::Stream {
-                    stream: stream.boxed(),
-                    left: Bytes::new(),
-                    runtime: runtime.clone(),
-                })
+                let stream = runtime.block_on(ufs.read(&file.path, version, 0..file.size))?;
+                let reader = stream.map_err(io::Error::other).into_async_read();
+                Ok(checksums_of(BlockingReader(reader, runtime))?)
             }
         }
     }
 }
 
-/// The expected bytes of one file.
-pub(crate) enum ExpectedBytes {
-    /// A local file.
-    File(File),
-    /// A stream from a store, which can only be read in order.
-    Stream {
-        stream: millpond_ufs::ufs::ByteStream,
-        left: Bytes,
-        runtime: Handle,
-    },
-}
+/// Reads from an asynchronous reader by waiting on a runtime.
+struct BlockingReader<'a, R>(R, &'a Handle);
 
-impl ExpectedBytes {
-    /// Compares `data`, which was read at `offset`. Returns the offset of the first difference, or `None` if there is
-    /// none.
-    ///
-    /// Must be called for consecutive pieces. Blocks.
-    pub(crate) fn difference(
-        &mut self,
-        offset: u64,
-        data: &[u8],
-        scratch: &mut Vec<u8>,
-    ) -> anyhow::Result<Option<u64>> {
-        match self {
-            Self::File(file) => {
-                scratch.resize(data.len(), 0);
-                file.read_exact_at(scratch, offset)
-                    .context("cannot read the source")?;
-                Ok(first_difference(scratch, data).map(|at| offset + at))
-            }
-            Self::Stream {
-                stream,
-                left,
-                runtime,
-            } => {
-                let mut at = 0;
-                while at < data.len() {
-                    if left.is_empty() {
-                        let next = runtime.block_on(stream.try_next())?;
-                        *left = next.context("the source ended early")?;
-                        continue;
-                    }
-                    let take = left.len().min(data.len() - at);
-                    if let Some(found) = first_difference(&left[..take], &data[at..at + take]) {
-                        return Ok(Some(offset + at as u64 + found));
-                    }
-                    left.advance(take);
-                    at += take;
-                }
-                Ok(None)
-            }
-        }
+impl<R: AsyncRead + Unpin> Read for BlockingReader<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.1.block_on(self.0.read(buffer))
     }
 }
 
-/// Returns the index of the first byte in which two slices of equal length differ.
-fn first_difference(a: &[u8], b: &[u8]) -> Option<u64> {
-    // Comparing whole slices uses memcmp, which is much faster than the search below.
-    if a == b {
-        return None;
+/// Returns the CRC32C of each [`READ_SIZE`] bytes of `source`.
+fn checksums_of(mut source: impl Read) -> io::Result<Vec<u32>> {
+    let (mut checksums, mut piece) = (Vec::new(), Vec::new());
+    while source
+        .by_ref()
+        .take(READ_SIZE as u64)
+        .read_to_end(&mut piece)?
+        > 0
+    {
+        checksums.push(crc32c(&piece));
+        piece.clear();
     }
-    a.iter()
-        .zip(b)
-        .position(|(a, b)| a != b)
-        .map(|at| at as u64)
+    Ok(checksums)
 }
 
 #[cfg(test)]
@@ -196,33 +148,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_offset_of_the_first_difference_is_found() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), b"0123456789").unwrap();
-        let mut expected = ExpectedBytes::File(File::open(file.path()).unwrap());
-        let mut scratch = Vec::new();
-        assert_eq!(expected.difference(2, b"2345", &mut scratch).unwrap(), None);
-        assert_eq!(
-            expected.difference(2, b"23x5", &mut scratch).unwrap(),
-            Some(4)
-        );
-        assert!(expected.difference(8, b"8901", &mut scratch).is_err());
-    }
-
-    #[test]
-    fn a_stream_is_compared_across_its_pieces() {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let pieces = ["01", "", "2345", "6789"].map(|s| Ok(Bytes::from_static(s.as_bytes())));
-        let mut expected = ExpectedBytes::Stream {
-            stream: futures::stream::iter(pieces).boxed(),
-            left: Bytes::new(),
-            runtime: runtime.handle().clone(),
-        };
-        let mut scratch = Vec::new();
-        assert_eq!(expected.difference(0, b"012", &mut scratch).unwrap(), None);
-        assert_eq!(
-            expected.difference(3, b"34x6", &mut scratch).unwrap(),
-            Some(5)
-        );
+    fn checksums_do_not_depend_on_how_the_source_cuts_its_bytes() {
+        let data: Vec<u8> = (0..2 * READ_SIZE + 5).map(|at| (at % 251) as u8).collect();
+        let (head, tail) = data.split_at(READ_SIZE - 3);
+        let expected: Vec<u32> = data.chunks(READ_SIZE).map(crc32c).collect();
+        assert_eq!(checksums_of(Read::chain(head, tail)).unwrap(), expected);
+        assert_eq!(checksums_of(io::empty()).unwrap(), [0u32; 0]);
     }
 }
