@@ -11,8 +11,8 @@ use millpond_bench::record::{GoalRow, Row, RunRecord, RunRecorder, Status};
 use millpond_bench::scenario::{CommonArgs, Context, OutputArgs};
 use millpond_bench::verdict::Missed;
 use millpond_bench::{
-    accelerators, checkpoint, compare, control, epochs, faults, field, gateway, herd, limits,
-    memory, peer, python, read, report, ring, scale, small_files, soak, store, summary,
+    accelerators, checkpoint, compare, control, epochs, faults, field, gateway, herd, hosts,
+    limits, memory, peer, python, read, report, ring, scale, small_files, soak, store, summary,
 };
 use millpond_process::shutdown;
 
@@ -45,6 +45,7 @@ Examples:
 enum Command {
     All(AllArgs),
     Check(CheckArgs),
+    Hosts(hosts::HostsArgs),
     Read(read::ReadArgs),
     SmallFiles(small_files::SmallFilesArgs),
     Peer(peer::PeerArgs),
@@ -95,6 +96,9 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
     match cli.command {
         Command::All(args) => run_all(args).await,
         Command::Check(args) => run_check(args).await,
+        Command::Hosts(args) => {
+            run_scenario(args.common.clone(), move |c| hosts::run(c, &args)).await
+        }
         Command::Read(args) => {
             run_scenario(args.common.clone(), move |c| read::run(c, &args)).await
         }

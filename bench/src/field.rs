@@ -16,7 +16,7 @@ mod baseline;
 mod fixture;
 pub(crate) mod products;
 mod sequence;
-mod tools;
+pub(crate) mod tools;
 
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@
 //! | [`measure`] | samples, interleaved runs, medians with their spread |
 //! | [`record`] | the JSON document that a run writes |
 //! | [`scenario`] | flags and context that all scenarios share |
-//! | [`limits`], [`read`], [`peer`], [`gateway`], [`python`], [`small_files`], [`herd`], [`epochs`], [`accelerators`], [`checkpoint`], [`faults`], [`control`], [`field`], [`ring`], [`memory`], [`store`], [`scale`], [`soak`] | the scenarios, one subcommand each |
+//! | [`hosts`], [`limits`], [`read`], [`peer`], [`gateway`], [`python`], [`small_files`], [`herd`], [`epochs`], [`accelerators`], [`checkpoint`], [`faults`], [`control`], [`field`], [`ring`], [`memory`], [`store`], [`scale`], [`soak`] | the scenarios, one subcommand each |
 //! | [`cluster`] | clusters for scenarios, as tasks or as processes |
 //! | [`goals`] | `bench/goals.toml`, and the judgement of figures by it |
 //! | [`plan`] | the run of all scenarios, one after the other |
@@ -31,6 +31,7 @@ pub mod field;
 pub mod gateway;
 pub mod goals;
 pub mod herd;
+pub mod hosts;
 pub mod limits;
 pub mod measure;
 pub mod memory;

@@ -9,8 +9,8 @@ use crate::measure::interrupt;
 use crate::record::{GoalRow, Row, Status};
 use crate::scenario::{CaseFilter, CommonArgs, Context};
 use crate::{
-    accelerators, checkpoint, control, epochs, faults, field, gateway, herd, limits, memory, peer,
-    python, read, ring, scale, small_files, store,
+    accelerators, checkpoint, control, epochs, faults, field, gateway, herd, hosts, limits, memory,
+    peer, python, read, ring, scale, small_files, store,
 };
 
 /// Runs a scenario with its default flags.
@@ -18,7 +18,10 @@ type ScenarioFn = fn(&Context, CommonArgs) -> Result<Vec<Row>>;
 
 /// All scenarios in the order in which they run. The most important figures come first, so that an interrupted run has
 /// them.
-const SCENARIOS: [(&str, ScenarioFn); 17] = [
+const SCENARIOS: [(&str, ScenarioFn); 18] = [
+    ("hosts", |c, a| {
+        hosts::run(c, &hosts::HostsArgs::standard(a))
+    }),
     ("read", |c, a| read::run(c, &read::ReadArgs::standard(a))),
     ("small-files", |c, a| {
         small_files::run(c, &small_files::SmallFilesArgs::standard(a))

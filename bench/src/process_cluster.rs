@@ -7,6 +7,7 @@
 mod binaries;
 mod coordinators;
 mod environment;
+mod foreign_mount;
 mod fuse;
 mod memory;
 mod metrics;
@@ -23,6 +24,7 @@ use tempfile::TempDir;
 
 pub use binaries::{Binaries, declare_millpond_mode, own_program};
 pub use coordinators::{CoordinatorGroup, CoordinatorPlace, in_network_namespace};
+pub(crate) use foreign_mount::ForeignMount;
 pub use fuse::{fuse_or_skip, is_mounted, unmount_lazily};
 pub(crate) use memory::MEMORY_BESIDE_LIMIT;
 pub use memory::{memory_limit_for, peak_rss, rss};
@@ -40,7 +42,7 @@ pub(crate) const READ_ONLY: &str = "--read-only";
 pub const AS_MILLPOND: &str = "as-millpond";
 
 /// Time limit for a process to print its ready line, also in a debug build on a busy machine.
-const READY: Duration = Duration::from_secs(60);
+pub(crate) const READY: Duration = Duration::from_secs(60);
 /// Time limit for a process to end after SIGTERM.
 pub const STOPS_WITHIN: Duration = Duration::from_secs(20);
 /// Time limit for a `millpond` command.

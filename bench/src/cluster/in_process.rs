@@ -173,7 +173,8 @@ impl InProcessCluster {
             drain_rate: Size::gib(1),
             drain_timeout: None,
             local_users: self.spec.one_host.then(Vec::new),
-            transport: Transport::Quic,
+            transport: Transport::Auto,
+            quic_endpoints: 0,
             encryption: self.spec.encryption.parse().map_err(Error::msg)?,
         })
     }

@@ -123,7 +123,8 @@ impl<'a> FaultFixture<'a> {
                 network.coordinator_addr(index),
                 network.advertised_addr(index),
             );
-            let advertise = ["--advertise", &blocks.to_string()];
+            // With several endpoints, a node would not send from the address that the proxies know.
+            let advertise = ["--advertise", &blocks.to_string(), "--quic-endpoints", "1"];
             cluster.add_node_with(&control.to_string(), &advertise)?;
             let listen = cluster.node(index).ready_field("listen");
             network.set_target(index, listen.parse().context("a node's address")?);

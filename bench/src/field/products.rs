@@ -8,12 +8,10 @@
 //! |---|---|
 //! | `product` | the names of the products, their versions, and how to install them |
 //! | `mounts` | the mounts of each product, with the same limits for all |
-//! | `process` | a mount by the program of another product |
 //! | `writes` | the operations that write |
 //! | `table` | the table that compares the products, from the rows of a record |
 
 mod mounts;
-mod process;
 mod product;
 mod table;
 mod writes;
@@ -32,8 +30,8 @@ use crate::scenario::Context;
 use crate::writing::FileData;
 
 use mounts::ProductMounts;
-use product::Product;
 
+pub(crate) use product::Product;
 pub(crate) use table::ProductTable;
 
 /// First part of the names of all cases.

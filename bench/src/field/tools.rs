@@ -73,7 +73,7 @@ pub(super) fn run_concurrently(
 ///
 /// # Errors
 /// The errors of [`run_concurrently`].
-pub(super) fn dd(files: &[PathBuf], others: &[u32]) -> Result<Sample> {
+pub(crate) fn dd(files: &[PathBuf], others: &[u32]) -> Result<Sample> {
     let command = |path: &PathBuf| {
         let mut dd = Command::new("dd");
         dd.arg(operand("if=", path));

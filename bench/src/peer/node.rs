@@ -187,10 +187,8 @@ impl RangeClient {
             )
         };
         let deadline = Instant::now() + DEADLINE;
-        let response = self.client.request(&self.peer, &request, deadline).await?;
-        let tier = response.head.tier;
-        let data = response.read_data().await?;
-        Ok((tier, data.bytes))
+        let fetched = self.client.fetch(&self.peer, request, deadline).await?;
+        Ok((fetched.head.tier, fetched.data.bytes))
     }
 }
 

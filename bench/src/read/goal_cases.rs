@@ -3,13 +3,11 @@
 //! | module | contains |
 //! |---|---|
 //! | `warm` | reads from the kernel's pages, and from the memory tier of a mount |
-//! | `io_uring` | reads through io_uring, and through `/dev/fuse` |
 //! | `ring` | reads from three nodes |
 //! | `cold` | reads from a store with the latencies of S3 |
 //! | `library` | reads through the client library, without a mount |
 
 mod cold;
-mod io_uring;
 mod library;
 mod ring;
 mod warm;
@@ -48,7 +46,7 @@ struct CaseGroup {
     run: fn(&GoalFixture<'_>, &[&str]) -> Result<Vec<Row>>,
 }
 
-const GROUPS: [CaseGroup; 7] = [
+const GROUPS: [CaseGroup; 6] = [
     CaseGroup {
         cases: &[
             ("fuse/kernel-warm/seq-1m-1job", "throughput"),
@@ -74,14 +72,6 @@ const GROUPS: [CaseGroup; 7] = [
             ("fuse/passthrough/mmap-1job", "throughput"),
         ],
         run: warm::passthrough,
-    },
-    CaseGroup {
-        cases: &[
-            ("fuse/io-uring/seq-1m-1job", "throughput"),
-            ("fuse/io-uring/rand-4k-1job", "rate"),
-            ("fuse/io-uring/rand-4k-4jobs", "rate"),
-        ],
-        run: io_uring::run,
     },
     CaseGroup {
         cases: &[
@@ -218,7 +208,8 @@ impl<'a> GoalFixture<'a> {
         ReadWorkload::new(files, shape, self.context.seed, 1)
     }
 
-    /// Drops the kernel's pages of `source`, then reads everything once without measuring it.
+    /// Drops the kernel's pages of `source`, then reads everything twice without measuring it. A mount
+    /// fills the page cache in the second pass.
     fn warm(&self, source: &DataSource) -> Result<()> {
         self.context.step("warming up");
         if let Some(dir) = source.dir() {
@@ -226,8 +217,10 @@ impl<'a> GoalFixture<'a> {
             super::page_cache::drop_pages(dir, self.data.files())?;
         }
         let once = self.workload(self.data.files(), ReadShape::SEQUENTIAL);
-        once.run(source, RunLength::Pass, &[], self.context.progress())?
-            .without_errors()?;
+        for _ in 0..2 {
+            once.run(source, RunLength::Pass, &[], self.context.progress())?
+                .without_errors()?;
+        }
         Ok(())
     }
 

@@ -104,6 +104,11 @@ fn assess(mut noise: Noise, cpus: f64) -> Noise {
     noise
 }
 
+/// Returns the CPU seconds that the whole machine has used since its start, also for interrupts.
+pub(crate) fn machine_seconds() -> f64 {
+    Ticks::now().busy / rustix::param::clock_ticks_per_second() as f64
+}
+
 impl Ticks {
     /// Returns the CPU time up to now, or zeros if `/proc/stat` cannot be read.
     fn now() -> Self {

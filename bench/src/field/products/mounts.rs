@@ -11,11 +11,10 @@ use anyhow::{Context as _, Result, ensure};
 use millpond_process::Size;
 use millpond_s3_fixture::ListRequest;
 
-use super::process::ForeignMount;
 use super::product::Product;
 use crate::cluster::writable_standalone_mount;
 use crate::field::fixture::{BUCKET, FieldFixture, FieldMount, TTL};
-use crate::process_cluster::{foreign_command, option_flags, run_to_end};
+use crate::process_cluster::{ForeignMount, foreign_command, option_flags, run_to_end};
 
 /// Memory limit of the products that have one. For those in Go it is the limit of the garbage collector.
 const MEMORY: Size = Size::mib(512);

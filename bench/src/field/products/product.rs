@@ -5,7 +5,7 @@ use std::process::Command;
 
 /// A product that shows a bucket as a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Product {
+pub(crate) enum Product {
     Millpond,
     JuiceFs,
     Rclone,
@@ -13,10 +13,10 @@ pub(super) enum Product {
 }
 
 impl Product {
-    pub(super) const ALL: [Self; 4] = [Self::Millpond, Self::JuiceFs, Self::Rclone, Self::S3fs];
+    pub(crate) const ALL: [Self; 4] = [Self::Millpond, Self::JuiceFs, Self::Rclone, Self::S3fs];
 
     /// Returns the name of the product in cases, which is that of its program.
-    pub(super) const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Millpond => "millpond",
             Self::JuiceFs => "juicefs",
@@ -26,7 +26,7 @@ impl Product {
     }
 
     /// Returns the name of the product in tables.
-    pub(super) const fn title(self) -> &'static str {
+    pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::Millpond => "Millpond",
             Self::JuiceFs => "JuiceFS",
@@ -36,7 +36,7 @@ impl Product {
     }
 
     /// Returns the product with the name `name` in cases.
-    pub(super) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|product| product.name() == name)
     }
 
@@ -58,7 +58,7 @@ impl Product {
     ///
     /// # Errors
     /// The name of a program that is not in PATH or does not run, and the command that installs it.
-    pub(super) fn version(self) -> Result<Option<String>, String> {
+    pub(crate) fn version(self) -> Result<Option<String>, String> {
         let mut first = None;
         for (program, installation) in self.programs() {
             let version = program_version(program);

@@ -75,8 +75,9 @@ pub(super) fn tier_warm(fixture: &GoalFixture<'_>, wanted: &[&str]) -> Result<Ve
     const LIMIT: &str = "a null FUSE filesystem with the same settings";
     let context = fixture.context;
     let memory = memory_limit_for(fixture.ample_memory());
-    let flags = [&LONG_TTL[..], &["--memory-limit", &memory]].concat();
-    let mount = standalone_mount(context, &fixture.uri(), &flags)?;
+    // As for the limit, all reads go through the page cache.
+    let flags = ["--memory-limit", &memory, "--page-cache", "always"];
+    let mount = standalone_mount(context, &fixture.uri(), &[&LONG_TTL[..], &flags].concat())?;
     let settings = NullFuseSettings {
         seed: context.seed,
         metadata_ttl: Some(Duration::from_secs(3600)),

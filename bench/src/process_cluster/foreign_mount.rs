@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, anyhow};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use crate::process_cluster::{is_mounted, log_tail, unmount_lazily, wait_for};
+use super::{is_mounted, log_tail, unmount_lazily, wait_for};
 
 /// Time limit for a mount to be ready.
 const READY: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const ENDS: Duration = Duration::from_secs(20);
 
 /// A mount, and the program that serves it. It is unmounted when dropped, and the program ends.
 #[derive(Debug)]
-pub(super) struct ForeignMount {
+pub(crate) struct ForeignMount {
     program: Child,
     dir: PathBuf,
 }
@@ -30,7 +30,7 @@ impl ForeignMount {
     ///
     /// # Errors
     /// If the program ends first or takes longer than a minute. The error contains the end of the log.
-    pub(super) fn start(mut command: Command, dir: &Path, log: &Path) -> Result<Self> {
+    pub(crate) fn start(mut command: Command, dir: &Path, log: &Path) -> Result<Self> {
         fs::create_dir_all(dir)?;
         let name = command.get_program().to_string_lossy().into_owned();
         let output = File::create(log)?;
@@ -65,12 +65,12 @@ impl ForeignMount {
     }
 
     /// Returns the mount point.
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.dir
     }
 
     /// Returns the ids of all processes of the program.
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         group_members(self.program.id())
     }
 }
