@@ -1,6 +1,7 @@
 //! Answers requests of clients and other nodes. Blocks come from memory, from disk, or from a fill.
 
 mod access;
+mod batch;
 mod cached;
 mod heat;
 mod local_clients;
@@ -129,6 +130,7 @@ impl BlockService for NodeService {
                 }
                 NodeOp::Store => self.call_store(caller, &request, reply).await,
                 NodeOp::Manage => Box::pin(self.manage(caller, request, reply)).await,
+                NodeOp::Batch => Box::pin(self.read_batch(caller, request, reply)).await,
                 NodeOp::Local | NodeOp::Put => {
                     let message = "this operation needs another kind of request";
                     reply.fail(ErrorKind::Unsupported, message).await

@@ -81,7 +81,7 @@ impl DataService {
             disk,
             fetches: Arc::default(),
             peer_pace: Mutex::new(Pace::new()),
-            repeat_credit: AtomicU64::new(0),
+            repeat_credit: AtomicU64::new(fetch::FIRST_REPEAT_CREDIT),
             cluster,
             metadata,
         }))

@@ -2,6 +2,7 @@
 
 use std::ops::AddAssign;
 
+use millpond_proto::wire::frame::Tier;
 use serde::{Deserialize, Serialize};
 
 /// Bytes handed to readers, by origin. Every byte handed out counts once, so the sum is the number of bytes read.
@@ -54,6 +55,17 @@ pub(crate) enum Origin {
 /// The bytes of one read, by their [`Origin`].
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct OriginBytes(pub(crate) [u64; 5]);
+
+impl Origin {
+    /// Returns the origin of bytes that a node took from `tier`.
+    pub(crate) const fn of_node(tier: Tier) -> Self {
+        match tier {
+            Tier::Ufs => Self::Ufs,
+            Tier::Disk => Self::NodeDisk,
+            Tier::Memory | Tier::Peer | Tier::None => Self::NodeMemory,
+        }
+    }
+}
 
 impl OriginBytes {
     /// Counts `bytes` that came from `origin`.

@@ -4,6 +4,7 @@
 //! Generated types stay in [`pb`] and in the RPC handlers. All other code uses the domain types of this crate, which
 //! `convert.rs` converts.
 
+pub mod batch;
 mod convert;
 mod document;
 // The frames are not protobuf: the bytes of a block follow a fixed header, and nothing copies them into a message.

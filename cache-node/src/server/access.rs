@@ -10,7 +10,7 @@ impl NodeService {
     /// Refuses the request if the caller's certificate was revoked, or if it is limited to mounts other than the
     /// block's.
     ///
-    /// Requests about paths and stores are checked later, where their paths are known.
+    /// Batches, and requests about paths and stores, are checked later, where their paths are known.
     pub(super) async fn authorize(
         &self,
         caller: &PeerIdentity,
@@ -38,6 +38,7 @@ impl NodeService {
             | NodeOp::Forget
             | NodeOp::Watch
             | NodeOp::Manage
+            | NodeOp::Batch
             | NodeOp::Store => Ok(()),
         }
     }

@@ -82,7 +82,7 @@ impl NodeService {
                 }
                 encode_answer(&())
             }
-            PathQuery::Store { .. } | PathQuery::Manage(_) => {
+            PathQuery::Store { .. } | PathQuery::Manage(_) | PathQuery::Batch(_) => {
                 let message = "the request does not match its operation";
                 Err(RequestRefusal::new(ErrorKind::Invalid, message))
             }

@@ -25,6 +25,8 @@ pub(crate) struct Pace {
     /// The highest recent rate of all requests together, in bytes per second.
     rate: MaxRate,
     round: Option<RateSample>,
+    /// The shortest recent time that a request and its answer were on the way, and when that was seen.
+    round_trip: Option<(Duration, Instant)>,
     /// The response times for whole requests.
     pub(crate) response_times: ResponseTimes,
 }
@@ -61,6 +63,9 @@ const GAIN: f64 = 3.0;
 /// Shortest period over which the rate is measured.
 const ROUND: Duration = Duration::from_millis(20);
 
+/// Time after which a round trip is measured anew.
+const ROUND_TRIP_LIFE: Duration = Duration::from_secs(10);
+
 /// Rate samples that are needed to trust the bandwidth-delay product.
 const ENOUGH: usize = 4;
 
@@ -95,6 +100,7 @@ impl Pace {
             stream: MaxRate::new(),
             rate: MaxRate::new(),
             round: None,
+            round_trip: None,
             response_times: ResponseTimes::new(),
         }
     }
@@ -117,6 +123,16 @@ impl Pace {
         let unlike = |micros: u32| Duration::from_micros(u64::from(micros.max(2 * p50)));
         self.late = unlike(quantile(95));
         self.overdue = unlike(quantile(90));
+    }
+
+    /// Records the time to the first byte of a request, of which the source says that it was `busy` with it. The time
+    /// that it waited behind other answers does not count: with it, a wide window would justify itself.
+    pub(crate) fn record_answer(&mut self, first_byte: Duration, busy: Duration, now: Instant) {
+        let on_the_way = first_byte.saturating_sub(busy);
+        let known = (self.round_trip)
+            .filter(|(least, at)| *least < on_the_way && now < *at + ROUND_TRIP_LIFE);
+        let (round_trip, _) = *self.round_trip.insert(known.unwrap_or((on_the_way, now)));
+        self.record_first_byte(busy + round_trip);
     }
 
     /// Records that `bytes` of one request arrived within `took` after its first byte.
@@ -250,6 +266,29 @@ mod tests {
             last = (window, window as f64 / took);
         }
         last
+    }
+
+    #[test]
+    fn answers_that_queue_behind_each_other_do_not_widen_the_window() {
+        let (mut pace, mut now) = (Pace::new(), Instant::now());
+        for place in (0..2000).map(|answer| answer % 64 + 1) {
+            now += Duration::from_millis(1);
+            pace.record_answer(
+                Duration::from_millis(place),
+                Duration::from_micros(100),
+                now,
+            );
+            pace.record_arrival(MIB, now);
+        }
+        assert!(pace.window(256 * MIB) <= 16 * MIB);
+        (0..64).for_each(|_| {
+            pace.record_answer(Duration::from_millis(31), Duration::from_millis(30), now)
+        });
+        assert_eq!(
+            pace.window(256 * MIB),
+            256 * MIB,
+            "the node waits for the store"
+        );
     }
 
     #[test]

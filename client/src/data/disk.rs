@@ -129,6 +129,11 @@ impl LocalDisk {
         index.peek(&id).is_some_and(|file| file.holds(range))
     }
 
+    /// Reports whether some of the file `id` may be stored. Never waits.
+    pub(crate) fn knows(&self, id: FileId) -> bool {
+        self.inner.index.lock().contains(&id)
+    }
+
     /// Returns the disk space that all files take, in bytes.
     #[cfg(test)]
     pub(crate) fn used(&self) -> u64 {

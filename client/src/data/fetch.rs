@@ -7,9 +7,11 @@
 //! | `race_timing` | the hops at which a race spent its time |
 //! | `bypass` | which of them is asked first |
 //! | `store_read`, `combined` | requests to the store; one request for many pieces |
+//! | `batch` | one request to a node for many small files |
 //! | `beginning` | the first bytes of a range, ahead of the others |
 //! | `retained` | versions that their store has lost |
 
+mod batch;
 mod beginning;
 mod bypass;
 mod combined;
@@ -43,6 +45,7 @@ use crate::sources::Origin;
 use combined::CombinedFetch;
 use in_flight::{FetchPlan, FetchPurpose, FetchTicket};
 use retained::RetainedVersion;
+pub(super) use store_read::FIRST_REPEAT_CREDIT;
 
 /// The outcome of a fetch: the bytes in memory, or an error.
 pub(crate) type Fetched = Result<Arc<Extent>, ClientError>;

@@ -7,7 +7,7 @@
 //! | `siblings` | which directories are read in order: pure |
 //! | `subdirectories` | listings ahead of a program that walks through a tree |
 //! | `list_run` | the task that fetches a list |
-//! | `fetch_ahead` | the fetch of one file, or a part of it |
+//! | `fetch_ahead` | the fetch of files, or of a part of one |
 //! | `record` | records of the files that were opened |
 //!
 //! Prefetching is best effort. A failure is counted, and the file is left to its reader. Prefetched data only uses
@@ -51,6 +51,8 @@ pub(crate) struct Prefetch {
     pub(crate) recorder: TraceRecorder,
     /// Limits how many files are looked up or fetched at a time.
     gate: Arc<Semaphore>,
+    /// The same for files that follow others in their directory.
+    sibling_slots: Arc<Semaphore>,
     counts: Counts,
 }
 
@@ -118,6 +120,7 @@ impl Default for Prefetch {
             subdirectories: Mutex::default(),
             recorder: TraceRecorder::default(),
             gate: Arc::new(Semaphore::new(AT_ONCE)),
+            sibling_slots: Arc::new(Semaphore::new(4 * MOST_SIBLINGS as usize)),
             counts: Counts::default(),
         }
     }
@@ -224,24 +227,20 @@ impl ReadService {
                     .start(async move { learn_order(&service, dir).await });
             }
             Advice::Fetch(names) => {
-                for name in names {
-                    // If no slot is free, the reader is faster than prefetching.
-                    let Ok(turn) = Arc::clone(&self.prefetch.gate).try_acquire_owned() else {
-                        return;
-                    };
-                    let path = format!("{dir}/{name}");
-                    let service = Arc::clone(self);
-                    self.cluster.tasks.start(async move {
-                        if fetch_ahead::fetch_sibling(&service, &path).await.is_ok() {
-                            service
-                                .prefetch
-                                .counts
-                                .siblings
-                                .fetch_add(1, Ordering::Relaxed);
-                        }
-                        drop(turn);
-                    });
-                }
+                // If no slot is free, the reader is faster than prefetching.
+                let slots = &self.prefetch.sibling_slots;
+                let count = names.len().min(slots.available_permits());
+                let Ok(taken) = Arc::clone(slots).try_acquire_many_owned(count as u32) else {
+                    return;
+                };
+                let paths = names[..count].iter().map(|name| format!("{dir}/{name}"));
+                let (service, paths) = (Arc::clone(self), paths.collect());
+                self.cluster.tasks.start(async move {
+                    let fetched = Box::pin(fetch_ahead::fetch_siblings(&service, paths)).await;
+                    let counts = &service.prefetch.counts;
+                    counts.siblings.fetch_add(fetched, Ordering::Relaxed);
+                    drop(taken);
+                });
             }
         }
     }

@@ -89,6 +89,7 @@ impl BlockService for Shared {
             | NodeOp::Local
             | NodeOp::Put
             | NodeOp::Manage
+            | NodeOp::Batch
             | NodeOp::Store => reply.fail(ErrorKind::Unsupported, "not here").await,
         }
     }

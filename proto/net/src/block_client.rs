@@ -4,6 +4,7 @@
 //! reached through its Unix socket. Every request has a deadline. A peer that fails is paused for a moment, so that a
 //! dead one costs one wait instead of one per request.
 
+mod batch;
 mod breaker;
 mod choice;
 mod link;

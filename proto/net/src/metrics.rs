@@ -394,6 +394,8 @@ label_enum! {
         Store = "store",
         /// A call that inspects or changes the cache.
         Manage = "manage",
+        /// A read of several small files.
+        Batch = "batch",
     }
 }
 
@@ -412,6 +414,7 @@ impl From<NodeOp> for OpLabel {
             NodeOp::Put => Self::Put,
             NodeOp::Store => Self::Store,
             NodeOp::Manage => Self::Manage,
+            NodeOp::Batch => Self::Batch,
         }
     }
 }

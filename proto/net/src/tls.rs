@@ -14,8 +14,6 @@ use millpond_proto::NodeId;
 use millpond_proto::wire::frame::ALPN;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -25,11 +23,13 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::{NetError, file};
 
+pub(crate) mod cipher;
 mod peer_identity;
 mod pinned;
 
 pub use peer_identity::PeerIdentity;
 
+use cipher::provider;
 pub(crate) use peer_identity::CLOCK_SKEW;
 use pinned::PinnedVerifier;
 
@@ -405,20 +405,6 @@ pub(crate) fn tls_error(doing: &'static str, why: impl fmt::Display) -> NetError
         doing,
         why: why.to_string(),
     }
-}
-
-/// Returns the cryptography of AWS-LC, whichever provider the process has installed.
-fn provider() -> Arc<CryptoProvider> {
-    // AES-128 comes first: AES-256 takes up to a quarter more CPU time, and the key exchange is no stronger than 128 bits.
-    let cipher_suites = vec![
-        cipher_suite::TLS13_AES_128_GCM_SHA256,
-        cipher_suite::TLS13_AES_256_GCM_SHA384,
-        cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-    ];
-    Arc::new(CryptoProvider {
-        cipher_suites,
-        ..default_provider()
-    })
 }
 
 /// Returns the authorities that the identity trusts.

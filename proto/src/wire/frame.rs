@@ -105,6 +105,8 @@ pub enum NodeOp {
     Store,
     /// Inspects or changes the node's cache, see [`manage`](mod@super::manage).
     Manage,
+    /// Reads those of several small files that the node has cached, see [`batch`](mod@super::batch).
+    Batch,
 }
 
 /// The place from which the answering node took the data.
@@ -427,9 +429,13 @@ impl NodeOp {
     /// Reports whether the request's body is a [`PathQuery`] instead of a [`BlockSource`].
     pub const fn is_about_paths(self) -> bool {
         match self {
-            Self::Stat | Self::List | Self::Forget | Self::Watch | Self::Store | Self::Manage => {
-                true
-            }
+            Self::Stat
+            | Self::List
+            | Self::Forget
+            | Self::Watch
+            | Self::Store
+            | Self::Manage
+            | Self::Batch => true,
             Self::Read | Self::Peek | Self::Probe | Self::Stats | Self::Local | Self::Put => false,
         }
     }
@@ -451,6 +457,7 @@ impl NodeOp {
             Self::Put => 10,
             Self::Store => 11,
             Self::Manage => 12,
+            Self::Batch => 13,
         }
     }
 
@@ -469,6 +476,7 @@ impl NodeOp {
             10 => Ok(Self::Put),
             11 => Ok(Self::Store),
             12 => Ok(Self::Manage),
+            13 => Ok(Self::Batch),
             _ => Err(FrameError::Field("op")),
         }
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::batch::WantedFile;
 use super::frame::FrameError;
 use super::manage::CacheCall;
 use crate::change::PathChange;
@@ -72,6 +73,8 @@ pub enum PathQuery {
     },
     /// Inspects or changes the node's cache.
     Manage(CacheCall),
+    /// Asks for small files.
+    Batch(Vec<WantedFile>),
 }
 
 /// A path in the store behind a mount.

@@ -222,6 +222,7 @@ fn requests() -> impl Strategy<Value = NodeRequest> {
                 PathQuery::Watch { .. } => NodeOp::Watch,
                 PathQuery::Store { .. } => NodeOp::Store,
                 PathQuery::Manage(_) => NodeOp::Manage,
+                PathQuery::Batch(_) => NodeOp::Batch,
             };
             (op, None, Some(query))
         }),

@@ -127,6 +127,7 @@ async fn a_gateway_with_a_certificate_speaks_https() {
     roots
         .add(CertificateDer::from(made.cert.der().to_vec()))
         .unwrap();
+    millpond_process::init_crypto();
     let config = rustls::ClientConfig::builder()
         .with_root_certificates(roots)
         .with_no_client_auth();

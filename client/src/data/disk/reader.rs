@@ -113,7 +113,7 @@ impl LocalDisk {
 
     /// Reports whether any of `range` of the file is stored.
     pub(crate) async fn holds_any(&self, id: FileId, range: Range<u64>) -> bool {
-        if !self.inner.index.lock().contains(&id) {
+        if !self.knows(id) {
             return false;
         }
         let this = self.clone();

@@ -426,7 +426,12 @@ impl<'a> Race<'a> {
                         bypass.ufs_overtaken();
                     }
                 }
-                record_speed(self.service, end.first, end.took, data.len() as u64);
+                record_speed(
+                    self.service,
+                    (end.first, end.took),
+                    end.effort,
+                    data.len() as u64,
+                );
                 end.peers.report_epoch(epoch);
                 self.service
                     .cluster
@@ -447,11 +452,7 @@ impl<'a> Race<'a> {
                     let len = block_size.block_len(self.part.block().index, self.file.size);
                     self.file.account.count_fill(len.into());
                 }
-                let origin = match tier {
-                    Tier::Ufs => Origin::Ufs,
-                    Tier::Disk => Origin::NodeDisk,
-                    Tier::Memory | Tier::Peer | Tier::None => Origin::NodeMemory,
-                };
+                let origin = Origin::of_node(tier);
                 Some((data, origin))
             }
             Err(error) => {
@@ -656,11 +657,20 @@ async fn probe_answer(alarm: &mut Option<Alarm<'_>>) -> ProbeAnswer {
 
 /// Records how fast the cache nodes deliver: one sent `bytes`, the head of its answer came after `first`, and the last
 /// byte after `took`.
-fn record_speed(service: &DataService, first: Duration, took: Duration, bytes: u64) {
-    let mut pace = service.peer_pace.lock();
-    pace.record_first_byte(first);
+fn record_speed(
+    service: &DataService,
+    (first, took): (Duration, Duration),
+    effort: NodeEffort,
+    bytes: u64,
+) {
+    let (mut pace, now) = (service.peer_pace.lock(), std::time::Instant::now());
+    match effort.busy_us {
+        // Nodes of the first release give no account.
+        0 => pace.record_first_byte(first),
+        busy => pace.record_answer(first, Duration::from_micros(busy.into()), now),
+    }
     pace.record_transfer(bytes, took.saturating_sub(first));
-    pace.record_arrival(bytes, std::time::Instant::now());
+    pace.record_arrival(bytes, now);
 }
 
 /// Returns the metrics label for a node's failure.

@@ -29,6 +29,9 @@ use crate::pieces::TRANSFER;
 // short files, while a late long one holds up a whole stream.
 const REPEAT_COST: u64 = 40;
 
+/// Credit of a new client, so that a late request does not hold up its first stream.
+pub(crate) const FIRST_REPEAT_CREDIT: u64 = 8 * REPEAT_COST;
+
 /// No request is sent a second time before this.
 // Shorter delays mostly come from a busy CPU, which a second request only makes busier.
 const LEAST_OVERDUE: Duration = Duration::from_millis(10);
@@ -61,7 +64,7 @@ pub(super) async fn begin<'a>(
     let mut asked = FuturesUnordered::from_iter([ask()]);
     let alarm = async {
         wanted.await;
-        // The first requests of a stream leave together, before any times are known or any repetition is earned.
+        // The first requests of a stream leave together, before any times are known.
         loop {
             let overdue = file.pace.lock().hedge_after();
             if let Some(overdue) = overdue {

@@ -7,6 +7,9 @@ use super::{FileLimits, PAGE, WindowLimits};
 /// A first read of this length, at the start of a file, counts as the beginning of a stream.
 const PROMISING: u64 = 64 << 10;
 
+/// A first read of this length, at the start of a file, says as much as two reads do.
+const CONVINCING: u64 = 1 << 20;
+
 /// Most bytes of read-ahead, as a multiple of the bytes read so far. The first few reads get less.
 // A program that reads little gets little fetched, and two adjacent reads may be a coincidence.
 const RAMP: u64 = 8;
@@ -152,6 +155,7 @@ impl ForwardStream {
     const fn ramp(&self) -> u64 {
         match (self.start == 0 || self.is_announced, self.reads) {
             (true, 2..) => RAMP_OF_FILE,
+            (true, _) if self.next - self.start >= CONVINCING => RAMP_OF_FILE,
             (true, _) | (_, 4..) => RAMP,
             (_, 3) => RAMP / 2,
             (_, _) => RAMP / 4,

@@ -1,9 +1,12 @@
-//! Fetches one file, or a part of it, before a reader asks.
+//! Fetches files, or a part of one, before a reader asks.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use tokio::time::sleep;
 
 use crate::data::fetch::{FetchMode, OpenFile};
@@ -20,14 +23,23 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Number of attempts to reserve memory, before the rest is left to the reader.
 const LOOKS: u32 = 2000;
 
-/// Looks up and fetches the file `path`, which follows others that were opened.
-pub(super) async fn fetch_sibling(
-    service: &Arc<ReadService>,
-    path: &str,
-) -> Result<(), ClientError> {
-    let (file, _) = service.open_file(path).await?;
-    let end = file.size.min(MOST_OF_A_SIBLING);
-    fetch(service, &Arc::new(file), 0..end).await
+/// Looks up and fetches the files at `paths`, which follow others that were opened. Returns the number of those that
+/// were fetched.
+pub(super) async fn fetch_siblings(service: &Arc<ReadService>, paths: Vec<String>) -> u64 {
+    let look_up = |path: String| async move { service.open_file(&path).await.ok() };
+    let count = paths.len().max(1);
+    let found: FuturesUnordered<_> = paths.into_iter().map(look_up).collect();
+    // Those that a listing has answered for come together, and none waits for the look-up of another.
+    let groups = found.ready_chunks(count).map(|group| async move {
+        let files = group.into_iter().flatten().map(|(file, _)| Arc::new(file));
+        let files: Vec<_> = files.collect();
+        service.data.fetch_in_batches(&files);
+        let each =
+            (files.iter()).map(|file| fetch(service, file, 0..file.size.min(MOST_OF_A_SIBLING)));
+        join_all(each).await.into_iter().flatten().count() as u64
+    });
+    let fetched: Vec<u64> = groups.buffer_unordered(count).collect().await;
+    fetched.into_iter().sum()
 }
 
 /// Fetches `range` of `file` into memory, as fast as memory can be reserved. Returns when the range is there.

@@ -35,6 +35,9 @@ const SLACK: u32 = 3;
 /// Number of files that are fetched ahead at first.
 const FIRST_WINDOW: u32 = 4;
 
+/// A window of this many files advances by a quarter at a time, so that files on one node can share a request.
+const WIDE_WINDOW: u32 = 64;
+
 /// Most bytes of names that are kept for all directories.
 const MAX_ALL: usize = 4 << 20;
 
@@ -281,7 +284,8 @@ impl FollowedDirectory {
         stream.window = (stream.window * 2).max(FIRST_WINDOW).min(limit);
         let from = stream.ahead.max(stream.next);
         let to = (stream.next + stream.window).min(count);
-        if from >= to {
+        let is_worth = stream.window < WIDE_WINDOW || to == count || to >= from + stream.window / 4;
+        if from >= to || !is_worth {
             return None;
         }
         stream.ahead = to;

@@ -154,6 +154,11 @@ impl NodeSocket {
         }
     }
 
+    /// Reports whether reads take the socket.
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.state.lock().phase, SocketPhase::Open(_))
+    }
+
     /// Closes the idle connections.
     pub(super) fn close(&self) {
         self.idle.lock().clear();

@@ -9,7 +9,7 @@ use millpond_proto::wire::frame::{
 };
 use millpond_proto::wire::local::MAX_OFFER_LEN;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
-use millpond_proto::wire::status;
+use millpond_proto::wire::{batch, status};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -35,6 +35,8 @@ pub(super) struct PeerState {
     pub(super) pool: Arc<TcpPool>,
     /// The TCP connections on which the client has asked for data without encryption. The peer may have refused that.
     pub(super) clear_pool: Arc<TcpPool>,
+    /// The time at which a batch last failed.
+    pub(super) batch_failed: Mutex<Option<Instant>>,
 }
 
 /// The two directions of one request to a peer.
@@ -83,6 +85,7 @@ impl PeerState {
             socket: local::NodeSocket::new(),
             pool: Arc::new(TcpPool::new()),
             clear_pool: Arc::new(TcpPool::new()),
+            batch_failed: Mutex::new(None),
         }
     }
 
@@ -195,7 +198,7 @@ impl PeerState {
         };
         let moves_data = matches!(
             op,
-            NodeOp::Read | NodeOp::Peek | NodeOp::Put | NodeOp::Store
+            NodeOp::Read | NodeOp::Peek | NodeOp::Batch | NodeOp::Put | NodeOp::Store
         );
         if moves_data
             && let Some(exchange) = (self.try_tcp(shared, &connection, encryption, deadline)).await
@@ -245,6 +248,7 @@ impl PeerState {
         let fits = match request.op {
             NodeOp::Read | NodeOp::Peek => head.data_len == request.len,
             NodeOp::Probe | NodeOp::Put => head.data_len == 0,
+            NodeOp::Batch => head.data_len <= batch::MAX_ANSWER_LEN,
             NodeOp::Stats => head.data_len <= MAX_STATS_LEN,
             NodeOp::Local => head.data_len <= MAX_OFFER_LEN,
             NodeOp::Stat

@@ -13,11 +13,11 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use aws_lc_rs::aead::{
-    AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
-};
+use aws_lc_rs::aead::{AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, Nonce};
 use rustls::{AlertDescription, ConnectionTrafficSecrets};
 use tokio::io::{AsyncRead, ReadBuf};
+
+use crate::tls::cipher::{AeadKey, NONCE_LEN, TAG_LEN, ring_is_faster};
 
 /// Number of records in one direction after which a client stops using a connection. A node closes it after twice as
 /// many.
@@ -29,8 +29,6 @@ pub(super) const MAX_DATA: usize = 16 << 10;
 
 /// Length of a record's header in bytes: type, version and length.
 pub(super) const HEADER_LEN: usize = 5;
-
-const TAG_LEN: usize = 16;
 
 /// The most bytes behind a header.
 const MAX_BODY: usize = MAX_DATA + 256;
@@ -59,7 +57,7 @@ thread_local! {
 
 /// The key of one direction, and the number of its next record.
 pub(super) struct RecordKey {
-    key: LessSafeKey,
+    key: AeadKey,
     iv: [u8; NONCE_LEN],
     sequence: u64,
 }
@@ -71,28 +69,37 @@ impl RecordKey {
     /// If they are of a cipher that Millpond does not offer.
     pub(super) fn new((sequence, secrets): (u64, ConnectionTrafficSecrets)) -> io::Result<Self> {
         let unusable = || invalid("the cipher is not supported");
-        let (algorithm, key, iv) = match &secrets {
-            ConnectionTrafficSecrets::Aes128Gcm { key, iv } => (&AES_128_GCM, key, iv),
-            ConnectionTrafficSecrets::Aes256Gcm { key, iv } => (&AES_256_GCM, key, iv),
-            ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => (&CHACHA20_POLY1305, key, iv),
+        let of_aws_lc = AeadKey::of_aws_lc;
+        let (key, iv) = match &secrets {
+            ConnectionTrafficSecrets::Aes128Gcm { key, iv } if ring_is_faster() => {
+                (AeadKey::of_ring(key.as_ref()), iv)
+            }
+            ConnectionTrafficSecrets::Aes128Gcm { key, iv } => {
+                (of_aws_lc(&AES_128_GCM, key.as_ref()), iv)
+            }
+            ConnectionTrafficSecrets::Aes256Gcm { key, iv } => {
+                (of_aws_lc(&AES_256_GCM, key.as_ref()), iv)
+            }
+            ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => {
+                (of_aws_lc(&CHACHA20_POLY1305, key.as_ref()), iv)
+            }
             _ => return Err(unusable()),
         };
-        let key = UnboundKey::new(algorithm, key.as_ref()).map_err(|_| unusable())?;
         Ok(Self {
-            key: LessSafeKey::new(key),
+            key: key.ok_or_else(unusable)?,
             iv: iv.as_ref().try_into().map_err(|_| unusable())?,
             sequence,
         })
     }
 
     /// Returns the nonce of the next record, and counts that record.
-    fn next_nonce(&mut self) -> Nonce {
+    fn next_nonce(&mut self) -> [u8; NONCE_LEN] {
         let mut nonce = self.iv;
         for (byte, number) in nonce[4..].iter_mut().zip(self.sequence.to_be_bytes()) {
             *byte ^= number;
         }
         self.sequence += 1;
-        Nonce::assume_unique_for_key(nonce)
+        nonce
     }
 }
 
@@ -170,11 +177,12 @@ impl RecordSealer {
             let [high, low] = ((record.len() - HEADER_LEN) as u16).to_be_bytes();
             let header = [DATA, 3, 3, high, low];
             record[..HEADER_LEN].copy_from_slice(&header);
-            let (body, type_and_tag) = record[HEADER_LEN..].split_at_mut(now.len());
-            let (nonce, aad) = (self.key.next_nonce(), Aad::from(header));
-            (self.key.key)
-                .seal_out_of_place_scatter(nonce, aad, now, body, &[DATA], type_and_tag)
-                .map_err(|_| invalid("a record cannot be sealed"))?;
+            let context = (self.key.next_nonce(), &header[..]);
+            (self
+                .key
+                .key
+                .seal(context, (now, DATA), &mut record[HEADER_LEN..]))
+            .ok_or_else(|| invalid("a record cannot be sealed"))?;
             (self.len, data) = (end, later);
         }
         Ok(data)
@@ -252,25 +260,28 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
         Ok(())
     }
 
-    /// Opens the next record, which has `len` bytes: to `into`, or else where it is.
+    /// Opens the next record, which has `len` bytes: to `into` if the key can, or else where it is.
     fn open(&mut self, len: usize, into: Option<&mut ReadBuf<'_>>) -> io::Result<()> {
         let start = self.sealed.start;
         self.sealed.start += len;
         let (header, body) = self.buffer.0[start..][..len].split_at_mut(HEADER_LEN);
-        let (nonce, aad, key) = (self.key.next_nonce(), Aad::from(header), &self.key.key);
-        let forged = |_| invalid("a record was changed on the way");
-        match into {
-            Some(into) => {
+        let nonce = self.key.next_nonce();
+        let forged = || invalid("a record was changed on the way");
+        match (into, &self.key.key) {
+            (Some(into), AeadKey::AwsLc(key)) => {
                 // The content type lands behind the data, where the next record overwrites it.
                 let (text, tag) = body.split_at(body.len() - TAG_LEN);
                 let out = into.initialize_unfilled_to(text.len());
-                key.open_separate_gather(nonce, aad, text, tag, out)
-                    .map_err(forged)?;
+                let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(header));
+                (key.open_separate_gather(nonce, aad, text, tag, out)).map_err(|_| forged())?;
                 let len = data_len(out)?;
                 into.advance(len);
             }
-            None => {
-                let len = data_len(key.open_in_place(nonce, aad, body).map_err(forged)?)?;
+            (_, key) => {
+                let len = data_len(
+                    key.open_in_place((nonce, header), body)
+                        .ok_or_else(forged)?,
+                )?;
                 self.opened = start + HEADER_LEN..start + HEADER_LEN + len;
             }
         }
@@ -379,17 +390,25 @@ mod tests {
 
     use super::*;
 
-    fn key() -> RecordKey {
+    /// Returns a key of ring or of AWS-LC. Each opens the records of the other.
+    fn key(of_ring: bool) -> RecordKey {
+        let key = match of_ring {
+            true => AeadKey::of_ring(&[7; 16]),
+            false => AeadKey::of_aws_lc(&AES_128_GCM, &[7; 16]),
+        };
         RecordKey {
-            key: LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &[7; 16]).unwrap()),
+            key: key.unwrap(),
             iv: [9; NONCE_LEN],
             sequence: 0,
         }
     }
 
-    /// Returns the records of `writes`.
+    /// Returns the records of `writes`, whose number chooses the library.
     fn seal(writes: &[&[u8]]) -> Vec<u8> {
-        let (mut sealer, mut wire) = (RecordSealer::new(key()), Vec::new());
+        let (mut sealer, mut wire) = (
+            RecordSealer::new(key(writes.len().is_multiple_of(2))),
+            Vec::new(),
+        );
         for mut data in writes.iter().copied() {
             while !data.is_empty() {
                 data = sealer.seal(data).unwrap();
@@ -403,15 +422,18 @@ mod tests {
     /// Returns the first record of a connection, with any `content`: data, their type, and padding.
     fn record_of(content: &[u8]) -> Vec<u8> {
         let header = [DATA, 3, 3, 0, (content.len() + TAG_LEN) as u8];
-        let (mut key, mut body) = (key(), content.to_vec());
-        let (nonce, aad) = (key.next_nonce(), Aad::from(header));
-        (key.key.seal_in_place_append_tag(nonce, aad, &mut body)).unwrap();
+        let (mut key, mut body) = (key(false), vec![0; content.len() + TAG_LEN]);
+        let (context, (last, data)) = (
+            (key.next_nonce(), &header[..]),
+            content.split_last().unwrap(),
+        );
+        key.key.seal(context, (data, *last), &mut body).unwrap();
         [&header[..], &body].concat()
     }
 
-    /// Reads `wire` in steps of `step` bytes. Returns the data before its end or its first error, and that error.
+    /// Reads `wire` in steps of `step` bytes, which also chooses the library. Returns the data before its end or its first error, and that error.
     fn open(wire: impl AsyncRead + Unpin, step: usize) -> (Vec<u8>, Option<io::Error>) {
-        let mut reader = RecordReader::new(wire, key());
+        let mut reader = RecordReader::new(wire, key(step.is_multiple_of(2)));
         let (mut all, mut some) = (Vec::new(), vec![0; step]);
         loop {
             match block_on(reader.read(&mut some)) {

@@ -1,0 +1,104 @@
+//! The ciphers of connections, from the library that is fastest on this CPU.
+//!
+//! AWS-LC has wide AES instructions (VAES) only together with AVX-512, and ring only together with AVX2. On a CPU with
+//! VAES and no AVX-512, such as AMD's Milan, ring takes 0.15 CPU seconds for a GB and AWS-LC 0.26.
+
+use std::sync::Arc;
+
+use aws_lc_rs::aead as lc;
+use rustls::crypto::{CryptoProvider, aws_lc_rs as lc_provider, ring as ring_provider};
+
+/// Length of an authentication tag in bytes.
+pub(crate) const TAG_LEN: usize = 16;
+
+/// Length of a nonce in bytes.
+pub(crate) const NONCE_LEN: usize = 12;
+
+/// Reports whether AES-128-GCM takes less time with ring than with AWS-LC.
+pub(crate) fn ring_is_faster() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return is_x86_feature_detected!("vaes") && !is_x86_feature_detected!("avx512f");
+    #[cfg(not(target_arch = "x86_64"))]
+    false
+}
+
+/// Returns the cryptography of connections, whichever provider the process has installed.
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    // AES-128 comes first: AES-256 takes up to a quarter more CPU time, and the key exchange is no stronger than 128 bits.
+    let cipher_suites = vec![
+        match ring_is_faster() {
+            true => ring_provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
+            false => lc_provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
+        },
+        lc_provider::cipher_suite::TLS13_AES_256_GCM_SHA384,
+        lc_provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+    ];
+    Arc::new(CryptoProvider {
+        cipher_suites,
+        ..lc_provider::default_provider()
+    })
+}
+
+/// A key that seals and opens records. Each function returns `None` if it fails.
+pub(crate) enum AeadKey {
+    AwsLc(lc::LessSafeKey),
+    /// Works only in place, so each byte is copied once more.
+    Ring(Box<ring::aead::LessSafeKey>),
+}
+
+impl AeadKey {
+    /// Returns a key of AWS-LC.
+    pub(crate) fn of_aws_lc(algorithm: &'static lc::Algorithm, key: &[u8]) -> Option<Self> {
+        let key = lc::UnboundKey::new(algorithm, key).ok()?;
+        Some(Self::AwsLc(lc::LessSafeKey::new(key)))
+    }
+
+    /// Returns a key of ring for AES-128-GCM.
+    pub(crate) fn of_ring(key: &[u8]) -> Option<Self> {
+        let key = ring::aead::UnboundKey::new(&ring::aead::AES_128_GCM, key).ok()?;
+        Some(Self::Ring(Box::new(ring::aead::LessSafeKey::new(key))))
+    }
+
+    /// Seals `data` and the byte `last` behind them into `out`, which has room for exactly these and the tag.
+    pub(crate) fn seal(
+        &self,
+        (nonce, aad): ([u8; NONCE_LEN], &[u8]),
+        (data, last): (&[u8], u8),
+        out: &mut [u8],
+    ) -> Option<()> {
+        match self {
+            Self::AwsLc(key) => {
+                let (nonce, aad) = (lc::Nonce::assume_unique_for_key(nonce), lc::Aad::from(aad));
+                let (body, rest) = out.split_at_mut(data.len());
+                (key.seal_out_of_place_scatter(nonce, aad, data, body, &[last], rest)).ok()
+            }
+            Self::Ring(key) => {
+                let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
+                let (body, rest) = out.split_at_mut(data.len() + 1);
+                body[..data.len()].copy_from_slice(data);
+                body[data.len()] = last;
+                let tag = key.seal_in_place_separate_tag(nonce, ring::aead::Aad::from(aad), body);
+                rest.copy_from_slice(tag.ok()?.as_ref());
+                Some(())
+            }
+        }
+    }
+
+    /// Opens `sealed`, which ends with its tag, where it is. Returns the text.
+    pub(crate) fn open_in_place<'s>(
+        &self,
+        (nonce, aad): ([u8; NONCE_LEN], &[u8]),
+        sealed: &'s mut [u8],
+    ) -> Option<&'s mut [u8]> {
+        match self {
+            Self::AwsLc(key) => {
+                let nonce = lc::Nonce::assume_unique_for_key(nonce);
+                key.open_in_place(nonce, lc::Aad::from(aad), sealed).ok()
+            }
+            Self::Ring(key) => {
+                let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
+                (key.open_in_place(nonce, ring::aead::Aad::from(aad), sealed)).ok()
+            }
+        }
+    }
+}
