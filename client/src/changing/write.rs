@@ -11,6 +11,7 @@
 //! | `drafts`, `overlay` | the drafts of a client by path; their place in look-ups and listings |
 //! | `content` | where each byte of a draft is: pure |
 //! | `buffer`, `staged`, `staging` | the written bytes; the directory and the budgets for them |
+//! | `direct_io` | staged bytes that bypass the page cache |
 //! | `parts`, `early_upload` | how uploads are cut: pure; uploads that begin while the file is written |
 //! | `changed_parts` | changes of files whose parts were sent already |
 //! | `part_buffers` | memory for the parts of uploads, which is reused |
@@ -37,6 +38,7 @@ mod cache_fill;
 mod changed_parts;
 mod commit;
 mod content;
+mod direct_io;
 mod direct_upload;
 mod draft;
 mod draft_lock;

@@ -151,7 +151,8 @@ pub(crate) async fn start(
         encryption: config.encryption,
         ..BlockClientConfig::default()
     };
-    let endpoint = quic::QuicEndpoint::client(identity)?.spread(quic::endpoint_count())?;
+    // Receiving takes more CPU time than sending, so one endpoint would limit even a small host.
+    let endpoint = quic::QuicEndpoint::client(identity)?.spread(quic::endpoint_count().max(2))?;
     let client = BlockClient::new(endpoint, settings, Arc::new(peer_metrics));
     let views = watch.subscribe();
     let service = ClusterService::new(

@@ -125,14 +125,14 @@ impl Pace {
         self.overdue = unlike(quantile(90));
     }
 
-    /// Records the time to the first byte of a request, of which the source says that it was `busy` with it. The time
+    /// Records the time to the first byte of a node's answer, which has waited for `filling` from the store. The time
     /// that it waited behind other answers does not count: with it, a wide window would justify itself.
-    pub(crate) fn record_answer(&mut self, first_byte: Duration, busy: Duration, now: Instant) {
-        let on_the_way = first_byte.saturating_sub(busy);
+    pub(crate) fn record_answer(&mut self, first_byte: Duration, filling: Duration, now: Instant) {
+        let on_the_way = first_byte.saturating_sub(filling);
         let known = (self.round_trip)
             .filter(|(least, at)| *least < on_the_way && now < *at + ROUND_TRIP_LIFE);
         let (round_trip, _) = *self.round_trip.insert(known.unwrap_or((on_the_way, now)));
-        self.record_first_byte(busy + round_trip);
+        self.record_first_byte(filling + round_trip);
     }
 
     /// Records that `bytes` of one request arrived within `took` after its first byte.

@@ -38,11 +38,11 @@ use task::EndpointTask;
 pub const MAX_DATAGRAM: u16 = 8952;
 
 /// Number of packets that a receiver may leave unacknowledged for up to [`MAX_ACK_DELAY`]. QUIC's default is 1.
-// Fewer than a congestion window has after losses, or each window would wait for that delay.
-const PACKETS_PER_ACK: u32 = 7;
+// More save no CPU time, and each congestion window that losses have made smaller waits for that delay.
+const PACKETS_PER_ACK: u32 = 15;
 
 /// Longest delay of an acknowledgement.
-const MAX_ACK_DELAY: Duration = Duration::from_millis(2);
+const MAX_ACK_DELAY: Duration = Duration::from_millis(1);
 
 /// The most endpoints that [`endpoint_count`] suggests.
 const MAX_ENDPOINTS: usize = 16;

@@ -24,8 +24,8 @@ const MAX_PROGRAMS: usize = 1024;
 
 /// Number of times that a data set which did not fit is read before it is cached again. It doubles
 /// with each failure, up to [`MAX_PASSES`].
-const FIRST_PASSES: u64 = 8;
-const MAX_PASSES: u64 = 64;
+const FIRST_PASSES: u64 = 32;
+const MAX_PASSES: u64 = 128;
 
 /// Least size in bytes that is assumed for such a data set.
 const MIN_DATA_SET: u64 = 256 << 20;

@@ -73,6 +73,16 @@ impl EarlyUpload {
         self.parts.values().any(|fate| *fate == PartState::InFlight)
     }
 
+    /// Reports whether as many parts are in flight as may be.
+    pub(super) fn is_saturated(&self) -> bool {
+        let mut in_flight = self
+            .parts
+            .values()
+            .rev()
+            .filter(|fate| **fate == PartState::InFlight);
+        in_flight.nth(AT_ONCE - 1).is_some()
+    }
+
     /// Reports whether the upload can become the file `below` of `size` bytes.
     pub(super) fn can_become(&self, below: &str, size: u64) -> bool {
         self.below == below && size > self.cut.part(0).end && size <= self.cut.end()
@@ -147,8 +157,7 @@ impl DraftState {
         if !is_complete || !sending.cut.allows(number) || sending.failure.is_some() {
             return None;
         }
-        let fates = sending.parts.values();
-        if fates.filter(|fate| **fate == PartState::InFlight).count() >= AT_ONCE {
+        if sending.is_saturated() {
             return None;
         }
         sending.next += 1;

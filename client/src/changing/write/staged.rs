@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use rustix::fs::{FallocateFlags, MemfdFlags, SeekFrom, fallocate, memfd_create, 
 use rustix::io::{Errno, pread};
 
 use super::buffer::Buffer;
+use super::direct_io;
 use super::note::NoteLine;
 use super::staging::{StagedBytes, Staging};
 use crate::changing::notes::{self, Note, NoteOwner};
@@ -44,6 +45,10 @@ pub(super) struct StagedFile {
     data: Mutex<StagedData>,
     pub(super) held: StagedBytes,
     named: Option<NotedFile>,
+    /// The range in which writes have bypassed the page cache.
+    direct: Mutex<Range<u64>>,
+    /// Number of parts that are being read from there.
+    direct_reads: AtomicUsize,
 }
 
 /// The access to the bytes of a staging file.
@@ -77,6 +82,12 @@ pub(super) enum NotePhase {
     /// There is no note any more.
     Gone,
 }
+
+/// Number of parts that are read from the disk at once when it is slower than the store.
+const BUSY_DISK: usize = 8;
+
+/// Most bytes in the page cache between two direct writes that count as one range.
+const DIRECT_GAP: u64 = 64 << 20;
 
 /// Length from which on a note is emptied when the store has the whole file.
 const LONG_NOTE: u64 = 1 << 20;
@@ -160,6 +171,8 @@ impl StagedFile {
             data: Mutex::new(StagedData::Open(Arc::new(file))),
             held,
             named: None,
+            direct: Mutex::new(0..0),
+            direct_reads: AtomicUsize::new(0),
         }
     }
 
@@ -217,6 +230,8 @@ impl StagedFile {
                 is_removed: AtomicBool::new(false),
                 state: Mutex::new((phase, Some(note))),
             }),
+            direct: Mutex::new(0..0),
+            direct_reads: AtomicUsize::new(0),
         }
     }
 
@@ -376,6 +391,53 @@ impl StagedFile {
         self.file()?.write_all_at(data, offset)
     }
 
+    /// Does the same as [`write`](Self::write) for bytes that will wait for the store anyway. They bypass the page
+    /// cache, unless the upload is held up by reading such bytes back.
+    pub(super) fn write_for_later(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let disk_keeps_up = self.direct_reads.load(Ordering::Relaxed) < BUSY_DISK;
+        let path = self.path().filter(|_| disk_keeps_up);
+        let done = path.map_or(0..0, |path| direct_io::write(&path, offset, data));
+        if done.is_empty() {
+            return self.write(offset, data);
+        }
+        let end = offset + done.end as u64;
+        {
+            let mut direct = self.direct.lock();
+            // After a long gap, the bytes before it are in the page cache.
+            let continues = !direct.is_empty() && offset <= direct.end + DIRECT_GAP;
+            *direct = if continues {
+                direct.start..direct.end.max(end)
+            } else {
+                offset..end
+            };
+        }
+        if done.len() < data.len() {
+            let file = self.file()?;
+            file.write_all_at(&data[..done.start], offset)?;
+            file.write_all_at(&data[done.end..], end)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the path of the file; `None` if it has none.
+    fn path(&self) -> Option<PathBuf> {
+        match &*self.data.lock() {
+            StagedData::Named(path) => Some(path.clone()),
+            StagedData::Open(_) => None,
+        }
+    }
+
+    /// Does the same as [`read_into`](Self::read_into) for a part of an upload, which is read once.
+    pub(super) fn read_part(&self, buffer: &mut Vec<u8>, range: Range<u64>) -> io::Result<()> {
+        let was_direct = self.direct.lock().contains(&range.start);
+        if let Some(path) = self.path().filter(|_| was_direct) {
+            self.direct_reads.fetch_add(1, Ordering::Relaxed);
+            direct_io::read(&path, range.start, buffer);
+            self.direct_reads.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.read_into(buffer, range)
+    }
+
     /// Returns the bytes `range`, with zeros beyond the end of the file. Blocks the thread.
     pub(super) fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
         let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
@@ -384,11 +446,12 @@ impl StagedFile {
         Ok(buffer)
     }
 
-    /// Reads the bytes `range` into the empty `buffer`, with zeros beyond the end of the file. Blocks the thread.
-    pub(super) fn read_into(&self, buffer: &mut Vec<u8>, range: Range<u64>) -> io::Result<()> {
+    /// Reads the bytes `range` into `buffer`, behind those that it has, with zeros beyond the end of the file. Blocks
+    /// the thread.
+    fn read_into(&self, buffer: &mut Vec<u8>, range: Range<u64>) -> io::Result<()> {
         let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
         // The buffer is not cleared first, since parts of an upload are long.
-        buffer.reserve_exact(len);
+        buffer.reserve_exact(len.saturating_sub(buffer.len()));
         let file = self.file()?;
         while buffer.len() < len {
             let at = range.start + buffer.len() as u64;

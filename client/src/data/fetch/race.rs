@@ -426,10 +426,15 @@ impl<'a> Race<'a> {
                         bypass.ufs_overtaken();
                     }
                 }
+                let filling = match (tier, end.effort.busy_us) {
+                    (Tier::Memory | Tier::Disk, _) => Duration::ZERO,
+                    // Nodes of the first release give no account.
+                    (_, 0) => end.first / 8 * 7,
+                    (_, busy) => Duration::from_micros(busy.into()),
+                };
                 record_speed(
                     self.service,
-                    (end.first, end.took),
-                    end.effort,
+                    (filling, end.first, end.took),
                     data.len() as u64,
                 );
                 end.peers.report_epoch(epoch);
@@ -655,20 +660,15 @@ async fn probe_answer(alarm: &mut Option<Alarm<'_>>) -> ProbeAnswer {
     }
 }
 
-/// Records how fast the cache nodes deliver: one sent `bytes`, the head of its answer came after `first`, and the last
-/// byte after `took`.
+/// Records how fast the cache nodes deliver: one sent `bytes` after `filling` its block, the head of its answer came
+/// after `first`, and the last byte after `took`.
 fn record_speed(
     service: &DataService,
-    (first, took): (Duration, Duration),
-    effort: NodeEffort,
+    (filling, first, took): (Duration, Duration, Duration),
     bytes: u64,
 ) {
     let (mut pace, now) = (service.peer_pace.lock(), std::time::Instant::now());
-    match effort.busy_us {
-        // Nodes of the first release give no account.
-        0 => pace.record_first_byte(first),
-        busy => pace.record_answer(first, Duration::from_micros(busy.into()), now),
-    }
+    pace.record_answer(first, filling, now);
     pace.record_transfer(bytes, took.saturating_sub(first));
     pace.record_arrival(bytes, now);
 }

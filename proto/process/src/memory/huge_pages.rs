@@ -7,6 +7,7 @@
 use std::alloc::Layout;
 use std::ops::Range;
 use std::ptr::{self, null_mut};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
@@ -22,6 +23,9 @@ pub(super) struct HugePages {
     addresses: Range<usize>,
     // Not the mutex of `parking_lot`, which allocates while it waits.
     slots: Mutex<SlotMap<'static>>,
+    /// The first slot behind all that were ever given back. From there on, the kernel is advised to use huge pages.
+    // Below it, each new buffer changes the advice twice, and that waits for the page faults of all other threads.
+    fresh_from: AtomicUsize,
 }
 
 /// The range of the global allocator; `None` if it could not be reserved.
@@ -69,10 +73,14 @@ impl HugePages {
             std::slice::from_raw_parts_mut(start.cast::<u64>(), words)
         };
         let first = (start.expose_provenance() + map_len).next_multiple_of(HUGE_PAGE);
-        Some(Self {
+        let pages = Self {
             addresses: first..first + len,
             slots: Mutex::new(SlotMap::new(taken)),
-        })
+            fresh_from: AtomicUsize::new(0),
+        };
+        // SAFETY: no slot has any content yet.
+        unsafe { pages.advise(&(0..len / SLOT), libc::MADV_HUGEPAGE) };
+        Some(pages)
     }
 
     /// Returns a buffer of `count` slots: the one that was freed last, or else new memory.
@@ -81,14 +89,19 @@ impl HugePages {
             return Some(self.address(kept.start));
         }
         let run = self.slots().take(count.max(SLOTS_PER_PAGE))?;
+        let is_fresh = run.start >= self.fresh_from.load(Ordering::Relaxed);
         // SAFETY: nobody else has these slots.
         unsafe {
-            self.advise(&run, libc::MADV_HUGEPAGE);
+            if !is_fresh {
+                self.advise(&run, libc::MADV_HUGEPAGE);
+            }
             for slot in run.clone().step_by(SLOTS_PER_PAGE) {
                 self.address(slot).write_volatile(0);
             }
-            // The pages stay huge. But the kernel must not later fill a half that was given back.
-            self.advise(&run, libc::MADV_NOHUGEPAGE);
+            if !is_fresh {
+                // The pages stay huge. But the kernel must not later fill a half that was given back.
+                self.advise(&run, libc::MADV_NOHUGEPAGE);
+            }
         }
         if count < run.len() {
             self.keep(run.start + count..run.end);
@@ -128,6 +141,13 @@ impl HugePages {
 
     /// Gives the memory of an unused buffer back to the system.
     fn give_back(&self, mut run: Range<usize>) {
+        // Rounded, so that no later run lies on both sides.
+        let end = run.end.next_multiple_of(MAX_RUN);
+        let fresh_from = self.fresh_from.fetch_max(end, Ordering::Relaxed);
+        if fresh_from < end {
+            // SAFETY: this advice changes no content.
+            unsafe { self.advise(&(fresh_from..end), libc::MADV_NOHUGEPAGE) };
+        }
         if run.len() < SLOTS_PER_PAGE {
             // SAFETY: nobody else has this slot.
             unsafe {
@@ -156,7 +176,7 @@ impl HugePages {
     /// Passes `advice` about the slots `run` to the kernel. A kernel that refuses it only makes buffers slower.
     ///
     /// # Safety
-    /// Nobody needs the content of these slots.
+    /// If the advice drops the content of these slots, nobody needs it.
     unsafe fn advise(&self, run: &Range<usize>, advice: libc::c_int) {
         // SAFETY: the slots are within the mapping.
         unsafe { libc::madvise(self.address(run.start).cast(), run.len() * SLOT, advice) };
@@ -231,7 +251,7 @@ mod tests {
             (number, buffer, size)
         };
         let (even, odd): (Vec<_>, Vec<_>) = (0..60).map(fill).partition(|it| it.0 % 2 == 0);
-        assert_eq!(mappings_and_memory(&pages), (1, 120 << 10));
+        assert_eq!(mappings_and_memory(&pages), (2, 120 << 10));
         for (half, left_mib) in [(even, 60), (odd, 0)] {
             for (number, buffer, size) in half {
                 // SAFETY: the buffer has this size, and is freed once.
@@ -241,7 +261,7 @@ mod tests {
                 }
             }
             pages.release();
-            assert_eq!(mappings_and_memory(&pages), (1, left_mib << 10));
+            assert_eq!(mappings_and_memory(&pages), (2, left_mib << 10));
             assert_eq!(pages.used_and_kept(), ((left_mib << 20) as u64, 0));
         }
     }

@@ -58,11 +58,33 @@ struct Recycler {
 }
 
 impl Recycler {
-    /// Takes a free buffer of `steps` steps, if there is one.
-    fn take(&self, steps: usize) -> Option<*mut u8> {
+    /// Returns a free buffer for `steps` steps, if there is one. One of another size is resized, which keeps its pages.
+    fn reuse(&self, steps: usize) -> Option<*mut u8> {
+        if let Some(buffer) = self.take(|free| free == steps) {
+            return Some(buffer);
+        }
+        // The last pieces of files have any length.
+        let other = self.take(|free| free > 0)?;
+        // SAFETY: the system allocated the buffer, nobody uses it, and the system does not need its layout. After a
+        // failure the old buffer is still there, and otherwise only the new one.
+        unsafe {
+            let resized = System.realloc(other, Layout::new::<u8>(), steps * STEP);
+            if !resized.is_null() && resized.addr().is_multiple_of(ALIGNMENT) {
+                return Some(resized);
+            }
+            System.dealloc(
+                if resized.is_null() { other } else { resized },
+                Layout::new::<u8>(),
+            );
+        }
+        None
+    }
+
+    /// Takes a free buffer whose number of steps `fits`, if there is one.
+    fn take(&self, fits: impl Fn(usize) -> bool) -> Option<*mut u8> {
         self.freed.iter().find_map(|slot| {
             let free = slot.load(Ordering::Relaxed);
-            if steps_of(free) != steps {
+            if !fits(steps_of(free)) {
                 return None;
             }
             // Acquire and release order the writes of the buffer's last user before those of the next one.
@@ -150,7 +172,7 @@ const fn system_layout(layout: Layout) -> Layout {
 // number of steps has room for all of them, however it was allocated, and is only used again for
 // layouts with this number.
 unsafe impl GlobalAlloc for Recycler {
-    /// Returns a kept buffer of this size if there is one. Otherwise allocates new memory, which is aligned if it is
+    /// Returns a kept buffer if there is one. Otherwise allocates new memory, which is aligned if it is
     /// large.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count_new(layout.size());
@@ -159,7 +181,7 @@ unsafe impl GlobalAlloc for Recycler {
         }
         if let Some(steps) = kept_steps(layout.size())
             && layout.align() <= ALIGNMENT
-            && let Some(buffer) = self.take(steps)
+            && let Some(buffer) = self.reuse(steps)
         {
             return buffer;
         }

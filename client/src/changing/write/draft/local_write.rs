@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::super::early_upload::EarlyUpload;
 use super::super::staged::{IN_MEMORY, NotePhase, Staged};
 use super::{Draft, range};
 
@@ -27,7 +28,7 @@ impl Draft {
         }
         let end = offset.checked_add(data.len() as u64);
         let range = offset..self.checked_end("write", offset, end).ok()?;
-        let file = {
+        let (file, waits_for_store) = {
             let mut state = self.state.lock();
             let file = Arc::clone(state.staged.file()?);
             // Otherwise the note would need a line before the write, or after it.
@@ -37,10 +38,19 @@ impl Draft {
             if !is_free || !file.held.set(state.content.staged_len_with(&range)) {
                 return None;
             }
-            file
+            (
+                file,
+                state
+                    .sending
+                    .as_ref()
+                    .is_some_and(EarlyUpload::is_saturated),
+            )
         };
         // After a failure, `write` tries again, and removes what was written in part if that fails too.
-        file.write(offset, data).ok()?;
+        match waits_for_store {
+            true => file.write_for_later(offset, data).ok()?,
+            false => file.write(offset, data).ok()?,
+        }
         self.finish_file_write(range);
         Some(())
     }

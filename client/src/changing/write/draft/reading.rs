@@ -105,7 +105,7 @@ impl Draft {
         let mut buffer = (self.service.staging.buffers).take(usize_of(range.end - range.start));
         let wanted = range.clone();
         let data = self.blocking("read", move || {
-            file.read_into(&mut buffer.bytes, wanted)?;
+            file.read_part(&mut buffer.bytes, wanted)?;
             Ok(Bytes::from_owner(buffer))
         });
         let data = data.await?;
