@@ -24,13 +24,14 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use millpond_process::{Size, UsageError};
 
+use crate::hosts::Host;
 use crate::measure::interrupt;
 use crate::read::missing_rows;
 use crate::record::{Row, Status};
 use crate::scenario::{CommonArgs, Context};
 
 use fixture::AcceleratorFixture;
-use model::MODELS;
+use model::{MODELS, Model};
 
 const SCENARIO: &str = "accelerators";
 const FIGURE: &str = "accelerators";
@@ -43,7 +44,7 @@ const FIGURE: &str = "accelerators";
 /// step times are shortened accordingly. Accelerators are slowed down until about 16 of them load the machine, so that
 /// differences of a few percent are visible. The figure counts accelerators of full speed. The kernel's pages of a
 /// sample are dropped after each read, both on the mount and on the local disk, because the data sets of real trainings
-/// do not fit into memory.
+/// do not fit into memory. As root, mount and nodes run in a network of their own with packets of 1,500 bytes.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
@@ -117,8 +118,29 @@ pub fn run(context: &Context, args: &AcceleratorsArgs) -> Result<Vec<Row>> {
     if models.is_empty() {
         return Ok(Vec::new());
     }
+    // Loopback has larger packets than any network. Without root it has to do, and the rows say so.
+    let Ok(host) = Host::with_small_packets() else {
+        return measure(context, args, &models, "over loopback");
+    };
+    host.enter(|| {
+        // Threads are in the network of the thread that starts them.
+        let runtime = tokio::runtime::Runtime::new()?;
+        let mut inside = context.with_wanted(context.wanted.clone())?;
+        inside.runtime = runtime.handle().clone();
+        let _current = runtime.enter();
+        measure(&inside, args, &models, "with MTU 1500")
+    })
+}
+
+/// Measures `models` and returns their rows. `network` describes the way to the nodes.
+fn measure(
+    context: &Context,
+    args: &AcceleratorsArgs,
+    models: &[&'static Model],
+    network: &'static str,
+) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    let why = match AcceleratorFixture::start(context, args, &models) {
+    let why = match AcceleratorFixture::start(context, args, models, network) {
         Err(error) => format!("{error:#}"),
         Ok(fixture) => {
             for model in models {

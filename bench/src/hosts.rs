@@ -10,6 +10,8 @@ mod network;
 mod others;
 mod tier;
 
+pub use network::Host;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;

@@ -44,6 +44,8 @@ pub(super) struct AcceleratorFixture<'a> {
     models: Vec<(&'static str, ScaledModel, SeededFiles)>,
     tier: SampleStore,
     local: SampleStore,
+    /// Describes the way to the nodes.
+    network: &'static str,
 }
 
 /// The measurement of one model.
@@ -62,6 +64,7 @@ impl<'a> AcceleratorFixture<'a> {
         context: &'a Context,
         args: &'a AcceleratorsArgs,
         models: &[&'static Model],
+        network: &'static str,
     ) -> Result<Self> {
         let usual = Size::mib(context.pick(192, 48));
         let bytes = args.size.unwrap_or(usual).bytes();
@@ -120,6 +123,7 @@ impl<'a> AcceleratorFixture<'a> {
             models: written,
             tier,
             local,
+            network,
         })
     }
 
@@ -304,6 +308,7 @@ impl ModelTrials<'_> {
             SampleStore::Dir(_) => "a mount",
             SampleStore::Library { .. } => "the client library",
         };
+        let network = self.fixture.network;
         let kind = format!("{:?}", self.fixture.args.accelerator);
         let row = row
             .with_extra("threshold", model.threshold)
@@ -315,7 +320,7 @@ impl ModelTrials<'_> {
             .with_extra("samples_shrunk", self.work.shrunk);
         Ok(row.with_note(format!(
             "{kind}s of full speed, busy for {:.0} % of the time; through {through} from three nodes \
-             that hold all data in memory; kernel pages dropped on both sides",
+             that hold all data in memory, {network}; kernel pages dropped on both sides",
             model.threshold * 100.0,
         )))
     }

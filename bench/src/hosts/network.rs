@@ -26,7 +26,7 @@ pub(super) struct TwoHosts {
 
 /// A network namespace.
 #[derive(Debug)]
-pub(super) struct Host(File);
+pub struct Host(File);
 
 impl TwoHosts {
     /// Creates the hosts, with a link of `mtu` between them.
@@ -46,6 +46,16 @@ impl TwoHosts {
 }
 
 impl Host {
+    /// Creates a host whose processes reach each other with packets of 1,500 bytes, as over ordinary Ethernet.
+    ///
+    /// # Errors
+    /// If this process is not root, or `ip` is missing.
+    pub fn with_small_packets() -> Result<Self> {
+        let host = Self::new()?;
+        host.ip("link set lo mtu 1500 up")?;
+        Ok(host)
+    }
+
     fn new() -> Result<Self> {
         let create = || {
             unshare(CloneFlags::CLONE_NEWNET).context("network namespaces need root")?;
@@ -56,7 +66,10 @@ impl Host {
     }
 
     /// Calls `work` on this host. The sockets that it opens and the processes that it starts stay there.
-    pub(super) fn enter<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    ///
+    /// # Errors
+    /// Those of `work`, or if the thread cannot change its network.
+    pub fn enter<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
         let home = File::open(OWN)?;
         setns(self.0.as_fd(), CloneFlags::CLONE_NEWNET)?;
         let result = work();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use millpond_bench::hosts::Host;
 use millpond_bench::process_cluster::{
     Binaries, ClusterSpec, ManagedProcess, MountProcess, ProcessCluster, ScrapedMetrics,
     fuse_or_skip,
@@ -56,6 +57,44 @@ fn a_mixed_tree_reads_byte_for_byte_from_a_local_directory() {
     let mounted = MountedCluster::over_directory(spec(), source.path(), &flags);
     check(&tree, &mounted.data);
     mounted.cluster.shutdown().unwrap();
+}
+
+#[test]
+fn data_take_tcp_where_packets_are_small_and_small_files_share_requests() {
+    let test = "data_take_tcp_where_packets_are_small_and_small_files_share_requests";
+    let Some(host) = Host::with_small_packets()
+        .ok()
+        .filter(|_| fuse_or_skip(test))
+    else {
+        return println!("SKIPPED: {test}: it needs root and ip");
+    };
+    let source = tempfile::tempdir().unwrap();
+    let tree = Tree::uniform(600, 70_000);
+    tree.write(source.path());
+    let read_twice = || {
+        let flags = ["--memory-limit", "128MiB", "--page-cache", "never"];
+        let mut mounted = MountedCluster::over_directory(spec(), source.path(), &flags);
+        tree.check_sequentially(&mounted.data);
+        let second = mounted.cluster.add_mount(&flags)?;
+        let second = mounted.cluster.mount(second);
+        tree.check_sequentially(&second.path().join("data"));
+        let metrics = second.metrics()?;
+        let received = |label| metrics.sum("millpond_client_peer_read_bytes_total", &[label]);
+        assert!(received("transport=\"tcp\"") > 0.9 * tree.bytes() as f64);
+        let sent = |op| {
+            metrics.sum(
+                "millpond_client_peer_requests_total",
+                &[op, "outcome=\"ok\""],
+            )
+        };
+        let (batches, reads) = (sent("op=\"batch\""), sent("op=\"read\""));
+        assert!(
+            batches > 0.0 && batches + reads < 400.0,
+            "{batches} and {reads}"
+        );
+        mounted.cluster.shutdown()
+    };
+    host.enter(read_twice).unwrap();
 }
 
 #[test]

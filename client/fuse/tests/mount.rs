@@ -20,6 +20,7 @@ mod mount {
     mod listing;
     mod metadata;
     mod model;
+    mod page_cache;
     mod passthrough;
     mod posix;
     mod privileges;

@@ -8,6 +8,7 @@
 )]
 
 mod net {
+    mod auto;
     mod blocks;
     mod clear;
     mod control;

@@ -55,6 +55,7 @@ fn check(report: &Value) {
         assert!(sum >= bytes, "{name}: {report}");
     }
     assert_eq!(report["warm"]["sources"]["ufs"], 0, "{report}");
+    assert_eq!(report["warm"]["sources"]["kernel"], 0, "{report}");
     assert_eq!(report["ufs_amplification"], 1.0, "{report}");
 }
 
@@ -72,7 +73,6 @@ fn every_byte_is_right_through_the_library() {
     let report = once(&["--no-mount", "--nodes", "2"]);
     check(&report);
     assert_eq!(report["access"], "library");
-    assert_eq!(report["warm"]["sources"]["kernel"], 0, "{report}");
     assert!(
         report["warm"]["sources"]["peer"].as_u64().unwrap() > 0,
         "{report}"

@@ -83,6 +83,21 @@ fn read_again(file: &File) -> Vec<u8> {
 }
 
 #[test]
+fn readers_and_writers_survive_kills_with_and_without_the_page_cache() {
+    for mode in ["always", "never"] {
+        let Some(fixture) =
+            MountFixture::new("readers_and_writers_survive_kills_with_and_without_the_page_cache")
+        else {
+            return;
+        };
+        workloads::prepare(&fixture.store());
+        let flags = ["--metadata-ttl", "50ms", "--page-cache", mode];
+        let mount = SupervisedMount::start(&fixture, &fixture.uri(), &flags);
+        kill_during(&mount, &fixture.store(), &[READERS, WRITERS].concat(), 15);
+    }
+}
+
+#[test]
 fn readers_and_writers_survive_a_hundred_kills() {
     let Some(fixture) = MountFixture::new("readers_and_writers_survive_a_hundred_kills") else {
         return;

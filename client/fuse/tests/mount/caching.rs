@@ -43,7 +43,10 @@ fn pages_stay(kernel_opens: bool) {
     let mut by_name = File::options();
     by_name.read(true).custom_flags(libc::O_PATH);
     let _used = by_name.open(rig.path("f")).unwrap();
-    assert!(std::fs::read(rig.path("f")).unwrap() == data);
+    // The first pass bypasses the page cache.
+    for _ in 0..2 {
+        assert!(std::fs::read(rig.path("f")).unwrap() == data);
+    }
     let reads = rig.mounted().stats().reads;
     assert!(reads > 0);
     for _ in 0..3 {

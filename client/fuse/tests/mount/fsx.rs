@@ -234,6 +234,13 @@ fn every_way_of_reading_is_right_where_the_kernel_opens_files() {
 }
 
 #[test]
+fn every_way_of_reading_is_right_without_the_page_cache() {
+    walks(None, |options| {
+        options.page_cache = millpond_fuse::PageCacheMode::Never
+    });
+}
+
+#[test]
 fn every_way_of_reading_is_right_from_a_disk_tier() {
     let cache = tempfile::tempdir().unwrap();
     walks(Some(cache.path()), |_| {});

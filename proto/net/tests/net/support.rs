@@ -263,8 +263,10 @@ impl Node {
         encryption: Encryption,
     ) -> Self {
         let identity = ca.issue(PeerRole::Node(NODE)).unwrap();
-        let (endpoint, tcp) = tcp::listen(addr, &identity, encryption).unwrap();
-        let addr = endpoint.local_addr().unwrap();
+        let (endpoint, tcp) = tcp::listen_with_reports(addr, &identity, encryption).unwrap();
+        let addr = endpoint.quinn.local_addr().unwrap();
+        // As on a large host.
+        let endpoint = endpoint.spread(3).unwrap();
         let service = Arc::new(Service {
             behaviour: parking_lot::Mutex::new(behaviour),
             callers: parking_lot::Mutex::default(),

@@ -7,7 +7,8 @@ use std::time::Duration;
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClientConfig, Transport};
 use millpond_net::metrics::{self, CallOutcome, OutcomeLabels, TransportLabels};
-use millpond_proto::wire::frame::{NodeOp, Tier};
+use millpond_net::tls::{self, PeerRole};
+use millpond_proto::wire::frame::{NodeOp, RESPONSE_HEADER_LEN, Tier};
 use millpond_proto::{ClusterId, ErrorKind};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -124,6 +125,25 @@ async fn a_failed_response_ends_only_its_own_connection() {
     node.behave(Behaviour::Serve);
     client.read(&node.peer(), 0, 1 << 20).await.unwrap();
     assert!(!client.inner.is_down(NODE));
+}
+
+/// Clients of earlier releases leave their records to rustls.
+#[tokio::test]
+async fn plain_rustls_understands_the_records() {
+    let ca = ca();
+    let node = Node::start(&ca, Behaviour::Serve);
+    let tls = tls::tcp_client_config(&ca.issue(PeerRole::Client).unwrap()).unwrap();
+    let socket = TcpStream::connect(node.addr).await.unwrap();
+    let name = NODE.to_string().try_into().unwrap();
+    let connecting = tokio_rustls::TlsConnector::from(Arc::new(tls)).connect(name, socket);
+    let mut stream = connecting.await.unwrap();
+    let mut request = read(0, 1 << 20);
+    request.deadline_ms = 20_000;
+    stream.write_all(&request.encode().unwrap()).await.unwrap();
+    stream.flush().await.unwrap();
+    let mut answer = vec![0; RESPONSE_HEADER_LEN + (1 << 20)];
+    stream.read_exact(&mut answer).await.unwrap();
+    assert!(answer[RESPONSE_HEADER_LEN..] == content(1 << 20));
 }
 
 #[tokio::test]
