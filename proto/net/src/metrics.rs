@@ -464,7 +464,7 @@ mod tests {
         let client = BlockClientMetrics::new(&mut registry, Component::Client);
         let server = BlockServerMetrics::new(&mut registry);
         client.request_ended(NodeOp::Read, ErrorKind::NotFound.into());
-        client.connect_ended(CallOutcome::Ok);
+        client.connect_ended(true);
         server.request_ended(NodeOp::Peek, CallOutcome::Ok);
         server.count_rejected(RejectReason::Busy);
         let mut text = String::new();

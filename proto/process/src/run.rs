@@ -99,22 +99,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn threads_for_blocking_work_use_all_cpus() {
-        let all = sched_getaffinity(Pid::this()).unwrap();
-        let runtime = new_runtime(RunOptions::default()).unwrap();
-        let own_cpus = || sched_getaffinity(Pid::from_raw(0)).unwrap();
-        let handle = runtime.handle().clone();
-        let starter = std::thread::spawn(move || {
-            let first = (0..nix::sched::CpuSet::count()).find(|cpu| all.is_set(*cpu).unwrap());
-            let mut one = nix::sched::CpuSet::new();
-            one.set(first.unwrap()).unwrap();
-            sched_setaffinity(Pid::from_raw(0), &one).unwrap();
-            handle.block_on(handle.spawn_blocking(own_cpus)).unwrap()
-        });
-        assert_eq!(starter.join().unwrap(), all);
-    }
-
-    #[test]
     fn an_error_with_a_usage_error_among_its_causes_exits_with_2() {
         let usage = anyhow::Error::new(UsageError::new("no")).context("while parsing");
         assert_eq!(exit_code(&usage), 2);

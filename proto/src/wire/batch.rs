@@ -55,6 +55,9 @@ pub struct HeldFile {
     pub checksums: Vec<u32>,
 }
 
+/// The tier and the checksums of a file that is sent.
+type AnswerEntry = Option<(Tier, Vec<u32>)>;
+
 /// Encodes the answer.
 ///
 /// # Errors
@@ -74,12 +77,12 @@ pub fn encode_answer(files: &[Option<HeldFile>]) -> Result<Bytes, FrameError> {
 /// # Errors
 /// [`FrameError`] if the answer does not fit the request.
 pub fn decode_answer(answer: &[u8], lens: &[u32]) -> Result<Vec<Option<HeldFile>>, FrameError> {
-    let (entries, rest): (Vec<Option<(Tier, Vec<u32>)>>, _) = query::split(answer)?;
+    let (entries, rest): (Vec<AnswerEntry>, _) = query::split(answer)?;
     if entries.len() != lens.len() {
         return Err(FrameError::Field("number of files"));
     }
     let mut rest = &answer[answer.len() - rest..];
-    let decode = |(entry, len): (Option<(Tier, Vec<u32>)>, &u32)| {
+    let decode = |(entry, len): (AnswerEntry, &u32)| {
         let Some((tier, checksums)) = entry else {
             return Ok(None);
         };

@@ -315,7 +315,7 @@ mod tests {
             .map(|it| it.0)
             .collect();
         assert_eq!(filled[..5], [0, 10, 1, 0, 0]);
-        assert!((20..70).contains(&filled.iter().sum()), "{filled:?}");
+        assert!((20..70).contains(&filled.iter().sum::<u64>()), "{filled:?}");
     }
 
     #[test]

@@ -472,7 +472,7 @@ mod tests {
             let sent = vec![5; 3 * MAX_DATA];
             let mut wire = seal(&[&sent]);
             let at = at.index(wire.len());
-            wire[at] ^= 1 << bit;
+            wire[at] ^= 1_u8 << bit;
             let (data, _) = open(&wire[..], step);
             prop_assert!(data.len() <= at / (MAX_DATA + OVERHEAD) * MAX_DATA);
             prop_assert!(sent.starts_with(&data));

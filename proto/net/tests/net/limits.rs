@@ -387,7 +387,7 @@ async fn datagrams_grow_to_their_largest_size() {
         let got = recv.read_to_end(4 << 20).await.unwrap().len() as u64;
         let after = connection.stats();
         let datagrams = after.udp_rx.datagrams - before.datagrams;
-        // Received datagrams have about 6500 bytes each, except for a few small ones.
+        // Received datagrams have about 8,900 bytes each, except for a few small ones.
         let mean = got / datagrams.max(1);
         if mean > 5000 && after.path.current_mtu == quic::MAX_DATAGRAM {
             return;
