@@ -44,7 +44,7 @@ pub(crate) struct DataService {
     pub(crate) fetches: Arc<FetchesInFlight>,
     /// The speed at which the cache nodes answer.
     pub(crate) peer_pace: Mutex<Pace>,
-    /// Earned by requests that a store answered, and spent on sending late ones a second time.
+    /// Earned by requests to a store, and spent on sending late ones a second time.
     repeat_credit: AtomicU64,
 }
 
@@ -81,7 +81,7 @@ impl DataService {
             disk,
             fetches: Arc::default(),
             peer_pace: Mutex::new(Pace::new()),
-            repeat_credit: AtomicU64::new(fetch::FIRST_REPEAT_CREDIT),
+            repeat_credit: AtomicU64::new(0),
             cluster,
             metadata,
         }))

@@ -215,6 +215,16 @@ impl PageCache {
         }
     }
 
+    /// Reports whether `ino` may be open directly more than once. Such readers have no pages that
+    /// would keep a replaced version for them.
+    pub(crate) fn may_have_other_readers(&self, ino: u64) -> bool {
+        match self.mode() {
+            PageCacheMode::Auto => self.history.lock().handles(ino) > 1,
+            PageCacheMode::Always => false,
+            PageCacheMode::Never => true,
+        }
+    }
+
     /// Records that a handle of `ino` was closed.
     pub(crate) fn note_release(&self, ino: u64) {
         self.history.lock().release(ino);

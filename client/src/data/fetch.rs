@@ -45,7 +45,6 @@ use crate::sources::Origin;
 use combined::CombinedFetch;
 use in_flight::{FetchPlan, FetchPurpose, FetchTicket};
 use retained::RetainedVersion;
-pub(super) use store_read::FIRST_REPEAT_CREDIT;
 
 /// The outcome of a fetch: the bytes in memory, or an error.
 pub(crate) type Fetched = Result<Arc<Extent>, ClientError>;
@@ -229,7 +228,15 @@ impl DataService {
     ) -> u64 {
         // Where no node is asked, consecutive parts share a request of several MiB. Fewer requests cost less, and each
         // piece is still available as soon as its last byte has arrived.
-        let len = range.end - range.start;
+        let range = match self.disk {
+            // It stores no page that arrives in two parts.
+            Some(_) => {
+                let page = u64::from(DISK_PAGE);
+                range.start / page * page..range.end.next_multiple_of(page).min(file.size)
+            }
+            None => range,
+        };
+        let len = range.end.saturating_sub(range.start);
         let by = FetchPurpose {
             holder: mode.holder,
             ahead: true,

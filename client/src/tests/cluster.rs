@@ -123,7 +123,8 @@ async fn a_frozen_node_delays_one_read_by_less_than_two_seconds_and_is_then_avoi
     assert!(first < Duration::from_secs(2), "stalled for {first:?}");
 
     let started = Instant::now();
-    for block in 15..20 {
+    // In no pattern, so that nothing is read ahead.
+    for block in [15, 22, 3, 19, 8] {
         file.read(block * BLOCK, 1000).await.unwrap();
     }
     let rest = started.elapsed();

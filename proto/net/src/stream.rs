@@ -56,6 +56,14 @@ pub(crate) enum SendOutcome {
 }
 
 impl SendHalf {
+    /// Lets the bytes overtake those of other requests. Over TCP they wait for none anyway.
+    pub(crate) fn hurry(&self) {
+        if let Self::Quic(send) = self {
+            // A stream that is closed has nothing to send.
+            let _ = send.set_priority(1);
+        }
+    }
+
     /// Sends `bytes`. Set `more` if other bytes follow at once, so that the transport may combine them.
     pub(crate) async fn write(&mut self, bytes: Bytes, more: bool) -> Result<(), SendError> {
         match self {

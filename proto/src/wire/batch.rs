@@ -1,4 +1,4 @@
-//! Several small files in one request: the body and the answer of [`NodeOp::Batch`](super::frame::NodeOp::Batch).
+//! Several small files in one request: the body and the answer of [`NodeOp::Batch`].
 //!
 //! The answer begins with one entry for each wanted file, encoded with postcard: nothing if the node does not send it,
 //! or else its tier and the stored checksums of its pages. The bytes of the files follow in the same order.

@@ -179,7 +179,7 @@ fn blocked_udp_is_told_from_a_dead_node_and_a_dead_coordinator_is_named() {
         &[
             ("ok nodes", "1 of 3"),
             ("failure nodes node-2", ""),
-            ("failure nodes node-3", "UDP is blocked"),
+            ("warning nodes node-3", "UDP is blocked"),
             ("failure coordinators", &cluster.addrs[follower]),
         ],
     );

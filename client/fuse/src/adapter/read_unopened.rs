@@ -114,7 +114,8 @@ impl UnopenedRead {
     fn succeed(self, file: &ClientFile, data: &Bytes, outcome: FuseOutcome) {
         self.mount.metrics.add_read_bytes(data.len());
         self.mount.note_read(self.ino, file, self.offset, data);
-        if self.offset + u64::from(self.size) >= file.attr().size {
+        let is_at_end = self.offset + u64::from(self.size) >= file.attr().size;
+        if is_at_end && !self.mount.page_cache.may_have_other_readers(self.ino) {
             // A program that has read the end of the file is usually done with it.
             self.mount.handle_cache.remove(self.ino);
         }

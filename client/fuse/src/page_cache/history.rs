@@ -200,6 +200,11 @@ impl ReadHistory {
         }
     }
 
+    /// Returns the number of open handles of `ino`, if it is large.
+    pub(super) fn handles(&self, ino: u64) -> u32 {
+        self.files.get(&ino).map_or(0, |reads| reads.handles)
+    }
+
     /// Records that a handle of `ino` was closed.
     pub(super) fn release(&mut self, ino: u64) {
         if let Some(reads) = self.files.get_mut(&ino) {

@@ -24,13 +24,10 @@ use crate::data::DataService;
 use crate::error::ClientError;
 use crate::pieces::TRANSFER;
 
-/// Credit that a request must have to be sent a second time. An answered request earns 1, a long one 2.
+/// Credit that a request must have to be sent a second time. Each request earns 1, a long one 2.
 // A store that is slow for all requests must not get twice as many of them. Requests are a large part of the bill for
 // short files, while a late long one holds up a whole stream.
 const REPEAT_COST: u64 = 40;
-
-/// Credit of a new client, so that a late request does not hold up its first stream.
-pub(crate) const FIRST_REPEAT_CREDIT: u64 = 8 * REPEAT_COST;
 
 /// No request is sent a second time before this.
 // Shorter delays mostly come from a busy CPU, which a second request only makes busier.
@@ -60,6 +57,9 @@ pub(super) async fn begin<'a>(
 ) -> Result<StoreRead<'a>, ClientError> {
     let total = range.end - range.start;
     let started = Instant::now();
+    // At once, so that the first requests of a new client can pay for the late ones among them.
+    let earned = 1 + u64::from(total >= TRANSFER);
+    service.repeat_credit.fetch_add(earned, Ordering::Relaxed);
     let ask = || -> BoxFuture<'_, _> { Box::pin(first_bytes(file, range.clone())) };
     let mut asked = FuturesUnordered::from_iter([ask()]);
     let alarm = async {
@@ -94,8 +94,6 @@ pub(super) async fn begin<'a>(
                     }
                 }
     };
-    let earned = 1 + u64::from(total >= TRANSFER);
-    service.repeat_credit.fetch_add(earned, Ordering::Relaxed);
     let since = Instant::now();
     file.pace.lock().record_first_byte(since - started);
     Ok(StoreRead {

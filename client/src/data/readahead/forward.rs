@@ -129,7 +129,8 @@ impl ForwardStream {
             self.next = self.next.max(early.end);
             self.reads = self.reads.saturating_add(1);
         }
-        self.ahead = self.ahead.max(self.next);
+        // The read itself fetches whole pages.
+        self.ahead = self.ahead.max(self.next.next_multiple_of(PAGE));
         if !self.has_readahead() || self.next < self.due {
             return None;
         }

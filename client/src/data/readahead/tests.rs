@@ -134,7 +134,8 @@ proptest! {
             let end = (offset + step).min(size);
             if fetched < end {
                 missed += 1;
-                fetched = end;
+                // A read fetches whole pages.
+                fetched = end.next_multiple_of(PAGE);
             }
             for range in note(&mut streams, offset, step, size).ahead {
                 prop_assert!(range.start < range.end && range.end <= size);

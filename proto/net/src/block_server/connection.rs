@@ -172,6 +172,10 @@ impl<S: BlockService> RequestStream<S> {
         let metrics = &self.shared.metrics;
         let slow_reader_timeout = self.shared.limits.slow_reader_timeout;
         metrics.in_flight.inc();
+        // Behind megabytes of read-ahead, the answer to a probe would come so late that the node seems frozen.
+        if matches!(request.op, NodeOp::Probe | NodeOp::Stat | NodeOp::List) {
+            send.hurry();
+        }
         let mut taken = std::pin::pin!(send.outcome());
         let context = self.reply_context(Some(&request));
         let deadline = context.deadline;

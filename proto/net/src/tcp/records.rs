@@ -496,8 +496,10 @@ mod tests {
         assert_eq!(opened(&[NEW_SESSION_TICKET, 0, HANDSHAKE]), (vec![], None));
         assert!(opened(&[2, 48, ALERT]).1.unwrap().contains("UnknownCA"));
         let key_update = [24, 0, 0, 1, 0, HANDSHAKE];
-        for content in [&key_update[..], &[0, 0], &[]] {
+        for content in [&key_update[..], &[0, 0], &[0]] {
             assert!(opened(content).1.is_some(), "{content:?}");
         }
+        let only_a_tag = [&[DATA, 3, 3, 0, TAG_LEN as u8][..], &[0; TAG_LEN]].concat();
+        assert!(open(&only_a_tag[..], 100).1.is_some());
     }
 }
