@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use super::args::{DevPlan, MountPlan};
+use super::args::{DatasetOrigin, DevPlan, MountPlan};
 use super::cluster::{DevCluster, DevClusterPlan};
 
 /// Path of the dataset in the namespace.
@@ -24,6 +24,9 @@ pub(crate) const NAMESPACE_DIR: &str = "/data";
 
 /// Time that the client has to see all nodes, and the mount to answer.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Time for which attributes of the sample dataset are trusted. It never changes, so no later pass has to ask the store.
+const SAMPLE_TTL: Duration = Duration::from_secs(3600);
 
 /// The running parts. If it is dropped without [`DevEnvironment::tear_down`], its parts still end by their own
 /// destructors.
@@ -91,7 +94,7 @@ impl DevEnvironment {
         ControlClient::new(coordinators.clone())?
             .add_mount(&path, uri, options)
             .await?;
-        let config = ClientConfig {
+        let mut config = ClientConfig {
             coordinators,
             state_dir: self.root().join("client"),
             memory: plan.client_memory.bytes(),
@@ -99,6 +102,9 @@ impl DevEnvironment {
             local_socket: false,
             ..ClientConfig::default()
         };
+        if matches!(plan.origin, DatasetOrigin::Sample { .. }) {
+            config.metadata_ttl = SAMPLE_TTL;
+        }
         let registry = shared_registry();
         telemetry::export_metrics(&registry);
         let fs = FileSystem::connect(config, &registry).await?;
