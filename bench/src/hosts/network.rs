@@ -68,7 +68,7 @@ impl Host {
     /// Calls `work` on this host. The sockets that it opens and the processes that it starts stay there.
     ///
     /// # Errors
-    /// Those of `work`, or if the thread cannot change its network.
+    /// Fails if `work` does, or if the thread cannot change its network.
     pub fn enter<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
         let home = File::open(OWN)?;
         setns(self.0.as_fd(), CloneFlags::CLONE_NEWNET)?;

@@ -183,7 +183,7 @@ impl BlockClient {
     /// [`request`](Self::request) and [`Response::read_data`] do.
     ///
     /// # Errors
-    /// Those of the two.
+    /// The errors of [`request`](Self::request) and of [`Response::read_data`].
     ///
     /// # Cancel safety
     /// Like [`request`](Self::request).
