@@ -14,7 +14,7 @@
 //! | `direct_io` | staged bytes that bypass the page cache |
 //! | `parts`, `early_upload` | how uploads are cut: pure; uploads that begin while the file is written |
 //! | `changed_parts` | changes of files whose parts were sent already |
-//! | `part_buffers` | memory for the parts of uploads, which is reused |
+//! | `part_buffers`, `filled_parts` | memory for the parts of uploads, which is reused; parts that are copied there as they are written |
 //! | `holes` | uploads to a store that keeps holes: pure |
 //! | `size_limits` | the sizes that a file may have |
 //! | `direct_upload` | complete files, which are sent without staging |
@@ -44,6 +44,7 @@ mod draft;
 mod draft_lock;
 mod drafts;
 mod early_upload;
+mod filled_parts;
 mod fsync;
 mod holes;
 mod note;

@@ -5,13 +5,16 @@
 
 use std::cell::RefCell;
 use std::fs::File;
+use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::fs::OFlags;
-use rustix::io::pread;
+use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
 
 /// Offsets, lengths and addresses of direct calls are multiples of this.
 const ALIGNMENT: usize = 4096;
@@ -19,12 +22,89 @@ const ALIGNMENT: usize = 4096;
 /// Fewest bytes of a direct write. It waits for the disk, which takes about as long for fewer.
 const SHORTEST: usize = 256 << 10;
 
-/// Most bytes of a direct write.
-const LONGEST: usize = 1 << 20;
+/// Most bytes that are copied at a time, if they are not aligned in memory.
+const LONGEST_COPY: usize = 1 << 20;
+
+/// Number of slow writes that show a slow disk, if it has had no fast ones.
+const SLOW_WRITES: u32 = 8;
+
+/// Number of further slow writes that a fast one excuses, and the most that are excused in a row.
+// On a busy host, most writes to a fast disk wait for a CPU.
+const EXCUSED_PER_FAST_WRITE: u32 = 16;
+const MOST_EXCUSED: u32 = 128;
+
+/// A slow disk is left to the page cache for this many times the duration of its slow writes.
+const PAUSE_FACTOR: u32 = 16;
 
 thread_local! {
     /// Room for an aligned copy of the bytes of one write.
     static COPY: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The direct writes to one disk. They pause while it is slower than the page cache, which takes about 1 GB/s.
+#[derive(Debug, Default)]
+pub(super) struct DirectWrites(Mutex<DiskSpeed>);
+
+/// The latest direct writes.
+#[derive(Debug, Default)]
+struct DiskSpeed {
+    /// Number of slow ones in a row.
+    slow_writes: u32,
+    /// The sum of their durations.
+    slow_time: Duration,
+    /// Number of slow ones in a row that fast ones have excused.
+    excused: u32,
+    paused_until: Option<Instant>,
+}
+
+impl DiskSpeed {
+    /// Records a write of `len` bytes that has lasted for `time`.
+    fn record(&mut self, len: usize, time: Range<Instant>) {
+        let took = time.end - time.start;
+        if took.as_nanos() <= len as u128 {
+            let left = self.excused.saturating_sub(self.slow_writes);
+            *self = Self {
+                excused: (left + EXCUSED_PER_FAST_WRITE).min(MOST_EXCUSED),
+                ..Self::default()
+            };
+            return;
+        }
+        self.slow_writes += 1;
+        self.slow_time += took;
+        if self.slow_writes == SLOW_WRITES + self.excused {
+            *self = Self {
+                paused_until: Some(time.end + self.slow_time * PAUSE_FACTOR),
+                ..Self::default()
+            };
+        }
+    }
+
+    fn is_paused(&self, now: Instant) -> bool {
+        self.paused_until.is_some_and(|until| now < until)
+    }
+}
+
+impl DirectWrites {
+    /// Reports whether `len` bytes are better written directly.
+    pub(super) fn suit(&self, len: usize) -> bool {
+        len >= SHORTEST && !self.0.lock().is_paused(Instant::now())
+    }
+
+    /// Writes the whole pages of `data`, which belongs at `offset` of the file at `path`, if that is
+    /// [worth it](Self::suit). Returns the part of `data` that was written, which may be empty. Blocks the thread.
+    pub(super) fn write(&self, path: &Path, offset: u64, data: &[u8]) -> Range<usize> {
+        let start = (offset.next_multiple_of(ALIGNMENT as u64) - offset) as usize;
+        let len = data.len().saturating_sub(start) / ALIGNMENT * ALIGNMENT;
+        let Some(file) = self.suit(len).then(|| open(path)).flatten() else {
+            return 0..0;
+        };
+        let began = Instant::now();
+        if write_pages(&file, offset + start as u64, &data[start..start + len]).is_err() {
+            return 0..0;
+        }
+        self.0.lock().record(len, began..Instant::now());
+        start..start + len
+    }
 }
 
 /// Opens `path` for direct calls; `None` if its file system has none.
@@ -35,28 +115,31 @@ fn open(path: &Path) -> Option<File> {
     options.open(path).ok()
 }
 
-/// Writes the whole pages of `data`, which belongs at `offset` of the file at `path`. Returns the part of `data` that was
-/// written, which may be empty. Blocks the thread.
-pub(super) fn write(path: &Path, offset: u64, data: &[u8]) -> Range<usize> {
-    let start = (offset.next_multiple_of(ALIGNMENT as u64) - offset) as usize;
-    let len = data.len().saturating_sub(start) / ALIGNMENT * ALIGNMENT;
-    let Some(file) = (len >= SHORTEST).then(|| open(path)).flatten() else {
-        return 0..0;
-    };
-    let mut end = start;
+/// Writes `pages` to the direct `file`, from an aligned copy if they are not aligned in memory.
+fn write_pages(file: &File, offset: u64, pages: &[u8]) -> io::Result<()> {
+    if pages.as_ptr().addr().is_multiple_of(ALIGNMENT) {
+        return file.write_all_at(pages, offset);
+    }
     COPY.with_borrow_mut(|copy| {
-        copy.resize(LONGEST + ALIGNMENT, 0);
+        copy.resize(LONGEST_COPY + ALIGNMENT, 0);
         let skipped = copy.as_ptr().align_offset(ALIGNMENT);
-        for chunk in data[start..start + len].chunks(LONGEST) {
+        for (at, chunk) in (offset..)
+            .step_by(LONGEST_COPY)
+            .zip(pages.chunks(LONGEST_COPY))
+        {
             let aligned = &mut copy[skipped..][..chunk.len()];
             aligned.copy_from_slice(chunk);
-            if file.write_all_at(aligned, offset + end as u64).is_err() {
-                break;
-            }
-            end += chunk.len();
+            file.write_all_at(aligned, at)?;
         }
-    });
-    start..end
+        Ok(())
+    })
+}
+
+/// Reports whether the byte at `offset` of `file` would have to be read from the disk.
+pub(super) fn is_uncached(file: &File, offset: u64) -> bool {
+    let mut byte = [0];
+    let buffers = &mut [IoSliceMut::new(&mut byte)];
+    preadv2(file, buffers, offset, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
 }
 
 /// Appends bytes from `offset` of the file at `path` to `buffer`, as many as it has room for, or fewer. Blocks the thread.
@@ -74,16 +157,40 @@ mod tests {
     #[test]
     fn only_whole_pages_of_long_writes_are_written_and_all_readers_see_them() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let data: Vec<u8> = (0..3 * LONGEST).map(|at| (at % 251) as u8).collect();
-        assert!(write(file.path(), 0, &data[..SHORTEST - 1]).is_empty());
-        let written = write(file.path(), 96, &data);
+        let data: Vec<u8> = (0..3 * LONGEST_COPY).map(|at| (at % 251) as u8).collect();
+        let writes = DirectWrites::default();
+        let short = &data[..SHORTEST - 1];
+        assert!(writes.write(file.path(), 0, short).is_empty());
+        let written = writes.write(file.path(), 96, &data);
         let is_supported = open(file.path()).is_some();
         let pages = 4000..data.len() - 96;
         assert_eq!(written, if is_supported { pages } else { 0..0 });
         let stored = std::fs::read(file.path()).unwrap();
         assert!(stored.get(ALIGNMENT..).unwrap_or_default() == &data[written.clone()]);
-        let mut direct = Vec::with_capacity(LONGEST);
+        assert!(!is_uncached(file.as_file(), ALIGNMENT as u64));
+        let mut direct = Vec::with_capacity(LONGEST_COPY);
         read(file.path(), ALIGNMENT as u64, &mut direct);
         assert!(data[written].starts_with(&direct));
+    }
+
+    #[test]
+    fn a_disk_that_was_fast_needs_more_slow_writes_to_be_left_to_the_page_cache() {
+        let (fast, slow) = (Duration::from_micros(500), Duration::from_millis(8));
+        for (fast_writes, excused) in [(0, 0), (1, EXCUSED_PER_FAST_WRITE), (999, MOST_EXCUSED)] {
+            let (mut speed, mut now) = (DiskSpeed::default(), Instant::now());
+            let mut write = |took: Duration, times| {
+                for _ in 0..times {
+                    speed.record(1 << 20, now..now + took);
+                    now += took;
+                }
+                speed.paused_until.map(|until| until - now)
+            };
+            let slow_writes = SLOW_WRITES + excused;
+            assert_eq!(write(fast, fast_writes), None);
+            assert_eq!(write(slow, slow_writes - 1), None);
+            let pause = slow * slow_writes * PAUSE_FACTOR;
+            assert_eq!(write(slow, 1), Some(pause));
+            assert!(speed.is_paused(now) && !speed.is_paused(now + pause));
+        }
     }
 }

@@ -74,7 +74,7 @@ impl EarlyUpload {
     }
 
     /// Reports whether as many parts are in flight as may be.
-    pub(super) fn is_saturated(&self) -> bool {
+    fn is_saturated(&self) -> bool {
         let mut in_flight = self
             .parts
             .values()
@@ -136,6 +136,13 @@ impl DraftState {
         let begins = is_idle && self.may_send_early() && self.content.prefix() > first.end;
         self.is_upload_starting |= begins;
         begins
+    }
+
+    /// Returns the layout of the early upload if a write at `offset` appends to a file that needs one.
+    pub(super) fn layout_for_append(&self, offset: u64) -> Option<PartLayout> {
+        let cut = PartLayout::for_unknown_size(&self.rules);
+        let appends = offset == self.content.size() && offset == self.content.prefix();
+        (appends && self.may_send_early() && offset >= cut.part(0).end).then_some(cut)
     }
 
     /// Marks the next part as in flight, and returns it, if it is complete and may be sent now.

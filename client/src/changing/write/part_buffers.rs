@@ -6,8 +6,8 @@ use parking_lot::Mutex;
 
 use crate::data::memory::{LocalMemory, TierReservation};
 
-/// Most bytes in free buffers: four of the usual length.
-const MOST_FREE: u64 = 32 << 20;
+/// Most bytes in free buffers: eight of the usual length.
+const MOST_FREE: u64 = 64 << 20;
 
 /// The free buffers of one client, for the next parts.
 // A new buffer costs a page fault for every 4 KiB, and these take longer than copying the data into it.
@@ -17,6 +17,8 @@ pub(super) struct PartBuffers {
     tier: Arc<LocalMemory>,
     /// Most bytes in free buffers.
     most_free: u64,
+    /// Most bytes in buffers that are being filled.
+    most_filling: u64,
     state: Mutex<PoolState>,
 }
 
@@ -24,6 +26,8 @@ pub(super) struct PartBuffers {
 struct PoolState {
     /// Number of uploads in progress.
     uploads: usize,
+    /// Bytes in buffers that are being filled.
+    filling: u64,
     free: Vec<(Vec<u8>, TierReservation)>,
 }
 
@@ -38,12 +42,25 @@ pub(super) struct PartBuffer {
     pool: Arc<PartBuffers>,
 }
 
+/// The buffer of a part that is being written, or waits for its turn to be sent.
+#[derive(Debug)]
+pub(super) struct FillingBuffer {
+    buffer: PartBuffer,
+    _share: FillingShare,
+}
+
+/// The memory of a [`FillingBuffer`]. Parts that are being sent have a budget of their own, so that idle writers cannot
+/// hold them up.
+#[derive(Debug)]
+struct FillingShare(Arc<PartBuffers>, TierReservation);
+
 impl PartBuffers {
     /// Returns a pool without buffers, for a client that has `sending` bytes of memory for parts.
     pub(super) fn new(tier: &Arc<LocalMemory>, sending: u64) -> Arc<Self> {
         Arc::new(Self {
             tier: Arc::clone(tier),
             most_free: MOST_FREE.min(sending / 2),
+            most_filling: sending / 4,
             state: Mutex::default(),
         })
     }
@@ -74,6 +91,18 @@ impl PartBuffers {
         }
     }
 
+    /// Returns an empty buffer for a part of `len` bytes that is yet to be written; `None` if too many are being filled.
+    pub(super) fn take_to_fill(self: &Arc<Self>, len: u64) -> Option<FillingBuffer> {
+        {
+            let filling = &mut self.state.lock().filling;
+            *filling = Some(*filling + len).filter(|sum| *sum <= self.most_filling)?;
+        }
+        Some(FillingBuffer {
+            buffer: self.take(len as usize),
+            _share: FillingShare(Arc::clone(self), self.tier.lend(len)),
+        })
+    }
+
     /// Keeps `buffer` for the next part, if an upload is in progress and there is room.
     fn give_back(&self, buffer: Vec<u8>) {
         let len = buffer.capacity() as u64;
@@ -87,6 +116,31 @@ impl PartBuffers {
         // A large buffer is given back to the system page by page, so the lock is released first.
         drop(state);
         drop(buffer);
+    }
+}
+
+impl FillingBuffer {
+    /// Returns the number of bytes that it has.
+    pub(super) fn len(&self) -> u64 {
+        self.buffer.bytes.len() as u64
+    }
+
+    /// Appends `data`, and returns the copy.
+    pub(super) fn push(&mut self, data: &[u8]) -> &[u8] {
+        let bytes = &mut self.buffer.bytes;
+        bytes.extend_from_slice(data);
+        &bytes[bytes.len() - data.len()..]
+    }
+
+    /// Returns the buffer to a caller that has memory for sending it.
+    pub(super) fn into_part(self) -> PartBuffer {
+        self.buffer
+    }
+}
+
+impl Drop for FillingShare {
+    fn drop(&mut self) {
+        self.0.state.lock().filling -= self.1.bytes();
     }
 }
 

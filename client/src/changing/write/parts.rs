@@ -81,6 +81,20 @@ impl PartLayout {
         start..start.saturating_add(len)
     }
 
+    /// Returns the byte range of the part that has the byte at `offset`; `None` beyond the [end](Self::end).
+    pub(super) fn part_at(&self, offset: u64) -> Option<Range<u64>> {
+        let mut numbers = 0..self.count;
+        while !numbers.is_empty() {
+            let middle = numbers.start.midpoint(numbers.end);
+            match self.part(middle) {
+                part if offset < part.start => numbers.end = middle,
+                part if offset >= part.end => numbers.start = middle + 1,
+                part => return Some(part),
+            }
+        }
+        None
+    }
+
     /// Returns the end of the last part that the store allows.
     pub(super) fn end(&self) -> u64 {
         self.part(self.count.saturating_sub(1)).end
@@ -196,6 +210,7 @@ mod tests {
             let mut at = 0;
             for part in cut.parts(size.min(cut.end())) {
                 prop_assert_eq!(part.start, at);
+                prop_assert_eq!(cut.part_at(part.end - 1).map(|found| found.start), Some(at));
                 at = part.end;
             }
             prop_assert_eq!(at, size.min(cut.end()));

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,7 +17,9 @@ use rustix::io::{Errno, pread};
 
 use super::buffer::Buffer;
 use super::direct_io;
+use super::filled_parts::FilledParts;
 use super::note::NoteLine;
+use super::parts::PartLayout;
 use super::staging::{StagedBytes, Staging};
 use crate::changing::notes::{self, Note, NoteOwner};
 
@@ -45,10 +47,7 @@ pub(super) struct StagedFile {
     data: Mutex<StagedData>,
     pub(super) held: StagedBytes,
     named: Option<NotedFile>,
-    /// The range in which writes have bypassed the page cache.
-    direct: Mutex<Range<u64>>,
-    /// Number of parts that are being read from there.
-    direct_reads: AtomicUsize,
+    pub(super) filled: FilledParts,
 }
 
 /// The access to the bytes of a staging file.
@@ -82,12 +81,6 @@ pub(super) enum NotePhase {
     /// There is no note any more.
     Gone,
 }
-
-/// Number of parts that are read from the disk at once when it is slower than the store.
-const BUSY_DISK: usize = 8;
-
-/// Most bytes in the page cache between two direct writes that count as one range.
-const DIRECT_GAP: u64 = 64 << 20;
 
 /// Length from which on a note is emptied when the store has the whole file.
 const LONG_NOTE: u64 = 1 << 20;
@@ -171,8 +164,7 @@ impl StagedFile {
             data: Mutex::new(StagedData::Open(Arc::new(file))),
             held,
             named: None,
-            direct: Mutex::new(0..0),
-            direct_reads: AtomicUsize::new(0),
+            filled: FilledParts::default(),
         }
     }
 
@@ -230,8 +222,7 @@ impl StagedFile {
                 is_removed: AtomicBool::new(false),
                 state: Mutex::new((phase, Some(note))),
             }),
-            direct: Mutex::new(0..0),
-            direct_reads: AtomicUsize::new(0),
+            filled: FilledParts::default(),
         }
     }
 
@@ -376,6 +367,7 @@ impl StagedFile {
 
     /// Cuts the file to `size`, or extends it with zeros. Blocks the thread.
     pub(super) fn resize(&self, size: u64) -> io::Result<()> {
+        self.filled.forget(&(size..u64::MAX));
         match self.file()?.set_len(size) {
             // This file system allows no file of that length. The bytes there are zeros until they are written, which
             // then fails.
@@ -386,37 +378,31 @@ impl StagedFile {
 
     /// Writes `data` at `offset`. Blocks the thread.
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.filled.forget(&(offset..offset + data.len() as u64));
         // The bytes are not synced. That would make every write slower, for a file that its program does not expect to
         // be safe yet.
         self.file()?.write_all_at(data, offset)
     }
 
-    /// Does the same as [`write`](Self::write) for bytes that will wait for the store anyway. They bypass the page
-    /// cache, unless the upload is held up by reading such bytes back.
-    pub(super) fn write_for_later(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let disk_keeps_up = self.direct_reads.load(Ordering::Relaxed) < BUSY_DISK;
-        let path = self.path().filter(|_| disk_keeps_up);
-        let done = path.map_or(0..0, |path| direct_io::write(&path, offset, data));
-        if done.is_empty() {
+    /// Does the same as [`write`](Self::write) at the end of a file that is sent in the parts of `cut` meanwhile. If the
+    /// disk is fast, long writes bypass the page cache, and their parts are kept in memory until they are sent.
+    pub(super) fn append(&self, cut: &PartLayout, offset: u64, data: &[u8]) -> io::Result<()> {
+        let Some(path) = self.path() else {
             return self.write(offset, data);
-        }
-        let end = offset + done.end as u64;
-        {
-            let mut direct = self.direct.lock();
-            // After a long gap, the bytes before it are in the page cache.
-            let continues = !direct.is_empty() && offset <= direct.end + DIRECT_GAP;
-            *direct = if continues {
-                direct.start..direct.end.max(end)
-            } else {
-                offset..end
-            };
-        }
-        if done.len() < data.len() {
-            let file = self.file()?;
-            file.write_all_at(&data[..done.start], offset)?;
-            file.write_all_at(&data[done.end..], end)?;
-        }
-        Ok(())
+        };
+        let Staging {
+            buffers, direct, ..
+        } = self.held.staging();
+        let begin = |len| direct.suit(data.len()).then(|| buffers.take_to_fill(len))?;
+        self.filled.append(cut, (offset, data), begin, |at, piece| {
+            let done = direct.write(&path, at, piece);
+            if done.len() < piece.len() {
+                let file = self.file()?;
+                file.write_all_at(&piece[..done.start], at)?;
+                file.write_all_at(&piece[done.end..], at + done.end as u64)?;
+            }
+            Ok(())
+        })
     }
 
     /// Returns the path of the file; `None` if it has none.
@@ -429,11 +415,11 @@ impl StagedFile {
 
     /// Does the same as [`read_into`](Self::read_into) for a part of an upload, which is read once.
     pub(super) fn read_part(&self, buffer: &mut Vec<u8>, range: Range<u64>) -> io::Result<()> {
-        let was_direct = self.direct.lock().contains(&range.start);
-        if let Some(path) = self.path().filter(|_| was_direct) {
-            self.direct_reads.fetch_add(1, Ordering::Relaxed);
+        // The first and the last page may be cached although the rest was written directly.
+        if let Some(path) = self.path()
+            && direct_io::is_uncached(&*self.file()?, range.start.midpoint(range.end))
+        {
             direct_io::read(&path, range.start, buffer);
-            self.direct_reads.fetch_sub(1, Ordering::Relaxed);
         }
         self.read_into(buffer, range)
     }
@@ -468,6 +454,7 @@ impl StagedFile {
 
     /// Fills `range` with zeros, and frees its disk space. Blocks the thread.
     pub(super) fn clear(&self, range: Range<u64>) -> io::Result<()> {
+        self.filled.forget(&range);
         let file = self.file()?;
         let range = range.start..range.end.min(file.metadata()?.len());
         if range.is_empty() {

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::direct_io::DirectWrites;
 use super::note;
 use super::part_buffers::PartBuffers;
 use super::unsent::UnsentDir;
@@ -48,6 +49,7 @@ pub(crate) struct Staging {
     pub(super) buffers: Arc<PartBuffers>,
     /// The memory tier, which lends both.
     tier: Arc<LocalMemory>,
+    pub(super) direct: DirectWrites,
     files: AtomicU64,
 }
 
@@ -87,6 +89,7 @@ impl Staging {
             sending_kib,
             buffers: PartBuffers::new(tier, memory.sending),
             tier: Arc::clone(tier),
+            direct: DirectWrites::default(),
             files: AtomicU64::new(0),
         })
     }
@@ -258,6 +261,11 @@ enum BudgetKind {
 }
 
 impl StagedBytes {
+    /// Returns the staging that has the budget.
+    pub(super) fn staging(&self) -> &Staging {
+        &self.staging
+    }
+
     /// Returns an empty share of the disk budget.
     pub(super) fn on_disk(staging: &Arc<Staging>) -> Self {
         Self::new(staging, BudgetKind::Disk)

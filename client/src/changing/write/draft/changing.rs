@@ -111,9 +111,12 @@ impl Draft {
             }
         }
         let (offset, line) = (range.start, self.staged_line(range, copied));
-        let written = self
-            .change_file("write", file, line, move |file| file.write(offset, &data))
-            .await;
+        let cut = self.state.lock().layout_for_append(offset);
+        let write = move |file: &StagedFile| match cut {
+            Some(cut) => file.append(&cut, offset, &data),
+            None => file.write(offset, &data),
+        };
+        let written = self.change_file("write", file, line, write).await;
         if written.is_err() {
             self.clear_rest(file, range).await;
         }

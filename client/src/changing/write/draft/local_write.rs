@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::super::early_upload::EarlyUpload;
 use super::super::staged::{IN_MEMORY, NotePhase, Staged};
 use super::{Draft, range};
 
@@ -28,7 +27,7 @@ impl Draft {
         }
         let end = offset.checked_add(data.len() as u64);
         let range = offset..self.checked_end("write", offset, end).ok()?;
-        let (file, waits_for_store) = {
+        let (file, cut) = {
             let mut state = self.state.lock();
             let file = Arc::clone(state.staged.file()?);
             // Otherwise the note would need a line before the write, or after it.
@@ -38,18 +37,12 @@ impl Draft {
             if !is_free || !file.held.set(state.content.staged_len_with(&range)) {
                 return None;
             }
-            (
-                file,
-                state
-                    .sending
-                    .as_ref()
-                    .is_some_and(EarlyUpload::is_saturated),
-            )
+            (file, state.layout_for_append(offset))
         };
         // After a failure, `write` tries again, and removes what was written in part if that fails too.
-        match waits_for_store {
-            true => file.write_for_later(offset, data).ok()?,
-            false => file.write(offset, data).ok()?,
+        match cut {
+            Some(cut) => file.append(&cut, offset, data).ok()?,
+            None => file.write(offset, data).ok()?,
         }
         self.finish_file_write(range);
         Some(())

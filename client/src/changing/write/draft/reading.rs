@@ -102,6 +102,9 @@ impl Draft {
         let Some(file) = file else {
             return self.read_range(range).await;
         };
+        if let Some(filled) = file.filled.take(&range) {
+            return Ok(Bytes::from_owner(filled));
+        }
         let mut buffer = (self.service.staging.buffers).take(usize_of(range.end - range.start));
         let wanted = range.clone();
         let data = self.blocking("read", move || {
