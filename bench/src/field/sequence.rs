@@ -1,6 +1,6 @@
 //! The operations on each mount, in their order.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
@@ -115,11 +115,7 @@ impl MountKind<'_> {
         // The same run is compared with two baselines.
         found.add("cold/dd-of-ranges", cold.clone());
         found.add("cold/dd", cold);
-        self.fixture.drop_caches();
-        for case in ["warm/dd", "reread/dd"] {
-            self.step(case);
-            found.add(case, tools::dd(file, &pids)?);
-        }
+        self.read_again(["warm/dd", "reread/dd"], file, &pids, found)?;
         self.fixture.drop_caches();
         for (case, block, jobs) in [
             ("warm/fio-4k-1job", "4k", 1),
@@ -149,12 +145,26 @@ impl MountKind<'_> {
         let (files, pids) = (self.fixture.large(&mounted.root), mounted.pids());
         self.step("cold/4-dd");
         found.add("cold/4-dd", tools::dd(&files, &pids)?);
-        self.fixture.drop_caches();
-        for case in ["warm/4-dd", "reread/4-dd"] {
-            self.step(case);
-            found.add(case, tools::dd(&files, &pids)?);
-        }
+        self.read_again(["warm/4-dd", "reread/4-dd"], &files, &pids, found)?;
         found.add_memory(&mounted)
+    }
+
+    /// Drops the kernel's caches, and reads `files` three times. The first pass is the case `warm`, the third `reread`.
+    fn read_again(
+        &self,
+        [warm, reread]: [&'static str; 2],
+        files: &[PathBuf],
+        pids: &[u32],
+        found: &mut MountResults,
+    ) -> Result<()> {
+        self.fixture.drop_caches();
+        self.step(warm);
+        found.add(warm, tools::dd(files, pids)?);
+        self.step(reread);
+        // A mount fills the page cache when an inode that the kernel has kept is read for the second time.
+        tools::dd(files, pids)?;
+        found.add(reread, tools::dd(files, pids)?);
+        Ok(())
     }
 
     /// Measures on a new mount how 1 and 8 threads read the small files. In the first round, also compares every byte
