@@ -37,6 +37,7 @@ const NOT_RUN: [(&str, &str); 10] = [
         "adds flags to a command that the reader has",
     ),
     ("systemctl ", "the hosts of a test have no systemd"),
+    ("runuser ", "needs the user and settings of the package"),
     ("sysctl ", "changes this machine"),
 ];
 
