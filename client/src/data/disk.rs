@@ -24,7 +24,6 @@ mod cached;
 mod completion;
 mod index;
 mod layout;
-mod lru;
 mod map;
 mod names;
 mod nowait;

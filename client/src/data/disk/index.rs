@@ -4,10 +4,10 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use hashlink::LruCache;
 use millpond_proto::FileId;
 
 use super::cached::CachedFile;
-use super::lru::Lru;
 use super::space::SpaceCharge;
 
 /// The files of the tier, in the order of their last use.
@@ -18,8 +18,8 @@ use super::space::SpaceCharge;
 /// - A file leaves `opened` alone only while nobody else holds it.
 #[derive(Debug)]
 pub(super) struct Index {
-    files: Lru<FileId, Slot>,
-    opened: Lru<FileId, Arc<CachedFile>>,
+    files: LruCache<FileId, Slot>,
+    opened: LruCache<FileId, Arc<CachedFile>>,
     /// Most files that are kept open.
     most_open: usize,
     /// Number of open handles per file version, whether it is in the tier or not.
@@ -50,8 +50,8 @@ impl Index {
     /// Returns an empty index.
     pub(super) fn new(most_open: usize) -> Self {
         Self {
-            files: Lru::new(),
-            opened: Lru::new(),
+            files: LruCache::new_unbounded(),
+            opened: LruCache::new_unbounded(),
             most_open,
             readers: HashMap::new(),
             by_path: HashMap::new(),
@@ -66,7 +66,7 @@ impl Index {
 
     /// Reports whether the file is in the tier.
     pub(super) fn contains(&self, id: &FileId) -> bool {
-        self.files.contains(id)
+        self.files.contains_key(id)
     }
 
     /// Returns the disk space account of a file, and marks the file as used now.
@@ -114,7 +114,7 @@ impl Index {
         // Only this index, which is locked, can hand out a file that nobody else holds. So idle files stay idle.
         let idle: Vec<_> = self
             .opened
-            .oldest_first()
+            .iter()
             .filter(|(_, file)| Arc::strong_count(file) == 1)
             .map(|(id, _)| *id)
             .take(excess)
@@ -149,7 +149,7 @@ impl Index {
         // nothing.
         let free = |id: &FileId| !self.opened.peek(id).is_some_and(|file| file.is_pinned());
         self.files
-            .oldest_first()
+            .iter()
             .map(|(id, _)| *id)
             .find(|id| Some(id) != keep && free(id))
     }
@@ -166,7 +166,7 @@ impl Index {
             None => self.by_path.get(&path).copied(),
         };
         let old = before.filter(|old| *old != id)?;
-        if !self.files.contains(&old) {
+        if !self.files.contains_key(&old) {
             return None;
         }
         if self.readers.contains_key(&old) {
