@@ -16,6 +16,7 @@
 //! | [`metadata`] | [`MetadataTrust`]: how long cached attributes stay valid |
 //! | [`credentials`] | which processes receive credentials of stores |
 //! | [`profile`] | [`Profile`]: how a mount's data are cached |
+//! | [`hedge`] | how much a client may read from a store in place of slow nodes |
 //! | [`change`] | [`ChangeLog`]: paths that changed |
 //! | [`cluster`] | [`ClusterView`]: members, epoch and mounts as one immutable value |
 //! | [`special`] | [`SpecialFile`]: pipes, sockets, devices |
@@ -39,6 +40,7 @@ pub mod clock;
 pub mod cluster;
 pub mod credentials;
 pub mod error;
+pub mod hedge;
 pub mod id;
 pub mod job;
 pub mod lock;

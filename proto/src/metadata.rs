@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::credentials::{ANONYMOUS_READ_OPTION, NODES_ONLY_OPTION};
+use crate::hedge::HEDGE_BUDGET_OPTION;
 use crate::mount::MountTableError;
 use crate::price::PRICE_OPTIONS;
 use crate::profile::{
@@ -125,6 +126,7 @@ impl MetadataOptions {
             LOAD_PATH_OPTION,
             CACHE_WRITES_OPTION,
             CACHE_QUOTA_OPTION,
+            HEDGE_BUDGET_OPTION,
             NODES_ONLY_OPTION,
             ANONYMOUS_READ_OPTION,
         ];

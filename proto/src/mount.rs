@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::credentials::{CredentialScope, allows_anonymous_read, is_nodes_only, is_secret_option};
 use crate::error::ErrorKind;
+use crate::hedge::HedgeLimit;
 use crate::id::MountId;
 use crate::metadata::MetadataOptions;
 use crate::price::Prices;
@@ -172,6 +173,7 @@ pub fn check_options(options: &BTreeMap<String, String>) -> Result<(), MountTabl
     Prices::from_options(options)?;
     cache_quota(options)?;
     caches_writes(options)?;
+    HedgeLimit::from_options(options)?;
     is_nodes_only(options)?;
     allows_anonymous_read(options)?;
     Ok(())

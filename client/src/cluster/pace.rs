@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::bypass::ResponseTimes;
+use crate::cluster::hedge_budget::HedgeBudget;
 
 /// The measured speed of one source, for all readers together.
 #[derive(Debug)]
@@ -29,6 +30,8 @@ pub(crate) struct Pace {
     round_trip: Option<(Duration, Instant)>,
     /// The response times for whole requests.
     pub(crate) response_times: ResponseTimes,
+    /// For a store, the bytes that may be read from it in place of slow nodes.
+    pub(crate) hedges: HedgeBudget,
 }
 
 /// Bytes that arrived since a given time.
@@ -102,6 +105,7 @@ impl Pace {
             round: None,
             round_trip: None,
             response_times: ResponseTimes::new(),
+            hedges: HedgeBudget::new(),
         }
     }
 

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::bypass::BypassPolicy;
 use crate::cluster::replicas::HotFiles;
+use crate::cluster::silence::{NodeSilence, StallOutlook};
 
 /// A late node is pinged no earlier than this.
 const EARLIEST_PING: Duration = Duration::from_millis(10);
@@ -32,11 +33,6 @@ const LEAST_SLOW: Duration = Duration::from_secs(3);
 /// Longest time that a responsive node gets before the store is asked as well.
 const MOST_SLOW: Duration = Duration::from_secs(15);
 
-/// Time for which a node that did not respond is suspected to be frozen, unless it answers.
-// One reader waits 0.55 s to 0.8 s to find out that a node is frozen. During this time the others ask the store almost
-// at once.
-const SUSPICION: Duration = Duration::from_secs(30);
-
 /// Answers of a node that are remembered.
 const RECENT: usize = 64;
 
@@ -45,8 +41,8 @@ pub(crate) struct Peers {
     pub(crate) client: BlockClient,
     watch: ViewWatch,
     recent: Mutex<HashMap<NodeId, NodeLatency>>,
-    /// Nodes that did not respond, and when that was. They are removed when they answer.
-    silent: Mutex<HashMap<NodeId, Instant>>,
+    /// Nodes that did not respond at some time.
+    silent: Mutex<HashMap<NodeId, NodeSilence>>,
     /// Decides which nodes are bypassed because the store is faster.
     pub(crate) bypasses: Mutex<BypassPolicy>,
     /// Files whose blocks several nodes serve.
@@ -89,7 +85,9 @@ impl Peers {
 
     /// Records that `node` responds, so that it is no longer suspected to be frozen.
     pub(crate) fn record_response(&self, node: NodeId) {
-        self.silent.lock().remove(&node);
+        if let Some(silence) = self.silent.lock().get_mut(&node) {
+            silence.record_response(Instant::now());
+        }
     }
 
     /// Counts a request to `node` as in flight until the returned value is dropped.
@@ -109,14 +107,21 @@ impl Peers {
 
     /// Records that `node` did not respond, so that it is suspected to be frozen.
     pub(crate) fn suspect(&self, node: NodeId) {
-        self.silent.lock().insert(node, Instant::now());
+        (self.silent.lock().entry(node).or_default()).suspect(Instant::now());
+    }
+
+    /// Records that the process of `node` exists but sends nothing, and returns what to expect of it.
+    pub(crate) fn record_stall(&self, node: NodeId) -> StallOutlook {
+        (self.silent.lock().entry(node).or_default()).record_stall(Instant::now())
     }
 
     /// Reports whether `node` is suspected to be frozen: it did not respond lately, and has not answered since.
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
         // One reader found that out, so that others need not wait as long as it did.
         let silent = self.silent.lock();
-        silent.get(&node).is_some_and(|at| at.elapsed() < SUSPICION)
+        silent
+            .get(&node)
+            .is_some_and(|it| it.is_suspect(Instant::now()))
     }
 
     /// Returns the times after which a late `peer` is first pinged, and probed. Both are twice as long as it usually

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use millpond_net::block_client::PeerAddr;
 use millpond_net::control::Routing;
 use millpond_proto::credentials::is_nodes_only;
+use millpond_proto::hedge::HedgeLimit;
 use millpond_proto::profile::caches_writes;
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
@@ -116,6 +117,13 @@ impl Snapshot {
         let mount = self.view().mounts.by_id(mount);
         // The coordinator rejects mounts with an invalid value.
         mount.is_some_and(|mount| caches_writes(&mount.options).unwrap_or_default())
+    }
+
+    /// Returns how much of `mount` may be read from its store in place of slow nodes.
+    pub(crate) fn hedge_limit(&self, mount: MountId) -> HedgeLimit {
+        let mount = self.view().mounts.by_id(mount);
+        let limit = mount.and_then(|mount| HedgeLimit::from_options(&mount.options).ok());
+        limit.unwrap_or_default()
     }
 
     /// Returns the first `most` owners of `block`, in ring order.

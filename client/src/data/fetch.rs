@@ -349,6 +349,18 @@ impl DataService {
         self.cluster.metrics.recalled_bytes.inc_by(bytes);
     }
 
+    /// Reports whether `part` of `file` may be read from the store in place of a slow node, and counts it if so.
+    fn try_spend_hedge(&self, file: &OpenFile, part: &PieceRange) -> bool {
+        let limit = self.cluster.snapshot().hedge_limit(file.mount);
+        file.pace.lock().hedges.try_spend(part.len(), limit)
+    }
+
+    /// Counts `bytes` of `file` that a node has delivered.
+    fn count_from_node(&self, file: &OpenFile, bytes: u64) {
+        self.cluster.metrics.peer_read_bytes.inc_by(bytes);
+        file.pace.lock().hedges.earn(bytes);
+    }
+
     /// Reports whether file data comes from the store itself, since no node is in service.
     pub(crate) fn reads_directly(&self) -> bool {
         self.cluster.peers.is_none() || self.cluster.snapshot().has_no_nodes()
@@ -426,7 +438,7 @@ async fn fetch_ticket(
     ahead: bool,
 ) {
     let fetched = tokio::select! {
-        fetched = fetch_part(service, file, part, mode, ahead) => fetched,
+        fetched = fetch_part(service, file, (part, &ticket), mode, ahead) => fetched,
         () = ticket.cancelled() => return,
     };
     ticket.finish(fetched);
@@ -437,7 +449,7 @@ async fn fetch_ticket(
 async fn fetch_part(
     service: &Arc<DataService>,
     file: &Arc<OpenFile>,
-    part: PieceRange,
+    (part, ticket): (PieceRange, &FetchTicket),
     mode: FetchMode,
     ahead: bool,
 ) -> Fetched {
@@ -466,7 +478,7 @@ async fn fetch_part(
             hops.add(Hop::ClientDisk, started.elapsed());
             (data, Origin::Disk)
         }
-        None => fetch_with_retries(service, file, &part, mode, deadline).await?,
+        None => fetch_with_retries(service, file, (&part, ticket), mode, deadline).await?,
     };
     service
         .cluster
@@ -503,7 +515,7 @@ fn cache(
 async fn fetch_with_retries(
     service: &Arc<DataService>,
     file: &Arc<OpenFile>,
-    part: &PieceRange,
+    (part, ticket): (&PieceRange, &FetchTicket),
     mode: FetchMode,
     deadline: Instant,
 ) -> Result<(bytes::Bytes, Origin), ClientError> {
@@ -511,7 +523,7 @@ async fn fetch_with_retries(
     let mut corrupt_answers = 0;
     let mut failed = None;
     loop {
-        let error = match race::run(service, file, part, mode, deadline).await {
+        let error = match race::run(service, file, part, Some(ticket), mode, deadline).await {
             Ok(fetched) => return Ok(fetched),
             // The reason for the retries says more than that the time is up.
             Err(late @ ClientError::Timeout { .. }) => failed.take().unwrap_or(late),

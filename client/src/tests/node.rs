@@ -9,11 +9,11 @@ use std::thread;
 
 use async_trait::async_trait;
 use millpond_net::NetError;
-use millpond_net::block_server::{BlockServer, BlockService, Reply, ServerLimits};
+use millpond_net::block_server::{BlockServer, BlockService, ExtraListeners, Reply, ServerLimits};
 use millpond_net::ca::ClusterCa;
 use millpond_net::control::{ControlClient, ViewWatch, WatchConfig};
 use millpond_net::metrics::BlockServerMetrics;
-use millpond_net::quic;
+use millpond_net::tcp;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
@@ -156,7 +156,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    async fn start(id: NodeId, ca: &ClusterCa, uri: &str) -> Self {
+    async fn start(id: NodeId, ca: &ClusterCa, uri: &str, has_tcp: bool) -> Self {
         let identity = ca.issue(PeerRole::Node(id)).unwrap();
         let ufs = millpond_ufs::open(uri, &BTreeMap::new(), UfsContext::detached())
             .await
@@ -180,14 +180,18 @@ impl Node {
                 .unwrap();
             runtime.block_on(async {
                 let any = SocketAddr::from(([127, 0, 0, 1], 0));
-                let endpoint = quic::server_endpoint(any, &identity).unwrap();
+                let (endpoint, tcp) = tcp::listen(any, &identity, tcp::Encryption::On).unwrap();
                 let addr = endpoint.local_addr().unwrap();
                 let metrics = Arc::new(BlockServerMetrics::new(&mut Registry::default()));
                 let limits = ServerLimits {
                     drain_timeout: Duration::from_millis(10),
                     ..ServerLimits::default()
                 };
-                let server = BlockServer::start(endpoint, service, limits, metrics);
+                let listeners = ExtraListeners {
+                    tcp: Some(tcp).filter(|_| has_tcp),
+                    ..ExtraListeners::default()
+                };
+                let server = BlockServer::start_with(endpoint, listeners, service, limits, metrics);
                 ready
                     .send((addr, tokio::runtime::Handle::current()))
                     .unwrap();
@@ -262,13 +266,24 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts `count` nodes, and a client that mounts `uri` at `/data`.
     pub(super) async fn start(count: u64, uri: &str) -> Self {
+        Self::start_with(count, uri, false, &[]).await
+    }
+
+    /// Does the same as [`start`](Self::start), for a mount with `options`. If the nodes `have_tcp`, a frozen one looks
+    /// like one without CPU time, and otherwise like one that is cut off.
+    pub(super) async fn start_with(
+        count: u64,
+        uri: &str,
+        have_tcp: bool,
+        options: &[(&str, &str)],
+    ) -> Self {
         let cluster = ClusterId([9; 16]);
         let ca = ClusterCa::create(&cluster).unwrap();
         let mut nodes = Vec::new();
         for id in 1..=count {
-            nodes.push(Node::start(NodeId(id), &ca, uri).await);
+            nodes.push(Node::start(NodeId(id), &ca, uri, have_tcp).await);
         }
-        let mounts = mounts(&[("/data", uri)]);
+        let mounts = mounts_with(&[("/data", uri)], options);
         let members = nodes.iter().map(|n| member(n.id, n.addr)).collect();
         let identity = ca.issue(PeerRole::Client).unwrap();
         let config = ClientConfig {
@@ -303,13 +318,19 @@ impl Cluster {
 
 /// Returns a mount table of the given paths and URIs. The ids start at 1.
 pub(super) fn mounts(entries: &[(&str, &str)]) -> MountTable {
+    mounts_with(entries, &[])
+}
+
+/// Does the same as [`mounts`], with these `options` for each.
+fn mounts_with(entries: &[(&str, &str)], options: &[(&str, &str)]) -> MountTable {
+    let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
     let mut table = MountTable::default();
     for (i, (path, uri)) in entries.iter().enumerate() {
         let mount = Mount {
             id: MountId(i as u64 + 1),
             path: MountPath::parse(path).unwrap(),
             ufs: (*uri).to_owned(),
-            options: BTreeMap::new(),
+            options: options.iter().map(owned).collect(),
         };
         table.add(mount).unwrap();
     }

@@ -1,6 +1,6 @@
 //! Reads through nodes that are slower than the UFS.
 
-use millpond_proto::NodeId;
+use millpond_proto::{ErrorKind, NodeId};
 
 use super::node::{BLOCK, Cluster, Manner};
 use super::*;
@@ -12,11 +12,13 @@ const SIZE: u64 = BLOCKS * BLOCK;
 /// More than twice the time of a request to the UFS in this process, on a busy machine too.
 const SLOW: Manner = Manner::Slow(Duration::from_millis(150));
 
-async fn cluster() -> (Cluster, Vec<u8>) {
+/// Starts a cluster whose mount has this `hedge_budget`.
+async fn cluster(budget: &str) -> (Cluster, Vec<u8>) {
     let (store, uri) = fresh_store();
     let data = pattern(7, SIZE);
     store.put("f", data.clone());
-    (Cluster::start(1, &uri).await, data)
+    let options = [("hedge_budget", budget)];
+    (Cluster::start_with(1, &uri, true, &options).await, data)
 }
 
 /// Reads all blocks in order through one handle, so that there is readahead. The local memory is emptied first.
@@ -50,7 +52,7 @@ fn bypasses(cluster: &Cluster) -> u64 {
 
 #[tokio::test]
 async fn a_node_slower_than_the_store_is_bypassed_until_it_is_faster() {
-    let (cluster, data) = cluster().await;
+    let (cluster, data) = cluster("unlimited").await;
     read_all(&cluster, &data).await;
     assert_eq!(cluster.fs.ufs_bytes(), 0, "the node reads the store");
 
@@ -92,7 +94,7 @@ async fn a_node_slower_than_the_store_is_bypassed_until_it_is_faster() {
 
 #[tokio::test]
 async fn a_node_that_is_slow_because_it_fills_is_not_bypassed() {
-    let (cluster, data) = cluster().await;
+    let (cluster, data) = cluster("unlimited").await;
     cluster.nodes[0].behave(SLOW);
     read_all(&cluster, &data).await;
     assert_eq!(cluster.node_reads(), BLOCKS);
@@ -106,7 +108,7 @@ async fn a_bypassed_node_serves_blocks_that_the_store_has_lost() {
     let (store, uri) = fresh_store();
     let data = pattern(7, SIZE);
     store.put("f", data.clone());
-    let cluster = Cluster::start(1, &uri).await;
+    let cluster = Cluster::start_with(1, &uri, true, &[("hedge_budget", "unlimited")]).await;
     read_all(&cluster, &data).await;
     cluster.nodes[0].behave(SLOW);
     while bypasses(&cluster) == 0 {
@@ -120,4 +122,60 @@ async fn a_bypassed_node_serves_blocks_that_the_store_has_lost() {
         // Only the node still has the version that was opened.
         read(&file, block, &data).await;
     }
+}
+
+#[tokio::test]
+async fn without_a_budget_a_slow_node_is_waited_for() {
+    let (cluster, data) = cluster("none").await;
+    read_all(&cluster, &data).await;
+    cluster.nodes[0].behave(SLOW);
+    read_one_by_one(&cluster, &data).await;
+    assert_eq!(cluster.fs.ufs_bytes(), 0);
+}
+
+#[tokio::test]
+async fn a_stalled_node_that_has_come_back_before_is_waited_for() {
+    let (cluster, data) = cluster("none").await;
+    let file = cluster.fs.open("/data/f").await.unwrap();
+    read(&file, 20, &data).await;
+    let frozen = cluster.nodes[0].freeze();
+    read(&file, 10, &data).await;
+    drop(frozen);
+    let hung = "millpond_client_fallbacks_total{reason=\"hung\"}";
+    assert_eq!(
+        cluster.metric(hung),
+        1,
+        "nobody knows yet that it comes back"
+    );
+    let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
+    while peers.is_suspect(NodeId(1)) {
+        cluster.fs.services.data.memory.clear();
+        read(&file, 3, &data).await;
+    }
+
+    let (before, frozen) = (cluster.metric(hung), cluster.nodes[0].freeze());
+    let thaw = async {
+        // Longer than a silent connection lasts if the port refuses.
+        tokio::time::sleep(Duration::from_millis(1300)).await;
+        drop(frozen);
+    };
+    tokio::join!(read(&file, 15, &data), thaw);
+    assert_eq!(cluster.metric(hung), before);
+}
+
+#[tokio::test]
+async fn a_busy_node_that_delivers_is_asked_again() {
+    let (cluster, data) = cluster("none").await;
+    read_all(&cluster, &data).await;
+    cluster.fs.services.data.memory.clear();
+    cluster.nodes[0].behave(Manner::Fails(ErrorKind::Busy));
+    let file = cluster.fs.open("/data/f").await.unwrap();
+    let relieve = async {
+        while cluster.metric("millpond_client_fallbacks_total{reason=\"busy\"}") == 0 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        cluster.nodes[0].behave(Manner::Good);
+    };
+    tokio::join!(read(&file, 9, &data), relieve);
+    assert_eq!(cluster.fs.ufs_bytes(), 0);
 }

@@ -12,6 +12,7 @@ mod liveness;
 mod local;
 mod manage;
 mod peer;
+mod presence;
 mod put;
 mod response;
 mod tcp;
@@ -44,6 +45,7 @@ use local::LocalSockets;
 pub use local::direct::{BlockPart, LocalCopy};
 pub use local::mapping::BlockMapping;
 use peer::PeerState;
+pub use presence::{LONGEST_STALL, Presence, SignsOfLife};
 pub use response::{FetchedData, Response};
 
 /// The id and address of a node.
@@ -61,7 +63,7 @@ pub struct BlockClientConfig {
     /// Longest time to establish a connection, name lookup included.
     pub connect_timeout: Duration,
     /// Longest silence of a peer that owes an answer. After it, the peer counts as dead. Acknowledgements of packets
-    /// end a silence.
+    /// end a silence. A peer that is [stalled](Presence::Stalled) gets [`LONGEST_STALL`], also to connect.
     pub silence_timeout: Duration,
     /// Longest gap between two chunks of a response.
     pub stall_timeout: Duration,
@@ -197,6 +199,7 @@ impl BlockClient {
         let state = shared.peer(peer);
         let started = Instant::now();
         if let Some(local) = state.answer_locally(shared, &request, deadline).await {
+            state.presence.record_data();
             return local.fetch(started).await;
         }
         let local_wait = started.elapsed();
@@ -297,7 +300,7 @@ impl BlockClient {
     /// Sends `node` a packet that it ignores. If its process has ended, its host refuses the packet, and all requests to
     /// it fail. Does nothing over TCP, where the host ends the connections unasked.
     pub fn ping(&self, node: NodeId) {
-        let state = self.shared.peers.lock().get(&node).map(Arc::clone);
+        let state = self.shared.known_peer(node);
         if let Some(addr) = state.and_then(|state| state.connected_address()) {
             self.shared.endpoint.for_node(node).ping(addr);
         }
@@ -305,13 +308,13 @@ impl BlockClient {
 
     /// Returns the transport in use for `node`; `None` if the node was not asked yet, or does not answer.
     pub fn transport_to(&self, node: NodeId) -> Option<TransportChoice> {
-        let state = self.shared.peers.lock().get(&node).map(Arc::clone);
+        let state = self.shared.known_peer(node);
         state?.transport(&self.shared.config)
     }
 
     /// Reports whether `node` is paused after a failure, so that a request would fail at once.
     pub fn is_down(&self, node: NodeId) -> bool {
-        let state = self.shared.peers.lock().get(&node).map(Arc::clone);
+        let state = self.shared.known_peer(node);
         state.is_some_and(|s| s.is_down())
     }
 
@@ -375,14 +378,9 @@ impl ClientState {
         result
     }
 
-    /// Waits for a connection `attempt`, at most for the connect timeout.
-    async fn in_time<T>(
-        &self,
-        attempt: impl Future<Output = Result<T, Arc<str>>>,
-    ) -> Result<T, Arc<str>> {
-        let limit = self.config.connect_timeout;
-        let late = |_| Err(format!("no answer within {}ms", limit.as_millis()).into());
-        timeout(limit, attempt).await.unwrap_or_else(late)
+    /// Returns the state of `node`, if any request was sent to it.
+    fn known_peer(&self, node: NodeId) -> Option<Arc<PeerState>> {
+        self.peers.lock().get(&node).map(Arc::clone)
     }
 
     /// Returns the encryption to ask for in a request for `op`.

@@ -92,6 +92,13 @@ pub(super) const COMMON: &[OptionSpec] = &[
          it from there, as for checkpoints: true or false.",
     ),
     plain(
+        "hedge_budget",
+        "0.5%",
+        "Most that a client reads from the store in place of cache nodes that are slow but make \
+         progress, as a share of the bytes that nodes deliver to it: such as 5%, none (it waits \
+         for them) or unlimited (it takes the faster source).",
+    ),
+    plain(
         "cache_ttl",
         "no limit",
         "Time after which cache nodes drop a block, counted from when they got it, such as 90s, \

@@ -115,7 +115,7 @@ impl DataService {
                 continue;
             };
             let (range, origin) = (0..piece.len, Origin::of_node(tier));
-            metrics.peer_read_bytes.inc_by(file.size);
+            self.count_from_node(&file, file.size);
             metrics.observe_fetch(origin, started.elapsed());
             drop(room);
             let part = PieceRange { piece, range };

@@ -35,7 +35,9 @@ impl DataService {
         part.range.end = (part.range.start + 1).next_multiple_of(PAGE_SIZE);
         let _memory = self.budget.try_hedge(part.len())?;
         let deadline = Instant::now() + self.cluster.inner_deadline();
-        let (data, _) = race::run(self, file, &part, mode, deadline).await.ok()?;
+        let (data, _) = race::run(self, file, &part, None, mode, deadline)
+            .await
+            .ok()?;
         Some(data)
     }
 }

@@ -41,6 +41,14 @@ impl<'a> BypassDecision<'a> {
             let now = started.into_std();
             bypasses.first_source(owner, file.mount, size, &pace.response_times, now)
         };
+        let choice = match choice {
+            FirstSource::Bypass { .. } | FirstSource::Sample { .. }
+                if !service.try_spend_hedge(file, part) =>
+            {
+                FirstSource::Node
+            }
+            paid => paid,
+        };
         let decision = Self {
             service,
             peers,

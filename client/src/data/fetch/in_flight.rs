@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce};
@@ -45,6 +46,8 @@ pub(crate) struct RangeFetch {
     outcome: SetOnce<Option<Fetched>>,
     /// Notified when a reader waits for the range.
     wanted: Notify,
+    /// True from then on.
+    is_wanted: AtomicBool,
 }
 
 /// The duty to fetch a range. If it is dropped before [`finish`](Self::finish), the fetch counts as cancelled.
@@ -103,6 +106,7 @@ impl FetchesInFlight {
                     range: at..end,
                     outcome: SetOnce::new(),
                     wanted: Notify::new(),
+                    is_wanted: AtomicBool::new(false),
                 });
                 under_way.push(TrackedFetch {
                     flight: Arc::clone(&flight),
@@ -173,6 +177,7 @@ impl RangeFetch {
         if self.outcome.get().is_none() {
             // This is remembered until the fetch looks for it, which it does only once it is late.
             self.wanted.notify_one();
+            self.is_wanted.store(true, Ordering::Relaxed);
         }
         self.outcome().await
     }
@@ -192,6 +197,11 @@ impl FetchTicket {
     /// Waits until a reader waits for the range.
     pub(crate) async fn reader_waits(&self) {
         self.flight.wanted.notified().await;
+    }
+
+    /// Reports whether a reader has begun to wait for the range.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.flight.is_wanted.load(Ordering::Relaxed)
     }
 
     /// Returns the fetch that this ticket is for.

@@ -4,13 +4,11 @@
 //! only asked to **peek**: it need not fetch a whole block for a few bytes, and the store is asked for them. If a node
 //! is asked for the same block again and again, by any clients, it fills it after all.
 //!
-//! The next source is asked as soon as one has failed. A late node is first pinged, which makes the request fail if the
-//! node was killed. Later it is asked whether it responds at all
-//! ([`NodeOp::Probe`] is cheap, and must at least be acknowledged). A node that fills a block from a slow store does so
-//! for all clients, and a second request to the store would only slow it down. If a node does not respond, the next
-//! source is asked as well. If it responds but is very late, the store is.
+//! The next source is asked as soon as one has failed, and if one is late, see [`alarm`].
 //!
 //! An owner that is slower than the store comes after it: see [`BypassPolicy`](crate::cluster::bypass::BypassPolicy).
+
+mod alarm;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,6 +25,7 @@ use millpond_proto::{Epoch, ErrorKind, NodeId};
 use tokio::time::{Instant, sleep_until};
 
 use super::bypass::BypassDecision;
+use super::in_flight::FetchTicket;
 use super::race_timing::RaceTiming;
 use super::{FetchMode, OpenFile, PieceRange, store_read};
 use crate::cluster::bypass::FirstSource;
@@ -38,23 +37,10 @@ use crate::error::ClientError;
 use crate::metrics::Fallback;
 use crate::read_times::TimedAnswer;
 use crate::sources::Origin;
+use alarm::{Alarm, Measure, probe_answer};
 
-/// Longest wait for the answer to a probe.
-const PROBE_WAIT: Duration = Duration::from_millis(300);
-
-/// Longest wait for the answer to a probe of a node that is already suspected to be frozen.
-// One reader has already waited for this node in vain. For the next ones the store is asked almost at once.
-const PROBATION: Duration = Duration::from_millis(50);
-
-/// Delay of an alarm from which on this process counts as short of CPU time.
-// The answer of a node may have arrived in time, and not been read yet. So the node is not judged before this process
-// has had some time.
-const STARVED: Duration = Duration::from_millis(100);
-
-/// Most times that the alarms of one race are postponed for that reason.
-const POSTPONED: u32 = 3;
-
-/// Races the sources of `part` once. Returns the bytes of the first that delivers, and their origin.
+/// Races the sources of `part` once. Returns the bytes of the first that delivers, and their origin. `ticket` tells
+/// whether a reader waits for them.
 ///
 /// # Errors
 /// The store's error if the store was asked, since only the store knows whether the file exists; otherwise that of the
@@ -63,6 +49,7 @@ pub(super) async fn run(
     service: &Arc<DataService>,
     file: &Arc<OpenFile>,
     part: &PieceRange,
+    ticket: Option<&FetchTicket>,
     mode: FetchMode,
     deadline: Instant,
 ) -> Result<(Bytes, Origin), ClientError> {
@@ -100,6 +87,7 @@ pub(super) async fn run(
         service,
         file,
         part,
+        ticket,
         mode,
         deadline,
         snapshot,
@@ -129,17 +117,6 @@ enum RaceSource<'a> {
 enum RaceEvent<'a> {
     Node(NodeAnswer<'a>),
     Ufs(Result<Bytes, ClientError>),
-}
-
-/// The answer of a node to a probe.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ProbeAnswer {
-    /// The node responds, and holds the block in this tier.
-    Holds(Tier),
-    /// The node responds, and does not hold the block yet.
-    Responds,
-    /// The node cannot be reached.
-    Failed,
 }
 
 /// The state of the request to the owner, which is the first node.
@@ -172,35 +149,6 @@ struct NodeAnswer<'a> {
     result: Result<(Bytes, Tier, Epoch), NetError>,
 }
 
-/// The next measure against a late source, and when it is due.
-struct Alarm<'a> {
-    at: Instant,
-    measure: Measure<'a>,
-}
-
-/// A measure against a late source.
-enum Measure<'a> {
-    /// Send the node a packet, which its host refuses if it was killed.
-    Ping {
-        peers: &'a Peers,
-        peer: PeerAddr,
-        /// Time since the request or the last ping.
-        pause: Duration,
-        /// Time until the node is probed.
-        left: Duration,
-    },
-    /// Ask the node whether it responds.
-    Probe(&'a Peers, PeerAddr),
-    /// Give up the node, unless it answers this probe before. The flag says that the node was already suspected to be
-    /// frozen when it was asked for the data.
-    GiveUp(&'a Peers, PeerAddr, bool, BoxFuture<'a, ProbeAnswer>),
-    /// Ask the store as well, although the node responds.
-    JoinStore(Fallback),
-    /// Ask a node as well, since the store is late. While there is no memory for that, it is tried again after this
-    /// time.
-    JoinNode(Duration),
-}
-
 /// A race in progress.
 // A second transfer takes memory of its own, and a second request to the store is billed. So the next source starts
 // only when the present one has failed, does not respond, or is much too late.
@@ -208,6 +156,7 @@ struct Race<'a> {
     service: &'a Arc<DataService>,
     file: &'a Arc<OpenFile>,
     part: &'a PieceRange,
+    ticket: Option<&'a FetchTicket>,
     mode: FetchMode,
     deadline: Instant,
     snapshot: Arc<Snapshot>,
@@ -286,7 +235,7 @@ impl<'a> Race<'a> {
             Some(RaceSource::Node(peers, peer)) => {
                 match self.choice() {
                     FirstSource::Trial { patience } if self.asked == 0 => {
-                        self.set_alarm(patience, Measure::JoinStore(Fallback::Slower));
+                        self.set_alarm(patience, Measure::EndTrial(peers, peer.clone()));
                     }
                     // A node that fills the block may take long. So it is judged by its answer to a probe.
                     _ if peers.is_suspect(peer.id) => self.probe(peers, peer.clone(), true),
@@ -315,28 +264,6 @@ impl<'a> Race<'a> {
             }
             None => self.alarm = None,
         }
-    }
-
-    /// Sets the alarm to ping `peer` after `pause`, or to probe it after `left` if that is sooner.
-    fn ping_or_probe(&mut self, peers: &'a Peers, peer: PeerAddr, pause: Duration, left: Duration) {
-        match left.checked_sub(pause) {
-            Some(left) => self.set_alarm(
-                pause,
-                Measure::Ping {
-                    peers,
-                    peer,
-                    pause,
-                    left,
-                },
-            ),
-            None => self.set_alarm(left, Measure::Probe(peers, peer)),
-        }
-    }
-
-    /// Sets the alarm for `measure`, due after `wait`. Replaces the present one.
-    fn set_alarm(&mut self, wait: Duration, measure: Measure<'a>) {
-        let at = Instant::now() + wait;
-        self.alarm = Some(Alarm { at, measure });
     }
 
     /// Returns the source that is asked first.
@@ -438,11 +365,7 @@ impl<'a> Race<'a> {
                     data.len() as u64,
                 );
                 end.peers.report_epoch(epoch);
-                self.service
-                    .cluster
-                    .metrics
-                    .peer_read_bytes
-                    .inc_by(data.len() as u64);
+                self.service.count_from_node(self.file, data.len() as u64);
                 let answer = TimedAnswer {
                     tier,
                     effort: end.effort,
@@ -489,6 +412,12 @@ impl<'a> Race<'a> {
         {
             peers.suspect(node);
         }
+        let is_owner = self.asked == 1 && !self.first_is_replica;
+        let is_slow = matches!(reason, Fallback::Busy | Fallback::Timeout);
+        if is_slow && is_owner && !self.may_leave_slow_node(node) {
+            // Every other source would read the store. The caller repeats the race after a pause.
+            self.sources.clear();
+        }
         if reason == Fallback::Refused {
             // Only the store can confirm that the object changed or is gone.
             self.sources.retain(|s| matches!(s, RaceSource::Ufs));
@@ -525,138 +454,6 @@ impl<'a> Race<'a> {
             self.choice(),
             FirstSource::Bypass { .. } | FirstSource::Sample { .. }
         )
-    }
-
-    /// Asks `peer` whether it responds, and gives it up if it does not answer soon. A node that `was_suspect` when it
-    /// was asked for the data has less time.
-    fn probe(&mut self, peers: &'a Peers, peer: PeerAddr, was_suspect: bool) {
-        // The alarm alone limits the wait, since it is postponed while this process gets no CPU time. With a deadline
-        // of its own the probe would fail then, although the answer has arrived, and the store would be asked for a
-        // block that the node is already reading from it.
-        let (request, asked, deadline) = (self.request(NodeOp::Probe), peer.clone(), self.deadline);
-        let probe = Box::pin(async move {
-            match peers.client.request(&asked, &request, deadline).await {
-                Ok(response) if response.head.tier != Tier::None => {
-                    ProbeAnswer::Holds(response.head.tier)
-                }
-                Ok(_) => ProbeAnswer::Responds,
-                // Any answer shows that the node responds, even a refusal.
-                Err(NetError::Refused { .. } | NetError::Reset { .. }) => ProbeAnswer::Responds,
-                Err(_) => ProbeAnswer::Failed,
-            }
-        });
-        let wait = if was_suspect { PROBATION } else { PROBE_WAIT };
-        self.set_alarm(wait, Measure::GiveUp(peers, peer, was_suspect, probe));
-    }
-
-    /// Handles the answer to the probe in flight. If the node responds, it gets more time before the store is asked as
-    /// well. If it cannot be reached, the next source is asked at once.
-    fn probe_answered(&mut self, answer: ProbeAnswer) {
-        let Some(Measure::GiveUp(peers, peer, was_suspect, _)) =
-            self.alarm.take().map(|alarm| alarm.measure)
-        else {
-            return;
-        };
-        if answer == ProbeAnswer::Failed {
-            return self.give_up(peers, peer.id, was_suspect);
-        }
-        peers.record_response(peer.id);
-        if let ProbeAnswer::Holds(tier) = answer
-            && self.owner == OwnerState::Asked
-            && self.asked == 1
-        {
-            self.timing.holds_in = tier;
-            self.owner = OwnerState::Holds;
-        }
-        self.set_alarm(peers.hedge_after(&peer), Measure::JoinStore(Fallback::Slow));
-    }
-
-    /// Takes the measure that is due against a late source. If this process got no CPU time, postpones it instead.
-    fn alarm_due(&mut self) {
-        let Some(Alarm { at, measure }) = self.alarm.take() else {
-            return;
-        };
-        let late = at.elapsed();
-        let judges = !matches!(measure, Measure::Ping { .. });
-        if judges && late > STARVED && self.postponed < POSTPONED {
-            self.postponed += 1;
-            self.set_alarm(late.min(PROBE_WAIT), measure);
-            return;
-        }
-        match measure {
-            Measure::Ping {
-                peers,
-                peer,
-                pause,
-                left,
-            } => {
-                peers.client.ping(peer.id);
-                self.ping_or_probe(peers, peer, pause * 2, left);
-            }
-            Measure::Probe(peers, peer) => self.probe(peers, peer, false),
-            Measure::GiveUp(peers, peer, was_suspect, _) => {
-                self.give_up(peers, peer.id, was_suspect);
-            }
-            Measure::JoinStore(reason) => self.join_store(reason),
-            Measure::JoinNode(_) if self.sources.is_empty() => {}
-            Measure::JoinNode(patience) => match self.service.budget.try_hedge(self.part.len()) {
-                Some(permit) => {
-                    self.permits.push(permit);
-                    self.service.cluster.metrics.hedges.inc();
-                    self.start_next();
-                }
-                None => self.set_alarm(patience, Measure::JoinNode(patience)),
-            },
-        }
-    }
-
-    /// Suspects `node` to be frozen, and asks the next source; the store if the node `was_suspect` before this race
-    /// asked it.
-    fn give_up(&mut self, peers: &Peers, node: NodeId, was_suspect: bool) {
-        // Other reads that wait for the node may suspect it first. That must not send all of them to the store, since
-        // the next node reads it once for all clients.
-        if was_suspect {
-            return self.join_store(Fallback::Slow);
-        }
-        peers.suspect(node);
-        self.hedge(Fallback::Hung);
-    }
-
-    /// Asks the store, and no further node.
-    fn join_store(&mut self, reason: Fallback) {
-        self.sources.retain(|s| matches!(s, RaceSource::Ufs));
-        self.hedge(reason);
-    }
-
-    /// Asks the next source beside the present one, or in place of it if there is no memory for both.
-    fn hedge(&mut self, reason: Fallback) {
-        self.alarm = None;
-        if self.sources.is_empty() {
-            return;
-        }
-        match self.service.budget.try_hedge(self.part.len()) {
-            Some(permit) => self.permits.push(permit),
-            // The store reports its own failures, so it is awaited.
-            None if self.ufs_runs => return,
-            None => {
-                self.running.clear();
-                self.owner = OwnerState::Idle;
-            }
-        }
-        self.service.cluster.metrics.count_fallback(reason);
-        self.service.cluster.metrics.hedges.inc();
-        self.start_next();
-    }
-}
-
-/// Waits for the answer to the probe in flight. Never returns if there is none.
-async fn probe_answer(alarm: &mut Option<Alarm<'_>>) -> ProbeAnswer {
-    match alarm {
-        Some(Alarm {
-            measure: Measure::GiveUp(.., probe),
-            ..
-        }) => probe.await,
-        _ => std::future::pending().await,
     }
 }
 

@@ -59,6 +59,12 @@ impl PeerState {
         Some(self.link.lock().connection.as_ref()?.remote_address())
     }
 
+    /// Returns the number of datagrams that the QUIC connection has received; 0 without one.
+    pub(super) fn received_datagrams(&self) -> u64 {
+        let connection = self.link.lock().connection.clone();
+        connection.map_or(0, |connection| connection.stats().udp_rx.datagrams)
+    }
+
     /// Closes the connection. Requests on it fail.
     pub(super) fn close(&self, why: &[u8]) {
         if let Some(connection) = self.give_up_connection() {
@@ -172,7 +178,11 @@ impl PeerState {
         // A request that is dropped must not end the attempt for the others that wait for it.
         let task = shared.tasks.spawn(async move {
             let tries_tcp = in_task.config.transport == Transport::Auto && !answer_over_tcp;
-            let dialled = in_task.in_time(peer.dial(&in_task, tries_tcp)).await;
+            let (limit, dialling) = (
+                in_task.config.connect_timeout,
+                peer.dial(&in_task, tries_tcp),
+            );
+            let dialled = peer.presence.connect_within(limit, dialling).await;
             if dialled.is_ok() || !answer_over_tcp {
                 peer.record_attempt(dialled.as_ref().err());
             }

@@ -1,11 +1,13 @@
 //! Distinguishes a slow peer from a dead one. A live peer acknowledges packets even if its answer takes long.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Connection;
 use tokio::time::{Instant, timeout_at};
 
+use super::presence::{LONGEST_STALL, PeerPresence};
 use crate::quic::KEEP_ALIVE;
 
 /// Delay of a timer beyond which this process is taken to lack CPU time.
@@ -26,6 +28,7 @@ pub(super) enum PeerLiveness {
 #[derive(Debug)]
 pub(super) struct QuicLiveness {
     connection: Connection,
+    presence: Arc<PeerPresence>,
     /// Datagrams that the connection had received at the last check.
     received_before: u64,
     silence: Duration,
@@ -44,10 +47,15 @@ pub(super) enum WaitFailure {
 
 impl PeerLiveness {
     /// Starts to watch a QUIC connection on which the peer has to acknowledge only keep-alives.
-    pub(super) fn new(connection: Connection, silence: Duration) -> Self {
+    pub(super) fn new(
+        connection: Connection,
+        presence: &Arc<PeerPresence>,
+        silence: Duration,
+    ) -> Self {
         let received_before = connection.stats().udp_rx.datagrams;
         Self::Quic(QuicLiveness {
             connection,
+            presence: Arc::clone(presence),
             received_before,
             silence,
             patience: KEEP_ALIVE + silence,
@@ -94,14 +102,24 @@ impl QuicLiveness {
         deadline: Instant,
     ) -> Result<T, WaitFailure> {
         let mut future = pin!(future);
-        let mut excuses = MAX_EXCUSES;
+        let (mut excuses, mut heard) = (MAX_EXCUSES, Instant::now());
+        let mut now = heard;
         loop {
-            let until = deadline.min(Instant::now() + self.patience);
-            if let Ok(done) = timeout_at(until, &mut future).await {
+            let until = deadline.min(now + self.patience);
+            if let Ok(done) = timeout_at(until - self.silence / 4, &mut future).await {
                 return Ok(done);
             }
+            let rest = timeout_at(until, &mut future);
+            let done = match self.connection.stats().udp_rx.datagrams == self.received_before {
+                true => self.presence.knock_during(rest).await,
+                false => rest.await,
+            };
+            if let Ok(done) = done {
+                return Ok(done);
+            }
+            now = Instant::now();
             let received = self.connection.stats().udp_rx.datagrams;
-            if Instant::now() >= deadline {
+            if now >= deadline {
                 return Err(WaitFailure::Deadline);
             }
             if received == self.received_before {
@@ -111,9 +129,12 @@ impl QuicLiveness {
                     excuses -= 1;
                     continue;
                 }
+                if self.presence.is_listening() && now < heard + LONGEST_STALL {
+                    continue;
+                }
                 return Err(WaitFailure::Silent(self.patience));
             }
-            self.received_before = received;
+            (self.received_before, heard) = (received, now);
             // Once the request is acknowledged, only keep-alives show that the peer lives.
             self.patience = KEEP_ALIVE + self.silence;
         }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::link::PeerLink;
 use super::liveness::{PeerLiveness, WaitFailure};
+use super::presence::PeerPresence;
 use super::response::{EncryptedRepetition, IncomingData, Response};
 use super::tcp::{TcpLease, TcpPool};
 use super::{BlockClient, BlockClientConfig, ClientState, PeerAddr, local};
@@ -29,6 +30,7 @@ pub(super) struct PeerState {
     pub(super) addr: String,
     pub(super) metrics: Arc<BlockClientMetrics>,
     pub(super) link: Mutex<PeerLink>,
+    pub(super) presence: Arc<PeerPresence>,
     /// The peer's Unix socket, if it is on this host.
     pub(super) socket: local::NodeSocket,
     /// The TCP connections to the peer.
@@ -82,6 +84,7 @@ impl PeerState {
             addr: peer.addr.clone(),
             metrics: Arc::clone(metrics),
             link: Mutex::new(PeerLink::new(config)),
+            presence: PeerPresence::new(&peer.addr),
             socket: local::NodeSocket::new(),
             pool: Arc::new(TcpPool::new()),
             clear_pool: Arc::new(TcpPool::new()),
@@ -207,7 +210,11 @@ impl PeerState {
         }
         // Opening a stream may have to wait for others to end. Nothing is in flight then, so only keep-alives show that
         // the peer lives.
-        let mut liveness = PeerLiveness::new(connection.clone(), shared.config.silence_timeout);
+        let mut liveness = PeerLiveness::new(
+            connection.clone(),
+            &self.presence,
+            shared.config.silence_timeout,
+        );
         let opened = liveness.watch(connection.open_bi(), deadline).await;
         let (send, recv) = opened
             .map_err(|waited| self.wait_failed(waited, &liveness, doing))?
@@ -227,6 +234,7 @@ impl PeerState {
         let mut bytes = [0; RESPONSE_HEADER_LEN];
         let read = recv.read_exact(&mut bytes).await;
         read.map_err(|e| self.read_failed(e))?;
+        self.presence.record_head();
         let head = ResponseHead::decode(&bytes);
         match &head {
             Ok(head) => recv.expect(u64::from(head.data_len) + u64::from(head.trailer_len)),

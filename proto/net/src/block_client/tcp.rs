@@ -219,7 +219,9 @@ impl PeerState {
         let (peer, in_task) = (Arc::clone(self), Arc::clone(shared));
         shared.tasks.spawn(async move {
             let dialling = peer.dial_tcp(&in_task, encryption, quic.as_ref());
-            let dialled = in_task.in_time(dialling).await;
+            let dialled = (peer.presence)
+                .connect_within(in_task.config.connect_timeout, dialling)
+                .await;
             let failure = dialled.as_ref().err();
             if quic.is_none() {
                 peer.record_attempt(failure);

@@ -51,7 +51,8 @@ pub(super) async fn accept<S: BlockService>(endpoint: TcpEndpoint, shared: Arc<S
         tasks.spawn(
             async move {
                 match handshake(stream, &identity).await {
-                    Ok((connection, caller)) => run(&connection, caller, &shared).await,
+                    Ok(Some((connection, caller))) => run(&connection, caller, &shared).await,
+                    Ok(None) => {}
                     Err(why) => {
                         shared.metrics.count_rejected(RejectReason::Denied);
                         debug!(why, "connection refused");
@@ -64,17 +65,21 @@ pub(super) async fn accept<S: BlockService>(endpoint: TcpEndpoint, shared: Arc<S
     }
 }
 
-/// Completes the TLS handshake within its time limit, and returns the connection with the identity of its peer.
+/// Completes the TLS handshake within its time limit, and returns the connection with the identity of its peer; `None`
+/// if that closes it without a byte, as clients and health checks do that only ask whether the port is open.
 async fn handshake(
     stream: TcpStream,
     identity: &TcpIdentity,
-) -> Result<(TcpConnection, Arc<PeerIdentity>), String> {
+) -> Result<Option<(TcpConnection, Arc<PeerIdentity>)>, String> {
     let accepting = async {
         configure_socket(&stream, SILENCE_TIMEOUT)?;
-        tcp::accept(stream, identity.config()).await
+        match stream.peek(&mut [0]).await? {
+            0 => Ok(None),
+            _ => tcp::accept(stream, identity.config()).await.map(Some),
+        }
     };
     match timeout(HANDSHAKE_TIMEOUT, accepting).await {
-        Ok(Ok((connection, caller))) => Ok((connection, Arc::new(caller))),
+        Ok(Ok(accepted)) => Ok(accepted.map(|(connection, caller)| (connection, Arc::new(caller)))),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the handshake took too long".into()),
     }

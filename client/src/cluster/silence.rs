@@ -1,0 +1,98 @@
+//! Remembers when a node did not respond, and whether it came back. Pure: time is an argument.
+
+use std::time::{Duration, Instant};
+
+use millpond_net::block_client::LONGEST_STALL;
+
+/// Time for which a node that did not respond is suspected to be frozen, unless it answers.
+// One reader waits 0.55 s to 0.8 s to find out that a node is frozen. During this time the others ask the store almost
+// at once.
+const SUSPICION: Duration = Duration::from_secs(30);
+
+/// Time after a stall has ended for which the next one is expected to end, too.
+const RECOVERY_MEMORY: Duration = Duration::from_secs(60);
+
+/// A stall that nobody has seen for this time may have ended.
+const UNSEEN: Duration = Duration::from_secs(1);
+
+/// The silences of one node.
+#[derive(Debug, Default)]
+pub(super) struct NodeSilence {
+    suspected: Option<Instant>,
+    /// The times at which the present stall was seen first and last.
+    stall: Option<(Instant, Instant)>,
+    /// The end of the latest stall, if that was short.
+    recovered: Option<Instant>,
+}
+
+/// The outlook for a node whose process exists, but sends nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StallOutlook {
+    /// It may be frozen for good.
+    Unknown,
+    /// It has come back from such a stall lately, as a node does that is short of CPU time.
+    Passing,
+    /// It has been stalled for too long.
+    Lasting,
+}
+
+impl NodeSilence {
+    /// Records that the node did not respond.
+    pub(super) const fn suspect(&mut self, now: Instant) {
+        self.suspected = Some(now);
+    }
+
+    /// Reports whether the node did not respond lately, and has not answered since.
+    pub(super) fn is_suspect(&self, now: Instant) -> bool {
+        self.suspected.is_some_and(|at| now < at + SUSPICION)
+    }
+
+    /// Records that the node is stalled, and suspects it unless that is expected to pass.
+    pub(super) fn record_stall(&mut self, now: Instant) -> StallOutlook {
+        let present = self.stall.filter(|(_, seen)| now < *seen + UNSEEN);
+        let since = present.map_or(now, |(since, _)| since);
+        self.stall = Some((since, now));
+        let has_recovered = self.recovered.is_some_and(|at| now < at + RECOVERY_MEMORY);
+        let outlook = match has_recovered {
+            _ if now >= since + LONGEST_STALL => StallOutlook::Lasting,
+            true => return StallOutlook::Passing,
+            false => StallOutlook::Unknown,
+        };
+        self.suspect(now);
+        outlook
+    }
+
+    /// Records that the node responds.
+    pub(super) fn record_response(&mut self, now: Instant) {
+        self.suspected = None;
+        if let Some((since, _)) = self.stall.take() {
+            self.recovered = (now < since + LONGEST_STALL).then_some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::StallOutlook::{Lasting, Passing, Unknown};
+    use super::*;
+
+    #[test]
+    fn a_stall_is_expected_to_pass_if_the_last_one_has() {
+        let (mut node, start) = (NodeSilence::default(), Instant::now());
+        let at = |millis| start + Duration::from_millis(millis);
+        assert_eq!(node.record_stall(at(0)), Unknown);
+        assert!(node.is_suspect(at(100)));
+        node.record_response(at(500));
+        let outlooks = [1000, 1900, 2800, 3700].map(|time| node.record_stall(at(time)));
+        assert_eq!(outlooks, [Passing; 4]);
+        assert!(!node.is_suspect(at(3700)));
+        assert_eq!(node.record_stall(at(4000)), Lasting);
+        assert!(node.is_suspect(at(4000)));
+
+        node.record_response(at(5000));
+        assert_eq!(node.record_stall(at(6000)), Unknown, "it came back late");
+        node.record_response(at(6100));
+        assert_eq!(node.record_stall(at(70_000)), Unknown, "that was long ago");
+        assert_eq!(node.record_stall(at(80_000)), Unknown, "nobody has watched");
+    }
+}
