@@ -8,6 +8,7 @@
 //! | `timeline` | every read with its time, and the effects of a fault on them |
 //! | `fixture` | cluster, network and readers |
 //! | `restart` | the restart of a node with many blocks on disk |
+//! | `strain` | the share of the store while all nodes are slow |
 //! | `rows` | the figures |
 
 mod fixture;
@@ -16,6 +17,7 @@ mod network;
 pub(crate) mod read_load;
 mod restart;
 mod rows;
+mod strain;
 mod tcp_proxy;
 mod timeline;
 mod udp_proxy;
@@ -31,7 +33,7 @@ use crate::measure::interrupt;
 use crate::record::{Row, Status};
 use crate::scenario::{CommonArgs, Context, key_value};
 
-use fixture::{Fault, FaultFixture, FaultTimes};
+use fixture::{Fault, FaultFixture, FaultTimes, NodeAccess};
 use rows::{FIGURES, FaultRuns, worst_of};
 
 pub use network::FaultyNetwork;
@@ -47,7 +49,8 @@ const MAX_READ: u64 = 16 << 20;
 /// Readers read random pieces from nodes that have everything cached, without pauses, and compare every byte. Cases:
 /// kill (SIGKILL, then a restart), stop (SIGSTOP, SIGCONT), cut (no packet reaches or leaves the node), slow (all
 /// packets are delayed); kill-stop-cut is the worst of the first three; restart is the time from a node's start to its
-/// first answer from a full disk.
+/// first answer from a full disk. Three more cases measure the share of cached bytes that come from the store: busy
+/// (other programs want all CPUs), starved (the nodes run at nice 19 beside them) and loss (1 % of the packets are lost).
 ///
 /// --runs and --duration: number of runs of each fault [default: 1] and their length [default: 12s, with --quick 6s];
 /// number of runs of restart [default: 5, with --quick 3].
@@ -150,7 +153,7 @@ pub fn run(context: &Context, args: &FaultsArgs) -> Result<Vec<Row>> {
                 let why = format!("{why}; leave out --mount");
                 rows_without_figures(&faults, Status::Impossible, &why)
             }
-            _ => match FaultFixture::start(context, args) {
+            _ => match FaultFixture::start(context, args, NodeAccess::Proxied) {
                 Ok(mut fixture) => run_faults(context, args, &mut fixture, &faults)?,
                 Err(error) => rows_without_figures(&faults, Status::Failed, &format!("{error:#}")),
             },
@@ -158,6 +161,8 @@ pub fn run(context: &Context, args: &FaultsArgs) -> Result<Vec<Row>> {
         // The combined case needs runs of all three faults, whose own rows may not be wanted.
         rows.retain(|row| wanted.wants(&row.case));
     }
+    interrupt::check()?;
+    rows.extend(strain::run(context, args));
     interrupt::check()?;
     if wanted.wants(restart::CASE) {
         rows.push(restart::run(context, args));

@@ -55,7 +55,7 @@ Examples:
   millpond-bench all --out run.json
   millpond-bench report run.json -o report.html
   millpond-bench report before.json after.json -o report.html
-  millpond-bench report run.json --markdown >> docs/BENCHMARKS.md")]
+  millpond-bench report run.json --markdown > RESULTS.md")]
 pub struct ReportArgs {
     /// Files that runs wrote with --out or --json
     #[arg(required = true, value_name = "RUN")]

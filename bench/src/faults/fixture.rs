@@ -36,6 +36,15 @@ pub(super) enum Fault {
     Slow(Duration),
 }
 
+/// The way from clients to the nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NodeAccess {
+    /// Through a network that can fail. It carries only UDP.
+    Proxied,
+    /// To their own addresses.
+    Direct,
+}
+
 /// Length of each part of a run.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FaultTimes {
@@ -67,10 +76,10 @@ pub(super) struct FaultFixture<'a> {
     // Order matters: readers end before the nodes that they read from.
     mount: Option<MountProcess>,
     fs: FileSystem,
-    cluster: Cluster,
-    network: FaultyNetwork,
-    dataset: PatternFiles,
-    s3: S3Fixture,
+    pub(super) cluster: Cluster,
+    pub(super) network: FaultyNetwork,
+    pub(super) dataset: PatternFiles,
+    pub(super) s3: S3Fixture,
 }
 
 impl Fault {
@@ -91,12 +100,16 @@ impl Fault {
 }
 
 impl<'a> FaultFixture<'a> {
-    /// Starts an S3 server with files, a cluster of `args.nodes` nodes whose network can be cut, and a client or a
+    /// Starts an S3 server with files, a cluster of `args.nodes` nodes, and a client or a
     /// mount.
     ///
     /// # Errors
     /// If a process does not start.
-    pub(super) fn start(context: &'a Context, args: &'a FaultsArgs) -> Result<Self> {
+    pub(super) fn start(
+        context: &'a Context,
+        args: &'a FaultsArgs,
+        nodes: NodeAccess,
+    ) -> Result<Self> {
         let s3 = context.runtime.block_on(S3Fixture::start());
         let dataset = PatternFiles {
             files: 8,
@@ -104,9 +117,13 @@ impl<'a> FaultFixture<'a> {
             seed: context.seed << 20,
         };
         dataset.put(&s3, BUCKET, "");
+        let proxied = match nodes {
+            NodeAccess::Proxied => args.nodes,
+            NodeAccess::Direct => 0,
+        };
         let spec = ClusterSpec {
-            // The nodes are added below, because each needs the addresses of its proxies.
-            nodes: 0,
+            // Proxied nodes are added below, because each needs the addresses of its proxies.
+            nodes: args.nodes - proxied,
             block_size: "1MiB".to_owned(),
             node_memory: "256MiB".to_owned(),
             node_disk: "2GiB".to_owned(),
@@ -117,7 +134,7 @@ impl<'a> FaultFixture<'a> {
         };
         let mut cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
         let mut network = FaultyNetwork::new(&context.runtime, cluster.coordinator())?;
-        for _ in 0..args.nodes {
+        for _ in 0..proxied {
             let index = network.add()?;
             let (control, blocks) = (
                 network.coordinator_addr(index),
@@ -200,7 +217,7 @@ impl<'a> FaultFixture<'a> {
     }
 
     /// Returns how the readers reach the files: through the mount if there is one, otherwise through the client.
-    fn access(&self) -> PatternAccess {
+    pub(super) fn access(&self) -> PatternAccess {
         match &self.mount {
             Some(mount) => PatternAccess::Mount(mount.path().join("data")),
             None => PatternAccess::Library(
@@ -234,7 +251,7 @@ impl<'a> FaultFixture<'a> {
     }
 
     /// Waits until all nodes serve, then reads all data until a pass needs nothing from the UFS.
-    fn wait_until_warm(&self) -> Result<()> {
+    pub(super) fn wait_until_warm(&self) -> Result<()> {
         let whole = || self.fs.view().serving().count() == self.args.nodes;
         // An interrupt ends the wait. The loop below reports it.
         let done = || interrupt::check().is_err() || whole();
@@ -250,16 +267,6 @@ impl<'a> FaultFixture<'a> {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                let bypassed = self.fs.stats().bypassed_nodes;
-                if !bypassed.is_empty() {
-                    bail!(
-                        "the client reads {read} of {} cached bytes from the UFS, since it is faster than {} of {} \
-                         nodes now; end other programs, or slow the UFS down with --option shape=s3-same-region",
-                        self.dataset.files * self.dataset.size,
-                        bypassed.len(),
-                        self.args.nodes
-                    );
-                }
                 bail!("a pass over cached data still reads {read} bytes from the UFS");
             }
         }

@@ -11,14 +11,17 @@ pub(super) struct LinkConditions {
     pub(super) cut: bool,
     /// Delay of each packet, in each direction.
     pub(super) delay: Duration,
+    /// Number of datagrams in 10,000 that are lost, in each direction.
+    pub(super) loss: u32,
 }
 
 impl LinkConditions {
-    /// Returns the conditions for packets that pass both networks: cut if one is, with the sum of the delays.
+    /// Returns the conditions for packets that pass both networks: cut if one is, with the sums of delays and losses.
     pub(super) fn and(self, other: Self) -> Self {
         Self {
             cut: self.cut || other.cut,
             delay: self.delay + other.delay,
+            loss: self.loss + other.loss,
         }
     }
 }
@@ -66,10 +69,12 @@ mod tests {
         a.send_replace(LinkConditions {
             cut: true,
             delay: Duration::from_millis(3),
+            loss: 0,
         });
         b.send_replace(LinkConditions {
             cut: false,
             delay: Duration::from_millis(4),
+            loss: 0,
         });
         assert!(path.conditions().cut);
         assert_eq!(path.conditions().delay, Duration::from_millis(7));

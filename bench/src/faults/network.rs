@@ -137,7 +137,24 @@ impl FaultyNetwork {
 
     /// Delays all packets to and from node `index` by `delay` until [`restore`](Self::restore).
     pub fn slow(&self, index: usize, delay: Duration) {
-        self.set_conditions(index, LinkConditions { cut: false, delay });
+        self.set_conditions(
+            index,
+            LinkConditions {
+                delay,
+                ..LinkConditions::default()
+            },
+        );
+    }
+
+    /// Drops `loss` in 10,000 datagrams to and from the node `index`, at random.
+    pub fn lose(&self, index: usize, loss: u32) {
+        self.set_conditions(
+            index,
+            LinkConditions {
+                loss,
+                ..LinkConditions::default()
+            },
+        );
     }
 
     /// Ends the cut or the delay of node `index`.

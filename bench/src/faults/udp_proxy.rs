@@ -182,7 +182,7 @@ async fn forward(
     out: &DatagramSink,
 ) {
     let conditions = path.conditions();
-    if conditions.cut {
+    if conditions.cut || rand::random_range(0..10_000) < conditions.loss {
         return;
     }
     if conditions.delay == Duration::ZERO {

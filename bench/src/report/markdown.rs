@@ -1,4 +1,4 @@
-//! The tables for `docs/BENCHMARKS.md`, in GitHub's Markdown.
+//! The tables for `bench/RESULTS.md`, in GitHub's Markdown.
 
 use std::fmt::Write as _;
 

@@ -13,10 +13,10 @@ const SOON: Duration = Duration::from_secs(120);
 
 fn command(work_dir: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_millpond-bench"));
-    // Clients bypass busy nodes for a store that is much faster, as one without latency is while other tests run.
+    // With a budget, clients measure the store when other tests make the nodes slow.
     command
         .args(["faults", "--quick", "--runs", "1"])
-        .args(["--option", "shape=s3-same-region", "--work-dir"])
+        .args(["--option", "hedge_budget=none", "--work-dir"])
         .arg(work_dir)
         .args(flags)
         .stdin(Stdio::null());
