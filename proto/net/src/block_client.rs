@@ -199,7 +199,7 @@ impl BlockClient {
         let state = shared.peer(peer);
         let started = Instant::now();
         if let Some(local) = state.answer_locally(shared, &request, deadline).await {
-            state.presence.record_data();
+            // This is no sign of life: the files of a frozen node can be read, too.
             return local.fetch(started).await;
         }
         let local_wait = started.elapsed();

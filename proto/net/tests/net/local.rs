@@ -355,13 +355,12 @@ async fn a_cached_descriptor_stays_readable_after_the_node_has_stopped() {
         .request(&peer, &request(6), deadline_in(20_000))
         .await;
     assert!(gone.unwrap_err().kind().try_next_source());
-    let kept = client
-        .request(&peer, &request(5), deadline_in(20_000))
-        .await;
-    match kept {
-        Ok(response) => {
-            let data = response.read_data().await.unwrap();
-            assert_eq!(data.bytes, content(LEN).slice(..1000));
+    let signs = client.signs_of_life(peer.id);
+    match client.fetch(&peer, request(5), deadline_in(20_000)).await {
+        Ok(fetched) => {
+            assert_eq!(fetched.data.bytes, content(LEN).slice(..1000));
+            // Or readers would wait for a frozen node while others read its files.
+            assert_eq!(client.signs_of_life(peer.id), signs);
         }
         // On a very slow machine, the descriptor may have expired.
         Err(error) => assert!(error.kind().try_next_source(), "{error}"),
