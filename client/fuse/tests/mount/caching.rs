@@ -69,7 +69,6 @@ fn read_changing_file(kernel_opens: bool) {
         return;
     };
     let path = rig.path("f");
-    let ino = std::fs::metadata(&path).unwrap().ino();
     // Longer, shorter, and of equal length.
     for (seed, len) in [(1, 3 * MIB), (2, MIB / 2), (3, MIB / 2), (4, 0), (5, MIB)] {
         let before = std::fs::read(&path).unwrap();
@@ -86,9 +85,14 @@ fn read_changing_file(kernel_opens: bool) {
         assert_eq!(std::fs::metadata(&path).unwrap().len(), len as u64);
     }
     if !kernel_opens {
-        wait_for("the first inode number", || {
-            std::fs::metadata(&path).unwrap().ino() == ino
+        // Those above may have been replaced while they were open, which gives a file another number.
+        wait_for("the last close", || rig.mounted().stats().open_files == 0);
+        let ino = std::fs::metadata(&path).unwrap().ino();
+        store.put("f", "replaced while it is closed");
+        wait_for("the last version", || {
+            std::fs::metadata(&path).unwrap().len() < MIB as u64
         });
+        assert_eq!(std::fs::metadata(&path).unwrap().ino(), ino);
     }
 }
 
