@@ -136,17 +136,23 @@ async fn try_switch(
         drop(inodes);
         mount.handle_cache.remove(ino);
     } else {
+        // The store may have yet another version by now. Readers get only the one that was compared:
+        // a later one may be another file, and be gone before they have read it.
         let open = mount.inodes.lock().draft(ino);
         let draft = match open {
             Some(draft) => draft,
-            None => mount.fs.follow(path).await?,
+            None => {
+                let draft = mount.fs.follow(path).await?;
+                draft.move_base(draft.below(), Arc::clone(&new)).await;
+                draft
+            }
         };
         {
             let mut inodes = mount.inodes.lock();
             inodes.begin_switch(ino, &draft, old.version, old.attr);
             inodes.expect_end(ino, end);
         }
-        draft.renew().await?;
+        draft.move_base(Some(old.version), new).await;
     }
     drop_old_pages(mount, ino).await;
     Ok(Some(end))

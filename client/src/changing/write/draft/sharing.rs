@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, FileId, Refusal};
 
 use crate::attr::Attr;
 use crate::changing::ChangeService;
@@ -67,9 +67,20 @@ impl Draft {
             };
             if self.below() != Some(file.id) {
                 let base = self.service.reading.handle(file, attr);
-                self.state().replace_base(base);
+                self.state().replace_base(Arc::new(base));
             }
             Ok(())
+        })
+    }
+
+    /// Makes exactly the version `to` the base, if that is still `from` and the draft has no changes of its own.
+    pub fn move_base(&self, from: Option<FileId>, to: Arc<FileHandle>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let _lock = self.lock().await;
+            let is_other = from != Some(to.file_id());
+            if is_other && self.below() == from && !self.is_changed() && self.path().is_some() {
+                self.state().replace_base(to);
+            }
         })
     }
 
@@ -145,11 +156,11 @@ impl Draft {
 
 impl DraftState {
     /// Makes `base` the base version of an unchanged draft.
-    fn replace_base(&mut self, base: FileHandle) {
+    fn replace_base(&mut self, base: Arc<FileHandle>) {
         self.shown = base.attr().clone();
         self.content = ContentMap::of_base(self.shown.size);
         self.staged = Staged::new();
-        self.base = Some(Arc::new(base));
+        self.base = Some(base);
         self.sending = None;
         self.early_upload_failed = false;
     }
