@@ -169,7 +169,9 @@ mod tests {
                 let stderr = String::from_utf8_lossy(&output.stderr);
                 assert!(output.status.success() && stderr.is_empty(), "{stderr}");
             }
-            Err(error) => eprintln!("SKIPPED: groff cannot check the pages: {error}"),
+            Err(error) => {
+                millpond_s3_fixture::skip(format!("groff cannot check the pages: {error}"))
+            }
         }
     }
 }

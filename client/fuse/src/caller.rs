@@ -296,7 +296,7 @@ mod tests {
         held.lock().unwrap();
         let waits = Command::new("flock").arg(file.path()).arg("true").spawn();
         let Ok(mut waits) = waits else {
-            eprintln!("SKIPPED: a_waiting_flock_call_is_recognised: there is no flock(1)");
+            millpond_s3_fixture::skip("there is no flock(1)");
             return;
         };
         let mut sleeps = Command::new("sleep")

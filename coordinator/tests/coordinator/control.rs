@@ -372,7 +372,7 @@ fn outer_address() -> Option<IpAddr> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_machines_are_served_only_with_open_join() {
     let Some(outer) = outer_address() else {
-        eprintln!("skipped: this machine has no address but loopback");
+        millpond_s3_fixture::skip("this machine has no address but loopback");
         return;
     };
     let everywhere = SocketAddr::from(([0, 0, 0, 0], 0));

@@ -36,6 +36,7 @@ mod quirks;
 mod respond;
 mod server;
 mod service;
+mod skip;
 
 pub use backend::{Backend, BackendError, MIN_PART, Object, OpenUpload, Precondition};
 pub use client::{HttpReply, S3Client};
@@ -46,3 +47,4 @@ pub use fixture::{FixtureConfig, S3Fixture};
 pub use headers::ObjectHeaders;
 pub use listing::{ListRequest, ListedPage};
 pub use quirks::{Quirk, Quirks};
+pub use skip::{mount_or_skip, skip};

@@ -63,7 +63,7 @@ fn count(file: &Path, fields: &Value) -> usize {
 
 #[test]
 fn every_request_of_a_read_only_mount_appears_once() {
-    let Some(fixture) = MountFixture::new("every_request_of_a_read_only_mount_appears_once") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let _mount = mount(&fixture, &["--read-only", "--xattr", "off"]);
@@ -98,9 +98,7 @@ fn every_request_of_a_read_only_mount_appears_once() {
 
 #[test]
 fn changes_are_shown_with_escaped_names_until_the_reader_dies() {
-    let Some(fixture) =
-        MountFixture::new("changes_are_shown_with_escaped_names_until_the_reader_dies")
-    else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let _mount = mount(&fixture, &[]);
@@ -126,10 +124,11 @@ fn changes_are_shown_with_escaped_names_until_the_reader_dies() {
 
 #[test]
 fn other_users_cannot_switch_the_log_on() {
-    let fixture = MountFixture::new("other_users_cannot_switch_the_log_on");
-    let Some(fixture) = fixture.filter(|_| nix::unistd::geteuid().is_root()) else {
-        return;
-    };
+    let fixture = MountFixture::new();
+    let Some(fixture) = fixture else { return };
+    if !nix::unistd::geteuid().is_root() {
+        return millpond_s3_fixture::skip("only root can act as another user");
+    }
     fs::set_permissions(fixture.root(), fs::Permissions::from_mode(0o755)).unwrap();
     // The owner of the files is not the owner of the mount.
     let _mount = mount(&fixture, &["--allow-other", "--uid", "65534"]);

@@ -1,7 +1,5 @@
 //! Mounts that are killed at any moment while programs write through them. After the next mount, each file has its old
 //! or its new content. Other written data is in the staging directory, and the mount's configuration lists it.
-//!
-//! Where nothing can be mounted, the tests are skipped with a message, unless `MILLPOND_REQUIRE_FUSE=1`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -323,7 +321,7 @@ fn kill_again_and_again(
 
 #[test]
 fn a_mount_of_a_local_directory_can_be_killed_at_any_time() {
-    let Some(fixture) = MountFixture::new("a_mount_of_a_local_directory_can_be_killed") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let store = fixture.store();
@@ -333,7 +331,7 @@ fn a_mount_of_a_local_directory_can_be_killed_at_any_time() {
 
 #[test]
 fn a_mount_of_s3_can_be_killed_at_any_time() {
-    let Some(fixture) = MountFixture::new("a_mount_of_s3_can_be_killed") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();

@@ -29,7 +29,7 @@ fn unpack(path: &Path) -> BTreeMap<String, String> {
 
 #[test]
 fn a_bundle_has_all_parts_and_none_of_the_planted_secrets() {
-    if !can_mount("a_bundle_has_all_parts_and_none_of_the_planted_secrets") {
+    if !can_mount() {
         return;
     }
     let mut lake = Lake::start(1, 1, &[]);
@@ -149,8 +149,7 @@ fn a_bundle_has_all_parts_and_none_of_the_planted_secrets() {
 
 #[test]
 fn parts_that_fail_are_listed_and_do_not_fail_the_bundle() {
-    let Some(fixture) = MountFixture::new("parts_that_fail_are_listed_and_do_not_fail_the_bundle")
-    else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     Process(fixture.foreground(isolated_millpond(), &fixture.uri(), &[])).end(Signal::SIGKILL);

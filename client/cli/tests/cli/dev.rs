@@ -64,7 +64,7 @@ fn every_byte_is_right_through_the_mount_and_nothing_is_left_behind() {
     let report = once(&[]);
     check(&report);
     if report["access"] != "mount" {
-        eprintln!("skipped the mount: {}", report["no_mount"]);
+        millpond_s3_fixture::skip(format!("{}", report["no_mount"]));
     }
 }
 

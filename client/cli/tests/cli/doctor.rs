@@ -68,9 +68,7 @@ fn forward(listener: &TcpListener, to: &str) {
 
 #[test]
 fn a_mount_without_a_cluster_is_found_healthy_then_hanging_then_dead() {
-    let Some(fixture) =
-        MountFixture::new("a_mount_without_a_cluster_is_found_healthy_then_hanging_then_dead")
-    else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let (dir, cache) = (fixture.dir(), fixture.root().join("cache"));
@@ -128,8 +126,7 @@ fn a_mount_without_a_cluster_is_found_healthy_then_hanging_then_dead() {
 
 #[test]
 fn blocked_udp_is_told_from_a_dead_node_and_a_dead_coordinator_is_named() {
-    let Some(mut cluster) = Cluster::with_mounts("blocked_udp_is_told_from_a_dead_node", 3, 20)
-    else {
+    let Some(mut cluster) = Cluster::with_mounts(3, 20) else {
         return;
     };
     let dir = cluster.path("one");

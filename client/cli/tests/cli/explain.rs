@@ -59,7 +59,7 @@ fn a_slow_store_a_rate_limit_and_a_slow_disk_are_named() {
 
 #[test]
 fn a_slow_network_node_mount_and_kernel_are_named() {
-    if !can_mount("explain through a mount") {
+    if !can_mount() {
         return;
     }
     let mut lake = Lake::start(1, 0, &["cache_profile=dataset"]);

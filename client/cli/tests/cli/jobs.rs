@@ -41,7 +41,7 @@ fn has_ended(job: &Value) -> bool {
 
 #[test]
 fn a_data_set_is_loaded_while_a_node_dies_read_without_the_store_diagnosed_and_freed() {
-    if !can_mount("the life of a data set") {
+    if !can_mount() {
         return;
     }
     let mut lake = Lake::start(1, 0, &["cache_profile=dataset"]);

@@ -1,6 +1,4 @@
 //! Mounts whose processes are killed: restarts by the supervisor, and removal of dead mounts.
-//!
-//! Where nothing can be mounted, the tests are skipped with a message, unless `MILLPOND_REQUIRE_FUSE=1`.
 
 use std::fs;
 use std::ops::Deref;
@@ -17,8 +15,8 @@ pub(super) struct MountProcessFixture(MountFixture);
 
 impl MountProcessFixture {
     /// Creates the files. Returns `None` where nothing can be mounted.
-    pub(super) fn new(test: &str) -> Option<Self> {
-        MountFixture::new(test).map(Self)
+    pub(super) fn new() -> Option<Self> {
+        MountFixture::new().map(Self)
     }
 
     /// Mounts the store in the foreground.
@@ -105,7 +103,7 @@ impl Drop for MountProcessFixture {
 
 #[test]
 fn a_killed_background_mount_is_restarted() {
-    let Some(fixture) = MountProcessFixture::new("a_killed_background_mount_is_restarted") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     succeeds(&fixture.mount(&fixture.options("")));
@@ -126,7 +124,7 @@ fn a_killed_background_mount_is_restarted() {
 
 #[test]
 fn a_mount_that_is_unmounted_without_a_process_is_not_restarted() {
-    let Some(fixture) = MountProcessFixture::new("a_dead_mount_that_was_unmounted") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     succeeds(&fixture.mount(&fixture.options("")));
@@ -141,7 +139,7 @@ fn a_mount_that_is_unmounted_without_a_process_is_not_restarted() {
 
 #[test]
 fn signals_to_the_supervisor_end_the_mount() {
-    let Some(fixture) = MountProcessFixture::new("signals_to_the_supervisor_end_the_mount") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     succeeds(&fixture.mount(&fixture.options("")));
@@ -152,7 +150,7 @@ fn signals_to_the_supervisor_end_the_mount() {
 
 #[test]
 fn a_mount_works_without_its_supervisor_and_can_be_unmounted() {
-    let Some(fixture) = MountProcessFixture::new("a_mount_works_without_its_supervisor") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     succeeds(&fixture.mount(&fixture.options("")));
@@ -167,7 +165,7 @@ fn a_mount_works_without_its_supervisor_and_can_be_unmounted() {
 
 #[test]
 fn a_new_mount_replaces_a_dead_one() {
-    let Some(fixture) = MountProcessFixture::new("a_new_mount_replaces_a_dead_one") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     // By a mount in the foreground, and by the mount(8) helper.
@@ -194,7 +192,7 @@ fn a_new_mount_replaces_a_dead_one() {
 
 #[test]
 fn umount_removes_a_dead_mount() {
-    let Some(fixture) = MountProcessFixture::new("umount_removes_a_dead_mount") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     for how in [
@@ -211,7 +209,7 @@ fn umount_removes_a_dead_mount() {
 
 #[test]
 fn a_second_mount_at_the_same_directory_is_refused() {
-    let Some(fixture) = MountProcessFixture::new("a_second_mount_at_the_same_directory") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     let mut first = fixture.mount_in_foreground();
@@ -230,12 +228,14 @@ fn a_second_mount_at_the_same_directory_is_refused() {
 
 #[test]
 fn signals_end_a_mount_in_order() {
-    let Some(fixture) = MountProcessFixture::new("signals_end_a_mount_in_order") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
         if signal == Signal::SIGHUP && ignores_hangup() {
-            eprintln!("SKIPPED: SIGHUP is ignored here, as by nohup, and then by mounts as well");
+            millpond_s3_fixture::skip(
+                "SIGHUP is ignored here, as by nohup, and then by mounts as well",
+            );
             continue;
         }
         let mut child = fixture.mount_in_foreground();
@@ -256,7 +256,7 @@ fn ignores_hangup() -> bool {
 
 #[test]
 fn an_unreachable_cluster_is_named_and_nothing_is_mounted() {
-    let Some(fixture) = MountProcessFixture::new("an_unreachable_cluster_is_named") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     let options = fixture.options("");

@@ -1,6 +1,4 @@
 //! Mounts with a low limit of open files.
-//!
-//! Where nothing can be mounted, the tests are skipped with a message, unless `MILLPOND_REQUIRE_FUSE=1`.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -31,8 +29,7 @@ fn end(fixture: &MountProcessFixture, mut mount: Child) {
 
 #[test]
 fn a_file_that_is_written_takes_one_descriptor() {
-    let Some(fixture) = MountProcessFixture::new("a_file_that_is_written_takes_one_descriptor")
-    else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     let mount = mount(&fixture, "ulimit -Sn 64");
@@ -55,7 +52,7 @@ fn a_file_that_is_written_takes_one_descriptor() {
 
 #[test]
 fn a_mount_works_again_after_it_ran_out_of_descriptors() {
-    let Some(fixture) = MountProcessFixture::new("a_mount_works_again_after_it_ran_out") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     let mount = mount(&fixture, "ulimit -n 100");

@@ -1,6 +1,4 @@
 //! File locks that hold on all mounts of a cluster, tested with real coordinators, two mounts and locking programs.
-//!
-//! Where nothing can be mounted, the tests are skipped with a message, unless `MILLPOND_REQUIRE_FUSE=1`.
 
 use std::fs;
 use std::path::Path;
@@ -27,7 +25,7 @@ const WOULD_BLOCK: &str = "11";
 
 #[test]
 fn locks_hold_on_all_mounts_and_end_with_their_owners() {
-    let Some(cluster) = Cluster::with_mounts("locks_hold_on_all_mounts", 1, 4) else {
+    let Some(cluster) = Cluster::with_mounts(1, 4) else {
         return;
     };
     let (mut a, mut b) = (cluster.locker("one", "f"), cluster.locker("two", "f"));
@@ -98,12 +96,11 @@ fn locks_hold_on_all_mounts_and_end_with_their_owners() {
 /// Tests a mount without CAP_SYS_PTRACE, which cannot see whether a program calls `flock` or `fcntl`.
 #[test]
 fn a_lock_whose_kind_cannot_be_seen_excludes_both_kinds_on_all_mounts() {
-    let test = "a_lock_whose_kind_cannot_be_seen";
-    let Some(mut cluster) = Cluster::with_mounts(test, 1, 10) else {
+    let Some(mut cluster) = Cluster::with_mounts(1, 10) else {
         return;
     };
     if !cluster.mount_without_ptrace("two") {
-        eprintln!("SKIPPED: {test}: there is no setpriv(1)");
+        millpond_s3_fixture::skip("there is no setpriv(1)");
         return;
     }
     let (mut seen, mut unseen) = (cluster.locker("one", "f"), cluster.locker("two", "f"));
@@ -137,9 +134,7 @@ fn a_lock_whose_kind_cannot_be_seen_excludes_both_kinds_on_all_mounts() {
 
 #[test]
 fn the_next_owner_of_a_lock_sees_earlier_writes() {
-    let Some(mut cluster) =
-        Cluster::with_mounts("the_next_owner_of_a_lock_sees_earlier_writes", 1, 10)
-    else {
+    let Some(mut cluster) = Cluster::with_mounts(1, 10) else {
         return;
     };
     const TIMES: usize = 8;
@@ -179,8 +174,7 @@ fn the_next_owner_of_a_lock_sees_earlier_writes() {
 
 #[test]
 fn locks_survive_the_death_of_the_leading_coordinator() {
-    let Some(mut cluster) = Cluster::with_mounts("locks_survive_the_death_of_the_leader", 3, 8)
-    else {
+    let Some(mut cluster) = Cluster::with_mounts(3, 8) else {
         return;
     };
     let (mut a, mut b) = (cluster.locker("one", "f"), cluster.locker("two", "f"));

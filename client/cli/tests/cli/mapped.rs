@@ -2,8 +2,6 @@
 //!
 //! The mount runs in another process than the test: the kernel writes mapped pages back while it holds locks of the
 //! process that mapped them.
-//!
-//! Where nothing can be mounted, the tests are skipped with a message, unless `MILLPOND_REQUIRE_FUSE=1`.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -22,7 +20,7 @@ fn open(fixture: &MountFixture, name: &str) -> File {
 
 #[test]
 fn writes_through_a_mapping_reach_the_store() {
-    let Some(fixture) = MountFixture::new("writes_through_a_mapping_reach_the_store") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     succeeds(&fixture.mount(&fixture.options("")));
@@ -75,7 +73,7 @@ fn writes_through_a_mapping_reach_the_store() {
 
 #[test]
 fn a_mapped_file_that_is_truncated_and_grows_has_zeros_at_its_end() {
-    let Some(fixture) = MountFixture::new("a_mapped_file_that_is_truncated") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     succeeds(&fixture.mount(&fixture.options("")));

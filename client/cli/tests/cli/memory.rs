@@ -75,9 +75,11 @@ impl Drop for Container {
 
 /// Mounts with default settings in a control group of 256 MiB, and writes and reads a longer file there.
 // The kernel's pages of that file count for the group, too.
-fn survives(test: &str, fixture: &MountFixture, source: &str, options: &[String]) {
-    let Some(container) = Container::new(test, 256 * MIB) else {
-        eprintln!("SKIPPED: {test}: this user cannot make control groups");
+fn survives(fixture: &MountFixture, source: &str, options: &[String]) {
+    let Some(container) =
+        Container::new(std::thread::current().name().unwrap_or("test"), 256 * MIB)
+    else {
+        millpond_s3_fixture::skip("this user cannot make control groups");
         return;
     };
     let script = "
@@ -105,14 +107,14 @@ fn survives(test: &str, fixture: &MountFixture, source: &str, options: &[String]
 
 #[test]
 fn a_default_mount_of_a_local_store_survives_in_a_small_container() {
-    if let Some(fixture) = MountFixture::new("a_default_mount_of_a_local_store") {
-        survives("local", &fixture, &fixture.uri(), &[]);
+    if let Some(fixture) = MountFixture::new() {
+        survives(&fixture, &fixture.uri(), &[]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_default_mount_of_an_object_store_survives_in_a_small_container() {
-    let Some(fixture) = MountFixture::new("a_default_mount_of_an_object_store") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let s3 = S3Fixture::start().await;
@@ -121,7 +123,7 @@ async fn a_default_mount_of_an_object_store_survives_in_a_small_container() {
     let options: Vec<String> = options
         .flat_map(|(key, value)| ["--option".to_owned(), format!("{key}={value}")])
         .collect();
-    survives("s3", &fixture, "s3://bucket", &options);
+    survives(&fixture, "s3://bucket", &options);
     s3.shutdown().await;
 }
 
@@ -138,7 +140,7 @@ fn memory_of(pid: u32, field: &str) -> u64 {
 #[test]
 fn a_busy_mount_stays_below_its_limit_and_status_shows_its_use_of_memory() {
     const LIMIT: u64 = 96 * MIB;
-    let Some(fixture) = MountFixture::new("a_busy_mount_stays_below_its_limit") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let flags = [format!("--memory-limit={LIMIT}")];

@@ -1,6 +1,4 @@
 //! The mount(8) helper, and the commands that show and refresh mounts.
-//!
-//! Where nothing can be mounted, the tests are skipped with a message, unless `MILLPOND_REQUIRE_FUSE=1`.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write as _};
@@ -16,7 +14,7 @@ use super::support::mount_fixture::{MILLPOND, MountFixture, millpond, succeeds, 
 
 #[test]
 fn the_helper_mounts_with_the_options_of_fstab() {
-    let Some(fixture) = MountFixture::new("the_helper_mounts_with_the_options_of_fstab") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let options =
@@ -45,7 +43,7 @@ fn the_helper_mounts_with_the_options_of_fstab() {
 /// Mounts with the options that libmount passes on for `user,sync` in fstab.
 #[test]
 fn flags_of_mount_8_take_effect() {
-    let Some(fixture) = MountFixture::new("flags_of_mount_8_take_effect") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let options = fixture.options(",noexec,nosuid,nodev,sync,relatime,user,_netdev,nofail");
@@ -79,7 +77,7 @@ fn flags_of_mount_8_take_effect() {
 
 #[test]
 fn errors_of_the_helper_name_the_wrong_option() {
-    let Some(fixture) = MountFixture::new("errors_of_the_helper_name_the_wrong_option") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let output = fixture.mount(&fixture.options(",metadata_tll=5s"));
@@ -108,15 +106,12 @@ impl Drop for Installed {
 
 #[test]
 fn mount_8_finds_the_helper_by_the_type() {
-    let Some(fixture) = MountFixture::new("mount_8_finds_the_helper_by_the_type") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let link = PathBuf::from("/sbin/mount.fuse.millpond");
     if link.symlink_metadata().is_ok() || symlink(MILLPOND, &link).is_err() {
-        eprintln!(
-            "SKIPPED: mount_8_finds_the_helper_by_the_type: cannot put a link at {}",
-            link.display()
-        );
+        millpond_s3_fixture::skip(format!("cannot put a link at {}", link.display()));
         return;
     }
     let _installed = Installed(link);
@@ -126,7 +121,7 @@ fn mount_8_finds_the_helper_by_the_type() {
         .args(["-o", &fixture.options(",ro,nosuid,umask=022")])
         .output();
     let Ok(mount) = mount else {
-        eprintln!("SKIPPED: mount_8_finds_the_helper_by_the_type: there is no mount(8)");
+        millpond_s3_fixture::skip("there is no mount(8)");
         return;
     };
     succeeds(&mount);
@@ -140,7 +135,7 @@ fn mount_8_finds_the_helper_by_the_type() {
 
 #[test]
 fn stats_info_and_prefetch_ask_the_mount() {
-    let Some(fixture) = MountFixture::new("stats_info_and_prefetch") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     succeeds(&fixture.mount(&fixture.options("")));
@@ -190,7 +185,7 @@ fn stats_info_and_prefetch_ask_the_mount() {
     assert!(text.contains("directory"), "{text}");
 
     if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: hints need CAP_SYS_ADMIN");
+        millpond_s3_fixture::skip("hints need CAP_SYS_ADMIN");
         return;
     }
     let stats = || -> Value {
@@ -216,7 +211,7 @@ fn stats_info_and_prefetch_ask_the_mount() {
 
 #[test]
 fn refresh_shows_changes_in_the_store() {
-    let Some(fixture) = MountFixture::new("refresh_shows_changes_in_the_store") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     succeeds(&fixture.mount(&fixture.options(",metadata=immutable")));
@@ -224,7 +219,7 @@ fn refresh_shows_changes_in_the_store() {
     assert!(text.contains("off: there is no cache directory"), "{text}");
     assert!(text.contains("immutable"), "{text}");
     if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: refresh needs CAP_SYS_ADMIN");
+        millpond_s3_fixture::skip("refresh needs CAP_SYS_ADMIN");
         return;
     }
     let file = fixture.dir().join("d/01");

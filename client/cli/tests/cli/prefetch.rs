@@ -8,7 +8,7 @@ use super::support::mount_fixture::{MountFixture, millpond, succeeds, wait_for};
 
 #[test]
 fn prefetch_loads_the_other_files_and_names_the_one_that_failed() {
-    let Some(fixture) = MountFixture::new("prefetch_loads_the_other_files") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let cache = fixture.root().join("cache");

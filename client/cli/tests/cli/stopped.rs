@@ -1,6 +1,4 @@
 //! Mounts that are stopped while programs write to them.
-//!
-//! Where nothing can be mounted, the tests are skipped with a message, unless `MILLPOND_REQUIRE_FUSE=1`.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -29,7 +27,7 @@ const LONG_FILE: usize = 12 << 20;
 /// Ends a mount while a short and a long file are rewritten. Checks that the store has the old files, and the staging
 /// directory the new data.
 fn stop_while_writing(end: MountEnd) {
-    let Some(fixture) = MountProcessFixture::new("stop_while_writing") else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     let names = ["d/01", "d/02"];
@@ -108,8 +106,7 @@ fn files_that_are_open_when_a_mount_ends_are_not_uploaded() {
 
 #[test]
 fn a_file_is_not_uploaded_if_its_writer_is_killed_with_the_mount() {
-    let Some(fixture) = MountProcessFixture::new("a_file_is_not_uploaded_if_its_writer_is_killed")
-    else {
+    let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
     let mut mount = fixture.mount_in_foreground();

@@ -1,6 +1,4 @@
 //! Supervised mounts whose process is killed while programs use them. The programs notice nothing but a pause.
-//!
-//! Where nothing can be mounted, the tests are skipped with a message, unless `MILLPOND_REQUIRE_FUSE=1`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -85,9 +83,7 @@ fn read_again(file: &File) -> Vec<u8> {
 #[test]
 fn readers_and_writers_survive_kills_with_and_without_the_page_cache() {
     for mode in ["always", "never"] {
-        let Some(fixture) =
-            MountFixture::new("readers_and_writers_survive_kills_with_and_without_the_page_cache")
-        else {
+        let Some(fixture) = MountFixture::new() else {
             return;
         };
         workloads::prepare(&fixture.store());
@@ -99,7 +95,7 @@ fn readers_and_writers_survive_kills_with_and_without_the_page_cache() {
 
 #[test]
 fn readers_and_writers_survive_a_hundred_kills() {
-    let Some(fixture) = MountFixture::new("readers_and_writers_survive_a_hundred_kills") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     workloads::prepare(&fixture.store());
@@ -125,8 +121,7 @@ fn readers_and_writers_survive_a_hundred_kills() {
 
 #[test]
 fn listings_do_not_disturb_programs_that_follow_a_log() {
-    let Some(fixture) = MountFixture::new("listings_do_not_disturb_programs_that_follow_a_log")
-    else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     workloads::prepare(&fixture.store());
@@ -142,8 +137,7 @@ fn listings_do_not_disturb_programs_that_follow_a_log() {
 
 #[test]
 fn readers_and_writers_of_a_cluster_with_s3_survive_kills() {
-    let Some(fixture) = MountFixture::new("readers_and_writers_of_a_cluster_with_s3_survive_kills")
-    else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let lake = Lake::start(1, 1, &["posix_attributes=full"]);
@@ -156,7 +150,7 @@ fn readers_and_writers_of_a_cluster_with_s3_survive_kills() {
 
 #[test]
 fn readers_of_files_that_the_kernel_opens_itself_survive_kills() {
-    let Some(fixture) = MountFixture::new("readers_of_files_that_the_kernel_opens_itself") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     workloads::prepare(&fixture.store());
@@ -170,14 +164,14 @@ fn readers_of_files_that_the_kernel_opens_itself_survive_kills() {
 
 #[test]
 fn readers_of_files_that_are_passed_through_survive_kills() {
-    let Some(fixture) = MountFixture::new("readers_of_files_that_are_passed_through") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     workloads::prepare(&fixture.store());
     let cache = format!("--cache-dir={}", fixture.root().join("cache").display());
     let mount = SupervisedMount::start(&fixture, &fixture.uri(), &[&cache]);
     if mount.config().passthrough != "available" {
-        return eprintln!("SKIPPED: {:?}", mount.config().passthrough_off_because);
+        return millpond_s3_fixture::skip(format!("{:?}", mount.config().passthrough_off_because));
     }
     let reads = || {
         let stats = fs::read(fixture.dir().join(".millpond/stats")).unwrap();
@@ -219,7 +213,7 @@ fn change_in_every_way(mount: &Path, store: &dyn Store, dir: &str) {
 
 #[test]
 fn each_change_takes_effect_once_at_whichever_request_the_process_is_killed() {
-    let Some(fixture) = MountFixture::new("each_change_takes_effect_once") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -262,7 +256,7 @@ fn each_change_takes_effect_once_at_whichever_request_the_process_is_killed() {
 
 #[test]
 fn files_of_every_kind_stay_open() {
-    let Some(fixture) = MountFixture::new("files_of_every_kind_stay_open") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let (store, at) = (fixture.store(), |name: &str| fixture.dir().join(name));
@@ -344,7 +338,7 @@ fn files_of_every_kind_stay_open() {
 
 #[test]
 fn a_reader_never_gets_bytes_of_a_version_that_it_has_not_opened() {
-    let Some(fixture) = MountFixture::new("a_reader_never_gets_bytes_of_another_version") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     for flags in [&[][..], &["--read-only"]] {
@@ -368,7 +362,7 @@ fn a_reader_never_gets_bytes_of_a_version_that_it_has_not_opened() {
 
 #[test]
 fn a_listing_goes_on_where_it_was_while_its_entries_are_removed() {
-    let Some(fixture) = MountFixture::new("a_listing_goes_on_where_it_was") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let names: BTreeSet<String> = (0..1500).map(|number| format!("{number:060}")).collect();
@@ -393,7 +387,7 @@ fn a_listing_goes_on_where_it_was_while_its_entries_are_removed() {
 
 #[test]
 fn a_file_whose_beginning_is_only_in_an_upload_fails_and_is_not_stored() {
-    let Some(fixture) = MountFixture::new("a_file_whose_beginning_is_only_in_an_upload") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let mount = SupervisedMount::start(&fixture, &fixture.uri(), &["--staging-size", "20MiB"]);
@@ -425,8 +419,7 @@ fn a_file_whose_beginning_is_only_in_an_upload_fails_and_is_not_stored() {
 
 #[test]
 fn the_holder_of_a_cluster_lock_learns_that_it_is_lost() {
-    let Some(fixture) = MountFixture::new("the_holder_of_a_cluster_lock_learns_that_it_is_lost")
-    else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let cluster = Cluster::start(1, 4);
@@ -466,7 +459,7 @@ fn the_holder_of_a_cluster_lock_learns_that_it_is_lost() {
 
 #[test]
 fn a_kernel_that_cannot_repeat_requests_fails_only_those_in_flight() {
-    let Some(fixture) = MountFixture::new("a_kernel_that_cannot_repeat_requests") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     workloads::prepare(&fixture.store());
@@ -484,7 +477,7 @@ fn a_kernel_that_cannot_repeat_requests_fails_only_those_in_flight() {
 
 #[test]
 fn programs_wait_for_a_store_that_is_missing_and_a_signal_ends_the_wait() {
-    let Some(fixture) = MountFixture::new("programs_wait_for_a_store_that_is_missing") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let mut mount = SupervisedMount::start(&fixture, &fixture.uri(), &[]);
@@ -516,7 +509,7 @@ fn programs_wait_for_a_store_that_is_missing_and_a_signal_ends_the_wait() {
 
 #[test]
 fn a_stop_after_a_takeover_keeps_what_was_written() {
-    let Some(fixture) = MountFixture::new("a_stop_after_a_takeover_keeps_what_was_written") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let mut mount = SupervisedMount::start(&fixture, &fixture.uri(), &[]);

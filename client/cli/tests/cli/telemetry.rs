@@ -46,9 +46,7 @@ fn span_names(collector: &Collector) -> Vec<String> {
 
 #[test]
 fn a_mount_sends_its_spans_and_last_metrics_over_grpc_when_it_ends() {
-    let Some(fixture) =
-        MountFixture::new("a_mount_sends_its_spans_and_last_metrics_over_grpc_when_it_ends")
-    else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let (runtime, collector) = (Runtime::new().unwrap(), Collector::default());
@@ -211,7 +209,7 @@ fn all_processes_of_dev_export() {
 
 #[test]
 fn a_collector_that_is_down_or_hangs_does_no_harm() {
-    let Some(fixture) = MountFixture::new("a_collector_that_is_down_or_hangs_does_no_harm") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let hanging = TcpListener::bind("127.0.0.1:0").unwrap();

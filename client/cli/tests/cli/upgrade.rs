@@ -1,6 +1,4 @@
 //! `millpond upgrade` on mounts that are in use.
-//!
-//! Where nothing can be mounted, the tests are skipped with a message, unless `MILLPOND_REQUIRE_FUSE=1`.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -62,7 +60,7 @@ fn program_of(process: Pid) -> PathBuf {
 
 #[test]
 fn both_processes_change_their_program_while_the_mount_is_in_use() {
-    let Some(fixture) = MountFixture::new("both_processes_change_their_program") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     workloads::prepare(&fixture.store());
@@ -113,7 +111,7 @@ fn both_processes_change_their_program_while_the_mount_is_in_use() {
 
 #[test]
 fn no_call_fails_with_a_kernel_that_cannot_repeat_requests() {
-    let Some(fixture) = MountFixture::new("no_call_fails_with_a_kernel_that_cannot_repeat") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     workloads::prepare(&fixture.store());
@@ -132,7 +130,7 @@ fn no_call_fails_with_a_kernel_that_cannot_repeat_requests() {
 
 #[test]
 fn a_program_that_cannot_take_over_leaves_the_mount_with_the_old_one() {
-    let Some(fixture) = MountFixture::new("a_program_that_cannot_take_over") else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     let config = fixture.root().join("mount.toml");
@@ -179,8 +177,7 @@ fn a_program_that_cannot_take_over_leaves_the_mount_with_the_old_one() {
 
 #[test]
 fn a_background_mount_is_upgraded_by_its_owner_only() {
-    let Some(fixture) = MountFixture::new("a_background_mount_is_upgraded_by_its_owner_only")
-    else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     succeeds(&fixture.mount(&fixture.options(",allow_other")));
@@ -206,8 +203,7 @@ fn a_background_mount_is_upgraded_by_its_owner_only() {
 
 #[test]
 fn a_directory_without_a_supervised_mount_is_refused() {
-    let Some(fixture) = MountFixture::new("a_directory_without_a_supervised_mount_is_refused")
-    else {
+    let Some(fixture) = MountFixture::new() else {
         return;
     };
     assert_refused(&millpond(&["upgrade"], &fixture.dir()), "mount");

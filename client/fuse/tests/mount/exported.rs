@@ -81,7 +81,7 @@ fn file_handles_stay_valid_after_the_kernel_forgot_the_inodes() {
     let (mut file, mut dir, mut removed) = (handle("d/e/f"), handle("d/e"), handle("removed"));
     let mount = File::open(rig.dir()).unwrap();
     if let Err(error) = forget(&rig) {
-        return skip(&format!("cannot make the kernel forget: {error}"));
+        return skip(format!("cannot make the kernel forget: {error}"));
     }
     let mut opened = match file.open(&mount) {
         Err(error) if error.raw_os_error() == Some(libc::EPERM) => {

@@ -146,6 +146,6 @@ fn readahead_is_raised_where_permitted() {
     let file = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
     match std::fs::OpenOptions::new().write(true).open(&file) {
         Ok(_) => assert_eq!(std::fs::read_to_string(&file).unwrap().trim(), "2048"),
-        Err(error) => crate::mount::support::skip(&format!("{file}: {error}")),
+        Err(error) => crate::mount::support::skip(format!("{file}: {error}")),
     }
 }

@@ -178,7 +178,7 @@ fn forgotten_inodes_leave_the_table_and_keep_their_numbers() {
     let before: Vec<u64> = (0..FILES).map(ino).collect();
     assert!(rig.mounted().stats().inodes > FILES);
     if let Err(error) = std::fs::write("/proc/sys/vm/drop_caches", "2") {
-        return skip(&format!("cannot make the kernel forget: {error}"));
+        return skip(format!("cannot make the kernel forget: {error}"));
     }
     wait_for("the inode table to shrink", || {
         // The kernel forgets an inode only after its name has expired.

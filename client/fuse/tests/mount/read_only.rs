@@ -106,7 +106,7 @@ fn every_write_answers_erofs_also_when_remounted_writable() {
     let none = None::<&str>;
     let flags = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     if let Err(error) = mount(none, rig.dir(), none, flags, none) {
-        return skip(&format!("cannot remount: {error}"));
+        return skip(format!("cannot remount: {error}"));
     }
     for (what, result) in all_writes(rig.dir()) {
         assert_eq!(errno(result), libc::EROFS, "{what}");

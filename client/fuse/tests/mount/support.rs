@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Write;
 use std::ops::Deref;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use millpond_client::{ClientConfig, FileSystem};
 use millpond_fuse::{MountOptions, MountedFs, preflight};
 use millpond_s3_fixture::S3Fixture;
+pub(crate) use millpond_s3_fixture::skip;
 use millpond_ufs::memory::MemoryStore;
 use nix::mount::{MntFlags, umount2};
 use parking_lot::Mutex;
@@ -153,24 +153,9 @@ impl Drop for S3Server {
     }
 }
 
-/// Reports whether this process can mount. If not, prints the reason, or fails where
-/// `MILLPOND_REQUIRE_FUSE=1` is set.
+/// Reports whether the running test can mount. If not, prints that it is skipped.
 pub(crate) fn fuse_is_usable() -> bool {
-    let Err(error) = preflight::check_right() else {
-        return true;
-    };
-    let required = std::env::var_os("MILLPOND_REQUIRE_FUSE").is_some_and(|value| value == "1");
-    assert!(!required, "MILLPOND_REQUIRE_FUSE=1, but: {error}");
-    skip(&error.to_string());
-    false
-}
-
-/// Reports a skipped test on the real stderr, because the test harness hides the output of passing
-/// tests.
-pub(crate) fn skip(why: &str) {
-    let name = std::thread::current().name().unwrap_or("?").to_owned();
-    let line = format!("SKIPPED: {name}: {why}\n");
-    let _ = std::io::stderr().write_all(line.as_bytes());
+    millpond_s3_fixture::mount_or_skip(preflight::check_right())
 }
 
 /// Returns a new, empty memory store and its URI.

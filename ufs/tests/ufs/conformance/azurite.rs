@@ -29,7 +29,7 @@ impl Azurite {
             .stderr(Stdio::null())
             .spawn();
         let Ok(mut child) = started else {
-            eprintln!("skipped: there is no azurite-blob; .ci/azurite installs it");
+            millpond_s3_fixture::skip("there is no azurite-blob; .ci/azurite installs it");
             return None;
         };
         let output = BufReader::new(child.stdout.take().unwrap());

@@ -23,7 +23,7 @@ const MOMENTS: u32 = 6;
 
 #[test]
 fn a_call_during_which_the_driver_is_killed_is_completed_by_its_repetition() {
-    let Some(mut kubelet) = Kubelet::new("killed in calls") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let request = claim("pvc-1", 1 << 20, &[("source", &kubelet.store_uri())]);
@@ -67,7 +67,7 @@ fn interrupt(kubelet: &mut Kubelet, request: &impl CsiRequest, moment: u32, took
 
 #[test]
 fn a_mount_that_a_killed_driver_started_is_adopted_or_removed() {
-    let Some(mut kubelet) = Kubelet::new("killed while mounting") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     kubelet.start_mounter();
@@ -95,7 +95,7 @@ fn a_mount_that_a_killed_driver_started_is_adopted_or_removed() {
 
 #[test]
 fn a_deletion_that_the_store_interrupts_keeps_the_record_until_all_files_are_gone() {
-    let Some(mut kubelet) = Kubelet::new("interrupted deletion") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let store = start_store(&kubelet);
@@ -115,7 +115,7 @@ fn a_deletion_that_the_store_interrupts_keeps_the_record_until_all_files_are_gon
 
 #[test]
 fn volumes_are_mounted_again_when_the_mounter_returns() {
-    let Some(mut kubelet) = Kubelet::new("mounter") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let store = start_store(&kubelet);
@@ -160,7 +160,7 @@ fn volumes_are_mounted_again_when_the_mounter_returns() {
 
 #[test]
 fn after_a_reboot_volumes_are_staged_again_or_forgotten() {
-    let Some(mut kubelet) = Kubelet::new("reboot") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let source = kubelet.store_uri();
@@ -203,7 +203,7 @@ fn mark_rebooted(kubelet: &Kubelet) {
 
 #[test]
 fn unstaging_waits_for_a_file_that_is_still_being_written() {
-    let Some(mut kubelet) = Kubelet::new("open file") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let store = start_store(&kubelet);
@@ -225,7 +225,7 @@ fn unstaging_waits_for_a_file_that_is_still_being_written() {
 
 #[test]
 fn unstaging_sends_or_keeps_what_a_killed_mount_had() {
-    let Some(mut kubelet) = Kubelet::new("unsent") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let store = start_store(&kubelet);
@@ -290,7 +290,7 @@ fn unstaging_sends_or_keeps_what_a_killed_mount_had() {
 
 #[test]
 fn the_condition_shows_a_store_that_refuses() {
-    let Some(mut kubelet) = Kubelet::new("condition") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let store = start_store(&kubelet);
@@ -312,7 +312,7 @@ fn the_condition_shows_a_store_that_refuses() {
 
 #[test]
 fn other_mount_namespaces_get_the_read_only_flag_and_do_not_keep_the_mount() {
-    let Some(mut kubelet) = Kubelet::new("namespaces") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let (root, none) = (kubelet.path("kubelet"), None::<&str>);
@@ -356,7 +356,7 @@ fn other_mount_namespaces_get_the_read_only_flag_and_do_not_keep_the_mount() {
 
 #[test]
 fn a_new_driver_moves_running_mounts_to_its_program() {
-    let Some(mut kubelet) = Kubelet::new("upgrade") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     kubelet.start_mounter();

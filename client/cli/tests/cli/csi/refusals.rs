@@ -16,7 +16,7 @@ const INVALID: Code = Code::InvalidArgument;
 
 #[test]
 fn wrong_claims_create_nothing_and_foreign_directories_stay() {
-    let Some(mut kubelet) = Kubelet::new("claims") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let source = kubelet.store_uri();
@@ -87,7 +87,7 @@ fn wrong_claims_create_nothing_and_foreign_directories_stay() {
 
 #[test]
 fn wrong_calls_of_the_kubelet_mount_and_remove_nothing() {
-    let Some(mut kubelet) = Kubelet::new("kubelet") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let source = kubelet.store_uri();
@@ -164,7 +164,7 @@ fn wrong_calls_of_the_kubelet_mount_and_remove_nothing() {
 
 #[test]
 fn wrong_keys_are_reported_and_neither_shown_nor_kept() {
-    let Some(mut kubelet) = Kubelet::new("keys") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let store = start_store(&kubelet);
@@ -189,7 +189,7 @@ fn wrong_keys_are_reported_and_neither_shown_nor_kept() {
 
 #[test]
 fn inline_volumes_reach_no_file_of_the_host_and_no_other_server() {
-    let Some(mut kubelet) = Kubelet::new("inline limits") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let (allowed, other) = (start_store(&kubelet), start_store(&kubelet));

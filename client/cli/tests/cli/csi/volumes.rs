@@ -21,7 +21,7 @@ use super::{MIB, bucket_claim, bucket_volume, errno, fault, keys, read, start_st
 
 #[test]
 fn a_driver_offers_the_services_that_its_flags_name() {
-    let Some(mut kubelet) = Kubelet::new("services") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     kubelet.add_flags(&["--node", "--node-id", "gpu-17"]);
@@ -56,7 +56,7 @@ fn a_driver_offers_the_services_that_its_flags_name() {
 
 #[test]
 fn pods_share_a_static_volume_while_the_driver_is_killed_between_all_calls() {
-    let Some(mut kubelet) = Kubelet::new("static") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     kubelet.kills_between_calls = true;
@@ -126,7 +126,7 @@ fn pods_share_a_static_volume_while_the_driver_is_killed_between_all_calls() {
 
 #[test]
 fn the_capacity_of_a_dynamic_volume_is_a_quota_that_can_be_raised() {
-    let Some(mut kubelet) = Kubelet::new("quota") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     kubelet.kills_between_calls = true;
@@ -190,7 +190,7 @@ fn usage(kubelet: &mut Kubelet, volume: &Volume, path: &Path) -> (usize, usize) 
 
 #[test]
 fn a_quota_counts_what_other_hosts_write() {
-    let Some(mut kubelet) = Kubelet::new("shared quota") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let source = kubelet.store_uri();
@@ -208,7 +208,7 @@ fn a_quota_counts_what_other_hosts_write() {
 
 #[test]
 fn any_user_writes_to_a_new_local_volume_and_its_deletion_follows_no_link() {
-    let Some(mut kubelet) = Kubelet::new("local") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let source = kubelet.store_uri();
@@ -234,7 +234,7 @@ fn any_user_writes_to_a_new_local_volume_and_its_deletion_follows_no_link() {
 
 #[test]
 fn volumes_of_a_cluster_are_static_dynamic_and_inline() {
-    let Some(mut kubelet) = Kubelet::new("cluster") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let lake = Lake::start(1, 1, &[]);
@@ -288,7 +288,7 @@ fn volumes_of_a_cluster_are_static_dynamic_and_inline() {
 
 #[test]
 fn an_inline_volume_has_its_own_keys_and_never_the_drivers() {
-    let Some(mut kubelet) = Kubelet::new("inline") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     kubelet.kills_between_calls = true;
@@ -325,7 +325,7 @@ fn an_inline_volume_has_its_own_keys_and_never_the_drivers() {
 
 #[test]
 fn concurrent_calls_for_one_volume_make_one_mount() {
-    let Some(mut kubelet) = Kubelet::new("concurrent") else {
+    let Some(mut kubelet) = Kubelet::new() else {
         return;
     };
     let volume = kubelet.volume("shared", &[("source", &kubelet.store_uri())]);

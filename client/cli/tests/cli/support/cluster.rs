@@ -33,8 +33,8 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts coordinators, adds a local directory to their namespace at /data, and mounts that twice. Returns `None`
     /// where nothing can be mounted.
-    pub(crate) fn with_mounts(test: &str, coordinators: usize, lease: u64) -> Option<Self> {
-        if !can_mount(test) {
+    pub(crate) fn with_mounts(coordinators: usize, lease: u64) -> Option<Self> {
+        if !can_mount() {
             return None;
         }
         let mut cluster = Self::start(coordinators, lease);

@@ -94,12 +94,12 @@ requests! {
 impl Kubelet {
     /// Makes a host with an empty local store. Its driver starts with the first call. `None` where the test cannot make
     /// bind mounts.
-    pub(crate) fn new(test: &str) -> Option<Self> {
+    pub(crate) fn new() -> Option<Self> {
         if !nix::unistd::geteuid().is_root() {
-            eprintln!("SKIPPED: {test}: bind mounts need root");
+            millpond_s3_fixture::skip("bind mounts need root");
             return None;
         }
-        let kubelet = can_mount(test).then(|| Self {
+        let kubelet = can_mount().then(|| Self {
             temp: tempfile::tempdir().unwrap(),
             runtime: Runtime::new().unwrap(),
             driver: None,

@@ -19,21 +19,15 @@ pub(crate) struct MountFixture {
     temp: TempDir,
 }
 
-/// Reports whether `test` can mount on this host. Prints why not.
-pub(crate) fn can_mount(test: &str) -> bool {
-    let Err(why) = preflight::check_right() else {
-        return true;
-    };
-    let required = std::env::var_os("MILLPOND_REQUIRE_FUSE").is_some_and(|v| v == "1");
-    assert!(!required, "MILLPOND_REQUIRE_FUSE=1, but: {why}");
-    eprintln!("SKIPPED: {test}: {why}");
-    false
+/// Reports whether the running test can mount. If not, prints that it is skipped.
+pub(crate) fn can_mount() -> bool {
+    millpond_s3_fixture::mount_or_skip(preflight::check_right())
 }
 
 impl MountFixture {
     /// Creates the files. Returns `None` where nothing can be mounted.
-    pub(crate) fn new(test: &str) -> Option<Self> {
-        if !can_mount(test) {
+    pub(crate) fn new() -> Option<Self> {
+        if !can_mount() {
             return None;
         }
         let temp = tempfile::tempdir().unwrap();

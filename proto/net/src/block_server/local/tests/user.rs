@@ -40,7 +40,7 @@ fn greeted(name: &str) -> Option<bool> {
 async fn another_user_is_refused_unless_it_is_configured() {
     let node = Node::standard();
     let Some(answered) = greeted(&node.name) else {
-        eprintln!("skipped: only root can connect as another user");
+        millpond_s3_fixture::skip("only root can connect as another user");
         return;
     };
     assert!(!answered);
