@@ -9,15 +9,15 @@
 //! | `model` | the models with the figures of the public configurations, scaled to fit |
 //! | `utilization` | the share of the time that accelerators compute; pure |
 //! | `search` | search for the number of busy accelerators, in few runs; pure |
-//! | `store` | samples in a directory, or behind the client library |
+//! | `sample` | reads of single samples |
 //! | `loader` | accelerators and their readers |
 //! | `fixture` | data, a cluster that has all of it in memory, and a mount |
 
 mod fixture;
 mod loader;
 mod model;
+mod sample;
 mod search;
-mod store;
 mod utilization;
 
 use anyhow::Result;
@@ -25,9 +25,7 @@ use clap::{Args, ValueEnum};
 use millpond_process::{Size, UsageError};
 
 use crate::hosts::Host;
-use crate::measure::interrupt;
-use crate::read::missing_rows;
-use crate::record::{Row, Status};
+use crate::record::Row;
 use crate::scenario::{CommonArgs, Context};
 
 use fixture::AcceleratorFixture;
@@ -79,17 +77,6 @@ pub enum Accelerator {
 }
 
 impl AcceleratorsArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self {
-            accelerator: Accelerator::H100,
-            slowdown: None,
-            size: None,
-            library: false,
-            common,
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     fn validate(&self) -> Result<(), UsageError> {
         if self
@@ -139,31 +126,15 @@ fn measure(
     models: &[&'static Model],
     network: &'static str,
 ) -> Result<Vec<Row>> {
-    let mut rows = Vec::new();
-    let why = match AcceleratorFixture::start(context, args, models, network) {
-        Err(error) => format!("{error:#}"),
-        Ok(fixture) => {
-            for model in models {
-                interrupt::check()?;
-                match fixture.measure(model) {
-                    Ok(row) => rows.push(row),
-                    Err(error) => {
-                        let error = format!("{error:#}");
-                        rows.push(Row::unmeasured(
-                            SCENARIO,
-                            model.name,
-                            FIGURE,
-                            Status::Failed,
-                            error,
-                        ));
-                    }
-                }
-            }
-            String::new()
+    context.measure(SCENARIO, models.iter().map(|it| (it.name, FIGURE)), || {
+        let (fixture, mut rows) = (
+            AcceleratorFixture::start(context, args, models, network)?,
+            Vec::new(),
+        );
+        for model in models {
+            let row = || Ok(vec![fixture.measure(model)?]);
+            rows.extend(context.measure(SCENARIO, [(model.name, FIGURE)], row)?);
         }
-    };
-    interrupt::check()?;
-    let cases = MODELS.map(|model| (model.name, FIGURE));
-    missing_rows::add_missing_rows(context, SCENARIO, &cases, &mut rows, Status::Failed, &why);
-    Ok(rows)
+        Ok(rows)
+    })
 }

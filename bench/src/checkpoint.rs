@@ -5,14 +5,13 @@ mod fixture;
 
 use anyhow::Result;
 use clap::Args;
-use millpond_fuse::preflight;
 use millpond_process::{Size, UsageError};
 
-use crate::measure::{Arm, Sample, Spread, interleave};
-use crate::record::{Better, Figure, FigureProof, Row, Status};
-use crate::scenario::{CommonArgs, Context};
+use crate::measure::Spread;
+use crate::record::{Better, Figure, FigureProof, Row};
+use crate::scenario::{CommonArgs, Comparison, Context, need_fuse};
+use crate::writing::SHAPE;
 use crate::writing::data::LONGEST;
-use crate::writing::{SHAPE, small_files};
 
 use fixture::CheckpointFixture;
 
@@ -61,17 +60,6 @@ pub struct CheckpointArgs {
 }
 
 impl CheckpointArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub fn standard(common: CommonArgs) -> Self {
-        Self {
-            common,
-            size: None,
-            files: None,
-            file_size: Size(64 << 10),
-            shape: SHAPE.to_owned(),
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     fn validate(&self) -> Result<(), UsageError> {
         let zero = Some(Size(0));
@@ -92,55 +80,33 @@ impl CheckpointArgs {
 /// [`UsageError`] for flags that make no sense. Any other failure becomes a row that describes it.
 pub fn run(context: &Context, args: &CheckpointArgs) -> Result<Vec<Row>> {
     args.validate()?;
-    let wanted = |case: &str| context.wanted.wants(case);
-    if !FIGURES.iter().any(|(case, _)| wanted(case)) {
-        return Ok(Vec::new());
-    }
-    let without = |status, why: String| {
-        let row = |(case, figure)| Row::unmeasured(SCENARIO, case, figure, status, &*why);
-        let wanted = FIGURES.into_iter().filter(|(case, _)| wanted(case));
-        wanted.map(row).collect()
-    };
-    if let Err(why) = preflight::check_right() {
-        return Ok(without(Status::Impossible, why.to_string()));
-    }
-    let fixture = CheckpointFixture::start(context, args);
-    Ok(fixture
-        .and_then(|fixture| rows(context, &fixture))
-        .unwrap_or_else(|error| without(Status::Failed, format!("{error:#}"))))
+    context.measure(SCENARIO, FIGURES, || {
+        need_fuse()?;
+        rows(context, &CheckpointFixture::start(context, args)?)
+    })
 }
 
 /// Measures the wanted cases and returns their rows.
 fn rows(context: &Context, fixture: &CheckpointFixture<'_>) -> Result<Vec<Row>> {
-    let write_row =
-        |case: &str, figure: Figure, limit: &str, samples: &[Vec<Sample>], proof: &FigureProof| {
-            Row::measured(SCENARIO, case, figure, &samples[0])
-                .with_limit(limit, figure, &samples[1])
-                .with_proof(proof.clone())
-                .with_note(NOTE)
-        };
+    let rows_of = |compared: Comparison, figure| {
+        let proof = fixture.store.take_proof();
+        let row = |figure| compared.row(SCENARIO, figure).with_proof(proof.clone());
+        [figure, Figure::CpuPerGb].map(|figure| row(figure).with_note(NOTE))
+    };
     let mut rows = Vec::new();
     if context.wanted.wants(SEQ) {
-        let samples = interleave(
-            context.runs,
-            &mut [
-                Arm::new("writing through the mount", |run| fixture.write_large(run)),
-                Arm::new("multipart upload", |run| fixture.upload_large(run)),
-            ],
+        let compared = context.compare(
+            (SEQ, |run| fixture.write_large(run)),
+            ("the same multipart upload done directly", |run| {
+                fixture.upload_large(run)
+            }),
         )?;
-        let proof = fixture.store.take_proof();
-        for figure in [Figure::Throughput, Figure::CpuPerGb] {
-            let limit = "the same multipart upload done directly";
-            rows.push(write_row(SEQ, figure, limit, &samples, &proof));
-        }
+        rows.extend(rows_of(compared, Figure::Throughput));
     }
     if context.wanted.wants(SMALL) {
-        let (samples, requests_per_file) = fixture.small_files().compare()?;
-        let proof = fixture.store.take_proof();
-        for figure in [Figure::Ops("files/s"), Figure::CpuPerGb] {
-            let row = write_row(SMALL, figure, small_files::LIMIT, &samples, &proof);
-            rows.push(row.with_extra("requests_per_file", requests_per_file));
-        }
+        let (compared, per_file) = fixture.small_files().compare(SMALL)?;
+        let small = rows_of(compared, Figure::Ops("files/s"));
+        rows.extend(small.map(|row| row.with_extra("requests_per_file", per_file)));
     }
     if context.wanted.wants(READ_BACK) {
         let ufs_bytes = fixture.read_back()?;

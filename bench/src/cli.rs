@@ -6,14 +6,11 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 use millpond_bench::goals::{Goal, Goals, judge};
 use millpond_bench::measure::interrupt;
-use millpond_bench::plan::{self, Coverage};
+use millpond_bench::plan::{self, Coverage, Scenario};
 use millpond_bench::record::{GoalRow, Row, RunRecord, RunRecorder, Status};
 use millpond_bench::scenario::{CommonArgs, Context, OutputArgs};
 use millpond_bench::verdict::Missed;
-use millpond_bench::{
-    accelerators, checkpoint, compare, control, epochs, faults, field, gateway, herd, hosts,
-    limits, memory, peer, python, read, report, ring, scale, small_files, soak, store, summary,
-};
+use millpond_bench::{compare, report, summary};
 use millpond_process::shutdown;
 
 /// Measures Millpond, or any other directory with the same code, in turn with the limits of this machine.
@@ -45,25 +42,8 @@ Examples:
 enum Command {
     All(AllArgs),
     Check(CheckArgs),
-    Hosts(hosts::HostsArgs),
-    Read(read::ReadArgs),
-    SmallFiles(small_files::SmallFilesArgs),
-    Peer(peer::PeerArgs),
-    Gateway(gateway::GatewayBenchArgs),
-    Python(python::PythonArgs),
-    Herd(herd::HerdArgs),
-    Epochs(epochs::EpochsArgs),
-    Accelerators(accelerators::AcceleratorsArgs),
-    Checkpoint(checkpoint::CheckpointArgs),
-    Faults(faults::FaultsArgs),
-    Control(control::ControlArgs),
-    Field(field::FieldArgs),
-    Memory(memory::MemoryArgs),
-    Ring(ring::RingArgs),
-    Store(store::StoreArgs),
-    Scale(scale::ScaleArgs),
-    Soak(soak::SoakArgs),
-    Limits(limits::LimitsArgs),
+    #[command(flatten)]
+    Scenario(Box<Scenario>),
     Report(report::ReportArgs),
     Compare(compare::CompareArgs),
 }
@@ -96,76 +76,18 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
     match cli.command {
         Command::All(args) => run_all(args).await,
         Command::Check(args) => run_check(args).await,
-        Command::Hosts(args) => {
-            run_scenario(args.common.clone(), move |c| hosts::run(c, &args)).await
-        }
-        Command::Read(args) => {
-            run_scenario(args.common.clone(), move |c| read::run(c, &args)).await
-        }
-        Command::SmallFiles(args) => {
-            run_scenario(args.common.clone(), move |c| small_files::run(c, &args)).await
-        }
-        Command::Peer(args) => {
-            run_scenario(args.common.clone(), move |c| peer::run(c, &args)).await
-        }
-        Command::Gateway(args) => {
-            run_scenario(args.common.clone(), move |c| gateway::run(c, &args)).await
-        }
-        Command::Python(args) => {
-            run_scenario(args.common.clone(), move |c| python::run(c, &args)).await
-        }
-        Command::Herd(args) => {
-            run_scenario(args.common.clone(), move |c| herd::run(c, &args)).await
-        }
-        Command::Epochs(args) => {
-            run_scenario(args.common.clone(), move |c| epochs::run(c, &args)).await
-        }
-        Command::Accelerators(args) => {
-            run_scenario(args.common.clone(), move |c| accelerators::run(c, &args)).await
-        }
-        Command::Checkpoint(args) => {
-            run_scenario(args.common.clone(), move |c| checkpoint::run(c, &args)).await
-        }
-        Command::Faults(args) => {
-            run_scenario(args.common.clone(), move |c| faults::run(c, &args)).await
-        }
-        Command::Control(args) => {
-            run_scenario(args.common.clone(), move |c| control::run(c, &args)).await
-        }
-        Command::Field(args) => {
-            run_scenario(args.common.clone(), move |c| field::run(c, &args)).await
-        }
-        Command::Memory(args) => {
-            run_scenario(args.common.clone(), move |c| memory::run(c, &args)).await
-        }
-        Command::Ring(args) => {
-            run_scenario(args.common.clone(), move |c| ring::run(c, &args)).await
-        }
-        Command::Store(args) => {
-            run_scenario(args.common.clone(), move |c| store::run(c, &args)).await
-        }
-        Command::Scale(args) => {
-            run_scenario(args.common.clone(), move |c| scale::run(c, &args)).await
-        }
-        Command::Soak(args) => {
-            run_scenario(args.common.clone(), move |c| soak::run(c, &args)).await
-        }
-        Command::Limits(args) => {
-            run_scenario(args.common.clone(), move |c| limits::run(c, &args)).await
-        }
+        Command::Scenario(scenario) => run_scenario(*scenario).await,
         Command::Report(args) => report::run(&args, &mut std::io::stdout().lock()),
         Command::Compare(args) => compare::run(&args, &mut std::io::stdout().lock()),
     }
 }
 
 /// Runs one scenario, judges the goals that its figures decide, and prints or saves the record.
-async fn run_scenario(
-    common: CommonArgs,
-    scenario: impl FnOnce(&Context) -> Result<Vec<Row>> + Send + 'static,
-) -> Result<()> {
+async fn run_scenario(mut scenario: Scenario) -> Result<()> {
+    let common = scenario.common().clone();
     let output = common.output.clone();
     let record = run_and_record(common, move |run| {
-        let figures = scenario(&run.context)?;
+        let figures = scenario.run(&run.context)?;
         let decided = |goal: &&Goal| figures.iter().any(|row| goal.is_about(row));
         let goals = Goals::built_in()?;
         let rows = goals

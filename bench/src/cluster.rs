@@ -1,270 +1,395 @@
-//! Clusters that scenarios measure, as tasks of this process or as separate processes, and mounts of them. Everything
-//! ends when the [`Cluster`] is dropped.
+//! Clusters of real processes: a coordinator, cache nodes and mounts, each with a free loopback port and a temporary
+//! directory of its own.
 //!
-//! | module | contains |
-//! |---|---|
-//! | `in_process` | coordinator and nodes as tasks |
-//! | `ufs_usage` | [`UfsUsage`]: requests to the UFS and bytes from it |
+//! All processes are killed and all mounts unmounted when the [`Cluster`] is dropped. If that happens during a
+//! panic, the ends of all logs are printed.
 
-mod in_process;
-#[cfg(test)]
-mod tests;
+mod binaries;
+mod coordinators;
+mod environment;
+mod foreign_mount;
+mod fuse;
+mod library_client;
+mod memory;
+mod metrics;
+mod mount;
+mod parent_watch;
+mod process;
+mod store_mount;
 mod ufs_usage;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use millpond_client::{ClientConfig, FileSystem};
-use millpond_net::control::ControlClient;
-use millpond_process::{SharedRegistry, shared_registry};
-use millpond_proto::MountPath;
+use millpond_process::Size;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
+use tempfile::TempDir;
 
 use crate::measure::interrupt;
-use crate::process_cluster::{
-    Binaries, ManagedProcess, MountProcess, ProcessCluster, READ_ONLY, ScrapedMetrics,
-};
 use crate::scenario::Context;
 
-use in_process::InProcessCluster;
-
-pub use crate::process_cluster::ClusterSpec;
+pub use binaries::{Binaries, declare_millpond_mode, own_program};
+pub use coordinators::{CoordinatorGroup, CoordinatorPlace, in_network_namespace};
+pub(crate) use foreign_mount::ForeignMount;
+pub use fuse::{fuse_or_skip, is_mounted, unmount_lazily};
+pub(crate) use library_client::LibraryClient;
+pub(crate) use memory::MEMORY_BESIDE_LIMIT;
+pub use memory::{memory_limit_for, peak_rss, rss};
+pub use metrics::{ScrapedMetrics, http_get};
+pub use mount::MountProcess;
+pub(crate) use mount::{READ_ONLY, option_flags};
+pub use parent_watch::exit_with_parent;
+pub use process::ManagedProcess;
+pub(crate) use process::{foreign_command, log_tail, run_to_end};
+pub(crate) use store_mount::{LONG_TTL, StoreMount};
 pub use ufs_usage::UfsUsage;
+pub(crate) use wait::sleep_until;
+pub use wait::{wait_for, wait_until};
+
+/// First argument of `millpond-bench` that turns it into the `millpond` program.
+pub const AS_MILLPOND: &str = "as-millpond";
+
+/// Time limit for a process to print its ready line, also in a debug build on a busy machine.
+pub(crate) const READY: Duration = Duration::from_secs(60);
+/// Time limit for a process to end after SIGTERM.
+pub const STOPS_WITHIN: Duration = Duration::from_secs(20);
+/// Time limit for a `millpond` command.
+const COMMAND: Duration = Duration::from_secs(300);
 
 /// Maximum number of passes over the data until no byte comes from the UFS.
 const WARM_PASSES: usize = 5;
 
-/// The way in which coordinator and nodes run: as tasks or as processes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClusterKind {
-    /// As tasks of this process. They start fast, and their CPU time and memory count as those of this process.
-    /// `--processes` overrides this.
-    InProcess,
-    /// Each as a process of its own, from this same executable.
-    Processes,
+/// Size and settings of a cluster. Texts have the form that the command-line flags take.
+#[derive(Debug, Clone)]
+pub struct ClusterSpec {
+    /// Number of cache nodes.
+    pub nodes: usize,
+    /// Block size.
+    pub block_size: String,
+    /// Memory of each node.
+    pub node_memory: String,
+    /// Disk space of each node, or `0` for none.
+    pub node_disk: String,
+    /// Interval between reports of a node.
+    pub heartbeat: String,
+    /// Time without a report after which a node is declared dead.
+    pub death_timeout: String,
+    /// Log level of all processes.
+    pub log_level: String,
+    /// `true` if nodes and clients may use Unix sockets, like processes of one host. `false` makes all traffic use the
+    /// network, as between hosts.
+    pub one_host: bool,
+    /// `on` or `off`: whether the nodes encrypt all data that they send over TCP.
+    pub encryption: String,
+    /// Address at which other hosts reach the cluster, and may join it without a token. `None` keeps it on loopback.
+    pub public_ip: Option<String>,
 }
 
-/// A running cluster. Its methods block, so they need a thread that may block.
+impl Default for ClusterSpec {
+    fn default() -> Self {
+        Self {
+            nodes: 3,
+            block_size: "256KiB".to_owned(),
+            node_memory: "128MiB".to_owned(),
+            node_disk: "1GiB".to_owned(),
+            heartbeat: "200ms".to_owned(),
+            death_timeout: "2s".to_owned(),
+            log_level: "info".to_owned(),
+            // Processes of one host would exchange blocks through Unix sockets and open files, and
+            // figures of the cluster would say nothing about a network.
+            one_host: false,
+            encryption: "on".to_owned(),
+            public_ip: None,
+        }
+    }
+}
+
+impl ClusterSpec {
+    /// Returns the default cluster with `nodes` cache nodes.
+    pub fn with_nodes(nodes: usize) -> Self {
+        Self {
+            nodes,
+            ..Self::default()
+        }
+    }
+
+    /// Returns a cluster to measure, of `nodes` nodes with `memory` each and no disk. It has blocks of the usual size,
+    /// and its reports and logs take little of the measured CPU time.
+    pub(crate) fn measured(nodes: usize, memory: Size) -> Self {
+        Self {
+            nodes,
+            block_size: "4MiB".to_owned(),
+            node_memory: memory.to_string(),
+            node_disk: "0".to_owned(),
+            heartbeat: "1s".to_owned(),
+            death_timeout: "5s".to_owned(),
+            log_level: "warn".to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the same cluster with `disk` for each node.
+    pub(crate) fn with_disk(self, disk: Size) -> Self {
+        let node_disk = disk.to_string();
+        Self { node_disk, ..self }
+    }
+
+    /// Returns the same cluster with blocks of `size`.
+    pub(crate) fn with_blocks(self, size: Size) -> Self {
+        let block_size = size.to_string();
+        Self { block_size, ..self }
+    }
+
+    /// Returns the value of the flag `--local-socket` of the nodes.
+    const fn local_socket(&self) -> &'static str {
+        if self.one_host { "auto" } else { "off" }
+    }
+}
+
+#[doc(hidden)]
+pub type ProcessCluster = Cluster;
+
+/// A running cluster of processes. Its methods block.
 #[derive(Debug)]
 pub struct Cluster {
-    // Order matters: clients end before the nodes that they read from.
-    clients: Mutex<Vec<ClusterClient>>,
-    backend: ClusterBackend,
-    coordinator: String,
-    log_level: String,
-    dir: PathBuf,
+    // Order matters: clients and mounts end before the nodes that they read from, and the directory goes last.
+    clients: Mutex<Vec<LibraryClient>>,
+    mounts: Vec<MountProcess>,
+    nodes: Vec<ManagedProcess>,
+    coordinator: ManagedProcess,
+    coordinator_addr: String,
+    /// Use of the UFS by library clients that have ended.
+    ended_clients: Mutex<UfsUsage>,
+    /// Number of clients and mounts so far, for the names of their directories.
     names: AtomicUsize,
-    runtime: Handle,
-}
-
-#[derive(Debug)]
-enum ClusterBackend {
-    InProcess(InProcessCluster),
-    Processes(ProcessCluster),
-}
-
-/// A library client with its metrics.
-#[derive(Debug)]
-struct ClusterClient {
-    filesystem: FileSystem,
-    registry: SharedRegistry,
+    spec: ClusterSpec,
+    binaries: Binaries,
+    dir: TempDir,
 }
 
 impl Cluster {
-    /// Starts a coordinator and nodes. All nodes have joined when this returns.
+    /// Builds the programs if needed, then starts the coordinator and the nodes. All nodes have joined when this
+    /// returns.
     ///
     /// # Errors
-    /// If one of them does not start. The error contains the end of its log, if it has one.
-    pub fn start(context: &Context, spec: ClusterSpec, kind: ClusterKind) -> Result<Self> {
-        context.step(format!("starting a cluster of {} nodes", spec.nodes));
-        // TLS connections need a provider of cryptography, which is chosen once per process.
-        millpond_process::init_crypto();
-        let log_level = spec.log_level.clone();
-        let (backend, coordinator, dir) = if kind == ClusterKind::Processes || context.processes {
-            let cluster = ProcessCluster::start_with(spec, Binaries::here()?, context.dir())?;
-            let coordinator = cluster.coordinator_addr().to_owned();
-            let dir = cluster.dir().to_owned();
-            (ClusterBackend::Processes(cluster), coordinator, dir)
-        } else {
-            let cluster = InProcessCluster::start(spec, context.dir(), &context.runtime)?;
-            let coordinator = cluster.coordinator_addr();
-            let dir = cluster.dir().to_owned();
-            (ClusterBackend::InProcess(cluster), coordinator, dir)
-        };
-        Ok(Self {
+    /// If a process does not start. The error contains the end of its log.
+    pub fn start(spec: ClusterSpec) -> Result<Self> {
+        Self::start_with(spec, Binaries::build()?, &std::env::temp_dir())
+    }
+
+    /// Does the same as [`start`](Self::start) with the programs `binaries`, and keeps all files in a new directory
+    /// below `parent`.
+    ///
+    /// # Errors
+    /// If a process does not start. The error contains the end of its log.
+    pub fn start_with(spec: ClusterSpec, binaries: Binaries, parent: &Path) -> Result<Self> {
+        let dir = tempfile::Builder::new()
+            .prefix("millpond-cluster-")
+            .tempdir_in(parent)?;
+        let coordinator = start_coordinator(&binaries, dir.path(), &spec)?;
+        let listen = coordinator.ready_field("listen");
+        let mut cluster = Self {
+            coordinator_addr: listen.replace("0.0.0.0", "127.0.0.1"),
             clients: Mutex::default(),
-            backend,
-            coordinator,
-            log_level,
-            dir,
+            ended_clients: Mutex::default(),
             names: AtomicUsize::new(0),
-            runtime: context.runtime.clone(),
-        })
+            mounts: Vec::new(),
+            nodes: Vec::new(),
+            coordinator,
+            spec,
+            binaries,
+            dir,
+        };
+        for _ in 0..cluster.spec.nodes {
+            cluster.add_node()?;
+        }
+        Ok(cluster)
     }
 
-    /// Returns `HOST:PORT` of the coordinator.
-    pub fn coordinator(&self) -> &str {
-        &self.coordinator
+    /// Starts a cluster for a scenario: of this executable, in the working directory of `context`.
+    pub(crate) fn start_in(context: &Context, spec: ClusterSpec) -> Result<Self> {
+        context.step(format!("starting a cluster of {} nodes", spec.nodes));
+        Self::start_with(spec, Binaries::here()?, context.dir())
     }
 
-    /// Returns the directory with the data and the logs of the cluster. It is removed with the cluster.
+    /// Returns the process of the coordinator.
+    pub fn coordinator(&mut self) -> &mut ManagedProcess {
+        &mut self.coordinator
+    }
+
+    /// Returns `HOST:PORT` of the coordinator. It stays the same after a restart.
+    pub fn coordinator_addr(&self) -> &str {
+        &self.coordinator_addr
+    }
+
+    /// Returns `HOST:PORT` at which nodes and mounts reach the coordinator, also from other hosts.
+    fn public_addr(&self) -> String {
+        self.coordinator_addr.replace("127.0.0.1", self.ip())
+    }
+
+    /// Returns the address at which the nodes listen.
+    fn ip(&self) -> &str {
+        self.spec.public_ip.as_deref().unwrap_or("127.0.0.1")
+    }
+
+    /// Returns the process of cache node `index`, in order of start.
+    pub fn node(&mut self, index: usize) -> &mut ManagedProcess {
+        &mut self.nodes[index]
+    }
+
+    /// Returns `HOST:PORT` of the metrics of all cache nodes, in order of start.
+    pub fn node_admins(&self) -> Vec<String> {
+        let admin = |node: &ManagedProcess| node.ready_field("admin").to_owned();
+        self.nodes.iter().map(admin).collect()
+    }
+
+    /// Returns the process ids of the coordinator and of all nodes, in order of start.
+    pub fn pids(&self) -> Vec<u32> {
+        let all = [&self.coordinator].into_iter().chain(&self.nodes);
+        all.map(ManagedProcess::pid).collect()
+    }
+
+    /// Returns the processes of all cache nodes, in order of start.
+    pub fn nodes(&mut self) -> &mut [ManagedProcess] {
+        &mut self.nodes
+    }
+
+    /// Returns mount `index`, in order of start.
+    pub fn mount(&mut self, index: usize) -> &mut MountProcess {
+        &mut self.mounts[index]
+    }
+
+    /// Returns the directory with the data and the logs of all processes. It is removed with the cluster.
     pub fn dir(&self) -> &Path {
-        &self.dir
+        self.dir.path()
+    }
+
+    /// Starts another cache node and returns its index.
+    ///
+    /// # Errors
+    /// If the node does not join.
+    pub fn add_node(&mut self) -> Result<usize> {
+        self.add_node_with(&self.public_addr(), &[])
+    }
+
+    /// Starts another cache node and returns its index. The node reaches the coordinator at `coordinator` and gets
+    /// additional `flags`.
+    ///
+    /// # Errors
+    /// If the node does not join.
+    pub fn add_node_with(&mut self, coordinator: &str, flags: &[&str]) -> Result<usize> {
+        let index = self.nodes.len();
+        let data = self.node_dir(index);
+        let mut command = self.binaries.command("cache-node");
+        command
+            .args(["--join", coordinator])
+            .arg("--data-dir")
+            .arg(&data)
+            .args(["--listen", &format!("{}:0", self.ip())])
+            .args(["--admin", "127.0.0.1:0"])
+            .args(["--memory", &self.spec.node_memory])
+            .args(["--disk-capacity", &self.spec.node_disk])
+            .args(["--log-level", &self.spec.log_level])
+            .args(["--local-socket", self.spec.local_socket()])
+            .args(["--encryption", &self.spec.encryption])
+            .args(flags);
+        let log = self.dir.path().join(format!("node-{index}.log"));
+        self.nodes.push(ManagedProcess::start(
+            &format!("node-{index}"),
+            command,
+            &log,
+            READY,
+        )?);
+        Ok(index)
+    }
+
+    /// Returns the data directory of node `index`.
+    pub fn node_dir(&self, index: usize) -> PathBuf {
+        self.dir.path().join(format!("node-{index}"))
     }
 
     /// Adds the UFS `uri` to the mount table of the cluster, at `path` of its namespace.
     ///
     /// # Errors
-    /// If the coordinator refuses.
+    /// With the error output of `millpond mounts add`.
     pub fn add_ufs(&self, path: &str, uri: &str, options: &BTreeMap<String, String>) -> Result<()> {
-        let path = MountPath::parse(path)?;
-        // The client spawns tasks when it is created, so it must be created within the runtime.
-        let adding = async {
-            let control = ControlClient::new(vec![self.coordinator.clone()])?;
-            control.add_mount(&path, uri, options.clone()).await
-        };
-        let added = self.runtime.block_on(adding);
-        added.with_context(|| format!("cannot mount {uri} at {path}"))?;
-        Ok(())
+        let mut args = ["mounts", "add", "--no-check", path, uri]
+            .map(str::to_owned)
+            .to_vec();
+        args.extend(option_flags(options));
+        self.command_output(&args).map(|_| ())
     }
 
-    /// Removes the UFS at `path` from the mount table of the cluster.
+    /// Starts a process that mounts the namespace read-only, with additional `flags` of `millpond mount`. Returns the
+    /// index for [`mount`](Self::mount).
     ///
     /// # Errors
-    /// If nothing is mounted there.
-    pub fn remove_ufs(&self, path: &str) -> Result<()> {
-        let path = MountPath::parse(path)?;
-        let removing = async {
-            let control = ControlClient::new(vec![self.coordinator.clone()])?;
-            control.remove_mount(&path).await
-        };
-        let removed = self.runtime.block_on(removing);
-        removed.with_context(|| format!("cannot unmount {path}"))?;
-        Ok(())
+    /// If the mount does not start.
+    pub fn add_mount(&mut self, flags: &[&str]) -> Result<usize> {
+        self.mounts.push(self.new_mount(flags)?);
+        Ok(self.mounts.len() - 1)
     }
 
-    /// Starts another node, waits until it has joined, and returns its index.
-    ///
-    /// # Errors
-    /// If the node does not join.
-    pub fn add_node(&mut self) -> Result<usize> {
-        match &mut self.backend {
-            ClusterBackend::InProcess(cluster) => cluster.add_node(),
-            ClusterBackend::Processes(cluster) => cluster.add_node(),
-        }
+    /// Does the same as [`add_mount`](Self::add_mount), but the caller owns the mount.
+    pub(crate) fn new_mount(&self, flags: &[&str]) -> Result<MountProcess> {
+        self.new_writable_mount(&[&[READ_ONLY], flags].concat())
     }
 
-    /// Does the same as [`add_node`](Self::add_node), but the node reaches the coordinator at `coordinator`, and gets
-    /// additional `flags` of `cache-node`.
-    ///
-    /// # Errors
-    /// If the node does not join, or the cluster is a [`ClusterKind::InProcess`].
-    pub fn add_node_with(&mut self, coordinator: &str, flags: &[&str]) -> Result<usize> {
-        match &mut self.backend {
-            ClusterBackend::Processes(cluster) => cluster.add_node_with(coordinator, flags),
-            ClusterBackend::InProcess(_) => bail!("nodes of this cluster take no flags"),
-        }
+    /// Does the same as [`new_mount`](Self::new_mount), but for reading and writing.
+    pub(crate) fn new_writable_mount(&self, flags: &[&str]) -> Result<MountProcess> {
+        let (name, coordinator) = (self.new_name("mount"), self.public_addr());
+        let flags = [&["--log-level", &self.spec.log_level], flags].concat();
+        MountProcess::of_cluster_writable(&self.binaries, &coordinator, self.dir(), &name, &flags)
     }
 
     /// Connects a new library client with the settings `config`. Coordinators in them are replaced by that of this
-    /// cluster, and an empty state directory by a new one. [`ufs_usage`](Self::ufs_usage) includes the client, which is
-    /// shut down with the cluster at the latest.
+    /// cluster, and an empty state directory by a new one. The client is shut down with the cluster at the latest.
     ///
     /// # Errors
     /// If the client cannot join.
-    pub fn client(&self, config: ClientConfig) -> Result<FileSystem> {
-        let mut config = ClientConfig {
-            coordinators: vec![self.coordinator.clone()],
-            ..config
-        };
+    pub fn client(&self, context: &Context, mut config: ClientConfig) -> Result<FileSystem> {
+        config.coordinators = vec![self.coordinator_addr.clone()];
         if config.state_dir.as_os_str().is_empty() {
-            config.state_dir = self.dir.join(self.new_name("client"));
+            config.state_dir = self.dir().join(self.new_name("client"));
         }
-        let registry = shared_registry();
-        let connecting = FileSystem::connect(config, &registry);
-        let filesystem = self.runtime.block_on(connecting)?;
-        self.clients.lock().push(ClusterClient {
-            filesystem: filesystem.clone(),
-            registry,
-        });
+        let client = LibraryClient::connect(context, None, config)?;
+        let filesystem = client.filesystem.clone();
+        self.clients.lock().push(client);
         Ok(filesystem)
     }
 
-    /// Starts a process that mounts the namespace read-only, with additional `flags` of `millpond mount`.
-    ///
-    /// # Errors
-    /// If the mount does not start. The error contains the end of its log.
-    pub fn mount(&self, flags: &[&str]) -> Result<MountProcess> {
-        self.writable_mount(&[&[READ_ONLY], flags].concat())
-    }
-
-    /// Does the same as [`mount`](Self::mount), but for reading and writing.
-    ///
-    /// # Errors
-    /// If the mount does not start. The error contains the end of its log.
-    pub fn writable_mount(&self, flags: &[&str]) -> Result<MountProcess> {
-        let log = ["--log-level", self.log_level.as_str()];
-        MountProcess::of_cluster_writable(
-            &Binaries::here()?,
-            &self.coordinator,
-            &self.dir,
-            &self.new_name("mount"),
-            &[&log, flags].concat(),
-        )
-    }
-
-    /// Returns the process of node `index`, in order of start.
-    ///
-    /// # Panics
-    /// If the cluster is a [`ClusterKind::InProcess`], or there is no such node.
-    #[allow(
-        clippy::panic,
-        reason = "the scenario asked for the wrong kind of cluster"
-    )]
-    pub fn node(&mut self, index: usize) -> &mut ManagedProcess {
-        match &mut self.backend {
-            ClusterBackend::Processes(cluster) => cluster.node(index),
-            ClusterBackend::InProcess(_) => panic!("nodes of this cluster are no processes"),
+    /// Shuts all library clients down. [`ufs_usage`](Self::ufs_usage) keeps their counts.
+    pub(crate) fn end_clients(&self) -> Result<()> {
+        for client in std::mem::take(&mut *self.clients.lock()) {
+            *self.ended_clients.lock() += client.ufs_usage()?;
         }
+        Ok(())
     }
 
-    /// Returns the number of nodes that were started so far, including those that have ended.
-    pub fn nodes(&self) -> usize {
-        self.node_admins().len()
+    /// Returns a name for a directory that nothing else in this cluster has: `mount-3`.
+    fn new_name(&self, kind: &str) -> String {
+        format!("{kind}-{}", self.names.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns the current metrics of node `index`.
-    ///
-    /// # Errors
-    /// If the node does not answer.
-    pub fn node_metrics(&self, index: usize) -> Result<ScrapedMetrics> {
-        let admins = self.node_admins();
-        ScrapedMetrics::scrape(admins.get(index).context("there is no such node")?)
-    }
-
-    /// Returns the process ids of coordinator and nodes. Empty for a [`ClusterKind::InProcess`], whose CPU time is that
-    /// of this process.
-    pub fn pids(&self) -> Vec<u32> {
-        match &self.backend {
-            ClusterBackend::InProcess(_) => Vec::new(),
-            ClusterBackend::Processes(cluster) => cluster.pids(),
-        }
+    pub(crate) fn node_metrics(&self, index: usize) -> Result<ScrapedMetrics> {
+        ScrapedMetrics::scrape(self.nodes[index].ready_field("admin"))
     }
 
     /// Returns the total use of the UFS so far by all running nodes, all library clients and `mounts`.
-    ///
-    /// # Errors
-    /// If a running process does not answer.
-    pub fn ufs_usage(&self, mounts: &[&MountProcess]) -> Result<UfsUsage> {
+    pub(crate) fn ufs_usage(&self, mounts: &[&MountProcess]) -> Result<UfsUsage> {
         let mut sum = UfsUsage::of_mounts(mounts)?;
+        sum += *self.ended_clients.lock();
         for admin in self.node_admins() {
             sum += UfsUsage::scrape(&admin)?;
         }
         for client in &*self.clients.lock() {
-            sum += UfsUsage::of_registry(&client.registry)?;
+            sum += client.ufs_usage()?;
         }
         Ok(sum)
     }
@@ -290,63 +415,134 @@ impl Cluster {
         bail!("bytes still come from the UFS after {WARM_PASSES} passes over the data")
     }
 
-    /// Returns `HOST:PORT` of the metrics of all nodes, in order of start.
-    fn node_admins(&self) -> Vec<String> {
-        match &self.backend {
-            ClusterBackend::InProcess(cluster) => cluster.node_admins(),
-            ClusterBackend::Processes(cluster) => cluster.node_admins(),
-        }
+    /// Runs `millpond` with `args` against this cluster, and returns its standard output.
+    ///
+    /// # Errors
+    /// If the command fails, with its error output, or does not end within five minutes.
+    pub fn command_output<S: AsRef<std::ffi::OsStr>>(&self, args: &[S]) -> Result<String> {
+        let mut command = self.binaries.command("millpond");
+        command
+            .args(args)
+            .args(["--coordinator", self.coordinator_addr()]);
+        let output = run_to_end(command, COMMAND)?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{}: {stderr}", output.status);
+        Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Returns a name for a directory that nothing else in this cluster has: `mount-3`.
-    fn new_name(&self, kind: &str) -> String {
-        format!("{kind}-{}", self.names.fetch_add(1, Ordering::Relaxed))
+    /// Returns the output of `millpond status` as JSON.
+    ///
+    /// # Errors
+    /// If the command fails or its output is not JSON.
+    pub fn status(&self) -> Result<serde_json::Value> {
+        let text = self.command_output(&["status", "-o", "json"])?;
+        serde_json::from_str(&text).with_context(|| format!("status printed {text:?}"))
+    }
+
+    /// Waits until the coordinator reports exactly `count` active nodes.
+    ///
+    /// # Errors
+    /// If that takes longer than `within`. The error contains the last status.
+    pub fn wait_active_nodes(&self, count: usize, within: Duration) -> Result<()> {
+        let mut last = String::new();
+        wait_until(within, || match self.status() {
+            Ok(status) => {
+                last = status.to_string();
+                active_nodes(&status) == count
+            }
+            Err(error) => {
+                last = format!("{error:#}");
+                false
+            }
+        })
+        .with_context(|| format!("there should be {count} active nodes; status: {last}"))
+    }
+
+    /// Ends all processes that still run with SIGTERM, one after the other: mounts, nodes, coordinator.
+    ///
+    /// # Errors
+    /// If a process does not end in time or with exit code 0, or a mount is left behind.
+    pub fn shutdown(mut self) -> Result<()> {
+        // Mounts first and the coordinator last, so that each process ends while those that it
+        // depends on still run.
+        for mount in &mut self.mounts {
+            mount.stop()?;
+        }
+        for process in self.nodes.iter_mut().chain([&mut self.coordinator]) {
+            process.stop_if_running(STOPS_WITHIN)?;
+        }
+        Ok(())
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let clients = std::mem::take(self.clients.get_mut());
-        in_process::block_on(&self.runtime, async {
-            let ends = clients.iter().map(|client| client.filesystem.shutdown());
-            futures::future::join_all(ends).await;
-        });
+        // The logs are removed with the directory of the cluster.
+        if std::thread::panicking() {
+            let mounts = self.mounts.iter().map(|mount| &mount.process);
+            for process in [&self.coordinator]
+                .into_iter()
+                .chain(&self.nodes)
+                .chain(mounts)
+            {
+                process.print_log();
+            }
+        }
     }
 }
 
-/// Starts a process that mounts the UFS `uri` read-only and without a cluster, with additional `flags` of `millpond
-/// mount`. The mount point is a new directory in that of `context`.
-///
-/// # Errors
-/// If the mount does not start. The error contains the end of its log.
-pub fn standalone_mount(context: &Context, uri: &str, flags: &[&str]) -> Result<MountProcess> {
-    let parent = new_mount_dir(context)?;
-    let log = parent.join("log");
-    MountProcess::standalone(&Binaries::here()?, uri, &parent.join("mnt"), &log, flags)
+/// Starts the coordinator of a new cluster, with its data and its log in `dir`.
+fn start_coordinator(
+    binaries: &Binaries,
+    dir: &Path,
+    spec: &ClusterSpec,
+) -> Result<ManagedProcess> {
+    let mut command = binaries.command("coordinator");
+    match spec.public_ip {
+        Some(_) => command.args(["--listen", "0.0.0.0:0", "--open-join"]),
+        None => command.args(["--listen", "127.0.0.1:0"]),
+    };
+    command
+        .arg("--data-dir")
+        .arg(dir.join("coordinator"))
+        .args(["--admin", "127.0.0.1:0"])
+        .args(["--block-size", &spec.block_size])
+        .args(["--heartbeat-interval", &spec.heartbeat])
+        .args(["--death-timeout", &spec.death_timeout])
+        .args(["--log-level", &spec.log_level]);
+    ManagedProcess::start("coordinator", command, &dir.join("coordinator.log"), READY)
 }
 
-/// Does the same as [`standalone_mount`], but for reading and writing.
-///
-/// # Errors
-/// If the mount does not start. The error contains the end of its log.
-pub fn writable_standalone_mount(
-    context: &Context,
-    uri: &str,
-    flags: &[&str],
-) -> Result<MountProcess> {
-    let parent = new_mount_dir(context)?;
-    let (log, state) = (parent.join("log"), parent.join("state"));
-    let state = format!("--state-dir={}", state.display());
-    let flags = [&[state.as_str()], flags].concat();
-    MountProcess::standalone_writable(&Binaries::here()?, uri, &parent.join("mnt"), &log, &flags)
+/// Counts the objects in a status document whose `state` is `active`, at any depth.
+fn active_nodes(status: &serde_json::Value) -> usize {
+    use serde_json::Value;
+    match status {
+        Value::Object(map) => {
+            let here = map
+                .get("state")
+                .and_then(Value::as_str)
+                .is_some_and(|state| state.eq_ignore_ascii_case("active"));
+            usize::from(here) + map.values().map(active_nodes).sum::<usize>()
+        }
+        Value::Array(items) => items.iter().map(active_nodes).sum(),
+        _ => 0,
+    }
 }
 
-/// Creates a directory for mount point, log and state of a mount.
-fn new_mount_dir(context: &Context) -> Result<PathBuf> {
-    let parent = tempfile::Builder::new()
-        .prefix("mount-")
-        .tempdir_in(context.dir())?;
-    // The directory stays until the context removes its own directory. By then nothing is mounted
-    // in it.
-    Ok(parent.keep())
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn active_members_are_counted_wherever_the_status_has_them() {
+        let status = serde_json::json!({
+            "epoch": 4,
+            "nodes": [
+                {"id": "node-1", "state": "active"},
+                {"id": "node-2", "state": "dead"},
+                {"id": "node-3", "state": "active"},
+            ],
+        });
+        assert_eq!(active_nodes(&status), 2);
+    }
 }

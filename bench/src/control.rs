@@ -20,8 +20,8 @@ use clap::Args;
 use millpond_net::control::{ControlAccess, ControlClient, ControlConfig};
 use millpond_process::UsageError;
 
+use crate::cluster::{Binaries, CoordinatorGroup, CoordinatorPlace, wait_for};
 use crate::measure::{Sample, Spread, interrupt};
-use crate::process_cluster::{Binaries, CoordinatorGroup, CoordinatorPlace, wait_for};
 use crate::record::{Better, Figure, Row};
 use crate::scenario::{CommonArgs, Context};
 
@@ -60,19 +60,6 @@ pub struct ControlArgs {
     #[command(flatten)]
     #[allow(missing_docs, reason = "flags of their own")]
     pub common: CommonArgs,
-}
-
-impl ControlArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self {
-            coordinator: Vec::new(),
-            token_file: None,
-            clients: 4,
-            history: None,
-            common,
-        }
-    }
 }
 
 /// Measures the selected cases and returns their rows.

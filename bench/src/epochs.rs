@@ -16,11 +16,9 @@
 //! |---|---|
 //! | [`belady`] | the best possible hits of any cache |
 //! | `epoch_order` | the order of reads |
-//! | `dataset` | the samples on disk |
 //! | `training` | the epochs |
 
 pub mod belady;
-mod dataset;
 mod epoch_order;
 mod training;
 
@@ -31,13 +29,13 @@ use clap::Args;
 use millpond_process::{Size, UsageError};
 use millpond_proto::profile::{PROFILE_OPTION, Profile};
 
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
+use crate::cluster::{Cluster, ClusterSpec};
 use crate::measure::Spread;
-use crate::record::{Better, FigureProof, Row, RunDetail, Status};
+use crate::record::{Better, FigureProof, Row, RunDetail};
 use crate::scenario::{CommonArgs, Context};
+use crate::workload::{FileInfo, SeededFiles};
 
 use belady::best_hits;
-use dataset::SampleFiles;
 use epoch_order::EpochOrder;
 use training::{Training, TrainingResult};
 
@@ -80,18 +78,6 @@ pub struct EpochsArgs {
 }
 
 impl EpochsArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub fn standard(common: CommonArgs) -> Self {
-        Self {
-            percent: PERCENT.to_vec(),
-            epochs: None,
-            nodes: None,
-            node_memory: NODE_MEMORY,
-            block_size: BLOCK_SIZE,
-            common,
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     fn validate(&self) -> Result<(), UsageError> {
         let wrong = |message: String| Err(UsageError::new(message));
@@ -121,25 +107,17 @@ impl EpochsArgs {
 /// Measures the selected cases and returns their rows.
 ///
 /// # Errors
-/// [`UsageError`] for flags that make no sense, or if the data cannot be written. A case that fails becomes a row that
+/// [`UsageError`] for flags that make no sense, or when interrupted. A case that fails becomes a row that
 /// describes the failure.
 pub fn run(context: &Context, args: &EpochsArgs) -> Result<Vec<Row>> {
     args.validate()?;
-    let sample = usize::try_from(args.block_size.bytes()).context("--block-size is too large")?;
-    let mut dataset = SampleFiles::new(context, sample)?;
     let mut rows = Vec::new();
     for order in EpochOrder::ALL {
         for percent in &args.percent {
             let case = format!("{}/{percent}", order.name());
-            if !context.wanted.wants(&case) {
-                continue;
-            }
             // Each case has a cluster of its own, whose tier is empty at the start.
-            let row = measure(context, args, &mut dataset, order, *percent, &case);
-            rows.push(row.unwrap_or_else(|error| {
-                let note = format!("{error:#}");
-                Row::unmeasured(SCENARIO, case, FIGURE, Status::Failed, note)
-            }));
+            let row = || Ok(vec![measure(context, args, order, *percent, &case)?]);
+            rows.extend(context.measure(SCENARIO, [(&case, FIGURE)], row)?);
         }
     }
     Ok(rows)
@@ -149,23 +127,20 @@ pub fn run(context: &Context, args: &EpochsArgs) -> Result<Vec<Row>> {
 fn measure(
     context: &Context,
     args: &EpochsArgs,
-    dataset: &mut SampleFiles,
     order: EpochOrder,
     percent: u32,
     case: &str,
 ) -> Result<Row> {
-    let spec = ClusterSpec {
-        nodes: args.nodes.unwrap_or_else(|| context.pick(2, 1)),
-        block_size: args.block_size.to_string(),
-        node_memory: args.node_memory.to_string(),
-        // Without a disk tier, the memory tiers are the whole cache, whose size has to be known.
-        node_disk: "0".to_owned(),
-        ..ClusterSpec::default()
-    };
-    let cluster = Cluster::start(context, spec, ClusterKind::InProcess)?;
+    // Without a disk tier, the memory tiers are the whole cache, whose size has to be known.
+    let spec = ClusterSpec::measured(
+        args.nodes.unwrap_or_else(|| context.pick(2, 1)),
+        args.node_memory,
+    );
+    let cluster = Cluster::start_in(context, spec.with_blocks(args.block_size))?;
     let tier_blocks = tier_capacity(&cluster)? / args.block_size.bytes();
     let samples = samples_for(tier_blocks, percent)?;
-    dataset.extend_to(samples)?;
+    let files = FileInfo::numbered("", samples.into(), args.block_size.bytes());
+    let dataset = SeededFiles::write(&context.new_dir("epochs-data")?, files, context.seed)?;
     let mount = format!("/{case}");
     // The default policy admits every new block. With this access pattern, it would evict most
     // blocks before their next use.
@@ -176,8 +151,7 @@ fn measure(
         cluster: &cluster,
         mount,
         order,
-        samples,
-        sample_bytes: args.block_size.bytes() as usize,
+        data: &dataset,
         epochs: args.epochs.unwrap_or_else(|| context.pick(6, 3)),
     }
     .run()?;
@@ -191,7 +165,7 @@ fn tier_capacity(cluster: &Cluster) -> Result<u64> {
         let labels = ["tier=\"memory\""];
         anyhow::Ok(metrics.sum("millpond_node_tier_capacity_bytes", &labels) as u64)
     };
-    let all: Result<Vec<u64>> = (0..cluster.nodes()).map(of_node).collect();
+    let all: Result<Vec<u64>> = (0..cluster.node_admins().len()).map(of_node).collect();
     let sum = all?.into_iter().sum();
     ensure!(sum > 0, "no node reports the capacity of its memory tier");
     Ok(sum)

@@ -14,7 +14,7 @@
 mod fixture;
 mod link_conditions;
 mod network;
-pub(crate) mod read_load;
+mod read_load;
 mod restart;
 mod rows;
 mod strain;
@@ -24,14 +24,13 @@ mod udp_proxy;
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::Args;
-use millpond_fuse::preflight;
 use millpond_process::{Size, UsageError};
 
 use crate::measure::interrupt;
 use crate::record::{Row, Status};
-use crate::scenario::{CommonArgs, Context, key_value};
+use crate::scenario::{CommonArgs, Context, key_value, need_fuse};
 
 use fixture::{Fault, FaultFixture, FaultTimes, NodeAccess};
 use rows::{FIGURES, FaultRuns, worst_of};
@@ -91,21 +90,6 @@ pub struct FaultsArgs {
 }
 
 impl FaultsArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self {
-            common,
-            mount: false,
-            nodes: 3,
-            jobs: 4,
-            read_size: Size(128 << 10),
-            delay: Duration::from_millis(20),
-            options: Vec::new(),
-            blocks: 100_000,
-            drop_caches: false,
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     fn validate(&self) -> Result<(), UsageError> {
         let wrong = |message: String| Err(UsageError::new(message));
@@ -146,29 +130,19 @@ pub fn run(context: &Context, args: &FaultsArgs) -> Result<Vec<Row>> {
         .into_iter()
         .filter(|fault| wanted.wants(fault.name()) || fault.is_combined() && wanted.wants(TOGETHER))
         .collect();
-    let mut rows = Vec::new();
-    if !faults.is_empty() {
-        rows = match preflight::check_right() {
-            Err(why) if args.mount => {
-                let why = format!("{why}; leave out --mount");
-                rows_without_figures(&faults, Status::Impossible, &why)
-            }
-            _ => match FaultFixture::start(context, args, NodeAccess::Proxied) {
-                Ok(mut fixture) => run_faults(context, args, &mut fixture, &faults)?,
-                Err(error) => rows_without_figures(&faults, Status::Failed, &format!("{error:#}")),
-            },
-        };
-        // The combined case needs runs of all three faults, whose own rows may not be wanted.
-        rows.retain(|row| wanted.wants(&row.case));
-    }
-    interrupt::check()?;
-    rows.extend(strain::run(context, args));
-    interrupt::check()?;
-    if wanted.wants(restart::CASE) {
-        rows.push(restart::run(context, args));
-    }
-    interrupt::check()?;
-    Ok(rows)
+    let of_faults = context.measure(SCENARIO, figures(&faults), || {
+        if args.mount {
+            need_fuse().context("leave out --mount")?;
+        }
+        let mut fixture = FaultFixture::start(context, args, NodeAccess::Proxied)?;
+        run_faults(context, args, &mut fixture, &faults)
+    })?;
+    Ok([
+        of_faults,
+        strain::run(context, args)?,
+        restart::run(context, args)?,
+    ]
+    .concat())
 }
 
 /// Applies each of `faults` as often as the flags say, and returns their rows. If all of them were measured, adds those
@@ -203,11 +177,9 @@ fn run_faults(
             // The cluster may stay broken. Later faults would be blamed for the effects of this one.
             Err(error) => {
                 let why = format!("{error:#}");
-                rows.extend(rows_without_figures(
-                    &faults[number..],
-                    Status::Failed,
-                    &why,
-                ));
+                let row =
+                    |(case, figure)| Row::unmeasured(SCENARIO, case, figure, Status::Failed, &why);
+                rows.extend(figures(&faults[number..]).map(row));
                 return Ok(rows);
             }
         }
@@ -259,18 +231,12 @@ fn describe_reads(args: &FaultsArgs, times: FaultTimes) -> String {
     )
 }
 
-/// Returns rows with the explanation `why` instead of figures, for `faults` and for the combined case.
-fn rows_without_figures(faults: &[Fault], status: Status, why: &str) -> Vec<Row> {
-    let mut cases: Vec<(&str, &[&str])> = faults
+/// Returns case and name of the figures of `faults`, and of the combined case.
+fn figures(faults: &[Fault]) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let own = faults
         .iter()
-        .map(|fault| (fault.name(), &FIGURES[..]))
-        .collect();
-    if faults.iter().any(|fault| fault.is_combined()) {
-        cases.push((TOGETHER, &FIGURES[..3]));
-    }
-    let rows = cases.into_iter().flat_map(|(case, figures)| {
-        let row = |figure: &&str| Row::unmeasured(SCENARIO, case, figure, status, why);
-        figures.iter().map(row).collect::<Vec<_>>()
-    });
-    rows.collect()
+        .flat_map(|fault| FIGURES.map(|it| (fault.name(), it)));
+    let is_combined = faults.iter().any(|fault| fault.is_combined());
+    let combined = FIGURES[..3].iter().filter(move |_| is_combined);
+    own.chain(combined.map(|it| (TOGETHER, *it)))
 }

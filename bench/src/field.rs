@@ -26,9 +26,9 @@ use millpond_fuse::preflight;
 use millpond_process::{Size, UsageError};
 
 use crate::measure::{Sample, Spread, interrupt};
-use crate::read::verify;
 use crate::record::{Better, Figure, Row, Status};
 use crate::scenario::{CommonArgs, Context};
+use crate::workload::verify;
 
 use baseline::Baseline;
 use fixture::{FieldFixture, FieldMount, PeakMemory};
@@ -103,17 +103,6 @@ impl Setup {
 }
 
 impl FieldArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub fn standard(common: CommonArgs) -> Self {
-        Self {
-            common,
-            size: None,
-            files: None,
-            peers: false,
-            setup: Setup::ALL.to_vec(),
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     fn validate(&self) -> Result<(), UsageError> {
         if self.size.is_some_and(|size| size < Size::mib(1)) {

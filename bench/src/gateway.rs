@@ -162,16 +162,9 @@ fn measure_cold(fixture: &GatewayFixture<'_>, case: &str, is_listed: bool) -> Re
         }
         Ok(sample)
     };
-    let mut arms = [
-        Arm::new(case, |round| read(fixture.addr, round)),
-        Arm::new(LIMIT, |round| read(fixture.store.addr(), round)),
-    ];
-    let samples = interleave(fixture.context.runs, &mut arms)?;
-    Ok(
-        Row::measured(SCENARIO, case, Figure::P50, &samples[0]).with_limit(
-            LIMIT,
-            Figure::P50,
-            &samples[1],
-        ),
-    )
+    let compared = fixture.context.compare(
+        (case, |round| read(fixture.addr, round)),
+        (LIMIT, |round| read(fixture.store.addr(), round)),
+    )?;
+    Ok(compared.row(SCENARIO, Figure::P50))
 }

@@ -8,40 +8,33 @@
 //! All clients, nodes and the UFS share the processors of this machine, while a real herd has a machine for each
 //! client. For the UFS to be the bottleneck, as it is in a real herd, `--total-bandwidth` lowers its bandwidth to a
 //! fraction of what this machine can copy. The figure `cpu_share` shows whether that was enough: if it is close to 1,
-//! the measured time is that of the machine and not of the cluster. With `--processes`, each node gets a third of that
-//! bandwidth for itself, and a node with more than a third of the blocks is too slow. Publish only figures of a single
-//! process.
-//!
-//! | module | contains |
-//! |---|---|
-//! | `files` | the files, under a new name in each run |
-//! | `ufs_alone` | a copy from the UFS in parallel ranged GETs, which the herd is compared with |
-//! | `clients` | the clients |
+//! the measured time is that of the machine and not of the cluster.
 
-pub(crate) mod clients;
-pub(crate) mod files;
-mod ufs_alone;
+pub(crate) mod readers;
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::{Args, ValueEnum};
 use millpond_process::{Size, UsageError};
 
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec, UfsUsage};
-use crate::measure::{Arm, Sample, Spread, interleave};
+use crate::cluster::{Cluster, ClusterSpec, UfsUsage};
+use crate::measure::{Sample, Spread};
 use crate::record::{Better, FigureProof, Row, RunDetail, Status};
 use crate::scenario::{CommonArgs, Context};
+use crate::workload::gets::{GetWorkload, open_store};
+use crate::workload::{BlockLayout, first_bytes};
 
-use clients::HerdClients;
-use files::HerdFiles;
-use ufs_alone::UfsAlone;
+use readers::HerdData;
 
 const SCENARIO: &str = "herd";
 const NODES: usize = 3;
 const SHAPE: &str = "s3-same-region";
 const TOTAL_BANDWIDTH: Size = Size(32_000_000);
+/// Numbers of parallel GETs that are tried for the UFS alone. The herd is compared with the fastest.
+const PARALLEL: [usize; 3] = [8, 32, 64];
+/// Maximum number of bytes that each of these trials reads.
+const TRIAL: u64 = 32 << 20;
 /// Minimum memory of a node in bytes. Five eighths of it are the memory tier.
 const LEAST_NODE_MEMORY: u64 = 128 << 20;
 
@@ -97,21 +90,6 @@ pub enum HerdMode {
 }
 
 impl HerdArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub fn standard(common: CommonArgs) -> Self {
-        Self {
-            clients: 16,
-            size: None,
-            files: 4,
-            mode: HerdMode::Together,
-            shape: SHAPE.to_owned(),
-            total_bandwidth: TOTAL_BANDWIDTH,
-            error_rate: 0.0,
-            block_size: Size::mib(4),
-            common,
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     fn validate(&self) -> Result<(), UsageError> {
         let wrong = |message: String| Err(UsageError::new(message));
@@ -137,13 +115,11 @@ impl HerdArgs {
         Ok(())
     }
 
-    /// Returns the options of a UFS that has the share 1/`shares` of the total bandwidth.
-    fn ufs_options(&self, shares: u64) -> BTreeMap<String, String> {
-        let total = (self.total_bandwidth.bytes() / shares).max(1);
+    /// Returns the options of a UFS of which the share `error_rate` of the requests fails.
+    fn ufs_options(&self, error_rate: f64) -> BTreeMap<String, String> {
         [
             ("shape", self.shape.clone()),
-            ("shape.total_bandwidth", total.to_string()),
-            ("shape.error_rate", self.error_rate.to_string()),
+            ("shape.error_rate", error_rate.to_string()),
             ("shape.seed", self.common.seed.to_string()),
         ]
         .map(|(key, value)| (key.to_owned(), value))
@@ -158,21 +134,10 @@ impl HerdArgs {
 pub fn run(context: &Context, args: &HerdArgs) -> Result<Vec<Row>> {
     args.validate()?;
     let case = format!("{}-clients", args.clients);
-    if !context.wanted.wants(&case) {
-        return Ok(Vec::new());
-    }
-    match measure(context, args) {
-        Ok(runs) => Ok(rows(&case, &runs)),
-        // A usage error must end the program instead of leaving a row.
-        Err(error) if error.is::<UsageError>() => Err(error),
-        Err(error) => {
-            let failed = |figure| {
-                let note = format!("{error:#}");
-                Row::unmeasured(SCENARIO, case.clone(), figure, Status::Failed, note)
-            };
-            Ok(["bytes", "gets", "time"].map(failed).into())
-        }
-    }
+    let figures = ["bytes", "gets", "time"].map(|figure| (&case, figure));
+    context.measure(SCENARIO, figures, || {
+        Ok(rows(&case, &measure(context, args)?))
+    })
 }
 
 /// Samples and counts of all runs.
@@ -191,59 +156,58 @@ fn measure(context: &Context, args: &HerdArgs) -> Result<HerdRuns> {
     let size = args
         .size
         .map_or_else(|| context.pick(128 << 20, 32 << 20), Size::bytes);
-    let data = HerdFiles::write(context, size, args.files, context.runs)?;
-    // Each node can hold all of the data, because the distribution of the blocks is not measured here.
-    let memory = Size(LEAST_NODE_MEMORY.max(size * 2));
-    let spec = ClusterSpec {
-        nodes: NODES,
-        block_size: args.block_size.to_string(),
-        node_memory: memory.to_string(),
-        node_disk: "0".to_owned(),
-        ..ClusterSpec::default()
-    };
-    let cluster = Cluster::start(context, spec, ClusterKind::InProcess)?;
-    // All tasks of a process share one UFS with its bandwidth. Each separate process opens a UFS of its own.
-    let shares = if cluster.pids().is_empty() {
-        1
-    } else {
-        NODES as u64
-    };
-    cluster.add_ufs("/herd", &data.uri(), &args.ufs_options(shares))?;
-
-    // The copy without a cluster gets the bandwidth that all nodes have together.
-    let options = args.ufs_options(1);
-    let alone = UfsAlone::new(context, &data, &options, args.block_size.bytes())?;
+    let data = HerdData::new(context, size, args.files);
+    data.store
+        .faults()
+        .set_total_bandwidth(Some(args.total_bandwidth.bytes().max(1)));
+    // Failed requests are only for the cluster to handle.
+    let (uri, options) = data.new_bucket("alone", &args.ufs_options(0.0));
+    let (ufs, part) = (
+        open_store(&context.runtime, &uri, &options)?,
+        args.block_size.bytes(),
+    );
+    let mut alone = GetWorkload::new(&context.runtime, &ufs, data.files.files(), part)?;
+    alone.expected = Some(data.files.clone());
     context.step("herd: how the UFS alone is fastest");
-    let parallel = alone.best_parallelism()?;
-    let mut used = Vec::new();
-    let samples = interleave(
-        context.runs,
-        &mut [
-            Arm::new("the herd", |round| {
-                context.step(format!("herd: run {} of {}", round + 1, context.runs));
-                let clients = HerdClients::connect(context, &cluster, args.clients)?;
-                let before = cluster.ufs_usage(&[])?;
-                let sample = clients.read(&data, round, args.mode)?;
-                let mut all = cluster.ufs_usage(&[])? - before;
-                all += clients.disconnect()?;
-                used.push(all);
-                sample.without_errors()
-            }),
-            Arm::new("the UFS alone", |round| {
-                alone.read(round, parallel)?.without_errors()
-            }),
-        ],
+    let trial = GetWorkload::new(
+        &context.runtime,
+        &ufs,
+        &first_bytes(data.files.files(), TRIAL),
+        part,
     )?;
-    let [herd, alone] = <[Vec<Sample>; 2]>::try_from(samples)
-        .ok()
-        .context("two arms give two lists of samples")?;
+    let mut best = (0.0, PARALLEL[0]);
+    for parallel in PARALLEL {
+        let speed = trial.pass(parallel)?.gb_per_second();
+        if speed > best.0 {
+            best = (speed, parallel);
+        }
+    }
+
+    // Each node can hold all of the data, because the distribution of the blocks is not measured here.
+    let spec = ClusterSpec::measured(NODES, Size(LEAST_NODE_MEMORY.max(size * 2)));
+    let cluster = Cluster::start_in(context, spec.with_blocks(args.block_size))?;
+    let mut used = Vec::new();
+    let herd = |round| {
+        let name = format!("round-{round}");
+        data.add_to(&cluster, &name, &args.ufs_options(args.error_rate))?;
+        let clients = data.connect(&cluster, &name, args.clients)?;
+        let before = cluster.ufs_usage(&[])?;
+        let sample = data.read(&cluster, &clients, args.mode)?;
+        cluster.end_clients()?;
+        used.push(cluster.ufs_usage(&[])? - before);
+        Ok(sample)
+    };
+    let compared = context.compare(
+        ("the herd", herd),
+        ("the UFS alone", |_| alone.pass(best.1)),
+    )?;
     Ok(HerdRuns {
-        herd,
-        alone,
+        herd: compared.ours,
+        alone: compared.limit,
         used,
         unique_bytes: size,
-        blocks: data.blocks(args.block_size.bytes()),
-        parallel,
+        blocks: BlockLayout::new(data.files.files(), part).blocks(),
+        parallel: best.1,
     })
 }
 
@@ -304,16 +268,6 @@ fn rows(case: &str, runs: &HerdRuns) -> Vec<Row> {
             alone.map_or(f64::NAN, |spread| spread.median),
         ),
     ]
-}
-
-/// Returns the time from the earliest start to the latest end of `clocks`.
-fn total_span(clocks: &[(Instant, Instant)]) -> std::time::Duration {
-    let first = clocks.iter().map(|(start, _)| *start).min();
-    let last = clocks.iter().map(|(_, end)| *end).max();
-    match (first, last) {
-        (Some(first), Some(last)) => last - first,
-        _ => std::time::Duration::ZERO,
-    }
 }
 
 #[cfg(test)]

@@ -16,19 +16,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Args;
-use millpond_fuse::preflight;
 use millpond_process::{Size, UsageError};
 
 use crate::field::products::Product;
 use crate::field::tools;
-use crate::measure::{Arm, Sample, interleave, interrupt};
-use crate::read::dataset::SeededFiles;
-use crate::read::layout::FileInfo;
-use crate::read::source::DataSource;
-use crate::read::{page_cache, verify};
+use crate::measure::{Arm, Sample, interleave};
 use crate::record::noise::machine_seconds;
-use crate::record::{Figure, FigureProof, Row, Status};
-use crate::scenario::{CommonArgs, Context};
+use crate::record::{Figure, FigureProof, Row};
+use crate::scenario::{CommonArgs, Context, Impossible, need_fuse};
+use crate::workload::{DataSource, FileInfo, SeededFiles, pages, verify};
 
 use network::TwoHosts;
 use others::WebServer;
@@ -71,13 +67,6 @@ pub struct HostsArgs {
     pub size: Option<Size>,
 }
 
-impl HostsArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self { common, size: None }
-    }
-}
-
 /// Measures the selected cases and returns their rows.
 ///
 /// # Errors
@@ -95,24 +84,23 @@ pub fn run(context: &Context, args: &HostsArgs) -> Result<Vec<Row>> {
         if !context.wanted.wants_any(&link) {
             continue;
         }
-        let measured = match prepare(mtu) {
-            Err(why) => Err((Status::Impossible, why)),
-            Ok(hosts) => measure(context, &hosts, &link, size.bytes())
-                .map_err(|error| (Status::Failed, format!("{error:#}"))),
-        };
-        interrupt::check()?;
-        let measured = measured.unwrap_or_else(|(status, why)| unmeasured(&link, status, &why));
-        rows.extend(measured);
+        // The cases of the others are wanted with the link, or by their names.
+        let ours = MOUNTS.map(|(way, _)| READERS.map(|readers| case(&link, way, readers)));
+        let mut cases = ours.as_flattened().to_vec();
+        if !cases.iter().any(|case| context.wanted.wants(case)) {
+            cases = vec![link.clone()];
+        }
+        let figures = cases
+            .iter()
+            .flat_map(|case| FIGURES.map(|it| (case, it.name())));
+        rows.extend(context.measure(SCENARIO, figures, || {
+            need_fuse()?;
+            others::check_programs().map_err(Impossible)?;
+            let hosts = TwoHosts::new(mtu).map_err(|error| Impossible(format!("{error:#}")))?;
+            measure(context, &hosts, &link, size.bytes())
+        })?);
     }
-    rows.retain(|row| context.wanted.wants(&row.case));
     Ok(rows)
-}
-
-/// Creates the hosts, or returns what this machine lacks.
-fn prepare(mtu: u32) -> Result<TwoHosts, String> {
-    preflight::check_right().map_err(|why| why.to_string())?;
-    others::check_programs()?;
-    TwoHosts::new(mtu).map_err(|error| format!("{error:#}"))
 }
 
 /// Returns the name of a case.
@@ -120,30 +108,19 @@ fn case(link: &str, way: &str, readers: usize) -> String {
     format!("{link}/{way}/{readers}")
 }
 
-/// Returns the rows of Millpond's cases on `link`, without figures.
-fn unmeasured(link: &str, status: Status, why: &str) -> Vec<Row> {
-    let cases = MOUNTS.map(|(way, _)| READERS.map(|readers| case(link, way, readers)));
-    let rows = |case| FIGURES.map(|it| Row::unmeasured(SCENARIO, case, it.name(), status, why));
-    cases.as_flattened().iter().flat_map(rows).collect()
-}
-
 /// Measures all ways across the link of `hosts` in turn, with files of `size` bytes, and returns their rows.
 fn measure(context: &Context, hosts: &TwoHosts, link: &str, size: u64) -> Result<Vec<Row>> {
     let dir = tempfile::tempdir_in(context.dir())?;
-    let file = |number: usize| FileInfo {
-        path: number.to_string(),
-        size,
-    };
     context.step("writing the data");
-    let files = (0..FILES).map(file).collect();
+    let files = FileInfo::numbered("", FILES as u64, size);
     let data = SeededFiles::write(&dir.path().join("data"), files, context.seed)?;
     context.step("starting the node and nginx");
-    let node = WarmNode::start(hosts, dir.path(), &data)?;
+    let node = WarmNode::start(context, hosts, &data)?;
     let web = WebServer::start(hosts, dir.path())?;
     let mut ours = Vec::new();
     for (way, flags) in MOUNTS {
         if context.wanted.wants_any(&format!("{link}/{way}")) {
-            ours.push((way, node.mount(way, flags)?));
+            ours.push((way, node.mount(flags)?));
         }
     }
     let peers = [web.mount_juicefs(&data)?, web.mount_rclone()?];
@@ -216,14 +193,14 @@ fn better_peer(figure: Figure, samples: &[Vec<Sample>]) -> (Product, &[Sample]) 
 
 /// Drops the pages of the files below `root`, and has `readers` dd at a time read them all.
 fn read_files(root: &Path, data: &SeededFiles, readers: usize) -> Result<Sample> {
-    page_cache::drop_pages(root, data.files())?;
+    pages::drop_pages(root, data.files())?;
     let paths: Vec<_> = data.files().iter().map(|it| root.join(&it.path)).collect();
     let sample = on_whole_machine(|| {
         let read = |some| Ok(tools::dd(some, &[])?.bytes);
         paths.chunks(readers).map(read).sum()
     });
     // Otherwise each way would need more new memory than the one before.
-    page_cache::drop_pages(root, data.files())?;
+    pages::drop_pages(root, data.files())?;
     sample
 }
 

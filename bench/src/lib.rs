@@ -9,16 +9,15 @@
 //! | [`record`] | the JSON document that a run writes |
 //! | [`scenario`] | flags and context that all scenarios share |
 //! | [`hosts`], [`limits`], [`read`], [`peer`], [`gateway`], [`python`], [`small_files`], [`herd`], [`epochs`], [`accelerators`], [`checkpoint`], [`faults`], [`control`], [`field`], [`ring`], [`memory`], [`store`], [`scale`], [`soak`] | the scenarios, one subcommand each |
-//! | [`cluster`] | clusters for scenarios, as tasks or as processes |
+//! | [`cluster`] | coordinator, nodes and mounts as processes that always end with their owner |
 //! | [`goals`] | `bench/goals.toml`, and the judgement of figures by it |
 //! | [`plan`] | the run of all scenarios, one after the other |
 //! | [`report`] | runs as an HTML page or as Markdown tables |
 //! | [`compare`] | the comparison of a run with an earlier one |
 //! | [`summary`] | a record as tables for the terminal |
 //! | [`verdict`] | exit code 3, for missed goals and regressions |
-//! | [`ufs_reads`] | parallel ranged GETs, which show what the store alone can do |
+//! | [`workload`] | one workload for each kind of read, and the workers that run them |
 //! | `writing` | writes to a store, directly and through a mount |
-//! | [`process_cluster`] | coordinator, nodes and mounts as processes that always end with their owner |
 
 pub mod accelerators;
 pub mod checkpoint;
@@ -37,7 +36,6 @@ pub mod measure;
 pub mod memory;
 pub mod peer;
 pub mod plan;
-pub mod process_cluster;
 pub mod python;
 pub mod read;
 pub mod record;
@@ -49,6 +47,9 @@ pub mod small_files;
 pub mod soak;
 pub mod store;
 pub mod summary;
-pub mod ufs_reads;
 pub mod verdict;
+pub mod workload;
 mod writing;
+
+#[doc(hidden)]
+pub use cluster as process_cluster;

@@ -6,31 +6,22 @@
 //! | [`null_fuse`] | [`NullFuse`]: a FUSE file system without any work to do |
 //! | [`quinn`] | [`QuinnLimit`]: blocks over plain quinn |
 //! | [`streams`] | [`StreamLimit`]: blocks over TCP and Unix sockets |
-//! | [`files`] | [`FileReads`](files::FileReads): reads of one file, on any file system |
-//! | [`pages`] | the kernel's pages of a file |
-//! | [`content`] | [`SeededContent`](content::SeededContent): bytes that can be verified |
-//! | [`workers`] | parallel workers for a limited time |
 //! | [`child`] | the child processes in which servers of the limits run |
 //! | `case_group` | measurement of cases that share a setup |
 //! | `memory`, `local_file`, `fuse`, `net`, `ufs` | the cases |
 
 mod case_group;
 pub mod child;
-pub mod content;
-pub mod files;
 mod fuse;
 pub(crate) mod http;
 mod local_file;
 mod memory;
 mod net;
 pub mod null_fuse;
-pub mod pages;
 pub mod quinn;
 pub mod streams;
 mod ufs;
-pub mod workers;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -41,8 +32,7 @@ use crate::record::Row;
 use crate::scenario::{CommonArgs, Context, key_value};
 
 use case_group::GroupRunner;
-use fuse::{NullFuseBench, PassthroughBench};
-use local_file::{CacheUse, LocalFileBench};
+use local_file::{CacheUse, FileBench};
 use memory::MemoryCopyBench;
 use net::{QuinnBench, StreamBench};
 use ufs::{GetBench, StoreTarget};
@@ -86,19 +76,6 @@ Examples:
   A bucket, by 1, 8 and 32 GETs at a time:
     millpond-bench limits --case ufs --uri s3://bucket/prefix --option region=eu-central-1";
 
-impl LimitsArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self {
-            common,
-            uri: None,
-            options: Vec::new(),
-            path: None,
-            part: PART,
-        }
-    }
-}
-
 /// Measures the selected cases and returns their rows.
 ///
 /// # Errors
@@ -107,23 +84,20 @@ pub fn run(context: &Context, args: &LimitsArgs) -> Result<Vec<Row>> {
     let seed = context.seed;
     // There are many cases, so each gets fewer and shorter runs than in other scenarios, unless the flags say
     // otherwise.
-    let runner = GroupRunner {
-        context,
-        rounds: args.common.runs.unwrap_or_else(|| context.pick(3, 2)),
-        duration: args.common.duration.unwrap_or_else(|| {
-            let millis = context.pick(900, 180);
-            Duration::from_millis(millis)
-        }),
-    };
+    let mut context = context.with_wanted(context.wanted.clone())?;
+    context.runs = args.common.runs.unwrap_or_else(|| context.pick(3, 2));
+    let usual = Duration::from_millis(context.pick(900, 180));
+    context.duration = args.common.duration.unwrap_or(usual);
+    let runner = GroupRunner(&context);
     let dir = context.new_dir("limits")?;
     let (memory, size) = context.pick((256 << 20, 1 << 30), (64 << 20, 256 << 20));
     // Twice as many blocks as the 32 GETs in parallel ask for at once.
     let object = 256 << 20;
     let (cached, cold) = (dir.join("cached"), dir.join("cold"));
-    let local = |path, cache| move || LocalFileBench::new(path, size, cache, seed);
+    let local = |path, cache| move || FileBench::local(path, size, cache, seed);
     let store = StoreTarget {
         uri: args.uri.clone(),
-        options: args.options.iter().cloned().collect::<BTreeMap<_, _>>(),
+        options: args.options.iter().cloned().collect(),
         path: args.path.clone(),
         part: args.part.0,
         size: object,
@@ -149,10 +123,10 @@ pub fn run(context: &Context, args: &LimitsArgs) -> Result<Vec<Row>> {
         local(&cold, CacheUse::Direct),
     )?);
     rows.extend(runner.group("fuse/null", fuse::NULL, || {
-        NullFuseBench::new(&dir.join("null"), size, seed)
+        fuse::null(&dir.join("null"), size, seed)
     })?);
     rows.extend(runner.group("fuse/passthrough", fuse::PASSTHROUGH, || {
-        PassthroughBench::new(&dir.join("through"), &cached, size, seed)
+        fuse::passthrough(&dir.join("through"), &cached, size, seed)
     })?);
     rows.extend(runner.group("net", net::STREAMS, || StreamBench::new(&dir, seed))?);
     rows.extend(runner.group("net", net::QUINN, || {

@@ -6,8 +6,8 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
+use millpond_bench::cluster::{AS_MILLPOND, declare_millpond_mode, exit_with_parent};
 use millpond_bench::limits::{self, child::AS_LIMIT};
-use millpond_bench::process_cluster::{AS_MILLPOND, declare_millpond_mode, exit_with_parent};
 use millpond_bench::verdict;
 
 fn main() -> ExitCode {

@@ -22,5 +22,5 @@ pub use cpu::CpuMeter;
 pub use histogram::Histogram;
 pub use interleave::{Arm, interleave};
 pub use sample::Sample;
-pub use series::{Series, SeriesRecorder};
+pub use series::Series;
 pub use spread::Spread;

@@ -3,20 +3,18 @@
 
 mod patterns;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use clap::Args;
-use millpond_fuse::preflight;
 use millpond_process::{Size, UsageError};
 use millpond_proto::BlockSize;
 use millpond_s3_fixture::S3Fixture;
 
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
-use crate::measure::{Spread, interrupt};
-use crate::process_cluster::{MEMORY_BESIDE_LIMIT, peak_rss};
-use crate::record::{Better, FigureProof, Row, Status};
-use crate::scenario::{CommonArgs, Context};
+use crate::cluster::{ClusterSpec, MEMORY_BESIDE_LIMIT, StoreMount, peak_rss};
+use crate::measure::{Sample, Spread};
+use crate::record::{Better, FigureProof, Row};
+use crate::scenario::{CommonArgs, Context, need_fuse};
 
-use patterns::{MemoryLoadPlan, ReadTally};
+use patterns::{MemoryLoadPlan, PATTERNS};
 
 const SCENARIO: &str = "memory";
 const FIGURE: &str = "rss";
@@ -55,15 +53,6 @@ pub struct MemoryArgs {
 }
 
 impl MemoryArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self {
-            common,
-            block_size: Size::mib(4),
-            dataset: None,
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     fn validate(&self) -> Result<(), UsageError> {
         BlockSize::new(self.block_size.bytes())
@@ -77,7 +66,7 @@ impl MemoryArgs {
 
 /// Peak memory of both processes in one run of a case.
 struct MemoryPeaks {
-    tally: ReadTally,
+    reads: Sample,
     client: u64,
     node: u64,
     /// Peak memory of each process after each pattern, by name.
@@ -92,23 +81,15 @@ pub fn run(context: &Context, args: &MemoryArgs) -> Result<Vec<Row>> {
     args.validate()?;
     let mut rows = Vec::new();
     for (case, limit, full, quick) in CASES {
-        if !context.wanted.wants(case) {
-            continue;
-        }
         let bytes = context.pick(full, quick);
         let bytes = args.dataset.map_or(bytes, Size::bytes);
-        let row = match preflight::check_right() {
-            Ok(()) => measure(context, args, case, limit, bytes).unwrap_or_else(|error| {
-                let why = startup_failure(&format!("{error:#}"));
-                Row::unmeasured(SCENARIO, case, FIGURE, Status::Failed, why)
-            }),
-            Err(why) => {
-                let why = why.to_string();
-                Row::unmeasured(SCENARIO, case, FIGURE, Status::Impossible, why)
-            }
-        };
-        interrupt::check()?;
-        rows.push(row);
+        rows.extend(context.measure(SCENARIO, [(case, FIGURE)], || {
+            need_fuse()?;
+            let row = measure(context, args, case, limit, bytes);
+            Ok(vec![row.map_err(|error| {
+                anyhow!(startup_failure(&format!("{error:#}")))
+            })?])
+        })?);
     }
     Ok(rows)
 }
@@ -141,11 +122,8 @@ fn measure(
     for (name, peak) in runs.iter().flat_map(|run| &run.on_the_way) {
         row = row.with_extra(name, (peak / MIB) as f64);
     }
-    let tally = runs
-        .iter()
-        .fold(ReadTally::default(), |sum, run| sum.and(&run.tally));
-    row.detail.bytes = tally.verified;
-    row.detail.ops = tally.reads;
+    row.detail.bytes = runs.iter().map(|run| run.reads.bytes).sum();
+    row.detail.ops = runs.iter().map(|run| run.reads.ops).sum();
     let fits = if bytes <= limit {
         " (less than the limit: nothing is evicted)"
     } else {
@@ -159,11 +137,7 @@ fn measure(
         plan.describe(),
         args.block_size
     );
-    let proof = FigureProof {
-        verified_bytes: Some(tally.verified),
-        mismatches: Some(tally.mismatches),
-        ..FigureProof::default()
-    };
+    let proof = FigureProof::verified(row.detail.bytes);
     Ok(row.with_proof(proof).with_note(note))
 }
 
@@ -178,42 +152,27 @@ fn measure_once(
 ) -> Result<MemoryPeaks> {
     let s3 = context.runtime.block_on(S3Fixture::start());
     plan.put(&s3);
-    let memory = format!("{}MiB", limit / MIB);
-    let spec = ClusterSpec {
-        nodes: 1,
-        block_size: args.block_size.to_string(),
-        node_memory: memory.clone(),
-        node_disk: "8GiB".to_owned(),
-        heartbeat: "1s".to_owned(),
-        death_timeout: "5s".to_owned(),
-        log_level: "warn".to_owned(),
-        ..ClusterSpec::default()
-    };
-    let mut cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
-    cluster.add_ufs(
-        "/data",
-        &format!("s3://{}", patterns::BUCKET),
-        &s3.options(),
+    let memory = Size(limit);
+    let spec = ClusterSpec::measured(1, memory).with_disk(Size::gib(8));
+    let mut mount = StoreMount::start(
+        context,
+        (&format!("s3://{}", patterns::BUCKET), &s3.options()),
+        Some(spec.with_blocks(args.block_size)),
+        &["--read-only", "--memory-limit", &memory.to_string()],
     )?;
-    let mount = cluster.mount(&["--memory-limit", &memory])?;
-    let node = cluster.node(0).pid();
-    let root = mount.path().join("data");
-    let mut tally = ReadTally::default();
-    let mut on_the_way = Vec::new();
-    for pattern in plan.patterns() {
-        context.step(format!("{case}: {}", pattern.name()));
-        let done = plan.read(pattern, &root);
-        let done = done.with_context(|| format!("reading: {}", pattern.name()))?;
-        tally = tally.and(&done);
-        for (process, pid) in [("client", mount.pid()), ("node", node)] {
+    let node = mount.cluster.as_mut().context("no cluster")?.node(0).pid();
+    let (client, mut reads, mut on_the_way) = (mount.process.pid(), Sample::default(), Vec::new());
+    for (pattern, read) in PATTERNS {
+        context.step(format!("{case}: {pattern}"));
+        reads.append(read(plan, &mount.source()).with_context(|| format!("reading: {pattern}"))?);
+        for (process, pid) in [("client", client), ("node", node)] {
             // The kernel's peak value never falls, so each one includes the earlier patterns.
-            let name = format!("{process}_mib_after_{}", pattern.name());
-            on_the_way.push((name, peak_rss(pid)?));
+            on_the_way.push((format!("{process}_mib_after_{pattern}"), peak_rss(pid)?));
         }
     }
     Ok(MemoryPeaks {
-        tally,
-        client: peak_rss(mount.pid())?,
+        reads,
+        client: peak_rss(client)?,
         node: peak_rss(node)?,
         on_the_way,
     })

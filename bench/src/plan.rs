@@ -1,77 +1,75 @@
-//! Runs all scenarios, one after the other, for `all` and `check`.
+//! The list of scenarios, and the run of all, one after the other, for `all` and `check`.
 
 use std::time::Instant;
 
 use anyhow::Result;
+use clap::{CommandFactory as _, Parser};
 
 use crate::goals::{Goal, judge};
 use crate::measure::interrupt;
 use crate::record::{GoalRow, Row, Status};
 use crate::scenario::{CaseFilter, CommonArgs, Context};
-use crate::{
-    accelerators, checkpoint, control, epochs, faults, field, gateway, herd, hosts, limits, memory,
-    peer, python, read, ring, scale, small_files, store,
-};
 
-/// Runs a scenario with its default flags.
-type ScenarioFn = fn(&Context, CommonArgs) -> Result<Vec<Row>>;
+/// Declares [`Scenario`], with a variant for each module and its arguments.
+macro_rules! scenarios {
+    ($($variant:ident($module:ident::$args:ident),)*) => {
+        /// A scenario with its flags. Clap takes the help of each from its arguments.
+        #[derive(Debug, Parser)]
+        #[allow(missing_docs, reason = "a comment would replace that help")]
+        pub enum Scenario {
+            $($variant(crate::$module::$args),)*
+        }
 
-/// All scenarios in the order in which they run. The most important figures come first, so that an interrupted run has
-/// them.
-const SCENARIOS: [(&str, ScenarioFn); 18] = [
-    ("hosts", |c, a| {
-        hosts::run(c, &hosts::HostsArgs::standard(a))
-    }),
-    ("read", |c, a| read::run(c, &read::ReadArgs::standard(a))),
-    ("small-files", |c, a| {
-        small_files::run(c, &small_files::SmallFilesArgs::standard(a))
-    }),
-    ("peer", |c, a| peer::run(c, &peer::PeerArgs::standard(a))),
-    ("gateway", |c, common| {
-        gateway::run(
-            c,
-            &gateway::GatewayBenchArgs {
-                common,
-                peers: false,
-            },
-        )
-    }),
-    ("herd", |c, a| herd::run(c, &herd::HerdArgs::standard(a))),
-    ("epochs", |c, a| {
-        epochs::run(c, &epochs::EpochsArgs::standard(a))
-    }),
-    ("faults", |c, a| {
-        faults::run(c, &faults::FaultsArgs::standard(a))
-    }),
-    ("memory", |c, a| {
-        memory::run(c, &memory::MemoryArgs::standard(a))
-    }),
-    ("accelerators", |c, a| {
-        accelerators::run(c, &accelerators::AcceleratorsArgs::standard(a))
-    }),
-    ("checkpoint", |c, a| {
-        checkpoint::run(c, &checkpoint::CheckpointArgs::standard(a))
-    }),
-    ("python", |c, a| {
-        python::run(c, &python::PythonArgs::standard(a))
-    }),
-    ("store", |c, a| {
-        store::run(c, &store::StoreArgs::standard(a))
-    }),
-    ("ring", |c, a| ring::run(c, &ring::RingArgs::standard(a))),
-    ("scale", |c, a| {
-        scale::run(c, &scale::ScaleArgs::standard(a))
-    }),
-    ("control", |c, a| {
-        control::run(c, &control::ControlArgs::standard(a))
-    }),
-    ("field", |c, a| {
-        field::run(c, &field::FieldArgs::standard(a))
-    }),
-    ("limits", |c, a| {
-        limits::run(c, &limits::LimitsArgs::standard(a))
-    }),
-];
+        impl Scenario {
+            /// Returns the flags that all scenarios have.
+            pub const fn common(&mut self) -> &mut CommonArgs {
+                match self {
+                    $(Self::$variant(args) => &mut args.common,)*
+                }
+            }
+
+            /// Measures the selected cases and returns their rows.
+            ///
+            /// # Errors
+            /// For flags that make no sense, if the scenario as a whole fails, or when interrupted.
+            pub fn run(&self, context: &Context) -> Result<Vec<Row>> {
+                match self {
+                    $(Self::$variant(args) => crate::$module::run(context, args),)*
+                }
+            }
+        }
+    };
+}
+
+// In the order in which `all` runs them. The most important figures come first, so that an interrupted run has them.
+scenarios! {
+    Hosts(hosts::HostsArgs),
+    Read(read::ReadArgs),
+    SmallFiles(small_files::SmallFilesArgs),
+    Peer(peer::PeerArgs),
+    Gateway(gateway::GatewayBenchArgs),
+    Herd(herd::HerdArgs),
+    Epochs(epochs::EpochsArgs),
+    Faults(faults::FaultsArgs),
+    Memory(memory::MemoryArgs),
+    Accelerators(accelerators::AcceleratorsArgs),
+    Checkpoint(checkpoint::CheckpointArgs),
+    Python(python::PythonArgs),
+    Store(store::StoreArgs),
+    Ring(ring::RingArgs),
+    Scale(scale::ScaleArgs),
+    Control(control::ControlArgs),
+    Field(field::FieldArgs),
+    Limits(limits::LimitsArgs),
+    Soak(soak::SoakArgs),
+}
+
+/// Returns the names of the scenarios that `all` runs. The soak has no figures of speed, and takes long.
+fn names() -> Vec<String> {
+    let command = Scenario::command();
+    let names = command.get_subcommands().map(|it| it.get_name().to_owned());
+    names.filter(|name| name != "soak").collect()
+}
 
 /// The cases that a run of all scenarios includes.
 #[derive(Debug)]
@@ -97,7 +95,7 @@ pub fn run(
 ) -> Result<(Vec<Row>, Vec<GoalRow>)> {
     let mut figures = Vec::new();
     let mut judged = Vec::new();
-    for (name, scenario) in SCENARIOS {
+    for name in names().iter().map(String::as_str) {
         let cases = goals
             .iter()
             .filter(|goal| goal.scenario == name)
@@ -113,9 +111,11 @@ pub fn run(
         interrupt::check()?;
         context.step(name);
         let begun = Instant::now();
+        let mut scenario = Scenario::try_parse_from(["", name])?;
+        *scenario.common() = common.clone();
         // Each scenario has a working directory of its own, so that its data is removed before the
         // next one needs the disk.
-        let found = scenario(&context.with_wanted(wanted)?, common.clone());
+        let found = scenario.run(&context.with_wanted(wanted)?);
         // An interrupted scenario must not leave a row that says that it failed.
         interrupt::check()?;
         tracing::info!(
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn every_goal_has_a_scenario() {
         for goal in Goals::built_in().unwrap().all() {
-            let known = SCENARIOS.iter().any(|(name, _)| *name == goal.scenario);
+            let known = names().contains(&goal.scenario);
             assert!(known, "{} needs {}", goal.id, goal.scenario);
         }
     }

@@ -57,14 +57,6 @@ pub struct PythonArgs {
     pub common: CommonArgs,
 }
 
-impl PythonArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`.
-    pub fn standard(common: CommonArgs) -> Self {
-        let python = DEFAULT_PYTHON.into();
-        Self { python, common }
-    }
-}
-
 /// Measures the selected cases and returns their rows. Without the packages, one row says what is missing.
 ///
 /// # Errors

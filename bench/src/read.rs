@@ -4,37 +4,21 @@
 //! | module | contains |
 //! |---|---|
 //! | `args` | the flags |
-//! | `pattern`, `shape` | order, size and parallelism of reads, and their names |
-//! | `layout`, `order` | files as numbered blocks, and the orders to visit them in; pure |
-//! | `dataset` | files whose bytes follow from a seed |
-//! | `source`, `workload` | the data to read, and the threads that read it |
-//! | `page_cache`, `verify` | the kernel's pages; comparison of every byte |
 //! | `target`, `target_cases` | a target that the user names, and its cases |
-//! | `missing_rows` | rows of cases that could not be measured |
 //! | `goal_cases` | the cases that `bench/goals.toml` names |
 
 mod args;
-pub(crate) mod dataset;
 mod goal_cases;
-pub(crate) mod layout;
-pub(crate) mod missing_rows;
-pub(crate) mod order;
-pub(crate) mod page_cache;
-mod pattern;
-mod shape;
-pub(crate) mod source;
 mod target;
 pub(crate) mod target_cases;
-pub(crate) mod verify;
-mod workload;
 
 use anyhow::Result;
 
 use crate::record::Row;
 use crate::scenario::Context;
 
+pub use crate::workload::ReadPattern;
 pub use args::ReadArgs;
-pub use pattern::ReadPattern;
 
 const SCENARIO: &str = "read";
 

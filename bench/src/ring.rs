@@ -56,16 +56,6 @@ pub struct RingArgs {
 }
 
 impl RingArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub fn standard(common: CommonArgs) -> Self {
-        Self {
-            nodes: NODES.to_vec(),
-            clusters: None,
-            blocks: None,
-            common,
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     fn validate(&self) -> Result<(), UsageError> {
         if self.nodes.is_empty() || self.nodes.iter().any(|nodes| !(2..=10_000).contains(nodes)) {

@@ -26,8 +26,7 @@ use anyhow::Result;
 use clap::Args;
 use millpond_process::{Size, UsageError};
 
-use crate::measure::interrupt;
-use crate::record::{Row, Status};
+use crate::record::Row;
 use crate::scenario::{CommonArgs, Context};
 
 const SCENARIO: &str = "scale";
@@ -35,7 +34,7 @@ const FACTOR: usize = 10;
 const CLIENTS: usize = 20;
 const NODES: usize = 5;
 
-/// Most clients and nodes that one process can hold.
+/// Most clients and nodes that one machine can hold.
 const MAX_CLIENTS: usize = 1000;
 const MAX_NODES: usize = 200;
 
@@ -72,18 +71,6 @@ pub struct ScaleArgs {
 }
 
 impl ScaleArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self {
-            factor: FACTOR,
-            size: None,
-            files: None,
-            clients: CLIENTS,
-            nodes: NODES,
-            common,
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     fn validate(&self) -> Result<(), UsageError> {
         let wrong = |message: String| Err(UsageError::new(message));
@@ -140,30 +127,9 @@ pub fn run(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
     ];
     let mut rows = Vec::new();
     for (group, measure) in groups {
-        if !context.wanted.wants_any(group) {
-            continue;
-        }
         // Each group has a working directory of its own, so that its data is removed before the next one begins.
-        let measured = measure(&context.with_wanted(context.wanted.clone())?, args);
-        // An interrupted group must not leave a row that says that it failed.
-        interrupt::check()?;
-        match measured {
-            Ok(found) => rows.extend(
-                found
-                    .into_iter()
-                    .filter(|row| context.wanted.wants(&row.case)),
-            ),
-            Err(error) => {
-                let note = format!("{error:#}");
-                rows.push(Row::unmeasured(
-                    SCENARIO,
-                    group,
-                    "cpu",
-                    Status::Failed,
-                    note,
-                ));
-            }
-        }
+        let run = || measure(&context.with_wanted(context.wanted.clone())?, args);
+        rows.extend(context.measure(SCENARIO, [(group, "cpu")], run)?);
     }
     Ok(rows)
 }

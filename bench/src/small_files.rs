@@ -4,18 +4,12 @@
 //! | module | contains |
 //! |---|---|
 //! | `args` | the flags |
-//! | `tree` | names of files that are spread over directories; pure |
-//! | `work` | the threads that list, stat and read |
 //! | `directory_cases` | the cases of a directory that the user names |
 //! | `goal_cases` | the cases that `bench/goals.toml` names |
-//! | `write` | the case of files that are written |
 
 mod args;
 mod directory_cases;
 mod goal_cases;
-mod tree;
-pub(crate) mod work;
-mod write;
 
 use anyhow::Result;
 

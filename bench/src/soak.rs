@@ -20,9 +20,8 @@ use anyhow::{Context as _, Result, anyhow};
 use clap::Args;
 use millpond_fuse::preflight;
 
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
+use crate::cluster::{Cluster, ClusterSpec, MEMORY_BESIDE_LIMIT, MountProcess, rss};
 use crate::measure::{Spread, interrupt};
-use crate::process_cluster::{MEMORY_BESIDE_LIMIT, MountProcess, rss};
 use crate::record::{Better, FigureProof, Row, Status};
 use crate::scenario::{CommonArgs, Context};
 
@@ -136,7 +135,7 @@ fn run_mixed(context: &Context, time: Duration) -> Result<Vec<Row>> {
         one_host: true,
         ..ClusterSpec::default()
     };
-    let mut cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
+    let mut cluster = Cluster::start_in(context, spec)?;
     let uri = format!("file://{}", root.display());
     cluster.add_ufs("/lake", &uri, &BTreeMap::new())?;
     let limit = format!("{}MiB", LIMIT / MIB);
@@ -149,7 +148,7 @@ fn run_mixed(context: &Context, time: Duration) -> Result<Vec<Row>> {
         &["--cache-dir", &tier, "--cache-size", "100MiB"],
     ]
     .concat();
-    let mounts = [cluster.mount(&plain)?, cluster.mount(&tiered)?];
+    let mounts = [cluster.new_mount(&plain)?, cluster.new_mount(&tiered)?];
     let (tally, quarters, changes) =
         read_while_changing(context, &mut cluster, &mounts, &store, time)?;
     Ok(rows(tally, &quarters, changes, time))

@@ -13,15 +13,14 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use clap::Args;
 use futures::{StreamExt as _, stream};
-use millpond_process::run::chain;
 use millpond_proto::{BlockId, FileId};
 use millpond_store::Block;
 
-use crate::limits::content::SeededContent;
-use crate::limits::workers;
-use crate::measure::{Arm, CpuMeter, Sample, Spread, interleave, interrupt};
-use crate::record::{Better, Figure, Row, Status};
+use crate::measure::{Arm, CpuMeter, Sample, Spread, interleave};
+use crate::record::{Better, Figure, Row};
 use crate::scenario::{CommonArgs, Context};
+use crate::workload::content::SeededContent;
+use crate::workload::workers::{self, Until};
 
 use engine::{Engine, OpenEngine};
 
@@ -46,13 +45,6 @@ pub struct StoreArgs {
     pub common: CommonArgs,
 }
 
-impl StoreArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self { common }
-    }
-}
-
 type StoreCaseFn = fn(&Context, &str) -> Result<Vec<Row>>;
 
 const CASES: [(&str, StoreCaseFn); 5] = [
@@ -75,16 +67,8 @@ const CASES: [(&str, StoreCaseFn); 5] = [
 pub fn run(context: &Context, _: &StoreArgs) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for (name, case) in CASES {
-        if !context.wanted.wants(name) {
-            continue;
-        }
         context.step(name);
-        let found = case(context, name);
-        interrupt::check()?;
-        rows.extend(found.unwrap_or_else(|error| {
-            let why = chain(&error);
-            vec![Row::unmeasured(SCENARIO, name, "", Status::Failed, why)]
-        }));
+        rows.extend(context.measure(SCENARIO, [(name, "")], || case(context, name))?);
     }
     Ok(rows)
 }
@@ -254,7 +238,7 @@ impl FilledEngine {
                 Ok(hit.context("a block is gone")?.data.len() as u64)
             }
         };
-        workers::run_requests(&context.runtime, in_flight, duration, &[], ask)
+        workers::run_requests(&context.runtime, in_flight, Until::Time(duration), &[], ask)
     }
 }
 

@@ -13,14 +13,12 @@ use millpond_process::Size;
 use super::loader::LoaderRun;
 use super::model::{Model, ScaledModel};
 use super::search::CapacitySearch;
-use super::store::SampleStore;
 use super::{AcceleratorsArgs, FIGURE, SCENARIO};
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
-use crate::measure::{Arm, Sample, Spread, interleave, interrupt};
-use crate::process_cluster::MountProcess;
-use crate::read::dataset::SeededFiles;
+use crate::cluster::{Cluster, ClusterSpec, MountProcess};
+use crate::measure::{Sample, Spread, interrupt};
 use crate::record::{Better, FigureProof, Row, RunDetail};
-use crate::scenario::Context;
+use crate::scenario::{Comparison, Context};
+use crate::workload::{DataSource, SeededFiles, verify};
 
 /// Name of the limit in rows.
 const LOCAL: &str = "the same files on the local disk, pages dropped after each read";
@@ -42,8 +40,8 @@ pub(super) struct AcceleratorFixture<'a> {
     mount: Option<MountProcess>,
     cluster: Cluster,
     models: Vec<(&'static str, ScaledModel, SeededFiles)>,
-    tier: SampleStore,
-    local: SampleStore,
+    tier: DataSource,
+    local: DataSource,
     /// Describes the way to the nodes.
     network: &'static str,
 }
@@ -78,14 +76,8 @@ impl<'a> AcceleratorFixture<'a> {
         }
         // The memory tier is two thirds of a node's memory, and no node owns more than twice its share of the blocks.
         let total = (bytes * models.len() as u64) >> 20;
-        let spec = ClusterSpec {
-            block_size: "4MiB".to_owned(),
-            node_memory: Size::mib((total * 3 / 2).max(128)).to_string(),
-            node_disk: "0".to_owned(),
-            log_level: "warn".to_owned(),
-            ..ClusterSpec::default()
-        };
-        let cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
+        let spec = ClusterSpec::measured(3, Size::mib((total * 3 / 2).max(128)));
+        let cluster = Cluster::start_in(context, spec)?;
         cluster.add_ufs(
             MOUNT,
             &format!("file://{}", dir.display()),
@@ -94,27 +86,19 @@ impl<'a> AcceleratorFixture<'a> {
         let through_mount = !args.library && preflight::check_right().is_ok();
         let (mount, tier) = if through_mount {
             // The mount itself has little memory, so that it reads from the nodes.
-            let mount = cluster.mount(&["--memory-limit", "48MiB", "--metadata-ttl", "1h"])?;
+            let mount = cluster.new_mount(&["--memory-limit", "48MiB", "--metadata-ttl", "1h"])?;
             let root = mount.path().join(MOUNT.trim_start_matches('/'));
-            (Some(mount), SampleStore::Dir(root))
+            (Some(mount), DataSource::Dir(root))
         } else {
             let config = ClientConfig {
                 memory: ClientConfig::MIN_MEMORY,
                 metadata_ttl: Duration::from_secs(3600),
                 ..ClientConfig::default()
             };
-            let filesystem = cluster.client(config)?;
-            let runtime = context.runtime.clone();
-            (
-                None,
-                SampleStore::Library {
-                    filesystem,
-                    root: MOUNT.to_owned(),
-                    runtime,
-                },
-            )
+            let client = cluster.client(context, config)?;
+            (None, DataSource::library(&client, MOUNT, &context.runtime))
         };
-        let local = SampleStore::Dir(dir);
+        let local = DataSource::Dir(dir);
         Ok(Self {
             context,
             args,
@@ -134,10 +118,10 @@ impl<'a> AcceleratorFixture<'a> {
         else {
             bail!("no data was written for the model {}", model.name);
         };
-        let (verified_bytes, mismatches) = self.cluster.warm_up(&self.mounts(), || {
+        let verified = self.cluster.warm_up(&self.mounts(), || {
             self.context.step("warming the nodes");
             self.tier.drop_pages(data.files())?;
-            self.tier.verify(data)
+            Ok(verify::compare_with_seed(&self.tier, data))
         })?;
         let before = self.cluster.ufs_usage(&self.mounts())?;
         let mut trials = ModelTrials {
@@ -158,26 +142,17 @@ impl<'a> AcceleratorFixture<'a> {
         let guess = |speed: f64| Cell::new((fed(speed) * trials.slowdown) as usize + 1);
         let (tier_guess, local_guess) = (guess(tier_speed), guess(local_speed));
         let (tier, local) = (RefCell::default(), RefCell::default());
-        let samples = interleave(
-            self.context.runs,
-            &mut [
-                Arm::new("accelerators fed by the tier", |_| {
-                    trials.search(&self.tier, &tier_guess, &tier)
-                }),
-                Arm::new("accelerators fed by the local disk", |_| {
-                    trials.search(&self.local, &local_guess, &local)
-                }),
-            ],
+        let compared = self.context.compare(
+            (model.name, |_| {
+                trials.search(&self.tier, &tier_guess, &tier)
+            }),
+            (LOCAL, |_| trials.search(&self.local, &local_guess, &local)),
         )?;
         let used = self.cluster.ufs_usage(&self.mounts())? - before;
-        let proof = FigureProof {
-            verified_bytes: Some(verified_bytes),
-            mismatches: Some(mismatches),
-            ufs_requests: Some(used.requests),
-            ufs_bytes: Some(used.bytes),
-            kernel_cache: self.tier.drop_pages(data.files())?,
-        };
-        trials.row(&tier.take(), &local.take(), &samples, proof)
+        let proof = FigureProof::of_caches(used, self.tier.drop_pages(data.files())?);
+        let mut row = trials.row(&tier.take(), &local.take(), &compared, proof)?;
+        verify::add_to_rows(&verified, std::slice::from_mut(&mut row));
+        Ok(row)
     }
 
     /// Returns the mount, or nothing if the samples are read through the library.
@@ -194,7 +169,7 @@ impl<'a> AcceleratorFixture<'a> {
 
 impl ModelTrials<'_> {
     /// Measures how many bytes per second are read from `store` if the accelerators compute in no time.
-    fn measure_read_speed(&self, store: &SampleStore) -> Result<f64> {
+    fn measure_read_speed(&self, store: &DataSource) -> Result<f64> {
         // Accelerators that compute in no time never let their readers wait.
         let (_, sample) = self.run(store, CALIBRATION, 1, Duration::ZERO)?;
         ensure!(
@@ -209,7 +184,7 @@ impl ModelTrials<'_> {
     /// `guess`, which then becomes the number at which the next one begins.
     fn search(
         &self,
-        store: &SampleStore,
+        store: &DataSource,
         guess: &Cell<usize>,
         found: &RefCell<Vec<f64>>,
     ) -> Result<Sample> {
@@ -222,9 +197,7 @@ impl ModelTrials<'_> {
             let compute = Duration::from_secs_f64(compute);
             let (utilization, sample) = self.run(store, accelerators, batch, compute)?;
             search.record(accelerators, utilization);
-            all.elapsed += sample.elapsed;
-            all.cpu_seconds += sample.cpu_seconds;
-            all.merge(sample);
+            all.append(sample);
         }
         let sustained = search.sustained();
         guess.set(sustained as usize + 1);
@@ -236,7 +209,7 @@ impl ModelTrials<'_> {
     /// utilisation, and the sample of their readers.
     fn run(
         &self,
-        store: &SampleStore,
+        store: &DataSource,
         accelerators: usize,
         batch: u64,
         compute: Duration,
@@ -277,7 +250,7 @@ impl ModelTrials<'_> {
         &self,
         tier: &[f64],
         local: &[f64],
-        samples: &[Vec<Sample>],
+        samples: &Comparison,
         proof: FigureProof,
     ) -> Result<Row> {
         let at_full_speed = |counts: &[f64]| Spread::of(counts.iter().map(|n| n / self.slowdown));
@@ -297,16 +270,13 @@ impl ModelTrials<'_> {
             self.model,
         );
         row = row.with_limit_value(LOCAL, limit).with_proof(proof);
-        row.detail = samples
-            .first()
-            .map(|of_tier| RunDetail::of(of_tier))
-            .unwrap_or_default();
-        if let (Some(limit), Some(of_local)) = (&mut row.limit, samples.get(1)) {
-            limit.detail = RunDetail::of(of_local);
+        row.detail = RunDetail::of(&samples.ours);
+        if let Some(limit) = &mut row.limit {
+            limit.detail = RunDetail::of(&samples.limit);
         }
         let through = match self.fixture.tier {
-            SampleStore::Dir(_) => "a mount",
-            SampleStore::Library { .. } => "the client library",
+            DataSource::Dir(_) => "a mount",
+            DataSource::Library(_) => "the client library",
         };
         let network = self.fixture.network;
         let kind = format!("{:?}", self.fixture.args.accelerator);

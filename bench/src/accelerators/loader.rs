@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use super::model::ScaledModel;
-use super::store::SampleStore;
+use super::sample::read_sample;
 use super::utilization::{ComputeSteps, CountedTime, utilization};
+use crate::cluster::sleep_until;
 use crate::measure::{CpuMeter, Sample};
-use crate::process_cluster::sleep_until;
-use crate::read::dataset::SeededFiles;
+use crate::workload::{DataSource, SeededFiles};
 
 /// Number of batches that are read ahead, as in PyTorch's loader for each worker.
 const AHEAD: u64 = 2;
@@ -25,7 +25,7 @@ const STACK: usize = 512 << 10;
 /// The parameters of one run.
 #[derive(Debug)]
 pub(super) struct LoaderRun<'a> {
-    pub(super) store: &'a SampleStore,
+    pub(super) store: &'a DataSource,
     pub(super) work: &'a ScaledModel,
     pub(super) data: &'a SeededFiles,
     pub(super) accelerators: usize,
@@ -110,7 +110,7 @@ impl LoaderRun<'_> {
                 .work
                 .sample_at(turn * self.accelerators as u64 + number);
             sample.ops += 1;
-            match self.store.read(self.data, place, &mut buffer) {
+            match read_sample(self.store, self.data, place, &mut buffer) {
                 Ok(()) => sample.bytes += place.len as u64,
                 Err(error) => sample.fail(format!("{error:#}")),
             }

@@ -6,8 +6,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::Accelerator;
-use crate::read::layout::FileInfo;
-use crate::read::order::ShuffledOrder;
+use crate::workload::FileInfo;
+use crate::workload::ShuffledOrder;
 
 /// A model as MLPerf Storage describes it, in `configs/dlio/workload/MODEL_ACCELERATOR.yaml` of
 /// <https://github.com/mlcommons/storage>. The names in the fields' comments are those of that file.

@@ -4,11 +4,11 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Context as _, Result};
+use millpond_process::Size;
 
 use super::CheckpointArgs;
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
+use crate::cluster::{Cluster, ClusterSpec, MountProcess};
 use crate::measure::{Sample, interrupt};
-use crate::process_cluster::MountProcess;
 use crate::scenario::Context;
 use crate::writing::files::PIECE;
 use crate::writing::{self, SmallFileWrites, WriteStore, direct, files};
@@ -33,17 +33,8 @@ impl<'a> CheckpointFixture<'a> {
     /// Starts the store, a cluster of two nodes, and a mount for writing and one for reading.
     pub(super) fn start(context: &'a Context, args: &CheckpointArgs) -> Result<Self> {
         let store = WriteStore::start(context, &args.shape)?;
-        let spec = ClusterSpec {
-            nodes: 2,
-            block_size: "4MiB".to_owned(),
-            node_memory: "256MiB".to_owned(),
-            node_disk: "8GiB".to_owned(),
-            heartbeat: "1s".to_owned(),
-            death_timeout: "5s".to_owned(),
-            log_level: "warn".to_owned(),
-            ..ClusterSpec::default()
-        };
-        let cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
+        let spec = ClusterSpec::measured(2, Size::mib(256)).with_disk(Size::gib(8));
+        let cluster = Cluster::start_in(context, spec)?;
         cluster.add_ufs("/data", &WriteStore::uri(), &store.options())?;
         let mut kept = store.options();
         // The same store again, with written files in the cache. Only the read-back uses this
@@ -56,8 +47,8 @@ impl<'a> CheckpointFixture<'a> {
             size: args.size.map_or(default, |size| size.bytes()),
             files: args.files.unwrap_or_else(|| context.pick(2000, 500)),
             file_size: args.file_size.bytes(),
-            writer: cluster.writable_mount(&[])?,
-            reader: cluster.mount(&[])?,
+            writer: cluster.new_writable_mount(&[])?,
+            reader: cluster.new_mount(&[])?,
             cluster,
             store,
         })
@@ -65,7 +56,6 @@ impl<'a> CheckpointFixture<'a> {
 
     /// Writes the large file through the mount, in the run `run`, and verifies it in the store.
     pub(super) fn write_large(&self, run: usize) -> Result<Sample> {
-        self.context.step("checkpoint: writing through the mount");
         let (key, number) = (format!("ours-{run}"), run as u64);
         let path = self.writer.path().join("data").join(&key);
         let sample = writing::measure(&self.pids(), self.size, 1, || {
@@ -77,12 +67,9 @@ impl<'a> CheckpointFixture<'a> {
 
     /// Uploads the large file directly to the store, in the run `run`, and verifies it there.
     pub(super) fn upload_large(&self, run: usize) -> Result<Sample> {
-        self.context.step("checkpoint: uploading directly");
         let (key, number) = (format!("direct-{run}"), run as u64);
-        let WriteStore { store, data, .. } = &self.store;
-        let upload = direct::upload_in_parts(store, data, &key, number, self.size);
         let sample = writing::measure(&self.pids(), self.size, 1, || {
-            self.context.runtime.block_on(upload)
+            direct::upload_in_parts(&self.store, &key, number, self.size)
         })?;
         self.store.verify_and_remove(&key, number, self.size)?;
         Ok(sample)

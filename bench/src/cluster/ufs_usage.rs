@@ -6,7 +6,7 @@ use std::ops::{AddAssign, Sub};
 use anyhow::Result;
 use millpond_process::SharedRegistry;
 
-use crate::process_cluster::{MountProcess, ScrapedMetrics};
+use super::{MountProcess, ScrapedMetrics};
 
 /// Requests to the UFS and bytes from it, since the start of some processes. A difference of zero between two moments
 /// proves that data was cached.

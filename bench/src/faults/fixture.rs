@@ -5,16 +5,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use millpond_client::{ClientConfig, FileSystem};
+use millpond_process::Size;
 use millpond_s3_fixture::S3Fixture;
 
 use super::FaultsArgs;
 use super::network::FaultyNetwork;
-use super::read_load::{LoadResult, PatternAccess, PatternFiles, ReadLoad, read_all};
+use super::read_load::{LoadResult, ReadLoad};
 use super::timeline::Timeline;
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
-use crate::measure::interrupt;
-use crate::process_cluster::{MountProcess, wait_until};
+use crate::cluster::{Cluster, ClusterSpec, MountProcess, wait_until};
+use crate::measure::{Sample, interrupt};
 use crate::scenario::Context;
+use crate::workload::{Access, DataSource, FileInfo, ReadShape, ReadWorkload, SeededFiles};
 
 /// Memory of the client in bytes.
 // It is small, so that almost every read reaches a node.
@@ -78,7 +79,7 @@ pub(super) struct FaultFixture<'a> {
     fs: FileSystem,
     pub(super) cluster: Cluster,
     pub(super) network: FaultyNetwork,
-    pub(super) dataset: PatternFiles,
+    dataset: SeededFiles,
     pub(super) s3: S3Fixture,
 }
 
@@ -111,29 +112,18 @@ impl<'a> FaultFixture<'a> {
         nodes: NodeAccess,
     ) -> Result<Self> {
         let s3 = context.runtime.block_on(S3Fixture::start());
-        let dataset = PatternFiles {
-            files: 8,
-            size: context.pick(32 << 20, 16 << 20),
-            seed: context.seed << 20,
-        };
+        let files = FileInfo::numbered("part-", 8, context.pick(32 << 20, 16 << 20));
+        let dataset = SeededFiles::new(files, context.seed << 20);
         dataset.put(&s3, BUCKET, "");
         let proxied = match nodes {
             NodeAccess::Proxied => args.nodes,
             NodeAccess::Direct => 0,
         };
-        let spec = ClusterSpec {
-            // Proxied nodes are added below, because each needs the addresses of its proxies.
-            nodes: args.nodes - proxied,
-            block_size: "1MiB".to_owned(),
-            node_memory: "256MiB".to_owned(),
-            node_disk: "2GiB".to_owned(),
-            heartbeat: "1s".to_owned(),
-            death_timeout: "5s".to_owned(),
-            log_level: "warn".to_owned(),
-            ..ClusterSpec::default()
-        };
-        let mut cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
-        let mut network = FaultyNetwork::new(&context.runtime, cluster.coordinator())?;
+        // Proxied nodes are added below, because each needs the addresses of its proxies.
+        let spec = ClusterSpec::measured(args.nodes - proxied, Size::mib(256));
+        let spec = spec.with_blocks(Size::mib(1)).with_disk(Size::gib(2));
+        let mut cluster = Cluster::start_in(context, spec)?;
+        let mut network = FaultyNetwork::new(&context.runtime, cluster.coordinator_addr())?;
         for _ in 0..proxied {
             let index = network.add()?;
             let (control, blocks) = (
@@ -149,12 +139,15 @@ impl<'a> FaultFixture<'a> {
         let mut options: BTreeMap<_, _> = s3.options();
         options.extend(args.options.iter().cloned());
         cluster.add_ufs("/data", &format!("s3://{BUCKET}"), &options)?;
-        let fs = cluster.client(ClientConfig {
-            memory: CLIENT_MEMORY,
-            ..ClientConfig::default()
-        })?;
+        let fs = cluster.client(
+            context,
+            ClientConfig {
+                memory: CLIENT_MEMORY,
+                ..ClientConfig::default()
+            },
+        )?;
         let mount = match args.mount {
-            true => Some(cluster.mount(&["--memory-limit", "48MiB"])?),
+            true => Some(cluster.new_mount(&["--memory-limit", "48MiB"])?),
             false => None,
         };
         Ok(Self {
@@ -184,13 +177,7 @@ impl<'a> FaultFixture<'a> {
         self.context.step(format!("{name}: warming up"));
         self.wait_until_warm()?;
         self.context.step(format!("{name}: reading before it"));
-        let load = ReadLoad::start(
-            &self.access(),
-            self.dataset,
-            self.args.jobs,
-            u32::try_from(self.args.read_size.bytes())?,
-            self.context.seed,
-        )?;
+        let load = self.start_load()?;
         // All files are open from here on, so only reads can cause requests to the UFS.
         let at_start = self.s3.counters();
         interrupt::sleep(times.before)?;
@@ -217,15 +204,24 @@ impl<'a> FaultFixture<'a> {
     }
 
     /// Returns how the readers reach the files: through the mount if there is one, otherwise through the client.
-    pub(super) fn access(&self) -> PatternAccess {
+    fn source(&self) -> DataSource {
         match &self.mount {
-            Some(mount) => PatternAccess::Mount(mount.path().join("data")),
-            None => PatternAccess::Library(
-                self.fs.clone(),
-                "/data".to_owned(),
-                self.context.runtime.clone(),
-            ),
+            Some(mount) => DataSource::Dir(mount.path().join("data")),
+            None => DataSource::library(&self.fs, "/data", &self.context.runtime),
         }
+    }
+
+    /// Starts the readers of random pieces.
+    pub(super) fn start_load(&self) -> Result<ReadLoad> {
+        let (jobs, len) = (self.args.jobs, self.args.read_size.bytes());
+        ReadLoad::start(&self.source(), &self.dataset, jobs, len, self.context.seed)
+    }
+
+    /// Returns a function that reads all files in order, bypassing the kernel's page cache, and compares every byte.
+    pub(super) fn reader_of_all(&self) -> impl Fn() -> Result<Sample> + Send {
+        let (source, shape) = (self.source(), ReadShape::SEQUENTIAL.with(Access::Direct));
+        let reads = ReadWorkload::verified(&self.dataset, shape, 0);
+        move || reads.pass(&source)
     }
 
     /// Applies `fault` to the node `victim`.
@@ -256,12 +252,12 @@ impl<'a> FaultFixture<'a> {
         // An interrupt ends the wait. The loop below reports it.
         let done = || interrupt::check().is_err() || whole();
         wait_until(HEALS_WITHIN, done).context("a node does not come back")?;
-        let access = self.access();
+        let read_all = self.reader_of_all();
         let deadline = Instant::now() + HEALS_WITHIN;
         loop {
             interrupt::check()?;
             let before = self.s3.counters().get_bytes;
-            read_all(&access, &self.dataset).context("warming up")?;
+            read_all().context("warming up")?;
             let read = self.s3.counters().get_bytes - before;
             if read == 0 {
                 return Ok(());

@@ -1,192 +1,67 @@
 //! Threads that read without pauses, compare every byte, and record the time of each read.
 
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow};
-use bytes::Bytes;
-use millpond_client::{FileHandle, FileSystem};
-use millpond_s3_fixture::{S3Fixture, pattern};
+use anyhow::{Result, anyhow, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use tokio::runtime::Handle;
 
 use super::timeline::TimedRead;
+use crate::workload::{Access, BlockLayout, BlockReader, DataSource, SeededFiles};
 
 /// Pause of a worker after a failed read.
 // Errors that return at once would otherwise outnumber all other reads.
 const REST: Duration = Duration::from_millis(20);
 
-/// Alignment in bytes that most file systems require of buffers for `O_DIRECT`.
-const ALIGNMENT: usize = 4096;
-
-/// The files that are read. They have the same size, and each has content of its own.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct PatternFiles {
-    /// Number of files.
-    pub(crate) files: u64,
-    /// Size of each file in bytes.
-    pub(crate) size: u64,
-    /// Seed of the content.
-    pub(crate) seed: u64,
-}
-
-/// The path by which the files are read.
-#[derive(Debug, Clone)]
-pub(crate) enum PatternAccess {
-    /// Through a library client in this process, below the given path.
-    Library(FileSystem, String, Handle),
-    /// In the given directory, bypassing the kernel's page cache.
-    Mount(PathBuf),
-}
-
 /// Reads and errors of all workers.
 #[derive(Debug, Default)]
-pub(crate) struct LoadResult {
-    pub(crate) reads: Vec<TimedRead>,
-    pub(crate) verified: u64,
-    pub(crate) mismatches: u64,
-    pub(crate) errors: u64,
-    pub(crate) first_error: Option<String>,
+pub(super) struct LoadResult {
+    pub(super) reads: Vec<TimedRead>,
+    pub(super) verified: u64,
+    pub(super) mismatches: u64,
+    pub(super) errors: u64,
+    pub(super) first_error: Option<String>,
 }
 
 /// Workers in progress.
 #[derive(Debug)]
-pub(crate) struct ReadLoad {
+pub(super) struct ReadLoad {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<LoadResult>>,
     start: Instant,
 }
 
-impl PatternFiles {
-    /// Returns the name of the file with the number `number`.
-    pub(crate) fn name(number: u64) -> String {
-        format!("part-{number:04}")
-    }
-
-    /// Creates `bucket` and stores all files in it. Their keys begin with `prefix`.
-    pub(crate) fn put(&self, s3: &S3Fixture, bucket: &str, prefix: &str) {
-        s3.create_bucket(bucket);
-        for number in 0..self.files {
-            let key = format!("{prefix}{}", Self::name(number));
-            s3.put_generated(bucket, &key, self.size, self.seed + number);
-        }
-    }
-
-    /// Counts the bytes in which `found` differs from the part of file `number` that begins at `offset`.
-    pub(crate) fn mismatches(&self, number: u64, offset: u64, found: &[u8]) -> u64 {
-        let expected = pattern(self.seed + number, offset, found.len());
-        if expected == found {
-            return 0;
-        }
-        let pairs = expected.iter().zip(found);
-        pairs.filter(|(a, b)| a != b).count() as u64
-    }
-}
-
-/// All files, opened by one worker.
-enum OpenPatternFiles {
-    Library(Vec<Arc<FileHandle>>, Handle),
-    Mount(Vec<File>),
-}
-
-impl OpenPatternFiles {
-    /// Opens all files.
-    fn open(access: &PatternAccess, dataset: &PatternFiles) -> Result<Self> {
-        let names = (0..dataset.files).map(PatternFiles::name);
-        match access {
-            PatternAccess::Library(fs, below, runtime) => {
-                let open = |name: String| runtime.block_on(fs.open(&format!("{below}/{name}")));
-                let files = names.map(open).collect::<Result<_, _>>()?;
-                Ok(Self::Library(files, runtime.clone()))
-            }
-            PatternAccess::Mount(dir) => {
-                let open = |name: String| {
-                    let path = dir.join(name);
-                    let mut options = OpenOptions::new();
-                    options.read(true).custom_flags(libc::O_DIRECT);
-                    let opened = options.open(&path);
-                    opened.with_context(|| format!("cannot open {}", path.display()))
-                };
-                Ok(Self::Mount(names.map(open).collect::<Result<_>>()?))
-            }
-        }
-    }
-
-    /// Reads exactly `len` bytes of file `number` at `offset`.
-    fn read(&self, number: u64, offset: u64, len: u32) -> Result<Bytes> {
-        let index = number as usize;
-        let bytes = match self {
-            Self::Library(files, runtime) => runtime.block_on(files[index].read(offset, len))?,
-            Self::Mount(files) => {
-                let mut buffer = vec![0; len as usize + ALIGNMENT];
-                let start = buffer.as_ptr().align_offset(ALIGNMENT);
-                let piece = start..start + len as usize;
-                files[index].read_exact_at(&mut buffer[piece.clone()], offset)?;
-                Bytes::from(buffer).slice(piece)
-            }
-        };
-        anyhow::ensure!(
-            bytes.len() == len as usize,
-            "{} bytes instead of {len} at {offset} of {}",
-            bytes.len(),
-            PatternFiles::name(number)
-        );
-        Ok(bytes)
-    }
-}
-
-/// Reads all files once, one after the other, and compares every byte.
-///
-/// # Errors
-/// If a read fails or returns wrong bytes.
-pub(crate) fn read_all(access: &PatternAccess, dataset: &PatternFiles) -> Result<()> {
-    const PIECE: u64 = 1 << 20;
-    let reader = OpenPatternFiles::open(access, dataset)?;
-    for number in 0..dataset.files {
-        for offset in (0..dataset.size).step_by(PIECE as usize) {
-            let len = PIECE.min(dataset.size - offset) as u32;
-            let bytes = reader.read(number, offset, len)?;
-            let wrong = dataset.mismatches(number, offset, &bytes);
-            anyhow::ensure!(
-                wrong == 0,
-                "{wrong} wrong bytes in {}",
-                PatternFiles::name(number)
-            );
-        }
-    }
-    Ok(())
-}
-
 impl ReadLoad {
     /// Opens all files, and starts `workers` threads that read and verify random pieces of `len` bytes until
-    /// [`stop`](Self::stop). The offsets are multiples of `len`.
+    /// [`stop`](Self::stop). They bypass the kernel's page cache.
     ///
     /// # Errors
     /// If a file cannot be opened.
-    pub(crate) fn start(
-        access: &PatternAccess,
-        dataset: PatternFiles,
+    pub(super) fn start(
+        source: &DataSource,
+        dataset: &SeededFiles,
         workers: usize,
-        len: u32,
+        len: u64,
         seed: u64,
     ) -> Result<Self> {
         // All files are opened before the first worker starts, so that no timed read competes with an open.
-        let readers: Vec<OpenPatternFiles> = (0..workers)
-            .map(|_| OpenPatternFiles::open(access, &dataset))
-            .collect::<Result<_>>()?;
+        let layout = BlockLayout::new(dataset.files(), len);
+        let open = |_| {
+            let mut reader = source.reader(&layout, Access::Direct);
+            (0..dataset.files().len()).try_for_each(|file| reader.open(file))?;
+            Ok(reader)
+        };
+        let readers = (0..workers).map(open).collect::<Result<Vec<_>>>()?;
         let stop = Arc::new(AtomicBool::new(false));
         let start = Instant::now();
-        let spawn = |(number, reader): (usize, OpenPatternFiles)| {
+        let spawn = |(number, reader): (usize, BlockReader)| {
             let worker = LoadWorker {
                 reader,
-                dataset,
-                len,
+                dataset: dataset.clone(),
+                layout: layout.clone(),
                 start,
                 stop: Arc::clone(&stop),
                 rng: StdRng::seed_from_u64(seed.wrapping_add(number as u64)),
@@ -202,7 +77,7 @@ impl ReadLoad {
     }
 
     /// Returns the time since the start.
-    pub(crate) fn elapsed(&self) -> Duration {
+    pub(super) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
@@ -210,7 +85,7 @@ impl ReadLoad {
     ///
     /// # Errors
     /// If a worker panicked.
-    pub(crate) fn stop(mut self) -> Result<LoadResult> {
+    pub(super) fn stop(mut self) -> Result<LoadResult> {
         self.stop.store(true, Ordering::Relaxed);
         let mut all = LoadResult::default();
         for worker in std::mem::take(&mut self.workers) {
@@ -233,9 +108,9 @@ impl Drop for ReadLoad {
 }
 
 struct LoadWorker {
-    reader: OpenPatternFiles,
-    dataset: PatternFiles,
-    len: u32,
+    reader: BlockReader,
+    dataset: SeededFiles,
+    layout: BlockLayout,
     start: Instant,
     stop: Arc<AtomicBool>,
     rng: StdRng,
@@ -245,12 +120,19 @@ impl LoadWorker {
     /// Reads and verifies random pieces until the load is stopped. Returns every read.
     fn run(mut self) -> LoadResult {
         let mut outcome = LoadResult::default();
-        let pieces = (self.dataset.size / u64::from(self.len)).max(1);
         while !self.stop.load(Ordering::Relaxed) {
-            let number = self.rng.random_range(0..self.dataset.files);
-            let offset = self.rng.random_range(0..pieces) * u64::from(self.len);
+            let piece = self
+                .layout
+                .position(self.rng.random_range(0..self.layout.blocks()));
             let begin = Instant::now();
-            let read = self.reader.read(number, offset, self.len);
+            let read = self.reader.read(piece).and_then(|found| {
+                ensure!(
+                    found.len() == piece.len,
+                    "{} bytes of {piece:?}",
+                    found.len()
+                );
+                Ok(found)
+            });
             let took = begin.elapsed();
             let end = begin.duration_since(self.start) + took;
             let bytes = match &read {
@@ -261,7 +143,7 @@ impl LoadWorker {
             match read {
                 Ok(bytes) => {
                     outcome.verified += bytes.len() as u64;
-                    outcome.mismatches += self.dataset.mismatches(number, offset, &bytes);
+                    outcome.mismatches += self.dataset.mismatches(piece.file, piece.offset, bytes);
                 }
                 Err(error) => {
                     outcome.errors += 1;
@@ -278,59 +160,28 @@ impl LoadWorker {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
-    use crate::process_cluster::wait_until;
+    use crate::workload::FileInfo;
 
-    const DATASET: PatternFiles = PatternFiles {
-        files: 2,
-        size: 64 << 10,
-        seed: 5,
-    };
-
-    /// Creates a directory with the files.
-    fn dir() -> tempfile::TempDir {
+    #[test]
+    fn right_bytes_wrong_ones_and_failed_reads_are_counted() {
         let dir = tempfile::tempdir().unwrap();
-        for number in 0..DATASET.files {
-            let bytes = pattern(DATASET.seed + number, 0, DATASET.size as usize);
-            fs::write(dir.path().join(PatternFiles::name(number)), bytes).unwrap();
-        }
-        dir
-    }
+        let dataset = SeededFiles::write(dir.path(), FileInfo::single("file", 8192), 5).unwrap();
+        let run = || loop {
+            let load = ReadLoad::start(&dataset.source(), &dataset, 2, 4096, 1).unwrap();
+            std::thread::yield_now();
+            let outcome = load.stop().unwrap();
+            if !outcome.reads.is_empty() {
+                break outcome;
+            }
+        };
+        let right = run();
+        assert_eq!((right.errors, right.mismatches), (0, 0));
+        assert_eq!(right.verified, right.reads.len() as u64 * 4096);
 
-    fn run(dir: &tempfile::TempDir, damage: impl FnOnce()) -> LoadResult {
-        let access = PatternAccess::Mount(dir.path().to_owned());
-        let load = ReadLoad::start(&access, DATASET, 2, 4096, 1).unwrap();
-        damage();
-        let start = Instant::now();
-        // In this time, each worker reads each of the 32 pieces many times on any machine.
-        let _ = wait_until(Duration::from_millis(300), || false);
-        assert!(load.elapsed() >= start.elapsed());
-        load.stop().unwrap()
-    }
-
-    #[test]
-    fn right_bytes_are_counted_as_verified() {
-        let dir = dir();
-        read_all(&PatternAccess::Mount(dir.path().to_owned()), &DATASET).unwrap();
-        let outcome = run(&dir, || {});
-        assert_eq!((outcome.errors, outcome.mismatches), (0, 0));
-        assert_eq!(outcome.verified, outcome.reads.len() as u64 * 4096);
-        assert!(!outcome.reads.is_empty());
-    }
-
-    #[test]
-    fn wrong_bytes_and_failed_reads_are_counted() {
-        let dir = dir();
-        let file = dir.path().join(PatternFiles::name(1));
-        let wrong = run(&dir, || {
-            fs::write(&file, vec![0; DATASET.size as usize]).unwrap();
-        });
-        assert!(wrong.mismatches > 0);
-        let error = read_all(&PatternAccess::Mount(dir.path().to_owned()), &DATASET);
-        assert!(format!("{:#}", error.unwrap_err()).contains("wrong bytes"));
-        let short = run(&dir, || fs::write(&file, []).unwrap());
-        assert!(short.errors > 0 && short.first_error.is_some());
+        std::fs::write(dir.path().join("file"), [0; 8192]).unwrap();
+        assert!(run().mismatches > 0);
+        std::fs::write(dir.path().join("file"), []).unwrap();
+        assert!(run().first_error.is_some());
     }
 }

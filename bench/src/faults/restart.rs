@@ -15,6 +15,7 @@ use millpond_net::control::ControlClient;
 use millpond_net::metrics::{BlockClientMetrics, Component};
 use millpond_net::quic;
 use millpond_net::tls::{KeyRequest, TlsIdentity};
+use millpond_process::Size;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::{BlockId, ClusterId, Epoch, FileId};
 use millpond_s3_fixture::{S3Fixture, pattern};
@@ -24,14 +25,13 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::time::{Instant as AsyncInstant, sleep};
 
 use super::{FaultsArgs, SCENARIO};
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
+use crate::cluster::{Cluster, ClusterSpec, wait_until};
 use crate::measure::{Spread, interrupt};
-use crate::process_cluster::wait_until;
-use crate::read::page_cache;
-use crate::record::{Better, FigureProof, Row, Status};
+use crate::record::{Better, FigureProof, Row};
 use crate::scenario::Context;
+use crate::workload::pages;
 
-pub(super) const CASE: &str = "restart";
+const CASE: &str = "restart";
 const FIGURE: &str = "seconds";
 /// Block size in bytes, the smallest that a cluster accepts. Only the number of blocks matters here.
 const BLOCK: u64 = 64 << 10;
@@ -53,14 +53,10 @@ const ASK: Duration = Duration::from_millis(25);
 const TRY: Duration = Duration::from_secs(1);
 
 /// Measures the case `restart` and returns its row. A failure leaves a row that describes it.
-pub(super) fn run(context: &Context, args: &FaultsArgs) -> Row {
-    match measure(context, args) {
-        Ok(row) => row,
-        Err(error) => {
-            let why = format!("{error:#}");
-            Row::unmeasured(SCENARIO, CASE, FIGURE, Status::Failed, why)
-        }
-    }
+pub(super) fn run(context: &Context, args: &FaultsArgs) -> Result<Vec<Row>> {
+    context.measure(SCENARIO, [(CASE, FIGURE)], || {
+        Ok(vec![measure(context, args)?])
+    })
 }
 
 /// Fills the disk of a node with blocks, restarts the node several times, and returns the row with the times.
@@ -68,17 +64,8 @@ fn measure(context: &Context, args: &FaultsArgs) -> Result<Row> {
     let s3 = context.runtime.block_on(S3Fixture::start());
     s3.create_bucket(BUCKET);
     s3.put_generated(BUCKET, "file", BLOCK, SEED);
-    let spec = ClusterSpec {
-        nodes: 1,
-        block_size: "64KiB".to_owned(),
-        node_memory: "128MiB".to_owned(),
-        node_disk: "64GiB".to_owned(),
-        heartbeat: "1s".to_owned(),
-        death_timeout: "5s".to_owned(),
-        log_level: "warn".to_owned(),
-        ..ClusterSpec::default()
-    };
-    let mut cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
+    let spec = ClusterSpec::measured(1, Size::mib(128)).with_disk(Size::gib(64));
+    let mut cluster = Cluster::start_in(context, spec.with_blocks(Size(BLOCK)))?;
     cluster.add_ufs("/data", &format!("s3://{BUCKET}"), &s3.options())?;
     let probe = ProbeBlock::store(context, &cluster)?;
     cluster.node(0).kill9();
@@ -95,7 +82,7 @@ fn measure(context: &Context, args: &FaultsArgs) -> Result<Row> {
         interrupt::check()?;
         context.step(format!("restart: start {} of {}", run + 1, context.runs));
         if args.drop_caches {
-            page_cache::drop_system_caches()?;
+            pages::drop_system_caches()?;
         }
         seconds.push(time_restart(context, &mut cluster, &probe)?);
     }
@@ -148,7 +135,7 @@ struct ProbeBlock {
 impl ProbeBlock {
     /// Makes the node fetch a block from the UFS, and waits until it is on the node's disk.
     fn store(context: &Context, cluster: &Cluster) -> Result<Self> {
-        let fs = cluster.client(ClientConfig::default())?;
+        let fs = cluster.client(context, ClientConfig::default())?;
         let runtime = &context.runtime;
         let file = runtime.block_on(fs.open("/data/file"))?;
         let bytes = runtime.block_on(file.read(0, BLOCK as u32))?;
@@ -161,7 +148,7 @@ impl ProbeBlock {
         let view = fs.view();
         let member = view.serving().next().context("there is no node")?;
         let identity = async {
-            let control = ControlClient::new(vec![cluster.coordinator().to_owned()])?;
+            let control = ControlClient::new(vec![cluster.coordinator_addr().to_owned()])?;
             let key = KeyRequest::generate()?;
             let certified = control.certify(&key.csr_pem).await?;
             Ok::<_, anyhow::Error>(key.certified(certified.ca_pem, certified.cert_pem))

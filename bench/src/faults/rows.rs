@@ -152,7 +152,7 @@ fn merged<'a>(
     runs: impl IntoIterator<Item = &'a FaultRun>,
     part: impl Fn(&FaultRun) -> Histogram,
 ) -> Histogram {
-    let mut all = Histogram::new();
+    let mut all = Histogram::default();
     for run in runs {
         all.merge(&part(run));
     }

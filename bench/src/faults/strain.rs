@@ -7,10 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, setpriority_process};
 
 use super::fixture::{FaultFixture, NodeAccess};
-use super::read_load::{ReadLoad, read_all};
 use super::{FaultsArgs, SCENARIO};
 use crate::measure::Spread;
-use crate::record::{Better, FigureProof, Row, Status};
+use crate::record::{Better, FigureProof, Row};
 use crate::scenario::Context;
 
 const FIGURE: &str = "store-share";
@@ -30,20 +29,18 @@ enum Strain {
 }
 
 /// Measures the wanted cases, each with a cluster of its own, and returns their rows.
-pub(super) fn run(context: &Context, args: &FaultsArgs) -> Vec<Row> {
+pub(super) fn run(context: &Context, args: &FaultsArgs) -> Result<Vec<Row>> {
     let cases = [
         ("busy", Strain::Busy),
         ("starved", Strain::Starved),
         ("loss", Strain::Loss),
     ];
-    let row = |(case, strain)| {
-        let failed = |error| format!("{error:#}");
-        measure(context, args, case, strain).unwrap_or_else(|error| {
-            Row::unmeasured(SCENARIO, case, FIGURE, Status::Failed, failed(error))
-        })
-    };
-    let wanted = (cases.into_iter()).filter(|(case, _)| context.wanted.wants(case));
-    wanted.map(row).collect()
+    let mut rows = Vec::new();
+    for (case, strain) in cases {
+        let row = || Ok(vec![measure(context, args, case, strain)?]);
+        rows.extend(context.measure(SCENARIO, [(case, FIGURE)], row)?);
+    }
+    Ok(rows)
 }
 
 /// Reads all files in order under `strain`, beside the readers of random pieces.
@@ -63,19 +60,16 @@ fn measure(context: &Context, args: &FaultsArgs, case: &str, strain: Strain) -> 
         }
     }
     context.step(format!("{case}: reading"));
-    let (access, dataset) = (fixture.access(), fixture.dataset);
-    let before = fixture.s3.counters().get_bytes;
-    let read_size = u32::try_from(args.read_size.bytes())?;
-    let load = ReadLoad::start(&access, dataset, args.jobs, read_size, context.seed)?;
+    let (read_all, before) = (fixture.reader_of_all(), fixture.s3.counters().get_bytes);
+    let load = fixture.start_load()?;
     let in_order = match strain {
-        Strain::Loss => read_all(&access, &dataset),
-        Strain::Busy | Strain::Starved => with_busy_cpus(|| read_all(&access, &dataset)),
+        Strain::Loss => read_all(),
+        Strain::Busy | Strain::Starved => with_busy_cpus(read_all),
     };
     let (took, random) = (load.elapsed(), load.stop()?);
-    in_order?;
     ensure!(random.errors == 0, random.first_error.unwrap_or_default());
     let from_store = fixture.s3.counters().get_bytes - before;
-    let read = dataset.files * dataset.size + random.verified;
+    let read = in_order?.bytes + random.verified;
     let share = Spread::once(from_store as f64 / read as f64);
     let proof = FigureProof {
         verified_bytes: Some(read),

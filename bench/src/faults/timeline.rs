@@ -159,7 +159,7 @@ fn windows(from: Duration, to: Duration) -> impl Iterator<Item = (Duration, Dura
 
 /// Returns the histogram of the durations of `reads`.
 fn latencies<'a>(reads: impl Iterator<Item = &'a TimedRead>) -> Histogram {
-    let mut histogram = Histogram::new();
+    let mut histogram = Histogram::default();
     for read in reads {
         histogram.record(read.took);
     }

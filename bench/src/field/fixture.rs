@@ -12,12 +12,9 @@ use millpond_s3_fixture::{Content, FixtureConfig, Object, Precondition, S3Fixtur
 use parking_lot::Mutex;
 
 use super::{FieldArgs, MIB, Setup};
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec, standalone_mount};
-use crate::process_cluster::{MEMORY_BESIDE_LIMIT, option_flags, peak_rss};
-use crate::read::dataset::SeededFiles;
-use crate::read::layout::FileInfo;
-use crate::read::page_cache;
+use crate::cluster::{ClusterSpec, MEMORY_BESIDE_LIMIT, StoreMount, peak_rss};
 use crate::scenario::Context;
+use crate::workload::{FileInfo, SeededFiles, pages};
 
 /// Name of the bucket with the files.
 pub(super) const BUCKET: &str = "field";
@@ -79,11 +76,8 @@ impl<'a> FieldFixture<'a> {
                 anonymous: !args.peers,
                 ..FixtureConfig::default()
             }));
-        store.create_bucket(BUCKET);
-        for info in &**data.files() {
-            let bytes = std::fs::read(data.dir().join(&info.path))?;
-            store.put(BUCKET, &info.path, bytes);
-        }
+        // In memory, so that no GET has to compute them.
+        data.clone().in_memory().put(&store, BUCKET, "");
         if args.peers {
             // Recent versions of s3fs show only directories that have an object of their own, and earlier ones tell it
             // from a file by its type.
@@ -149,7 +143,7 @@ impl<'a> FieldFixture<'a> {
     /// [`could_not_drop`](Self::could_not_drop).
     pub(super) fn drop_caches(&self) {
         self.context.step("dropping the page cache");
-        if let Err(error) = page_cache::drop_system_caches() {
+        if let Err(error) = pages::drop_system_caches() {
             self.could_not_drop
                 .lock()
                 .get_or_insert(format!("{error:#}"));
@@ -172,56 +166,22 @@ impl<'a> FieldFixture<'a> {
         let mut options = self.store.options();
         options.retain(|key, _| !key.contains("key"));
         options.insert("credentials".to_owned(), "anonymous".to_owned());
-        let flags = option_flags(&options);
-        let mut flags: Vec<&str> = flags.iter().map(String::as_str).chain(TTL).collect();
         let memory = match setup {
             Setup::Memory => ample,
             Setup::Disk | Setup::Cluster => LITTLE,
         };
         let memory = Size(memory.bytes() + millpond::MEMORY_BESIDE_DATA.bytes());
-        let text = memory.to_string();
-        flags.extend(["--memory-limit", text.as_str()]);
-        if setup == Setup::Cluster {
-            let each = Size::mib(ample.bytes() / MIB / 2).to_string();
-            let spec = ClusterSpec {
-                nodes: 3,
-                block_size: "4MiB".to_owned(),
-                node_memory: each,
-                node_disk: "0".to_owned(),
-                log_level: "warn".to_owned(),
-                ..ClusterSpec::default()
-            };
-            let cluster = Cluster::start(self.context, spec, ClusterKind::Processes)?;
-            cluster.add_ufs("/data", &uri, &options)?;
-            // The first flags are options of the store, which the cluster gets instead of its
-            // mount.
-            let mount = cluster.mount(&flags[options.len()..])?;
-            return Ok(FieldMount {
-                root: mount.path().join("data"),
-                mount: vec![mount.pid()],
-                cluster: cluster.pids(),
-                limit: memory.bytes(),
-                // Order matters: the mount reads from the cluster and must end before it.
-                _server: Box::new((mount, cluster)),
-            });
+        let cache = tempfile::tempdir_in(self.context.dir())?;
+        let dir = cache.path().join("tier");
+        let (dir, limit, capacity) = (dir.to_string_lossy(), memory.to_string(), ample.to_string());
+        let mut flags = [&TTL, &["--read-only", "--memory-limit", &limit][..]].concat();
+        if setup == Setup::Disk {
+            flags.extend(["--cache-dir", &dir, "--cache-size", &capacity]);
         }
-        let cache = match setup {
-            Setup::Disk => Some(tempfile::tempdir_in(self.context.dir())?),
-            Setup::Memory | Setup::Cluster => None,
-        };
-        let dir = cache.as_ref().map(|dir| dir.path().join("tier"));
-        let (dir, capacity) = (dir.as_deref().map(Path::to_string_lossy), ample.to_string());
-        if let Some(dir) = &dir {
-            flags.extend(["--cache-dir", dir, "--cache-size", &capacity]);
-        }
-        let mount = standalone_mount(self.context, &uri, &flags)?;
-        Ok(FieldMount {
-            root: mount.path().to_owned(),
-            mount: vec![mount.pid()],
-            cluster: Vec::new(),
-            limit: memory.bytes(),
-            _server: Box::new((mount, cache)),
-        })
+        let spec = ClusterSpec::measured(3, Size::mib(ample.bytes() / MIB / 2));
+        let cluster = (setup == Setup::Cluster).then_some(spec);
+        let mount = StoreMount::start(self.context, (&uri, &options), cluster, &flags)?;
+        Ok(FieldMount::of_millpond(mount, memory, cache))
     }
 }
 
@@ -250,6 +210,17 @@ pub(super) struct FieldMount {
 }
 
 impl FieldMount {
+    /// Describes a mount by Millpond with the memory limit `limit`. The directory `cache` is removed with it.
+    pub(super) fn of_millpond(mount: StoreMount, limit: Size, cache: tempfile::TempDir) -> Self {
+        Self {
+            root: mount.root.clone(),
+            mount: vec![mount.process.pid()],
+            cluster: mount.cluster.iter().flat_map(|it| it.pids()).collect(),
+            limit: limit.bytes(),
+            _server: Box::new((mount, cache)),
+        }
+    }
+
     /// Returns the ids of all processes that serve the mount.
     pub(super) fn pids(&self) -> Vec<u32> {
         [&self.cluster[..], &self.mount].concat()

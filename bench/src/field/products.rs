@@ -24,9 +24,9 @@ use super::fixture::FieldFixture;
 use super::sequence::{self, MountKind};
 use super::{FILES, FieldArgs, MIB, MountResults, READS, SCENARIO, missing_requirement};
 use crate::measure::{Spread, interrupt};
-use crate::read::verify;
 use crate::record::{Better, Figure, Row, Status};
 use crate::scenario::Context;
+use crate::workload::verify;
 use crate::writing::FileData;
 
 use mounts::ProductMounts;

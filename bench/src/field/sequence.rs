@@ -8,9 +8,7 @@ use super::fixture::{FieldFixture, FieldMount};
 use super::tools::{self, Fio};
 use super::{CASES, MountResults};
 use crate::measure::{Sample, interrupt};
-use crate::read::source::DataSource;
-use crate::read::verify;
-use crate::small_files::work::{FileTask, FileWork};
+use crate::workload::{DataSource, FileTask, FileWork, verify};
 
 /// Measures each wanted case of `mounts` once, on up to four new mounts, and adds the results to `found`.
 ///
@@ -84,8 +82,12 @@ pub(super) fn read_small_files(
     workers: usize,
     pids: &[u32],
 ) -> Result<Sample> {
-    let work = FileWork::new(FileTask::Read, root, fixture.small(), fixture.context.seed);
-    work.workers(workers).run(None, pids)?.without_errors()
+    let work = FileWork::new(
+        FileTask::Read,
+        &DataSource::Dir(root.to_owned()),
+        fixture.small(),
+    );
+    work.workers(workers).pass(pids)
 }
 
 /// A kind of mount that the operations run on.

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use millpond_process::Size;
 use millpond_s3_fixture::{S3Client, S3Fixture};
 
 use super::connection::GetConnection;
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
+use crate::cluster::{Binaries, Cluster, ClusterSpec, ManagedProcess};
 use crate::limits::http::NumberedObjects;
-use crate::limits::workers::{WorkerStep, run_threads};
 use crate::measure::Sample;
-use crate::process_cluster::{Binaries, ManagedProcess};
 use crate::scenario::Context;
+use crate::workload::workers::{WorkerStep, run_threads};
 
 /// The name of the bucket in all servers.
 pub(super) const BUCKET: &str = "bench";
@@ -44,15 +44,8 @@ impl<'a> GatewayFixture<'a> {
     pub(super) fn start(context: &'a Context) -> Result<Self> {
         let store = context.runtime.block_on(S3Fixture::start());
         store.create_bucket(BUCKET);
-        let spec = ClusterSpec {
-            nodes: 1,
-            block_size: "4MiB".to_owned(),
-            node_memory: "256MiB".to_owned(),
-            heartbeat: "1s".to_owned(),
-            death_timeout: "5s".to_owned(),
-            ..ClusterSpec::default()
-        };
-        let cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
+        let spec = ClusterSpec::measured(1, Size::mib(256)).with_disk(Size::gib(1));
+        let cluster = Cluster::start_in(context, spec)?;
         let mut options = store.options();
         options.insert("metadata_ttl".to_owned(), "1h".to_owned());
         cluster.add_ufs(&format!("/{BUCKET}"), &format!("s3://{BUCKET}"), &options)?;
@@ -62,7 +55,7 @@ impl<'a> GatewayFixture<'a> {
             "--listen",
             "127.0.0.1:0",
             "--coordinator",
-            cluster.coordinator(),
+            cluster.coordinator_addr(),
         ]);
         command
             .arg("--state-dir")
@@ -158,7 +151,7 @@ impl<'a> GatewayFixture<'a> {
                 Ok(Some(connection.body.len() as u64))
             }));
         }
-        run_threads(steps, Some(duration), &[])
+        run_threads(steps, Some(duration), &[])?.without_errors()
     }
 
     /// Sends a request that is not measured. Fails unless the answer is 200.

@@ -12,7 +12,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 use super::fixture::{BUCKET, GatewayFixture};
-use crate::process_cluster::{foreign_command, log_tail, wait_until};
+use crate::cluster::{foreign_command, log_tail, wait_until};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum OtherProduct {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::process_cluster::run_to_end;
+use crate::cluster::run_to_end;
 
 /// The address of the host that has the data.
 pub(super) const SERVER: &str = "10.77.0.1";

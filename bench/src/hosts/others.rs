@@ -9,9 +9,9 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::PEERS;
 use super::network::{SERVER, TwoHosts};
-use crate::process_cluster::{ForeignMount, READY, foreign_command, log_tail, wait_until};
-use crate::read::dataset::SeededFiles;
-use crate::read::layout::FileInfo;
+use crate::cluster::{ForeignMount, READY, foreign_command, log_tail, wait_until};
+use crate::workload::FileInfo;
+use crate::workload::SeededFiles;
 
 /// The port without TLS.
 const PLAIN_PORT: u16 = 80;

@@ -1,14 +1,15 @@
 //! A coordinator and a node that has all data on one host, and mounts on the other.
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use anyhow::Result;
 use millpond_process::Size;
 
 use super::network::{SERVER, TwoHosts};
-use crate::cluster::UfsUsage;
-use crate::process_cluster::{Binaries, ManagedProcess, MountProcess, READY};
-use crate::read::dataset::SeededFiles;
+use crate::cluster::{Cluster, ClusterSpec, MountProcess, UfsUsage};
+use crate::scenario::Context;
+use crate::workload::{SeededFiles, total_bytes};
 
 /// Name of the data in the root of the namespace.
 const DATA: &str = "data";
@@ -17,64 +18,48 @@ const DATA: &str = "data";
 #[derive(Debug)]
 pub(super) struct WarmNode<'a> {
     hosts: &'a TwoHosts,
-    dir: &'a Path,
-    binaries: Binaries,
+    cluster: Cluster,
     /// Memory of the node and of each mount: a quarter of the data.
-    memory: String,
-    _processes: [ManagedProcess; 2],
+    memory: Size,
 }
 
 impl<'a> WarmNode<'a> {
-    /// Starts the cluster with its files in `dir`, and loads `data` into the node.
-    pub(super) fn start(hosts: &'a TwoHosts, dir: &'a Path, data: &SeededFiles) -> Result<Self> {
-        let binaries = Binaries::here()?;
-        let bytes: u64 = data.files().iter().map(|file| file.size).sum();
-        let memory = Size((bytes / 4).max(64 << 20)).to_string();
-        let start = |program: &str, flags: String| {
-            let mut command = binaries.command(program);
-            command.args(flags.split(' ')).args(["--admin", "none"]);
-            command.arg("--data-dir").arg(dir.join(program));
-            let log = dir.join(format!("{program}.log"));
-            (hosts.server).enter(|| ManagedProcess::start(program, command, &log, READY))
+    /// Starts the cluster, and loads `data` into the node.
+    pub(super) fn start(
+        context: &Context,
+        hosts: &'a TwoHosts,
+        data: &SeededFiles,
+    ) -> Result<Self> {
+        let bytes = total_bytes(data.files());
+        let memory = Size((bytes / 4).max(64 << 20));
+        let spec = ClusterSpec {
+            public_ip: Some(SERVER.to_owned()),
+            // It permits reads without encryption, and encrypts all others.
+            encryption: "off".to_owned(),
+            ..ClusterSpec::measured(1, memory).with_disk(Size(4 * bytes))
         };
-        let coordinator = start("coordinator", "--listen 0.0.0.0:7000 --open-join".into())?;
-        // It permits reads without encryption, and encrypts all others.
-        let node = format!(
-            "--join {SERVER}:7000 --listen {SERVER}:7100 --memory {memory} --disk-capacity {} --local-socket off \
-             --encryption off",
-            Size(4 * bytes)
-        );
-        let node = start("cache-node", node)?;
-        let (path, uri) = (
-            format!("/{DATA}"),
-            format!("file://{}", data.dir().display()),
-        );
-        for args in [
-            &["mounts", "add", &path, &uri][..],
-            &["load", &path, "--wait"],
-        ] {
-            let mut command = binaries.command("millpond");
-            command.args(args).args(["--coordinator", "127.0.0.1:7000"]);
-            hosts.server.run(command)?;
-        }
+        let cluster = hosts.server.enter(|| {
+            let (cluster, path) = (Cluster::start_in(context, spec)?, format!("/{DATA}"));
+            cluster.add_ufs(&path, &data.uri(), &BTreeMap::new())?;
+            cluster.command_output(&["load", &path, "--wait"])?;
+            Ok(cluster)
+        })?;
         // Writing the node's files back would count as CPU time of the first readers.
         rustix::fs::sync();
         Ok(Self {
             hosts,
-            dir,
-            binaries,
+            cluster,
             memory,
-            _processes: [node, coordinator],
         })
     }
 
-    /// Mounts the cluster on the reading host as `name`, with `flags`.
-    pub(super) fn mount(&self, name: &str, flags: &[&str]) -> Result<MountProcess> {
-        let flags = [&["--memory-limit", &self.memory], flags].concat();
-        let coordinator = format!("{SERVER}:7000");
-        self.hosts.reader.enter(|| {
-            MountProcess::of_cluster_writable(&self.binaries, &coordinator, self.dir, name, &flags)
-        })
+    /// Mounts the cluster on the reading host, with `flags`.
+    pub(super) fn mount(&self, flags: &[&str]) -> Result<MountProcess> {
+        let memory = self.memory.to_string();
+        let flags = [&["--memory-limit", &memory], flags].concat();
+        self.hosts
+            .reader
+            .enter(|| self.cluster.new_writable_mount(&flags))
     }
 
     /// Returns the directory of the data on `mount`.

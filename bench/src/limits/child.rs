@@ -17,7 +17,7 @@ use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{http, null_fuse, quinn, streams};
-use crate::process_cluster::{own_program, wait_until};
+use crate::cluster::{own_program, wait_until};
 
 /// First argument of `millpond-bench` that turns it into a child.
 // Millpond's processes are scheduled and their CPU time is counted separately from the reader's. The limits must have

@@ -1,5 +1,7 @@
 //! Cases of a local file: in the page cache and on the disk.
 
+use std::any::Any;
+use std::cell::Cell;
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -8,10 +10,15 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rustix::fs::statfs;
 
-use super::case_group::{BYTES, Impossible, LimitBench, LimitCase, MeasuredRun, READS};
-use super::content::SeededContent;
-use super::files::{self, FileReads};
-use crate::record::FigureProof;
+use super::case_group::{BYTES, LimitBench, LimitCase, READS};
+use crate::measure::Sample;
+use crate::record::{FigureProof, KernelCache};
+use crate::scenario::Impossible;
+use crate::workload::content::SeededContent;
+use crate::workload::{
+    Access, DataSource, FileInfo, FileTask, FileWork, ReadPattern, ReadShape, ReadWorkload,
+    RunLength,
+};
 
 /// Reads of a file that is in the page cache.
 pub(super) const PAGE_CACHE: &[LimitCase] = &[
@@ -41,29 +48,54 @@ pub(super) enum CacheUse {
     Direct,
 }
 
-/// A local file, and the way in which it is read.
-pub(super) struct LocalFileBench {
+/// A file on any file system, and the way in which it is read.
+pub(super) struct FileBench {
     path: PathBuf,
     size: u64,
     cache: CacheUse,
     seed: u64,
+    /// The result of the last drop of the kernel's pages.
+    dropped: Cell<Option<KernelCache>>,
+    /// The id of the process that serves the file system, and the value with which it ends.
+    pub(super) server: Option<(u32, Box<dyn Any>)>,
+    /// The file that this one is compared with.
+    pub(super) backing: Option<Box<Self>>,
 }
 
 /// Numbers by which statfs(2) identifies file systems without a disk.
 const TMPFS: u64 = 0x0102_1994;
 const RAMFS: u64 = 0x8584_58f6;
 
-impl LocalFileBench {
+impl FileBench {
+    /// Verifies that the file `path` has `size` bytes of `content`. `seed` determines the order of random reads.
+    pub(super) fn new(
+        path: &Path,
+        size: u64,
+        content: SeededContent,
+        cache: CacheUse,
+        seed: u64,
+    ) -> Result<Self> {
+        content.verify(path, size)?;
+        Ok(Self {
+            path: path.to_owned(),
+            size,
+            cache,
+            seed,
+            dropped: Cell::default(),
+            server: None,
+            backing: None,
+        })
+    }
+
     /// Prepares a file of `size` bytes at `path`, and verifies it. An existing file is used as it is.
     ///
     /// # Errors
     /// [`Impossible`] if the file system has no disk, or cannot bypass the page cache as requested.
-    pub(super) fn new(path: &Path, size: u64, cache: CacheUse, seed: u64) -> Result<Self> {
+    pub(super) fn local(path: &Path, size: u64, cache: CacheUse, seed: u64) -> Result<Self> {
         let content = SeededContent::new(seed, size);
         if !path.exists() {
-            files::create(path, size, &content)?;
+            content.write(path, size)?;
         }
-        FileReads::new(path, size, 1 << 20).verify(&content)?;
         if cache != CacheUse::Cached {
             ensure_on_disk(path)?;
         }
@@ -77,12 +109,7 @@ impl LocalFileBench {
                 ))
             })?;
         }
-        Ok(Self {
-            path: path.to_owned(),
-            size,
-            cache,
-            seed,
-        })
+        Self::new(path, size, content, cache, seed)
     }
 }
 
@@ -102,26 +129,53 @@ fn ensure_on_disk(path: &Path) -> Result<()> {
     Ok(())
 }
 
-impl LimitBench for LocalFileBench {
-    fn measure(&self, case: &str, duration: Duration) -> Result<MeasuredRun> {
-        let reads = FileReads::parse(case, &self.path, self.size, self.seed)?;
-        Ok(match self.cache {
-            CacheUse::Cached => reads.run(duration, &[])?.into(),
-            CacheUse::Buffered => reads.run_cold(duration, &[])?.into(),
-            CacheUse::Direct => reads.direct().run(duration, &[])?.into(),
-        })
+/// Returns the reads with a name like `seq-1m-4jobs`.
+fn shape_named(name: &str) -> Option<ReadShape> {
+    let short = ReadShape::new(ReadPattern::Sequential, 128 << 10, 1);
+    let known = [
+        ReadShape::SEQUENTIAL,
+        ReadShape::MAPPED,
+        ReadShape::RANDOM_4K,
+        short,
+    ];
+    let mut all = known.into_iter().flat_map(|shape| [shape, shape.by(4)]);
+    all.find(|shape| shape.name() == name)
+}
+
+impl LimitBench for FileBench {
+    fn measure(&self, case: &str, duration: Duration) -> Result<Sample> {
+        let root = DataSource::Dir("/".into());
+        let file = FileInfo::single(&self.path.to_string_lossy(), self.size);
+        let pids: Vec<_> = self.server.iter().map(|(pid, _)| *pid).collect();
+        if case == "stat" {
+            return FileWork::new(FileTask::Stat, &root, &file).run(Some(duration), &pids);
+        }
+        let mut shape = shape_named(case).context("no such reads")?;
+        if self.cache == CacheUse::Direct {
+            shape.access = Access::Direct;
+        }
+        let reads = ReadWorkload::new(&file, shape, self.seed);
+        if self.cache != CacheUse::Buffered {
+            return reads.run(&root, RunLength::Time(duration), &pids);
+        }
+        let (sample, dropped) = reads.run_dropped(&root, duration, &pids)?;
+        self.dropped.set(dropped);
+        Ok(sample)
+    }
+
+    fn limit(&self) -> Option<(&str, &dyn LimitBench)> {
+        Some(("the backing file, read likewise", self.backing.as_deref()?))
     }
 
     fn proof(&self) -> FigureProof {
         FigureProof {
-            verified_bytes: Some(self.size),
-            mismatches: Some(0),
-            ..FigureProof::default()
+            kernel_cache: self.dropped.take(),
+            ..FigureProof::verified(self.size)
         }
     }
 
     fn note(&self) -> Option<String> {
         let note = "caches below the file system (of the disk, of a hypervisor) were not dropped";
-        (self.cache != CacheUse::Cached).then(|| note.to_owned())
+        (self.cache != CacheUse::Cached && self.server.is_none()).then(|| note.to_owned())
     }
 }

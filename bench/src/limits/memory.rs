@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::case_group::{BYTES, LimitBench, LimitCase, MeasuredRun};
-use super::content::SeededContent;
-use super::workers::{self, WorkerStep};
+use super::case_group::{BYTES, LimitBench, LimitCase};
+use crate::measure::Sample;
 use crate::record::FigureProof;
+use crate::workload::content::SeededContent;
+use crate::workload::workers::{self, WorkerStep};
 
 /// Cases in which each job copies the same source into a destination of its own.
 pub(super) const CASES: &[LimitCase] = &[("copy", BYTES), ("copy-4jobs", BYTES)];
@@ -44,7 +45,7 @@ impl MemoryCopyBench {
 }
 
 impl LimitBench for MemoryCopyBench {
-    fn measure(&self, case: &str, duration: Duration) -> Result<MeasuredRun> {
+    fn measure(&self, case: &str, duration: Duration) -> Result<Sample> {
         let jobs = if case == "copy" { 1 } else { 4 };
         let steps = (0..jobs).map(|_| {
             let mut blocks = self.blocks().cycle();
@@ -60,14 +61,10 @@ impl LimitBench for MemoryCopyBench {
                 Ok(Some(BLOCK as u64))
             }) as WorkerStep<'_>
         });
-        Ok(workers::run_threads(steps.collect(), Some(duration), &[])?.into())
+        workers::run_threads(steps.collect(), Some(duration), &[])
     }
 
     fn proof(&self) -> FigureProof {
-        FigureProof {
-            verified_bytes: Some(self.source.len() as u64),
-            mismatches: Some(0),
-            ..FigureProof::default()
-        }
+        FigureProof::verified(self.source.len() as u64)
     }
 }

@@ -4,11 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use millpond_process::Size;
 use tokio::runtime::Handle;
 
-use super::case_group::{BYTES, LimitBench, LimitCase, MeasuredRun};
+use super::case_group::{BYTES, LimitBench, LimitCase};
 use super::quinn::{QuinnLimit, SET};
 use super::streams::{StreamLimit, StreamTransport};
+use crate::measure::Sample;
 use crate::record::{Figure, FigureProof};
 
 const REQUESTS: Figure = Figure::Ops("requests/s");
@@ -62,7 +64,7 @@ impl StreamBench {
 }
 
 impl LimitBench for StreamBench {
-    fn measure(&self, case: &str, duration: Duration) -> Result<MeasuredRun> {
+    fn measure(&self, case: &str, duration: Duration) -> Result<Sample> {
         let (transport, shape) = case.split_once('/').context("no transport")?;
         let transport = match transport {
             "tcp" => StreamTransport::Tcp,
@@ -71,12 +73,11 @@ impl LimitBench for StreamBench {
             _ => StreamTransport::Descriptor,
         };
         let (request, in_flight) = parse_requests(shape)?;
-        let sample = self.0.run(transport, request, in_flight as u64, duration)?;
-        Ok(sample.into())
+        self.0.run(transport, request, in_flight as u64, duration)
     }
 
     fn proof(&self) -> FigureProof {
-        proof_of_all_bytes()
+        FigureProof::verified(SET)
     }
 }
 
@@ -86,36 +87,25 @@ pub(super) struct QuinnBench(QuinnLimit);
 impl QuinnBench {
     /// Starts the server, and verifies all bytes.
     pub(super) fn new(runtime: &Handle, seed: u64) -> Result<Self> {
-        Ok(Self(QuinnLimit::start(runtime, true, seed)?))
+        Ok(Self(QuinnLimit::start(runtime, seed)?))
     }
 }
 
 impl LimitBench for QuinnBench {
-    fn measure(&self, case: &str, duration: Duration) -> Result<MeasuredRun> {
+    fn measure(&self, case: &str, duration: Duration) -> Result<Sample> {
         let shape = case.strip_prefix("quinn/").context("not of quinn")?;
         let (request, in_flight) = parse_requests(shape)?;
-        Ok(self.0.run(request, in_flight, duration)?.into())
+        self.0.run(request, in_flight, duration)
     }
 
     fn proof(&self) -> FigureProof {
-        proof_of_all_bytes()
-    }
-}
-
-/// Returns the proof of a server whose bytes were all verified at its start.
-fn proof_of_all_bytes() -> FigureProof {
-    FigureProof {
-        verified_bytes: Some(SET),
-        mismatches: Some(0),
-        ..FigureProof::default()
+        FigureProof::verified(SET)
     }
 }
 
 /// Parses bytes per request and requests in flight from a name like `128k-4`.
 fn parse_requests(shape: &str) -> Result<(u32, usize)> {
     let (size, in_flight) = shape.split_once('-').context("no such shape")?;
-    Ok((
-        super::files::parse_short_size(size)?.try_into()?,
-        in_flight.parse()?,
-    ))
+    let size: Size = format!("{size}iB").parse()?;
+    Ok((size.bytes().try_into()?, in_flight.parse()?))
 }

@@ -15,8 +15,8 @@ use millpond_process::announce_ready;
 use serde::{Deserialize, Serialize};
 
 use super::child::{self, ChildRole, LimitChild};
-use super::content::SeededContent;
-use crate::process_cluster::unmount_lazily;
+use crate::cluster::unmount_lazily;
+use crate::workload::content::SeededContent;
 
 use filesystem::NullFs;
 use passthrough::PassthroughFs;

@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 use super::child::{ChildRole, LimitChild};
-use super::content::SeededContent;
-use super::workers;
 use crate::measure::Sample;
+use crate::workload::content::SeededContent;
+use crate::workload::workers::{self, Until};
 
 use server::QuinnServer;
 
@@ -41,46 +41,30 @@ pub struct QuinnLimit {
     runtime: Handle,
     connection: Connection,
     endpoint: Endpoint,
-    server: QuinnServerEnd,
-    pids: Vec<u32>,
+    server: LimitChild,
     verified: u64,
 }
 
-/// The server, in a child process or in this one.
-#[derive(Debug)]
-enum QuinnServerEnd {
-    Child(#[allow(dead_code, reason = "it lives as long as this")] LimitChild),
-    Here(QuinnServer),
-}
-
 impl QuinnLimit {
-    /// Starts a server, connects to it, and verifies all of its bytes. The server is a child process if `processes` is
-    /// `true`, otherwise a task of this process. Blocks, so it must not run on a thread of `runtime`.
+    /// Starts a server in a child process, connects to it, and verifies all of its bytes. Blocks, so it must not run on a
+    /// thread of `runtime`.
     ///
     /// # Errors
     /// If the server does not start, or sends wrong bytes.
-    pub fn start(runtime: &Handle, processes: bool, seed: u64) -> Result<Self> {
+    pub fn start(runtime: &Handle, seed: u64) -> Result<Self> {
         init_crypto();
         let ca = ClusterCa::create(&ClusterId([7; 16]))?;
         let identity = ca.issue(PeerRole::Node(NODE))?;
         let content = SeededContent::new(seed, SET);
-        let (server, addr, pids) = if processes {
-            let serving = QuinnChildConfig {
-                ca: identity.ca_pem,
-                cert: identity.cert_pem,
-                key: identity.key_pem,
-                seed,
-            };
-            let child =
-                LimitChild::start(&ChildRole::Quinn(serving)).context("cannot start the server")?;
-            let (addr, pid) = (child.ready_field("listen")?.parse()?, child.pid());
-            (QuinnServerEnd::Child(child), addr, vec![pid])
-        } else {
-            let _runtime = runtime.enter();
-            let server = QuinnServer::start(&identity, content.bytes(0, SET as usize).into())?;
-            let addr = server.addr()?;
-            (QuinnServerEnd::Here(server), addr, Vec::new())
+        let serving = QuinnChildConfig {
+            ca: identity.ca_pem,
+            cert: identity.cert_pem,
+            key: identity.key_pem,
+            seed,
         };
+        let server =
+            LimitChild::start(&ChildRole::Quinn(serving)).context("cannot start the server")?;
+        let addr = server.ready_field("listen")?.parse()?;
         let client = ca.issue(PeerRole::Client)?;
         let (endpoint, connection) = runtime.block_on(connect(&client, addr))?;
         // This pass also lets quinn find the largest packet size of the path before anything is timed.
@@ -90,7 +74,6 @@ impl QuinnLimit {
             connection,
             endpoint,
             server,
-            pids,
             verified,
         })
     }
@@ -112,12 +95,18 @@ impl QuinnLimit {
             let connection = connection.clone();
             async move { receive_range(&connection, number % places * len, len).await }
         };
-        workers::run_requests(&self.runtime, in_flight, duration, &self.pids, ask)
+        workers::run_requests(
+            &self.runtime,
+            in_flight,
+            Until::Time(duration),
+            &[self.pid()],
+            ask,
+        )
     }
 
-    /// Returns the id of the child process, or nothing if the server runs in this process.
-    pub fn pids(&self) -> &[u32] {
-        &self.pids
+    /// Returns the id of the server's process.
+    pub fn pid(&self) -> u32 {
+        self.server.pid()
     }
 
     /// Returns the number of bytes that were verified at the start.
@@ -131,9 +120,6 @@ impl Drop for QuinnLimit {
         let done = VarInt::from_u32(0);
         self.connection.close(done, b"done");
         self.endpoint.close(done, b"done");
-        if let QuinnServerEnd::Here(server) = &self.server {
-            server.stop();
-        }
     }
 }
 
@@ -229,25 +215,18 @@ pub(super) async fn serve(serving: QuinnChildConfig, stop: impl Future<Output = 
 mod tests {
     use super::*;
 
-    #[test]
-    fn requests_of_any_size_are_answered_in_one_process() {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let limit = QuinnLimit::start(runtime.handle(), false, 3).unwrap();
-        assert_eq!(limit.verified_bytes(), SET);
-        for (request, in_flight) in [(4096, 1), (100_000, 4)] {
-            let brief = Duration::from_millis(10);
-            let sample = limit.run(request, in_flight, brief).unwrap();
-            assert!(sample.ops > 0 && sample.bytes == sample.ops * u64::from(request));
-        }
-        assert!(limit.run(0, 1, Duration::from_millis(1)).is_err());
-    }
-
-    #[test]
-    fn wrong_bytes_fail_the_verification() {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let limit = QuinnLimit::start(runtime.handle(), false, 3).unwrap();
-        let other = SeededContent::new(4, SET);
-        let checked = runtime.block_on(verify(&limit.connection, &other));
+    #[tokio::test]
+    async fn wrong_bytes_fail_the_verification() {
+        init_crypto();
+        let ca = ClusterCa::create(&ClusterId([7; 16])).unwrap();
+        let (identity, content) = (
+            ca.issue(PeerRole::Node(NODE)).unwrap(),
+            SeededContent::new(3, SET),
+        );
+        let server = QuinnServer::start(&identity, content.bytes(0, SET as usize).into()).unwrap();
+        let client = ca.issue(PeerRole::Client).unwrap();
+        let (_endpoint, connection) = connect(&client, server.addr().unwrap()).await.unwrap();
+        let checked = verify(&connection, &SeededContent::new(4, SET)).await;
         assert!(checked.unwrap_err().to_string().contains("wrong"));
     }
 }

@@ -17,10 +17,10 @@ use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::child::{self, ChildRole, LimitChild};
-use super::content::SeededContent;
-use super::workers::{self, WorkerStep};
-use super::{files, quinn};
+use super::quinn;
 use crate::measure::Sample;
+use crate::workload::content::SeededContent;
+use crate::workload::workers::{self, WorkerStep};
 
 pub(super) use server::serve;
 use wire::StreamConnection;
@@ -47,7 +47,7 @@ impl StreamLimit {
     pub fn start(dir: &Path, seed: u64) -> Result<Self> {
         let content = SeededContent::new(seed, SET);
         let (file, socket) = (dir.join("set"), dir.join("socket"));
-        files::create(&file, SET, &content)?;
+        content.write(&file, SET)?;
         let serving = StreamChildConfig {
             file: child::path_text(&file)?,
             socket: child::path_text(&socket)?,
@@ -94,7 +94,7 @@ impl StreamLimit {
                 Ok(Some(len))
             }));
         }
-        workers::run_threads(steps, Some(duration), &[self.child.pid()])
+        workers::run_threads(steps, Some(duration), &[self.child.pid()])?.without_errors()
     }
 
     /// Reads and verifies all bytes over `transport`. Returns their number.

@@ -1,9 +1,11 @@
 //! CPU time of this process and of others.
 
-use std::fs;
+use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeVal;
+use nix::time::ClockId;
+use nix::unistd::Pid;
 
 /// Measures the CPU time, in user space and kernel, that this process and some others use from a start on.
 #[derive(Debug, Clone)]
@@ -58,21 +60,10 @@ fn usage(who: UsageWho) -> f64 {
         .unwrap_or_default()
 }
 
-/// Returns the CPU time of the process `pid` in seconds, to within a clock tick (10 ms), or `None` if there is no such
-/// process.
+/// Returns the CPU time of the process `pid` in seconds, or `None` if there is no such process.
 pub fn process_seconds(pid: u32) -> Option<f64> {
-    // getrusage(2) knows only this process and its children.
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    ticks(&stat).map(|ticks| ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
-}
-
-/// Returns the sum of user and system time in clock ticks, which are the fields 14 and 15 of `/proc/PID/stat`.
-fn ticks(stat: &str) -> Option<u64> {
-    // The process name, in parentheses, may itself contain spaces and parentheses.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
-    // The first field after the name is field 3, so field 14 has the index 11.
-    Some(number(11)? + number(12)?)
+    let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.try_into().ok()?)).ok()?;
+    Some(Duration::from(clock.now().ok()?).as_secs_f64())
 }
 
 #[cfg(test)]
@@ -88,9 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn another_process_is_read_whatever_its_name() {
-        let stat = "7 (a) b (c)) S 1 7 7 0 -1 4194560 100 0 0 0 21 12 0 0 20 0 1 0 5 0 0";
-        assert_eq!(ticks(stat), Some(33));
+    fn only_processes_that_exist_have_a_time() {
         assert!(process_seconds(std::process::id()).is_some());
         assert_eq!(process_seconds(u32::MAX), None);
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::process_cluster::sleep_until;
+use crate::cluster::sleep_until;
 
 /// `true` once a signal has asked the process to end.
 // A global, because a signal concerns the whole process.

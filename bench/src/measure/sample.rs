@@ -78,6 +78,14 @@ impl Sample {
         self.first_error = self.first_error.take().or(other.first_error);
         self.latency.merge(&other.latency);
     }
+
+    /// Adds a run that followed this one: its operations, its time, and its series in place of this one's.
+    pub(crate) fn append(&mut self, mut later: Self) {
+        self.elapsed += later.elapsed;
+        self.cpu_seconds += later.cpu_seconds;
+        self.series = later.series.take();
+        self.merge(later);
+    }
 }
 
 #[cfg(test)]

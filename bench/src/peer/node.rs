@@ -14,12 +14,12 @@ use millpond_proto::{BlockId, BlockSize, Epoch, FileId};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use crate::cluster::Cluster;
-use crate::limits::content::SeededContent;
-use crate::limits::{quinn, workers};
+use crate::cluster::{Cluster, wait_for};
+use crate::limits::quinn;
 use crate::measure::Sample;
-use crate::process_cluster::wait_for;
 use crate::scenario::Context;
+use crate::workload::content::SeededContent;
+use crate::workload::workers::{self, Until};
 
 /// Size of the file in bytes, equal to the data of the limit's server. The node holds all of it.
 pub(super) const SET: u64 = quinn::SET;
@@ -63,7 +63,7 @@ impl NodeReader {
         config: ClientConfig,
         tier: Tier,
     ) -> Result<Self> {
-        let filesystem = cluster.client(config)?;
+        let filesystem = cluster.client(context, config)?;
         let runtime = &context.runtime;
         let mounted = || runtime.block_on(filesystem.stat(path)).is_ok();
         wait_for(LEARNS, || {
@@ -141,7 +141,13 @@ impl NodeReader {
                 Ok(bytes.len() as u64)
             }
         };
-        workers::run_requests(&self.runtime, in_flight, duration, &self.pids, ask)
+        workers::run_requests(
+            &self.runtime,
+            in_flight,
+            Until::Time(duration),
+            &self.pids,
+            ask,
+        )
     }
 }
 

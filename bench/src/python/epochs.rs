@@ -14,8 +14,8 @@ use super::SCENARIO;
 use super::driver::Answer;
 use super::fixture::{BUCKET, CLIENT_MIB, PythonFixture, ReadWay};
 use crate::limits::http::NumberedObjects;
-use crate::limits::pages::drop_pages;
 use crate::record::{Figure, Row, Status};
+use crate::workload::DataSource;
 
 const FILE_SIZE: usize = 128 << 10;
 const WORKERS: u32 = 2;
@@ -50,7 +50,7 @@ pub(super) fn measure_batches(fixture: &PythonFixture<'_>, group: &str) -> Resul
         Ok(_) => {
             // As much memory as the workers have together.
             let memory = format!("{}MiB", CLIENT_MIB * u64::from(WORKERS));
-            Some(fixture.cluster.mount(&["--memory-limit", &memory])?)
+            Some(fixture.cluster.new_mount(&["--memory-limit", &memory])?)
         }
         Err(why) => {
             let case = format!("{group}/mount");
@@ -138,8 +138,7 @@ fn uncached_epoch(
     steps: Steps,
     is_verifying: bool,
 ) -> Result<Answer> {
-    for entry in fs::read_dir(dir)? {
-        drop_pages(&entry?.path())?;
-    }
+    let source = DataSource::Dir(dir.to_owned());
+    source.drop_pages(&source.files()?)?;
     epoch(fixture, &dir.to_string_lossy(), steps, is_verifying)
 }

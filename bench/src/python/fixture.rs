@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use millpond_client::ClientConfig;
+use millpond_process::Size;
 use millpond_s3_fixture::S3Fixture;
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::SCENARIO;
 use super::driver::{Answer, Driver};
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
+use crate::cluster::{Cluster, ClusterSpec};
 use crate::measure::{Arm, Sample, interleave};
 use crate::record::{Figure, FigureProof, Row};
 use crate::scenario::Context;
@@ -46,16 +47,11 @@ impl<'a> PythonFixture<'a> {
         let store = context.runtime.block_on(S3Fixture::start());
         store.create_bucket(BUCKET);
         let spec = ClusterSpec {
-            nodes: 1,
-            block_size: "4MiB".to_owned(),
-            node_memory: "256MiB".to_owned(),
-            node_disk: "4GiB".to_owned(),
-            heartbeat: "1s".to_owned(),
             death_timeout: "20s".to_owned(),
             one_host,
-            ..ClusterSpec::default()
+            ..ClusterSpec::measured(1, Size::mib(256)).with_disk(Size::gib(4))
         };
-        let cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
+        let cluster = Cluster::start_in(context, spec)?;
         let local = tempfile::tempdir_in(context.dir())?;
         // So that a mount needs no look-ups either.
         let ttl = BTreeMap::from([("metadata_ttl".to_owned(), "1h".to_owned())]);
@@ -95,7 +91,7 @@ impl<'a> PythonFixture<'a> {
 
     /// Returns the URL of a path in the namespace.
     pub(super) fn url(&self, path: &str) -> String {
-        format!("millpond://{}{path}", self.cluster.coordinator())
+        format!("millpond://{}{path}", self.cluster.coordinator_addr())
     }
 
     /// Runs `ours` in turn with each of `limits`, and returns a row for each comparison. All must give the same bytes.

@@ -27,7 +27,9 @@ pub(super) fn measure_sequential(fixture: &PythonFixture<'_>, group: &str) -> Re
     pieces
         .contents()
         .try_for_each(|piece| file.write_all(&piece))?;
-    let client = fixture.cluster.client(PythonFixture::client_config())?;
+    let client = fixture
+        .cluster
+        .client(fixture.context, PythonFixture::client_config())?;
     let read = |into_buffer, is_verifying| {
         let read = read_in_rust(&client, into_buffer, is_verifying);
         fixture.context.runtime.block_on(read)

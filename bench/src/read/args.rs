@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use clap::Args;
 use millpond_process::{Size, UsageError};
 
-use super::pattern::ReadPattern;
-use super::shape::ReadShape;
 use crate::scenario::{CommonArgs, key_value};
+use crate::workload::{Access, ReadPattern, ReadShape};
 
 /// Maximum number of reading threads.
 const MAX_JOBS: usize = 1024;
@@ -104,31 +103,6 @@ pub(super) enum TargetKind {
 }
 
 impl ReadArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self {
-            common,
-            dir: None,
-            uri: None,
-            options: Vec::new(),
-            coordinator: Vec::new(),
-            path: None,
-            mount: false,
-            memory: None,
-            pattern: Vec::new(),
-            block_size: Vec::new(),
-            jobs: Vec::new(),
-            stride: None,
-            mmap: false,
-            cold: false,
-            warm: false,
-            drop_caches: false,
-            pass: false,
-            verify_against: None,
-            size: None,
-        }
-    }
-
     /// Returns the kind of target that the user names, or `None` if there is none and the cases of the goals are
     /// measured.
     pub(super) const fn target(&self) -> Option<TargetKind> {
@@ -231,16 +205,16 @@ impl ReadArgs {
             [] => &[1],
             given => given,
         };
+        let access = if self.mmap {
+            Access::Mapped
+        } else {
+            Access::Buffered
+        };
         let mut shapes = Vec::new();
         for pattern in patterns {
             for size in sizes {
                 for jobs in jobs {
-                    shapes.push(ReadShape {
-                        pattern: *pattern,
-                        block: size.bytes(),
-                        jobs: *jobs,
-                        mmap: self.mmap,
-                    });
+                    shapes.push(ReadShape::new(*pattern, size.bytes(), *jobs).with(access));
                 }
             }
         }

@@ -3,17 +3,13 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use millpond_client::{ClientConfig, ClientError, FileSystem};
-use millpond_process::{SharedRegistry, shared_registry};
+use millpond_client::ClientConfig;
 
 use super::args::{ReadArgs, TargetKind};
-use super::layout::FileInfo;
-use super::page_cache;
-use super::source::{DataSource, LibrarySource};
-use crate::cluster::UfsUsage;
-use crate::process_cluster::{Binaries, MountProcess, memory_limit_for};
+use crate::cluster::{Binaries, LibraryClient, MountProcess, UfsUsage, memory_limit_for};
 use crate::record::KernelCache;
 use crate::scenario::Context;
+use crate::workload::{DataSource, FileInfo, pages, total_bytes};
 
 /// A directory, or a namespace that a client in this process reads.
 #[derive(Debug)]
@@ -21,16 +17,11 @@ pub(super) struct ReadTarget<'a> {
     context: &'a Context,
     args: &'a ReadArgs,
     source: DataSource,
+    // Order matters: the mount ends before the client.
     mount: Option<MountProcess>,
-    /// All clients so far. The last one is in use.
-    clients: Vec<TargetClient>,
-}
-
-/// A library client with its metrics.
-#[derive(Debug)]
-struct TargetClient {
-    filesystem: FileSystem,
-    registry: SharedRegistry,
+    client: Option<LibraryClient>,
+    /// Use of the store by clients that have ended.
+    ended_clients: UfsUsage,
 }
 
 impl<'a> ReadTarget<'a> {
@@ -45,7 +36,8 @@ impl<'a> ReadTarget<'a> {
             args,
             source: DataSource::Dir(args.dir.clone().unwrap_or_default()),
             mount: None,
-            clients: Vec::new(),
+            client: None,
+            ended_clients: UfsUsage::default(),
         };
         match kind {
             TargetKind::Dir => {}
@@ -86,16 +78,12 @@ impl<'a> ReadTarget<'a> {
     /// # Errors
     /// If the pages cannot be counted, or no new client can be connected.
     pub(super) fn drop_caches(&mut self, files: &[FileInfo]) -> Result<Option<KernelCache>> {
-        let dropped = match self.source.dir() {
-            Some(dir) => Some(page_cache::drop_pages(dir, files)?),
-            None => {
-                self.end_client();
-                self.new_client()?;
-                None
-            }
-        };
+        let dropped = self.source.drop_pages(files)?;
+        if dropped.is_none() {
+            self.new_client()?;
+        }
         if self.args.drop_caches {
-            page_cache::drop_system_caches()?;
+            pages::drop_system_caches()?;
         }
         Ok(dropped)
     }
@@ -117,14 +105,11 @@ impl<'a> ReadTarget<'a> {
     /// # Errors
     /// If a running process does not answer.
     pub(super) fn ufs_usage(&self) -> Result<Option<UfsUsage>> {
-        let Some(client) = self.clients.last() else {
+        let Some(client) = &self.client else {
             return Ok(None);
         };
-        let mut sum = UfsUsage::default();
-        // Clients that have ended keep their counts, so that differences between runs stay right.
-        for client in &self.clients {
-            sum += UfsUsage::of_registry(&client.registry)?;
-        }
+        let mut sum = client.ufs_usage()?;
+        sum += self.ended_clients;
         if let Some(mount) = &self.mount {
             sum += UfsUsage::of_mounts(&[mount])?;
         }
@@ -141,26 +126,24 @@ impl<'a> ReadTarget<'a> {
         Ok(Some(sum))
     }
 
-    /// Connects a new client and makes it the source of the reads.
+    /// Replaces the client by a new one, and makes that the source of the reads.
     fn new_client(&mut self) -> Result<()> {
-        let registry = shared_registry();
-        let connecting = connect(self.context, self.args, &registry);
-        let what = self.args.uri.clone();
-        let what = what.unwrap_or_else(|| self.args.coordinator.join(","));
-        let filesystem = self
-            .context
-            .runtime
-            .block_on(connecting)
-            .with_context(|| format!("cannot open {what}"))?;
-        self.source = DataSource::Library(LibrarySource {
-            filesystem: filesystem.clone(),
-            root: self.root(),
-            runtime: self.context.runtime.clone(),
-        });
-        self.clients.push(TargetClient {
-            filesystem,
-            registry,
-        });
+        if let Some(client) = self.client.take() {
+            self.ended_clients += client.ufs_usage()?;
+        }
+        let (context, args) = (self.context, self.args);
+        let config = ClientConfig {
+            coordinators: args.coordinator.clone(),
+            state_dir: context.dir().join("client"),
+            memory: args.memory().bytes(),
+            ..ClientConfig::default()
+        };
+        let store = args.uri.as_deref().map(|uri| (uri, args.ufs_options()));
+        let what = (args.uri.clone()).unwrap_or_else(|| args.coordinator.join(","));
+        let client = LibraryClient::connect(context, store, config);
+        let client = client.with_context(|| format!("cannot open {what}"))?;
+        self.source = DataSource::library(&client.filesystem, &self.root(), &context.runtime);
+        self.client = Some(client);
         Ok(())
     }
 
@@ -185,39 +168,6 @@ impl<'a> ReadTarget<'a> {
     fn root(&self) -> String {
         self.args.path.clone().unwrap_or_else(|| "/".to_owned())
     }
-
-    /// Shuts down the client in use, if there is one.
-    fn end_client(&self) {
-        if let Some(client) = self.clients.last() {
-            self.context.runtime.block_on(client.filesystem.shutdown());
-        }
-    }
-}
-
-impl Drop for ReadTarget<'_> {
-    fn drop(&mut self) {
-        // Order matters: the mount ends before the client.
-        drop(self.mount.take());
-        self.end_client();
-    }
-}
-
-/// Connects a client to the store or the cluster that `args` name. `registry` receives its metrics.
-async fn connect(
-    context: &Context,
-    args: &ReadArgs,
-    registry: &SharedRegistry,
-) -> Result<FileSystem, ClientError> {
-    let config = ClientConfig {
-        coordinators: args.coordinator.clone(),
-        state_dir: context.dir().join("client"),
-        memory: args.memory().bytes(),
-        ..ClientConfig::default()
-    };
-    match &args.uri {
-        Some(uri) => FileSystem::standalone(uri, args.ufs_options(), config, registry).await,
-        None => FileSystem::connect(config, registry).await,
-    }
 }
 
 /// Lists the target's files, and makes sure that there is something to read.
@@ -226,7 +176,7 @@ async fn connect(
 /// If they cannot be listed, or contain no bytes.
 pub(super) fn non_empty_files(target: &ReadTarget<'_>) -> Result<Arc<[FileInfo]>> {
     let files = target.source.files()?;
-    if super::layout::total_bytes(&files) == 0 {
+    if total_bytes(&files) == 0 {
         let message = "the target contains no data to read";
         return Err(millpond_process::UsageError::new(message).into());
     }

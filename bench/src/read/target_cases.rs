@@ -7,21 +7,18 @@ use anyhow::Result;
 
 use super::SCENARIO;
 use super::args::{ReadArgs, TargetKind};
-use super::dataset::SeededFiles;
-use super::layout::{FileInfo, total_bytes};
-use super::page_cache;
-use super::pattern::ReadPattern;
-use super::shape::ReadShape;
-use super::source::DataSource;
 use super::target::{ReadTarget, non_empty_files};
-use super::verify::{self, VerifyResult};
-use super::workload::{ReadWorkload, RunLength};
 use crate::measure::{Arm, Spread, interleave};
 use crate::record::{Better, FigureProof, Row};
 use crate::scenario::Context;
+use crate::workload::verify::{self, VerifyResult};
+use crate::workload::{
+    DataSource, FileInfo, ReadPattern, ReadShape, ReadWorkload, RunLength, SeededFiles,
+    first_bytes, pages, total_bytes,
+};
 
 /// Maximum size in bytes of the local files that the target is compared with.
-const LOCAL_BYTES: u64 = 1 << 30;
+pub(crate) const LOCAL_BYTES: u64 = 1 << 30;
 /// Maximum number of files whose pages are counted when nothing is dropped.
 const COUNTED_FILES: usize = 4096;
 /// Name of the limit in rows.
@@ -37,13 +34,13 @@ pub(super) fn run(context: &Context, args: &ReadArgs, kind: TargetKind) -> Resul
     context.step("writing the local files to compare with");
     let local = SeededFiles::write(
         &context.new_dir("local")?,
-        comparable_files(&files),
+        first_bytes(&files, LOCAL_BYTES),
         context.seed,
     )?;
     let mut cases = TargetCases {
         context,
         args,
-        local: DataSource::Dir(local.dir().to_owned()),
+        local: local.source(),
         local_files: Arc::clone(local.files()),
         target,
         files,
@@ -54,28 +51,6 @@ pub(super) fn run(context: &Context, args: &ReadArgs, kind: TargetKind) -> Resul
     }
     rows.extend(relation_rows(&rows, args, &cases.prefix()));
     Ok(rows)
-}
-
-/// Returns the descriptions of `files` up to a total of 1 GiB, for local files that are compared with them. The file at
-/// the limit is shortened, and the rest is left out.
-pub(crate) fn comparable_files(files: &Arc<[FileInfo]>) -> Arc<[FileInfo]> {
-    if total_bytes(files) <= LOCAL_BYTES {
-        return Arc::clone(files);
-    }
-    let mut left = LOCAL_BYTES;
-    let mut few = Vec::new();
-    for info in &**files {
-        let size = info.size.min(left);
-        few.push(FileInfo {
-            size,
-            ..info.clone()
-        });
-        left -= size;
-        if left == 0 {
-            break;
-        }
-    }
-    few.into()
 }
 
 /// Returns when a run ends, as the flags say.
@@ -127,17 +102,15 @@ impl TargetCases<'_> {
         self.context.step("dropping caches");
         // Pages that a writer has left are read at another speed than those that a reader has left.
         self.target.drop_caches(&self.files)?;
-        if let Some(dir) = self.local.dir() {
-            page_cache::drop_pages(dir, &self.local_files)?;
-        }
+        self.local.drop_pages(&self.local_files)?;
         let both = [
             (&self.local, &self.local_files),
             (self.target.source(), &self.files),
         ];
         for (source, files) in both {
             self.context.step("warming up");
-            let all = ReadWorkload::new(files, ReadShape::SEQUENTIAL, self.context.seed, 1);
-            all.run(source, RunLength::Pass, &[], self.context.progress())?;
+            let all = ReadWorkload::new(files, ReadShape::SEQUENTIAL, self.context.seed);
+            all.run(source, RunLength::Pass, &[])?;
         }
         Ok(())
     }
@@ -153,19 +126,22 @@ impl TargetCases<'_> {
             local,
             local_files,
         } = self;
-        let (length, cold, progress) = (run_length(args, context), args.cold, context.progress());
-        let stride = args.stride.unwrap_or(16);
-        let workload = |files| ReadWorkload::new(files, shape, context.seed, stride);
+        let (length, cold) = (run_length(args, context), args.cold);
+        let workload = |files| {
+            let mut workload = ReadWorkload::new(files, shape, context.seed);
+            workload.stride = args.stride.unwrap_or(workload.stride);
+            workload
+        };
         let (ours, theirs) = (workload(files), workload(local_files));
         let pids = target.pids();
         let before = target.ufs_usage()?;
         let mut kernel_cache = None;
         let local_run = |round: usize, what: &str| {
             context.step(format!("{case}, run {}, {what}", round + 1));
-            if let (true, Some(dir)) = (cold, local.dir()) {
-                page_cache::drop_pages(dir, local_files)?;
+            if cold {
+                local.drop_pages(local_files)?;
             }
-            theirs.run(local, length, &[], progress)
+            theirs.run(local, length, &[])
         };
         let samples = interleave(
             context.runs,
@@ -177,7 +153,7 @@ impl TargetCases<'_> {
                         kernel_cache = target.drop_caches(files)?;
                     }
                     context.step(format!("{case}, run {}", round + 1));
-                    ours.run(target.source(), length, &pids, progress)
+                    ours.run(target.source(), length, &pids)
                 }),
                 // The same local files once more. The ratio of two equal things shows the error of the method.
                 Arm::new("the instrument", |round| local_run(round, "once more")),
@@ -187,7 +163,7 @@ impl TargetCases<'_> {
         if let (false, Some(dir), true) =
             (cold, target.source().dir(), files.len() <= COUNTED_FILES)
         {
-            kernel_cache = Some(page_cache::kept_pages(dir, files)?);
+            kernel_cache = Some(pages::kept_pages(dir, files)?);
         }
         let after = target.ufs_usage()?;
         let figure = shape.figure();
@@ -293,23 +269,6 @@ pub(super) fn best_per_round(all: &[Spread]) -> Option<Spread> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn file(size: u64) -> FileInfo {
-        FileInfo {
-            path: size.to_string(),
-            size,
-        }
-    }
-
-    #[test]
-    fn local_files_are_like_the_targets_but_not_too_large() {
-        let small: Arc<[FileInfo]> = vec![file(5), file(0)].into();
-        assert_eq!(comparable_files(&small), small);
-        let large: Arc<[FileInfo]> = vec![file(LOCAL_BYTES - 1), file(100), file(7)].into();
-        let few = comparable_files(&large);
-        assert_eq!(total_bytes(&few), LOCAL_BYTES);
-        assert_eq!(few.len(), 2);
-    }
 
     #[test]
     fn the_best_is_taken_round_by_round() {

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::UfsUsage;
+
 /// The results of checks that were made during the measurement. `None` means that a check was not made.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct FigureProof {
@@ -20,6 +22,34 @@ pub struct FigureProof {
     /// State of the kernel's page cache for the files that were read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kernel_cache: Option<KernelCache>,
+}
+
+impl FigureProof {
+    /// Returns the proof that `bytes` bytes were compared, and all were right.
+    pub(crate) fn verified(bytes: u64) -> Self {
+        Self {
+            verified_bytes: Some(bytes),
+            mismatches: Some(0),
+            ..Self::default()
+        }
+    }
+
+    /// Adds the use of the UFS during the measurement.
+    pub(crate) fn with_usage(self, used: UfsUsage) -> Self {
+        Self {
+            ufs_requests: Some(used.requests),
+            ufs_bytes: Some(used.bytes),
+            ..self
+        }
+    }
+
+    /// Returns the proof with the use of the UFS during a measurement, and with the state of the kernel's pages.
+    pub(crate) fn of_caches(used: UfsUsage, kernel_cache: Option<KernelCache>) -> Self {
+        Self {
+            kernel_cache,
+            ..Self::default().with_usage(used)
+        }
+    }
 }
 
 /// The treatment of the kernel's cached pages before the files were read.

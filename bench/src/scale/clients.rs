@@ -6,11 +6,10 @@ use anyhow::Result;
 
 use super::ScaleArgs;
 use super::cost::CostMeter;
-use super::data::{FILES, MOUNT, start_cluster};
+use super::data::{FILES, start_cluster};
 use super::growth::{self, Cost, Step};
 use crate::herd::HerdMode;
-use crate::herd::clients::HerdClients;
-use crate::herd::files::HerdFiles;
+use crate::herd::readers::HerdData;
 use crate::measure::interrupt;
 use crate::record::Row;
 use crate::scenario::Context;
@@ -41,26 +40,25 @@ const STEPS: [Step; 3] = [
 /// Measures how the cost of a client grows with their number: to connect it, to read 4 MiB that no node has at first,
 /// and to do nothing for a second.
 pub(super) fn measure(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
-    // Each run reads files that are new to the cluster.
-    let data = HerdFiles::write(context, DATA, FILES, 2 * context.runs)?;
+    let data = HerdData::new(context, DATA, FILES);
     let cluster = start_cluster(context, 3, 2 * context.runs as u64 * DATA)?;
-    cluster.add_ufs(MOUNT, &data.uri(), &BTreeMap::new())?;
     growth::measure(context, args.factor, STEPS, |size, round| {
+        let name = format!("run-{size}-{round}");
+        data.add_to(&cluster, &name, &BTreeMap::new())?;
         let count = args.both(args.clients)[size];
         let work = count as f64;
         let meter = CostMeter::start(&cluster)?;
-        let clients = HerdClients::connect(context, &cluster, count)?;
+        let clients = data.connect(&cluster, &name, count)?;
         let connect = meter.finish(&cluster, work)?;
 
         let meter = CostMeter::start(&cluster)?;
-        let sample = clients.read(&data, 2 * round + size, HerdMode::Together)?;
-        sample.without_errors()?;
-        let mut read = meter.finish(&cluster, work)?;
+        data.read(&cluster, &clients, HerdMode::Together)?;
+        let read = meter.finish(&cluster, work)?;
 
         let meter = CostMeter::start(&cluster)?;
         interrupt::sleep(IDLE)?;
         let idle = meter.finish(&cluster, work)?;
-        read.requests += clients.disconnect()?.requests as f64;
+        cluster.end_clients()?;
         Ok([connect, read, idle])
     })
 }

@@ -5,9 +5,8 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 use millpond_process::memory::allocator;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, rss};
 use crate::measure::CpuMeter;
-use crate::process_cluster::rss;
 
 /// The cost of one step of a run, and the work that was done.
 #[derive(Debug, Clone, Copy)]

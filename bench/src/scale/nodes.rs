@@ -15,13 +15,12 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::cost::{CostMeter, StepCost};
-use super::data::{FILES, MOUNT, start_cluster};
+use super::data::{FILES, start_cluster};
 use super::growth::{self, Cost, Step, limit_name};
 use super::{SCENARIO, ScaleArgs};
 use crate::cluster::Cluster;
 use crate::herd::HerdMode;
-use crate::herd::clients::HerdClients;
-use crate::herd::files::HerdFiles;
+use crate::herd::readers::HerdData;
 use crate::measure::Spread;
 use crate::record::{Better, Row};
 use crate::scenario::Context;
@@ -67,19 +66,16 @@ const STEPS: [Step; 4] = [
 /// - of finding the owners of a block and their addresses;
 /// - of a MiB that a client reads from the nodes.
 pub(super) fn measure(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
-    let data = HerdFiles::write(context, DATA, FILES, context.runs)?;
+    let data = HerdData::new(context, DATA, FILES);
     let start = |nodes| start_cluster(context, nodes, DATA * context.runs as u64);
     let [small, large] = args.both(args.nodes);
     let mut clusters = [start(small)?, start(large)?];
-    for cluster in &clusters {
-        cluster.add_ufs(MOUNT, &data.uri(), &BTreeMap::new())?;
-    }
     let mut view_bytes = [Vec::new(), Vec::new()];
     let mut rows = growth::measure(context, args.factor, STEPS, |size, round| {
         let cluster = &mut clusters[size];
         let meter = CostMeter::start(cluster)?;
         cluster.add_node()?;
-        let nodes = cluster.nodes() as f64;
+        let nodes = cluster.nodes().len() as f64;
         let join = meter.finish(cluster, nodes)?;
 
         let meter = CostMeter::start(cluster)?;
@@ -91,7 +87,7 @@ pub(super) fn measure(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
         drop(followers);
 
         let plan = plan_reads(context, cluster, &routing)?;
-        let read = read_again(context, cluster, &data, round)?;
+        let read = read_again(cluster, &data, &format!("run-{size}-{round}"))?;
         Ok([join, view, plan, read])
     })?;
     let [small, large] = view_bytes.map(Spread::of);
@@ -111,8 +107,9 @@ pub(super) fn measure(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
 
 /// Makes several processes learn the view of `cluster`. They follow it until the returned values are dropped.
 fn learn_view(context: &Context, cluster: &Cluster) -> Result<Vec<ViewWatch>> {
+    millpond_process::init_crypto();
     let follow = async |_| {
-        let control = ControlClient::new(vec![cluster.coordinator().to_owned()])?;
+        let control = ControlClient::new(vec![cluster.coordinator_addr().to_owned()])?;
         let watch = ViewWatch::start(control, WatchConfig::default()).await?;
         watch.wait_for_view(LEARNS).await?;
         anyhow::Ok(watch)
@@ -136,24 +133,16 @@ fn plan_reads(context: &Context, cluster: &Cluster, routing: &Routing) -> Result
     meter.finish(cluster, PLANS as f64)
 }
 
-/// Reads all files of the round `round` twice with a new client. Returns the cost of the second time, when the nodes have
+/// Reads all files from the new bucket `name` twice with a new client. Returns the cost of the second time, when the nodes have
 /// the data and the client is connected to them.
-fn read_again(
-    context: &Context,
-    cluster: &Cluster,
-    data: &HerdFiles,
-    round: usize,
-) -> Result<StepCost> {
-    let clients = HerdClients::connect(context, cluster, 1)?;
-    let read = || {
-        clients
-            .read(data, round, HerdMode::Together)?
-            .without_errors()
-    };
+fn read_again(cluster: &Cluster, data: &HerdData<'_>, name: &str) -> Result<StepCost> {
+    data.add_to(cluster, name, &BTreeMap::new())?;
+    let client = data.connect(cluster, name, 1)?;
+    let read = || data.read(cluster, &client, HerdMode::Together);
     read()?;
     let meter = CostMeter::start(cluster)?;
     read()?;
     let cost = meter.finish(cluster, DATA as f64 / f64::from(1 << 20))?;
-    clients.disconnect()?;
+    cluster.end_clients()?;
     Ok(cost)
 }

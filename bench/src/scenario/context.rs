@@ -1,17 +1,20 @@
 //! The context in which a scenario runs.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use millpond_process::Size;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
 use super::case_filter::CaseFilter;
 use super::flags::CommonArgs;
+use crate::workload::workers::MOVED_BYTES;
 
 /// Settings and resources of a scenario. Scenarios run on a blocking thread, and their asynchronous work on
 /// [`runtime`](Self::runtime).
@@ -27,8 +30,6 @@ pub struct Context {
     pub duration: Duration,
     /// Selection of cases.
     pub wanted: CaseFilter,
-    /// `true` if clusters must be separate processes even where tasks of this process would do.
-    pub processes: bool,
     touched_memory: Option<Size>,
     /// Runtime for asynchronous work.
     pub runtime: Handle,
@@ -52,7 +53,6 @@ impl Context {
         let progress = spinner();
         if let Some(size) = args.touch_memory {
             progress.set_message("using memory");
-            progress.tick();
             // The first use of a page can be very slow on a virtual machine. See `--touch-memory`.
             touch_memory(size);
         }
@@ -64,7 +64,6 @@ impl Context {
                 .duration
                 .unwrap_or_else(|| Duration::from_millis(millis)),
             wanted: CaseFilter::of(args.cases.iter().cloned()),
-            processes: args.processes,
             touched_memory: args.touch_memory,
             runtime: Handle::current(),
             progress,
@@ -118,12 +117,6 @@ impl Context {
         let what = what.into();
         tracing::debug!(what, "step");
         self.progress.set_message(what);
-        self.progress.tick();
-    }
-
-    /// Returns the progress line that [`step`](Self::step) writes to, for scenarios that update it themselves.
-    pub const fn progress(&self) -> &ProgressBar {
-        &self.progress
     }
 
     /// Returns the settings in force, for the record.
@@ -137,7 +130,7 @@ impl Context {
             ("seed", self.seed.to_string()),
             ("runs", self.runs.to_string()),
             ("duration", duration),
-            ("processes", self.processes.to_string()),
+            ("processes", true.to_string()),
         ]
         .into_iter()
         .chain(touched)
@@ -161,8 +154,13 @@ fn touch_memory(size: Size) {
 /// Creates the line on the terminal that shows the current step.
 fn spinner() -> ProgressBar {
     let bar = ProgressBar::new_spinner();
-    if let Ok(style) = ProgressStyle::with_template("{spinner} [{elapsed}] {msg}") {
-        bar.set_style(style);
+    if let Ok(style) = ProgressStyle::with_template("{spinner} [{elapsed}, {moved}] {msg}") {
+        bar.set_style(
+            style.with_key("moved", |_: &ProgressState, out: &mut dyn Write| {
+                let _ = write!(out, "{} MiB", MOVED_BYTES.load(Ordering::Relaxed) >> 20);
+            }),
+        );
     }
+    bar.enable_steady_tick(Duration::from_millis(200));
     bar
 }

@@ -24,8 +24,8 @@ pub struct CommonArgs {
     /// Measure only this case, or all cases that begin with it; may be repeated
     #[arg(long = "case", value_name = "CASE")]
     pub cases: Vec<String>,
-    /// Start clusters as separate processes, even where tasks of this process would do
-    #[arg(long)]
+    /// Has no effect: clusters always consist of processes
+    #[arg(long, hide = true)]
     pub processes: bool,
     /// Directory for data sets, caches and mounts, on a real disk [default: the system's directory for temporary files]
     #[arg(long, value_name = "DIR")]

@@ -53,19 +53,6 @@ pub struct SmallFilesArgs {
 }
 
 impl SmallFilesArgs {
-    /// Returns the arguments of a command line that sets only flags of `common`. All others have their defaults.
-    pub const fn standard(common: CommonArgs) -> Self {
-        Self {
-            common,
-            dir: None,
-            files: None,
-            size: Size(128 << 10),
-            dirs: None,
-            workers: Vec::new(),
-            nodes: 0,
-        }
-    }
-
     /// Refuses values that the parser accepts but that make no sense.
     ///
     /// # Errors

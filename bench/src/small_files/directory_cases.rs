@@ -5,16 +5,23 @@ use std::path::Path;
 use anyhow::Result;
 use millpond_process::UsageError;
 
-use super::work::{FileTask, FileWork};
 use super::{SCENARIO, SmallFilesArgs};
-use crate::measure::{Arm, Sample, interleave};
-use crate::read::dataset::SeededFiles;
-use crate::read::layout::FileInfo;
-use crate::read::page_cache;
-use crate::read::source::DataSource;
-use crate::read::target_cases::comparable_files;
+use crate::measure::Sample;
+use crate::read::target_cases::LOCAL_BYTES;
 use crate::record::{Figure, Row};
 use crate::scenario::Context;
+use crate::workload::{
+    DataSource, FileInfo, FileOrder, FileTask, FileWork, SeededFiles, first_bytes,
+};
+
+/// Work on files that are cached.
+#[derive(Debug)]
+pub(super) struct CachedCase {
+    pub(super) name: String,
+    pub(super) task: FileTask,
+    pub(super) workers: usize,
+    pub(super) is_shuffled: bool,
+}
 
 /// Measures `stat`, listings and reads of the files in `dir`, in turn with the same on local files.
 ///
@@ -22,70 +29,92 @@ use crate::scenario::Context;
 /// If it cannot be listed, contains no file, or the local files cannot be written.
 pub(super) fn run(context: &Context, args: &SmallFilesArgs, dir: &Path) -> Result<Vec<Row>> {
     context.step("listing the files");
-    let files = DataSource::Dir(dir.to_owned()).files()?;
+    let source = DataSource::Dir(dir.to_owned());
+    let files = source.files()?;
     if files.is_empty() {
         return Err(UsageError::new(format!("{} contains no file", dir.display())).into());
     }
     context.step("writing the local files to compare with");
     let local = SeededFiles::write(
         &context.new_dir("local")?,
-        comparable_files(&files),
+        first_bytes(&files, LOCAL_BYTES),
         context.seed,
     )?;
-    let comparison = DirectoryComparison {
-        context,
-        ours: dir,
-        pids: &[],
-        local: &local,
-        limit: limit_name(local.dir()),
-    };
-    for (root, files) in [(dir, &files), (local.dir(), local.files())] {
-        warm_up(context, root, files)?;
-    }
-    let ours = |task| FileWork::new(task, dir, &files, context.seed);
-    let mut rows = Vec::new();
-    for (name, task, unit) in [
-        ("stat", FileTask::Stat, "stats/s"),
-        ("ls-l", FileTask::LongList, "entries/s"),
-    ] {
-        rows.extend(comparison.case(&format!("dir/{name}"), unit, 1, false, task, ours(task))?);
-    }
-    for workers in args.workers() {
-        for (order, shuffled) in [("in-order", false), ("shuffled", true)] {
-            let case = format!("dir/warm/{order}-{}", workers_name(*workers));
-            let work = ours(FileTask::Read);
-            rows.extend(comparison.case(
-                &case,
-                "files/s",
-                *workers,
-                shuffled,
-                FileTask::Read,
-                work,
-            )?);
-        }
-    }
-    Ok(rows)
+    warm_up(context, &source, &files)?;
+    warm_up(context, &local.source(), local.files())?;
+    let cases = CachedCase::all("dir", "", args.workers());
+    let wanted = cases.iter().filter(|case| context.wanted.wants(&case.name));
+    wanted
+        .map(|case| case.measure(context, (&source, &files, &[]), &local))
+        .collect()
 }
 
 /// Drops the kernel's pages of all files, then reads everything once without measuring it.
 ///
 /// # Errors
 /// If the pages cannot be counted, or when interrupted.
-pub(super) fn warm_up(context: &Context, root: &Path, files: &[FileInfo]) -> Result<Sample> {
+pub(super) fn warm_up(
+    context: &Context,
+    source: &DataSource,
+    files: &[FileInfo],
+) -> Result<Sample> {
     context.step("warming up");
-    page_cache::drop_pages(root, files)?;
-    FileWork::new(FileTask::Read, root, files, 0).run(None, &[])
+    source.drop_pages(files)?;
+    FileWork::new(FileTask::Read, source, files).run(None, &[])
 }
 
-/// Returns the part of a case name that states the number of workers: `8workers`, `1worker`.
-pub(super) fn workers_name(workers: usize) -> String {
-    let plural = if workers == 1 { "" } else { "s" };
-    format!("{workers}worker{plural}")
-}
+impl CachedCase {
+    /// Returns the cases below `prefix`: `stat` and listings, whose names end with `suffix`, and reads in both orders by
+    /// each number of `workers`.
+    pub(super) fn all(prefix: &str, suffix: &str, workers: &[usize]) -> Vec<Self> {
+        let case = |name: String, task, workers, is_shuffled| Self {
+            name: format!("{prefix}/{name}"),
+            task,
+            workers,
+            is_shuffled,
+        };
+        let mut all = vec![
+            case(format!("stat{suffix}"), FileTask::Stat, 1, false),
+            case(format!("ls-l{suffix}"), FileTask::LongList, 1, false),
+        ];
+        for &workers in workers {
+            let plural = if workers == 1 { "" } else { "s" };
+            for (order, is_shuffled) in [("in-order", false), ("shuffled", true)] {
+                let name = format!("warm/{order}-{workers}worker{plural}");
+                all.push(case(name, FileTask::Read, workers, is_shuffled));
+            }
+        }
+        all
+    }
 
-/// Returns the name that rows use for the local files in `dir`, which other files are compared with.
-pub(super) fn limit_name(dir: &Path) -> String {
-    format!("the same on local files ({})", file_system(dir))
+    /// Measures the case on `files` of `source`, which the processes `pids` serve, in turn with the files `local`.
+    pub(super) fn measure(
+        &self,
+        context: &Context,
+        (source, files, pids): (&DataSource, &[FileInfo], &[u32]),
+        local: &SeededFiles,
+    ) -> Result<Row> {
+        let work = |source: &DataSource, files: &[FileInfo]| {
+            let work = FileWork::new(self.task, source, files).workers(self.workers);
+            match self.is_shuffled {
+                true => work.order(FileOrder::Shuffled(context.seed)),
+                false => work,
+            }
+        };
+        let (ours, theirs) = (work(source, files), work(&local.source(), local.files()));
+        let limit = format!("the same on local files ({})", file_system(local.dir()));
+        let time = Some(context.duration);
+        let compared = context.compare(
+            (&self.name, |_| ours.run(time, pids)),
+            (&limit, |_| theirs.run(time, &[])),
+        )?;
+        let unit = match self.task {
+            FileTask::Stat => "stats/s",
+            FileTask::LongList => "entries/s",
+            FileTask::Open | FileTask::Read => "files/s",
+        };
+        Ok(compared.row(SCENARIO, Figure::Ops(unit)))
+    }
 }
 
 /// Returns the name of the file system that contains `dir`: `ext4`.
@@ -110,58 +139,5 @@ fn file_system(dir: &Path) -> String {
             )
         }
         Err(_) => "unknown file system".to_owned(),
-    }
-}
-
-/// A directory and the local files that it is compared with.
-#[derive(Debug)]
-pub(super) struct DirectoryComparison<'a> {
-    pub(super) context: &'a Context,
-    pub(super) ours: &'a Path,
-    /// Ids of the processes that serve the directory, as far as they are known.
-    pub(super) pids: &'a [u32],
-    pub(super) local: &'a SeededFiles,
-    pub(super) limit: String,
-}
-
-impl DirectoryComparison<'_> {
-    /// Measures `work`, which is `task` on the files of the directory, in turn with `task` on the local files. Returns
-    /// the row of `case`, or `None` if the case is not wanted.
-    ///
-    /// # Errors
-    /// Fails when interrupted.
-    pub(super) fn case(
-        &self,
-        case: &str,
-        unit: &'static str,
-        workers: usize,
-        shuffled: bool,
-        task: FileTask,
-        work: FileWork,
-    ) -> Result<Option<Row>> {
-        if !self.context.wanted.wants(case) {
-            return Ok(None);
-        }
-        let context = self.context;
-        let local = FileWork::new(task, self.local.dir(), self.local.files(), context.seed);
-        let [ours, theirs] = [work, local].map(|work| work.workers(workers).shuffled(shuffled));
-        let time = Some(context.duration);
-        let run = |name: &str, work: &FileWork, pids: &[u32]| {
-            context.step(name);
-            work.run(time, pids)
-        };
-        let samples = interleave(
-            context.runs,
-            &mut [
-                Arm::new(case, |_| run(case, &ours, self.pids)),
-                Arm::new(&*self.limit, |_| run(&self.limit, &theirs, &[])),
-            ],
-        )?;
-        let row = Row::measured(SCENARIO, case, Figure::Ops(unit), &samples[0]);
-        Ok(Some(row.with_limit(
-            &self.limit,
-            Figure::Ops(unit),
-            &samples[1],
-        )))
     }
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result};
 
-use crate::limits::content::SeededContent;
+use crate::workload::content::SeededContent;
 
 /// Number of bytes at the beginning of a file that identify its version.
 const IDENTIFYING: usize = 8;

@@ -14,9 +14,8 @@ use anyhow::{Result, anyhow};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::cluster::writable_standalone_mount;
+use crate::cluster::{MEMORY_BESIDE_LIMIT, StoreMount, rss};
 use crate::measure::{Spread, interrupt};
-use crate::process_cluster::{MEMORY_BESIDE_LIMIT, rss};
 use crate::record::{Better, FigureProof, Row};
 use crate::scenario::Context;
 
@@ -46,7 +45,7 @@ pub(super) fn run(context: &Context, time: Duration) -> Result<Vec<Row>> {
     let store = context.new_dir("written")?;
     let limit = format!("--memory-limit={}MiB", LIMIT / MIB);
     let uri = format!("file://{}", store.display());
-    let mount = writable_standalone_mount(context, &uri, &[&limit])?;
+    let mount = StoreMount::start(context, (&uri, &[].into()), None, &[&limit])?.process;
     let stop = AtomicBool::new(false);
     let (tally, looks) = thread::scope(|scope| {
         let stop = &stop;

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use millpond_s3_fixture::{Content, pattern};
 
+use crate::workload::content::count_differing;
+
 /// Length in bytes after which the content repeats.
 // No multiple of a part or a block, so that a part in the wrong place does not match.
 const STRETCH: usize = (61 << 20) + 4104;
@@ -51,13 +53,7 @@ impl FileData {
 
     /// Counts the bytes in which `found` differs from the part of the file `number` that begins at `offset`.
     pub(crate) fn count_differing_at(&self, number: u64, offset: u64, found: &[u8]) -> u64 {
-        let expected = self.piece(number, offset, found.len());
-        if expected == found {
-            return 0;
-        }
-        let pairs = expected.iter().zip(found);
-        let short = found.len() - expected.len().min(found.len());
-        (pairs.filter(|(a, b)| a != b).count() + short) as u64
+        count_differing(&self.piece(number, offset, found.len()), found)
     }
 }
 

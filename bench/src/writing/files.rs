@@ -4,10 +4,11 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result};
 
 use super::FileData;
 use crate::measure::interrupt;
+use crate::workload::workers::{WorkerStep, run_threads};
 
 /// Bytes per write call.
 pub(crate) const PIECE: u64 = 1 << 20;
@@ -41,20 +42,13 @@ pub(crate) fn write_files(
     size: u64,
     workers: usize,
 ) -> Result<()> {
-    std::thread::scope(|scope| {
-        let worker = |worker: usize| {
-            scope.spawn(move || {
-                (worker as u64..count)
-                    .step_by(workers)
-                    .try_for_each(|number| {
-                        write_file(&dir.join(number.to_string()), data, number, size)
-                    })
-            })
+    let step = |worker: u64| -> WorkerStep<'_> {
+        let mut numbers = (worker..count).step_by(workers);
+        let write = move |number: u64| {
+            write_file(&dir.join(number.to_string()), data, number, size).map(|()| size)
         };
-        let workers: Vec<_> = (0..workers).map(worker).collect();
-        for worker in workers {
-            worker.join().map_err(|_| anyhow!("a writer panicked"))??;
-        }
-        Ok(())
-    })
+        Box::new(move || numbers.next().map(write).transpose())
+    };
+    let written = run_threads((0..workers as u64).map(step).collect(), None, &[])?;
+    written.without_errors().map(drop)
 }

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 
 use super::{WriteStore, direct, files};
-use crate::measure::{Arm, Sample, interleave};
-use crate::scenario::Context;
+use crate::measure::Sample;
+use crate::scenario::{Comparison, Context};
 
 /// Number of files, or PUTs, that are written at the same time.
 const WORKERS: usize = 16;
 
 /// Name of the direct PUTs in rows.
-pub(crate) const LIMIT: &str = "direct PUTs, 16 workers";
+const LIMIT: &str = "direct PUTs, 16 workers";
 
 /// The files of one run, and the mount that they are written through.
 #[derive(Debug)]
@@ -36,25 +36,25 @@ impl SmallFileWrites<'_> {
     ///
     /// # Errors
     /// The first error of a write, or when interrupted.
-    pub(crate) fn compare(&self) -> Result<(Vec<Vec<Sample>>, f64)> {
-        let (runs, mut requests) = (self.context.runs, 0);
-        let mut arms = [
-            Arm::new("writing through the mount", |run| {
-                let before = self.store.requests();
-                let sample = self.write_through_mount(run);
-                requests += self.store.requests() - before;
-                sample
-            }),
-            Arm::new("PUTs", |run| self.put(run)),
-        ];
-        let samples = interleave(runs, &mut arms)?;
-        drop(arms);
-        Ok((samples, requests as f64 / (self.count as f64 * runs as f64)))
+    pub(crate) fn compare(&self, case: &str) -> Result<(Comparison, f64)> {
+        let mut requests = 0;
+        let ours = |run| {
+            let before = self.store.requests();
+            let sample = self.write_through_mount(run);
+            requests += self.store.requests() - before;
+            sample
+        };
+        let compared = self
+            .context
+            .compare((case, ours), (LIMIT, |run| self.put(run)))?;
+        Ok((
+            compared,
+            requests as f64 / (self.count as f64 * self.context.runs as f64),
+        ))
     }
 
     /// Creates, writes and closes all files in a new directory of the mount, then verifies them in the store.
     fn write_through_mount(&self, run: usize) -> Result<Sample> {
-        self.context.step("writing small files through the mount");
         let name = format!("small-{run}");
         let dir = self.root.join(&name);
         fs::create_dir(&dir).with_context(|| format!("creating {name}"))?;
@@ -65,11 +65,10 @@ impl SmallFileWrites<'_> {
 
     /// Writes all files as objects by direct PUTs, then verifies them in the store.
     fn put(&self, run: usize) -> Result<Sample> {
-        self.context.step("writing small files as PUTs");
         let dir = format!("puts-{run}");
-        let WriteStore { store, data, .. } = self.store;
-        let puts = direct::put_files(store, data, &dir, self.count, self.size, WORKERS);
-        self.measure(&dir, || self.context.runtime.block_on(puts))
+        self.measure(&dir, || {
+            direct::put_files(self.store, &dir, self.count, self.size, WORKERS)
+        })
     }
 
     /// Measures `write`, then verifies and removes the objects below `dir`, which it has written.

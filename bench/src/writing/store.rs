@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result};
 use millpond_s3_fixture::S3Fixture;
-use millpond_ufs::{Ufs, UfsContext};
+use millpond_ufs::Ufs;
+use tokio::runtime::Handle;
 
 use super::FileData;
 use crate::measure::interrupt;
 use crate::record::FigureProof;
 use crate::scenario::Context;
+use crate::workload::gets::open_store;
 
 const BUCKET: &str = "lake";
 
@@ -22,7 +24,8 @@ pub(crate) struct WriteStore {
     s3: S3Fixture,
     shape: String,
     /// A client like the one that mounts and nodes use.
-    pub(crate) store: Arc<dyn Ufs>,
+    pub(super) store: Arc<dyn Ufs>,
+    pub(super) runtime: Handle,
     pub(crate) data: FileData,
     verified: AtomicU64,
     mismatches: AtomicU64,
@@ -34,14 +37,12 @@ impl WriteStore {
         let s3 = context.runtime.block_on(S3Fixture::start());
         s3.create_bucket(BUCKET);
         let shape = shape.to_owned();
-        let options = options(&s3, &shape);
-        let uri = Self::uri();
-        let opening = millpond_ufs::open(&uri, &options, UfsContext::detached());
-        let store = context.runtime.block_on(opening)?;
+        let store = open_store(&context.runtime, &Self::uri(), &options(&s3, &shape))?;
         Ok(Self {
             s3,
             shape,
             store,
+            runtime: context.runtime.clone(),
             data: FileData::new(),
             verified: AtomicU64::new(0),
             mismatches: AtomicU64::new(0),

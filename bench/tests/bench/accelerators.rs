@@ -2,7 +2,7 @@
 
 use std::process::Output;
 
-use millpond_bench::process_cluster::fuse_or_skip;
+use millpond_bench::cluster::fuse_or_skip;
 use millpond_bench::record::{KernelCache, Row, RunRecord, Status};
 
 use super::support::program::{bench, successful_record};
@@ -41,7 +41,7 @@ fn check(row: &Row) {
 
 #[test]
 fn a_mount_and_the_local_disk_feed_accelerators() {
-    if !fuse_or_skip("a_mount_and_the_local_disk_feed_accelerators") {
+    if !fuse_or_skip() {
         return;
     }
     let rows = rows(&["--case", "resnet50"]);

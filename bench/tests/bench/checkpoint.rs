@@ -2,12 +2,12 @@
 
 use std::process::{Command, Stdio};
 
-use millpond_bench::process_cluster::fuse_or_skip;
+use millpond_bench::cluster::fuse_or_skip;
 use millpond_bench::record::{Row, RunRecord, Status};
 
 #[test]
 fn what_is_written_is_measured_and_compared() {
-    if !fuse_or_skip("what_is_written_is_measured_and_compared") {
+    if !fuse_or_skip() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

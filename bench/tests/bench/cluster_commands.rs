@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use millpond_bench::process_cluster::{ClusterSpec, ProcessCluster, fuse_or_skip, wait_until};
+use millpond_bench::cluster::{Cluster, ClusterSpec, fuse_or_skip, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -16,7 +16,7 @@ const MIB: usize = 1 << 20;
 /// A local directory at `/data` of a cluster of two nodes, with two mounts that trust metadata for an hour. The second
 /// mount has a disk tier.
 struct Lake {
-    cluster: ProcessCluster,
+    cluster: Cluster,
     source: TempDir,
     mounts: [PathBuf; 2],
     _tier: TempDir,
@@ -24,8 +24,8 @@ struct Lake {
 
 impl Lake {
     /// Starts the cluster over a directory with `files`. Returns `None` if this machine cannot mount.
-    fn new(test: &str, files: &[(&str, Vec<u8>)]) -> Option<Self> {
-        if !fuse_or_skip(test) {
+    fn new(files: &[(&str, Vec<u8>)]) -> Option<Self> {
+        if !fuse_or_skip() {
             return None;
         }
         let (source, tier) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -34,7 +34,7 @@ impl Lake {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, content).unwrap();
         }
-        let mut cluster = ProcessCluster::start(ClusterSpec {
+        let mut cluster = Cluster::start(ClusterSpec {
             nodes: 2,
             block_size: "1MiB".to_owned(),
             ..ClusterSpec::default()
@@ -96,10 +96,9 @@ fn names(dir: &Path) -> Vec<String> {
 
 #[test]
 fn a_refresh_shows_a_change_in_the_store_to_all_mounts_and_only_that_change() {
-    let test = "a_refresh_shows_a_change_in_the_store_to_all_mounts_and_only_that_change";
     let old = || b"old".to_vec();
     let files = [("d/told", old()), ("d/untold", old()), ("e/f", old())];
-    let Some(lake) = Lake::new(test, &files) else {
+    let Some(lake) = Lake::new(&files) else {
         return;
     };
     let read = |dir: &Path, path: &str| fs::read_to_string(dir.join(path)).unwrap();
@@ -153,9 +152,8 @@ fn a_refresh_shows_a_change_in_the_store_to_all_mounts_and_only_that_change() {
 
 #[test]
 fn info_tells_the_version_and_where_each_block_belongs_and_is() {
-    let test = "info_tells_the_version_and_where_each_block_belongs_and_is";
     let content = vec![7; 2 * MIB + 5];
-    let Some(lake) = Lake::new(test, &[("d/f", content.clone())]) else {
+    let Some(lake) = Lake::new(&[("d/f", content.clone())]) else {
         return;
     };
     let [reader, other] = &lake.mounts;
@@ -214,12 +212,11 @@ fn info_tells_the_version_and_where_each_block_belongs_and_is() {
 
 #[test]
 fn a_prefetch_ends_with_the_files_in_the_tier() {
-    let test = "a_prefetch_ends_with_the_files_in_the_tier";
     let files: Vec<_> = (0..10_u8)
         .map(|n| (format!("d/{n}"), vec![n; MIB + 300_000]))
         .collect();
     let named: Vec<_> = files.iter().map(|(p, c)| (&**p, c.clone())).collect();
-    let Some(lake) = Lake::new(test, &named) else {
+    let Some(lake) = Lake::new(&named) else {
         return;
     };
     let report = lake.json(&["fs", "prefetch", "/data/d"]);

@@ -4,9 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use millpond_bench::process_cluster::{
-    ClusterSpec, ManagedProcess, ProcessCluster, fuse_or_skip, wait_until,
-};
+use millpond_bench::cluster::{Cluster, ClusterSpec, ManagedProcess, fuse_or_skip, wait_until};
 use millpond_s3_fixture::S3Fixture;
 
 use super::support::mounted_cluster::MountedCluster;
@@ -28,7 +26,7 @@ fn cluster_over(s3: &S3Fixture, nodes: usize) -> MountedCluster {
 struct ClusterUnderLoad {
     s3: S3Fixture,
     tree: Tree,
-    cluster: ProcessCluster,
+    cluster: Cluster,
     root: PathBuf,
     readers: Readers,
 }
@@ -88,7 +86,7 @@ fn freeze_all(nodes: &mut [ManagedProcess]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_may_die_hang_and_come_back() {
-    if !fuse_or_skip("one_node_may_die_hang_and_come_back") {
+    if !fuse_or_skip() {
         return;
     }
     let mut load = ClusterUnderLoad::start().await;
@@ -116,7 +114,7 @@ async fn one_node_may_die_hang_and_come_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_may_die_hang_and_come_back() {
-    if !fuse_or_skip("all_nodes_may_die_hang_and_come_back") {
+    if !fuse_or_skip() {
         return;
     }
     let mut load = ClusterUnderLoad::start().await;
@@ -143,7 +141,7 @@ async fn all_nodes_may_die_hang_and_come_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_coordinator_may_die_hang_and_come_back() {
-    if !fuse_or_skip("the_coordinator_may_die_hang_and_come_back") {
+    if !fuse_or_skip() {
         return;
     }
     let mut load = ClusterUnderLoad::start().await;
@@ -166,8 +164,7 @@ async fn the_coordinator_may_die_hang_and_come_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_starts_from_its_last_view_when_no_coordinator_answers() {
-    let name = "a_client_starts_from_its_last_view_when_no_coordinator_answers";
-    if !fuse_or_skip(name) {
+    if !fuse_or_skip() {
         return;
     }
     let s3 = S3Fixture::start().await;
@@ -190,7 +187,7 @@ async fn a_client_starts_from_its_last_view_when_no_coordinator_answers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flaky_store_is_invisible_to_readers() {
-    if !fuse_or_skip("a_flaky_store_is_invisible_to_readers") {
+    if !fuse_or_skip() {
         return;
     }
     let s3 = S3Fixture::start().await;

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use millpond_bench::process_cluster::{ClusterSpec, fuse_or_skip, is_mounted, unmount_lazily};
+use millpond_bench::cluster::{ClusterSpec, fuse_or_skip, is_mounted, unmount_lazily};
 use millpond_s3_fixture::S3Fixture;
 
 use super::support::mounted_cluster::MountedCluster;
@@ -44,7 +44,7 @@ fn df(dir: &Path) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_hangs_when_everything_else_does() {
-    if !fuse_or_skip("nothing_hangs_when_everything_else_does") {
+    if !fuse_or_skip() {
         return;
     }
     let s3 = S3Fixture::start().await;

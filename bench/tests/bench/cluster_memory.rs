@@ -2,7 +2,7 @@
 //!
 //! The test reads four times the limit. `MILLPOND_TEST_MEMORY_GIB=8` makes it read more.
 
-use millpond_bench::process_cluster::{ClusterSpec, fuse_or_skip, peak_rss};
+use millpond_bench::cluster::{ClusterSpec, fuse_or_skip, peak_rss};
 use millpond_s3_fixture::S3Fixture;
 
 use super::support::mounted_cluster::MountedCluster;
@@ -19,7 +19,7 @@ const NODE_BEYOND: u64 = 96 * MIB;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reading_much_more_than_fits_keeps_mount_and_node_under_their_limits() {
-    if !fuse_or_skip("reading_much_more_than_fits_keeps_mount_and_node_under_their_limits") {
+    if !fuse_or_skip() {
         return;
     }
     let s3 = S3Fixture::start().await;

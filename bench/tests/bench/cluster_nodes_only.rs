@@ -4,19 +4,19 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use millpond_bench::process_cluster::{
-    Binaries, ClusterSpec, MountProcess, ProcessCluster, fuse_or_skip, wait_until,
+use millpond_bench::cluster::{
+    Binaries, Cluster, ClusterSpec, MountProcess, fuse_or_skip, wait_until,
 };
 use millpond_s3_fixture::S3Fixture;
 
 const SEEN_WITHIN: Duration = Duration::from_secs(20);
 
 /// Starts a cluster of two nodes with a bucket at `/data`.
-fn cluster(runtime: &tokio::runtime::Runtime) -> (S3Fixture, ProcessCluster) {
+fn cluster(runtime: &tokio::runtime::Runtime) -> (S3Fixture, Cluster) {
     let server = runtime.block_on(S3Fixture::start());
     server.create_bucket("bucket");
     server.put("bucket", "old/file", vec![b'o'; 3 << 20]);
-    let cluster = ProcessCluster::start(ClusterSpec::with_nodes(2));
+    let cluster = Cluster::start(ClusterSpec::with_nodes(2));
     let cluster = cluster.unwrap();
     cluster
         .add_ufs("/data", "s3://bucket", &server.options())
@@ -75,7 +75,7 @@ fn works(root: &Path, server: &S3Fixture) {
 
 #[test]
 fn a_client_without_credentials_does_everything_through_the_nodes() {
-    if !fuse_or_skip("a_client_without_credentials_does_everything_through_the_nodes") {
+    if !fuse_or_skip() {
         return;
     }
     let runtime = tokio::runtime::Runtime::new().unwrap();

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use millpond_bench::hosts::Host;
-use millpond_bench::process_cluster::{
-    Binaries, ClusterSpec, ManagedProcess, MountProcess, ProcessCluster, ScrapedMetrics,
-    fuse_or_skip,
+use millpond_bench::cluster::{
+    Binaries, Cluster, ClusterSpec, ManagedProcess, MountProcess, ScrapedMetrics, fuse_or_skip,
 };
+use millpond_bench::hosts::Host;
 use millpond_s3_fixture::S3Fixture;
 
 use super::support::mounted_cluster::MountedCluster;
@@ -32,7 +31,7 @@ fn check(tree: &Tree, root: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mixed_tree_reads_byte_for_byte_from_s3() {
-    if !fuse_or_skip("a_mixed_tree_reads_byte_for_byte_from_s3") {
+    if !fuse_or_skip() {
         return;
     }
     let s3 = S3Fixture::start().await;
@@ -47,7 +46,7 @@ async fn a_mixed_tree_reads_byte_for_byte_from_s3() {
 
 #[test]
 fn a_mixed_tree_reads_byte_for_byte_from_a_local_directory() {
-    if !fuse_or_skip("a_mixed_tree_reads_byte_for_byte_from_a_local_directory") {
+    if !fuse_or_skip() {
         return;
     }
     let source = tempfile::tempdir().unwrap();
@@ -61,12 +60,8 @@ fn a_mixed_tree_reads_byte_for_byte_from_a_local_directory() {
 
 #[test]
 fn data_take_tcp_where_packets_are_small_and_small_files_share_requests() {
-    let test = "data_take_tcp_where_packets_are_small_and_small_files_share_requests";
-    let Some(host) = Host::with_small_packets()
-        .ok()
-        .filter(|_| fuse_or_skip(test))
-    else {
-        return println!("SKIPPED: {test}: it needs root and ip");
+    let Some(host) = Host::with_small_packets().ok().filter(|_| fuse_or_skip()) else {
+        return millpond_s3_fixture::skip("it needs root and ip");
     };
     let source = tempfile::tempdir().unwrap();
     let tree = Tree::uniform(600, 70_000);
@@ -99,7 +94,7 @@ fn data_take_tcp_where_packets_are_small_and_small_files_share_requests() {
 
 #[test]
 fn a_mixed_tree_reads_byte_for_byte_without_encryption() {
-    if !fuse_or_skip("a_mixed_tree_reads_byte_for_byte_without_encryption") {
+    if !fuse_or_skip() {
         return;
     }
     let source = tempfile::tempdir().unwrap();
@@ -125,7 +120,7 @@ fn a_mixed_tree_reads_byte_for_byte_without_encryption() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standalone_mount_reads_byte_for_byte_and_caches_on_disk() {
-    if !fuse_or_skip("a_standalone_mount_reads_byte_for_byte_and_caches_on_disk") {
+    if !fuse_or_skip() {
         return;
     }
     let s3 = S3Fixture::start().await;
@@ -157,7 +152,7 @@ async fn a_standalone_mount_reads_byte_for_byte_and_caches_on_disk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn four_cold_clients_cost_one_read_of_each_byte() {
-    if !fuse_or_skip("four_cold_clients_cost_one_read_of_each_byte") {
+    if !fuse_or_skip() {
         return;
     }
     let s3 = S3Fixture::start().await;
@@ -165,7 +160,7 @@ async fn four_cold_clients_cost_one_read_of_each_byte() {
     tree.0.remove("sparse");
     tree.0.extend(Tree::uniform(4, 12 << 20).0);
     tree.put(&s3, "lake", "");
-    let mut cluster = ProcessCluster::start(spec()).unwrap();
+    let mut cluster = Cluster::start(spec()).unwrap();
     cluster.add_ufs("/", "s3://lake", &s3.options()).unwrap();
     let roots: Vec<_> = (0..4)
         .map(|_| {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use millpond_bench::process_cluster::{ClusterSpec, fuse_or_skip, wait_until};
+use millpond_bench::cluster::{ClusterSpec, fuse_or_skip, wait_until};
 use millpond_s3_fixture::{Content, S3Fixture};
 
 use super::support::mounted_cluster::MountedCluster;
@@ -163,7 +163,7 @@ fn all_cases(path: &Path, replace: &Replace<'_>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replaced_s3_object_is_never_mixed() {
-    if !fuse_or_skip("a_replaced_s3_object_is_never_mixed") {
+    if !fuse_or_skip() {
         return;
     }
     let s3 = S3Fixture::start().await;
@@ -180,7 +180,7 @@ async fn a_replaced_s3_object_is_never_mixed() {
 
 #[test]
 fn a_replaced_local_file_is_never_mixed() {
-    if !fuse_or_skip("a_replaced_local_file_is_never_mixed") {
+    if !fuse_or_skip() {
         return;
     }
     let source = tempfile::tempdir().unwrap();
@@ -199,7 +199,7 @@ fn a_replaced_local_file_is_never_mixed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_object_is_gone_and_a_new_one_appears() {
-    if !fuse_or_skip("a_deleted_object_is_gone_and_a_new_one_appears") {
+    if !fuse_or_skip() {
         return;
     }
     let s3 = S3Fixture::start().await;

@@ -8,8 +8,7 @@ use std::sync::Barrier;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond_bench::cluster::{Cluster, ClusterKind, ClusterSpec};
-use millpond_bench::process_cluster::{fuse_or_skip, unmount_lazily, wait_until};
+use millpond_bench::cluster::{Cluster, ClusterSpec, fuse_or_skip, unmount_lazily, wait_until};
 use millpond_bench::scenario::{CommonArgs, Context};
 use millpond_client::{Attributes, ClientConfig, ClientError, FileSystem, Writer};
 use millpond_fuse::{MountOptions, MountedFs};
@@ -53,7 +52,7 @@ impl World {
             node_disk: "0".to_owned(),
             ..ClusterSpec::default()
         };
-        let cluster = Cluster::start(&context, spec, ClusterKind::InProcess).unwrap();
+        let cluster = Cluster::start(spec).unwrap();
         let s3 = runtime.block_on(S3Fixture::start());
         s3.create_bucket("lake");
         let mut all = s3.options();
@@ -73,7 +72,7 @@ impl World {
     }
 
     fn client_with(&self, config: ClientConfig) -> FileSystem {
-        let fs = self.cluster.client(config).unwrap();
+        let fs = self.cluster.client(&self.context, config).unwrap();
         wait_until(SEEN_WITHIN, || fs.hears_changes()).unwrap();
         fs
     }
@@ -326,7 +325,7 @@ fn with_if_match_the_second_to_close_is_stale() {
 
 #[test]
 fn two_mounts_see_each_others_changes_though_they_believe_for_ever() {
-    if !fuse_or_skip("two_mounts_see_each_others_changes_though_they_believe_for_ever") {
+    if !fuse_or_skip() {
         return;
     }
     let options = [
@@ -433,7 +432,7 @@ fn two_mounts_see_each_others_changes_though_they_believe_for_ever() {
 
 #[test]
 fn mounts_write_copy_and_race_as_on_one_disk() {
-    if !fuse_or_skip("mounts_write_copy_and_race_as_on_one_disk") {
+    if !fuse_or_skip() {
         return;
     }
     let world = World::new(&[("metadata", "immutable"), ("cache_writes", "true")]);

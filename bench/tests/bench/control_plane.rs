@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use millpond_bench::control::history::{self, HistoryCall, HistoryOp, HistoryOutcome};
-use millpond_bench::control::{ControlClients, leader_with_access};
-use millpond_bench::process_cluster::{
+use millpond_bench::cluster::{
     Binaries, CoordinatorGroup, CoordinatorPlace, ManagedProcess, MountProcess, fuse_or_skip,
     in_network_namespace, wait_until,
 };
+use millpond_bench::control::history::{self, HistoryCall, HistoryOp, HistoryOutcome};
+use millpond_bench::control::{ControlClients, leader_with_access};
 use millpond_net::control::ControlAccess;
 
 use super::support::linearizable;
@@ -165,11 +165,10 @@ fn takes_changes(clients: &ControlClients, during: &str) {
 
 #[test]
 fn whatever_happens_to_a_coordinator_nobody_loses_anything() {
-    const TEST: &str = "whatever_happens_to_a_coordinator_nobody_loses_anything";
-    let Some(networks) = Networks::new(TEST, COORDINATORS) else {
+    let Some(networks) = Networks::new(COORDINATORS) else {
         return;
     };
-    if !fuse_or_skip(TEST) {
+    if !fuse_or_skip() {
         return;
     }
     let tree = Tree::uniform(4, 3 << 20);

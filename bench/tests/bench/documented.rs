@@ -7,7 +7,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use millpond_bench::process_cluster::fuse_or_skip;
+use millpond_bench::cluster::fuse_or_skip;
 use millpond_s3_fixture::S3Fixture;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
@@ -188,11 +188,11 @@ struct World {
 
 impl World {
     /// Starts `count` hosts. Returns `None` if this machine cannot.
-    fn new(test: &str, count: usize) -> Option<Self> {
-        if !fuse_or_skip(test) {
+    fn new(count: usize) -> Option<Self> {
+        if !fuse_or_skip() {
             return None;
         }
-        let networks = Networks::new(test, count)?;
+        let networks = Networks::new(count)?;
         let runtime = Runtime::new().unwrap();
         let store = runtime.block_on(S3Fixture::start());
         for (bucket, keys) in OBJECTS {
@@ -346,8 +346,7 @@ const FIRST_PAGES: [&str; 2] = ["README.md", "docs/GETTING-STARTED.md"];
 
 #[test]
 fn a_new_user_gets_a_mount_and_then_a_cluster_on_one_host() {
-    let test = "a_new_user_gets_a_mount_and_then_a_cluster_on_one_host";
-    let Some(mut world) = World::new(test, 1) else {
+    let Some(mut world) = World::new(1) else {
         return;
     };
     let mut first = documented();
@@ -360,7 +359,7 @@ fn a_new_user_gets_a_mount_and_then_a_cluster_on_one_host() {
 
 #[test]
 fn tokens_lead_to_a_cluster_on_several_hosts() {
-    let Some(mut world) = World::new("tokens_lead_to_a_cluster_on_several_hosts", 4) else {
+    let Some(mut world) = World::new(4) else {
         return;
     };
     let documented = documented();
@@ -384,7 +383,7 @@ fn tokens_lead_to_a_cluster_on_several_hosts() {
 
 #[test]
 fn three_coordinators_begin_a_group() {
-    let Some(mut world) = World::new("three_coordinators_begin_a_group", 3) else {
+    let Some(mut world) = World::new(3) else {
         return;
     };
     let mut group = documented();
@@ -396,8 +395,7 @@ fn three_coordinators_begin_a_group() {
 
 #[test]
 fn the_commands_of_all_other_pages_work_on_a_running_cluster() {
-    let test = "the_commands_of_all_other_pages_work_on_a_running_cluster";
-    let Some(mut world) = World::new(test, 1) else {
+    let Some(mut world) = World::new(1) else {
         return;
     };
     let host = &mut world.hosts[0];

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use millpond_bench::process_cluster::wait_until;
+use millpond_bench::cluster::wait_until;
 use millpond_bench::record::{Row, RunRecord, Status};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use millpond_bench::process_cluster::{fuse_or_skip, wait_until};
+use millpond_bench::cluster::{fuse_or_skip, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -32,7 +32,7 @@ const PRODUCTS: [(&str, &[&str]); 4] = [
 
 #[test]
 fn the_tools_are_run_on_a_mount_or_it_is_said_which_is_missing() {
-    if !fuse_or_skip("field") {
+    if !fuse_or_skip() {
         return;
     }
     let record: Value = successful_record(&run(&["--setup", "disk"]));
@@ -66,7 +66,7 @@ fn the_tools_are_run_on_a_mount_or_it_is_said_which_is_missing() {
 
 #[test]
 fn installed_products_are_compared_and_missing_ones_say_how_to_install_them() {
-    if !fuse_or_skip("field --peers") {
+    if !fuse_or_skip() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -109,7 +109,7 @@ fn installed_products_are_compared_and_missing_ones_say_how_to_install_them() {
 fn an_interrupted_comparison_leaves_no_mount_and_no_file() {
     let mut others = PRODUCTS.iter().skip(1);
     let installed = others.find(|(_, programs)| programs.iter().copied().all(has));
-    let (true, Some((product, _))) = (fuse_or_skip("field --peers"), installed) else {
+    let (true, Some((product, _))) = (fuse_or_skip(), installed) else {
         return;
     };
     let dir = tempfile::tempdir().unwrap();

@@ -4,12 +4,10 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use millpond_bench::limits::files::{AccessOrder, FileReads};
-use millpond_bench::limits::pages;
+use millpond_bench::cluster::{fuse_or_skip, is_mounted, unmount_lazily, wait_for};
 use millpond_bench::limits::streams::StreamTransport;
 use millpond_bench::limits::{NullFuse, NullFuseSettings, QuinnLimit, StreamLimit};
-use millpond_bench::process_cluster::{fuse_or_skip, is_mounted, unmount_lazily, wait_for};
-use millpond_bench::record::{KernelCache, RunRecord, Status};
+use millpond_bench::record::{RunRecord, Status};
 
 use super::support::program::{bench, record, successful_record};
 
@@ -99,7 +97,7 @@ fn every_group_yields_rows_of_its_own() {
 
 #[test]
 fn a_null_file_system_serves_checked_bytes_and_leaves_nothing() {
-    if !fuse_or_skip("a_null_file_system_serves_checked_bytes_and_leaves_nothing") {
+    if !fuse_or_skip() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -116,17 +114,7 @@ fn a_null_file_system_serves_checked_bytes_and_leaves_nothing() {
     let mut names: Vec<_> = names.collect();
     names.sort();
     assert_eq!(names, ["0", "1", "2"]);
-    let reads = FileReads::new(&null.file(1), SIZE, 4096)
-        .jobs(2)
-        .access(AccessOrder::Random { seed: 1 });
-    assert_eq!(reads.verify(&null.content()).unwrap(), SIZE);
-    let (cold, cache) = reads.run_cold(BRIEF, &[null.pid()]).unwrap();
-    assert!(cold.ops > 0);
-    assert!(
-        matches!(cache, KernelCache::Dropped { before, after: 0 } if before > 0),
-        "{cache:?}"
-    );
-    assert!(pages::resident(&null.file(1)).unwrap() > 0);
+    null.content().verify(&null.file(1), SIZE).unwrap();
     let busy = std::fs::File::open(null.file(0)).unwrap();
     let pid = null.pid();
     drop(null);
@@ -164,7 +152,7 @@ fn mounts_below(dir: &Path) -> Vec<String> {
 
 #[test]
 fn a_null_file_system_goes_when_who_started_it_is_killed() {
-    if !fuse_or_skip("a_null_file_system_goes_when_who_started_it_is_killed") {
+    if !fuse_or_skip() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -190,10 +178,10 @@ fn a_null_file_system_goes_when_who_started_it_is_killed() {
 #[test]
 fn servers_of_blocks_run_as_processes_of_their_own() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let quinn = QuinnLimit::start(runtime.handle(), true, 5).unwrap();
+    let quinn = QuinnLimit::start(runtime.handle(), 5).unwrap();
     let sample = quinn.run(128 << 10, 4, BRIEF).unwrap();
     assert!(sample.ops > 0 && sample.bytes == sample.ops << 17);
-    assert!(quinn.pids()[0] != std::process::id());
+    assert!(quinn.pid() != std::process::id());
 
     let dir = tempfile::tempdir().unwrap();
     let streams = StreamLimit::start(dir.path(), 5).unwrap();

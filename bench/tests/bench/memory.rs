@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use millpond_bench::process_cluster::fuse_or_skip;
+use millpond_bench::cluster::fuse_or_skip;
 use millpond_bench::record::{RunRecord, Status};
 
 fn run(flags: &[&str]) -> (bool, RunRecord) {
@@ -25,7 +25,7 @@ fn run(flags: &[&str]) -> (bool, RunRecord) {
 
 #[test]
 fn peaks_are_held_against_the_limit() {
-    if !fuse_or_skip("peaks_are_held_against_the_limit") {
+    if !fuse_or_skip() {
         return;
     }
     let (sound, record) = run(&[]);
@@ -46,7 +46,7 @@ fn peaks_are_held_against_the_limit() {
 
 #[test]
 fn a_limit_that_is_refused_says_so() {
-    if !fuse_or_skip("a_limit_that_is_refused_says_so") {
+    if !fuse_or_skip() {
         return;
     }
     // The memory of a node must hold at least sixteen blocks.

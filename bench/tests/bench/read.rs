@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use millpond_bench::process_cluster::{ClusterSpec, ProcessCluster, fuse_or_skip};
+use millpond_bench::cluster::{Cluster, ClusterSpec, fuse_or_skip};
 use serde_json::Value;
 
 use super::support::program::{
@@ -147,7 +147,7 @@ fn a_store_is_read_through_the_client_library() {
 #[test]
 fn a_running_cluster_is_read_through_library_and_mount() {
     let dir = dataset();
-    let cluster = ProcessCluster::start(ClusterSpec {
+    let cluster = Cluster::start(ClusterSpec {
         nodes: 1,
         node_disk: "0".to_owned(),
         ..ClusterSpec::default()
@@ -169,7 +169,7 @@ fn a_running_cluster_is_read_through_library_and_mount() {
         text(dir.path()),
     ];
     let mut accesses = vec![("library", vec![])];
-    if fuse_or_skip("a_running_cluster_is_read_through_library_and_mount") {
+    if fuse_or_skip() {
         accesses.push(("mount", vec!["--mount"]));
     }
     for (access, flags) in accesses {
@@ -184,7 +184,7 @@ fn a_running_cluster_is_read_through_library_and_mount() {
 
 #[test]
 fn the_standard_cases_are_measured_verified_and_proved() {
-    if !fuse_or_skip("the_standard_cases_are_measured_verified_and_proved") {
+    if !fuse_or_skip() {
         return;
     }
     let record = measured(&["--size", "4MiB", "--runs", "1", "--duration", "20ms"]);

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Output;
 
-use millpond_bench::process_cluster::fuse_or_skip;
+use millpond_bench::cluster::fuse_or_skip;
 use serde_json::Value;
 
 use super::support::program::{assert_goals_have_figures, bench, figures, successful_record};
@@ -59,7 +59,7 @@ fn a_directory_is_listed_and_read_beside_local_files() {
 
 #[test]
 fn the_standard_cases_are_measured_verified_and_proved() {
-    if !fuse_or_skip("the_standard_cases_are_measured_verified_and_proved") {
+    if !fuse_or_skip() {
         return;
     }
     let args = [
@@ -104,7 +104,7 @@ fn the_standard_cases_are_measured_verified_and_proved() {
 
 #[test]
 fn the_files_of_a_cluster_are_read_through_its_nodes() {
-    if !fuse_or_skip("the_files_of_a_cluster_are_read_through_its_nodes") {
+    if !fuse_or_skip() {
         return;
     }
     let args = [

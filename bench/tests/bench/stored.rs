@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use millpond_bench::process_cluster::{fuse_or_skip, wait_for};
+use millpond_bench::cluster::{fuse_or_skip, wait_for};
 
 use super::support::host::{Host, wait_ready};
 use super::support::network::Networks;
@@ -38,11 +38,10 @@ fn gets(host: &Host, home: &Path) -> u64 {
 
 #[test]
 fn data_of_the_first_release_is_opened_whole() {
-    let test = "data_of_the_first_release_is_opened_whole";
-    if !fuse_or_skip(test) {
+    if !fuse_or_skip() {
         return;
     }
-    let Some(networks) = Networks::new(test, 1) else {
+    let Some(networks) = Networks::new(1) else {
         return;
     };
     let home = tempfile::tempdir().unwrap();

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use millpond_bench::process_cluster::wait_until;
+use millpond_bench::cluster::wait_until;
 
 use super::support::host::{Host, wait_ready};
 use super::support::network::Networks;
@@ -37,8 +37,7 @@ fn copy_deploy(to: &Path) {
 
 #[test]
 fn the_units_can_read_their_secret_write_their_disk_and_end_when_drained() {
-    let test = "the_units_can_read_their_secret_write_their_disk_and_end_when_drained";
-    let Some(networks) = Networks::new(test, 1) else {
+    let Some(networks) = Networks::new(1) else {
         return;
     };
     let home = tempfile::tempdir().unwrap();
@@ -83,14 +82,13 @@ fn the_units_can_read_their_secret_write_their_disk_and_end_when_drained() {
 
 #[test]
 fn systemd_understands_the_units() {
-    let test = "systemd_understands_the_units";
-    let Some(networks) = Networks::new(test, 1) else {
+    let Some(networks) = Networks::new(1) else {
         return;
     };
     let home = tempfile::tempdir().unwrap();
     let host = Host::start(&networks.namespace(0), home.path());
     if !host.run("command -v systemd-analyze").status.success() {
-        println!("SKIPPED: {test}: there is no systemd-analyze");
+        millpond_s3_fixture::skip("there is no systemd-analyze");
         return;
     }
     copy_deploy(home.path());

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use millpond_bench::cluster::{Binaries, CoordinatorGroup, CoordinatorPlace, wait_until};
 use millpond_bench::control::leader_with_access;
-use millpond_bench::process_cluster::{Binaries, CoordinatorGroup, CoordinatorPlace, wait_until};
 use millpond_net::control::{ControlAccess, ControlClient, ControlConfig, MountChecks};
 use millpond_proto::{ErrorKind, MountPath};
 use tokio::runtime::Runtime;

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+
+use crate::respond::SharedLink;
 use tokio::sync::watch;
 
 /// Value in place of an HTTP status: the connection breaks without an answer.
@@ -48,6 +50,7 @@ pub struct Faults {
 struct FaultState {
     latency: Duration,
     bandwidth: Option<u64>,
+    link: Option<Arc<SharedLink>>,
     failures: Vec<QueuedFailure>,
     cut: Option<BodyCut>,
     wrong_etags: u64,
@@ -99,6 +102,16 @@ impl Faults {
     /// Limits each body to `bytes_per_second`. `None` removes the limit.
     pub fn set_bandwidth(&self, bytes_per_second: Option<u64>) {
         self.state.lock().bandwidth = bytes_per_second;
+    }
+
+    /// Limits all bodies together to `bytes_per_second`. `None` removes the limit.
+    pub fn set_total_bandwidth(&self, bytes_per_second: Option<u64>) {
+        self.state.lock().link = bytes_per_second.map(SharedLink::new).map(Arc::new);
+    }
+
+    /// Returns the link that all bodies share, if their total bandwidth is limited.
+    pub(crate) fn link(&self) -> Option<Arc<SharedLink>> {
+        self.state.lock().link.clone()
     }
 
     /// Answers the next `n` requests of any kind with an HTTP status.

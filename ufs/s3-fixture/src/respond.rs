@@ -10,8 +10,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt};
+use parking_lot::Mutex;
 use s3s::dto::{self, ETag, ETagCondition, StreamingBlob};
 use s3s::{S3Error, S3ErrorCode, S3Result};
+use tokio::time::Instant;
 
 use crate::backend::{BackendError, Object, Precondition};
 use crate::counters::Recorder;
@@ -124,12 +126,40 @@ pub(crate) fn s3_length(size: u64) -> i64 {
 }
 
 /// The speed and the end of a body.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct BodyPace {
     /// Number of bytes after which the connection breaks, or `None` for a whole body.
     pub(crate) cut_after: Option<u64>,
     /// Limit in bytes per second, or `None` for no limit.
     pub(crate) bandwidth: Option<u64>,
+    /// The link that the body shares with all others, if it has a limit.
+    pub(crate) link: Option<Arc<SharedLink>>,
+}
+
+/// A link that sends one chunk after the other.
+#[derive(Debug)]
+pub(crate) struct SharedLink {
+    bytes_per_second: u64,
+    /// The moment at which all earlier chunks are sent.
+    free_at: Mutex<Instant>,
+}
+
+impl SharedLink {
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        let free_at = Mutex::new(Instant::now());
+        Self {
+            bytes_per_second,
+            free_at,
+        }
+    }
+
+    /// Queues a chunk of `len` bytes, and returns the moment at which it is sent.
+    fn queue(&self, len: usize) -> Instant {
+        let mut free_at = self.free_at.lock();
+        let time = Duration::from_secs_f64(len as f64 / self.bytes_per_second as f64);
+        *free_at = Instant::now().max(*free_at) + time;
+        *free_at
+    }
 }
 
 /// Returns a body with a range of an object. `recorder` counts its bytes when they are sent.
@@ -160,7 +190,7 @@ fn paced_chunks(
     };
     futures::stream::unfold(range.start, move |at| {
         let object = Arc::clone(&object);
-        let recorder = Arc::clone(&recorder);
+        let (recorder, pace) = (Arc::clone(&recorder), pace.clone());
         async move {
             if at > end {
                 return None;
@@ -176,6 +206,9 @@ fn paced_chunks(
             if let Some(rate) = pace.bandwidth {
                 let seconds = chunk.len() as f64 / rate as f64;
                 tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
+            }
+            if let Some(link) = &pace.link {
+                tokio::time::sleep_until(link.queue(chunk.len())).await;
             }
             recorder.add_sent_bytes(chunk.len() as u64);
             let next = at + chunk.len() as u64;

@@ -221,6 +221,7 @@ impl S3 for S3Handlers {
         let pace = BodyPace {
             cut_after: faults.take_cut(len),
             bandwidth: faults.bandwidth(),
+            link: faults.link(),
         };
         let wrong_etag = faults.take_wrong_etag();
         if wrong_etag || pace.cut_after.is_some() {

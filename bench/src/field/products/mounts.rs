@@ -12,9 +12,8 @@ use millpond_process::Size;
 use millpond_s3_fixture::ListRequest;
 
 use super::product::Product;
-use crate::cluster::writable_standalone_mount;
+use crate::cluster::{ForeignMount, StoreMount, foreign_command, run_to_end};
 use crate::field::fixture::{BUCKET, FieldFixture, FieldMount, TTL};
-use crate::process_cluster::{ForeignMount, foreign_command, option_flags, run_to_end};
 
 /// Memory limit of the products that have one. For those in Go it is the limit of the garbage collector.
 const MEMORY: Size = Size::mib(512);
@@ -98,21 +97,14 @@ impl<'a> ProductMounts<'a> {
         // This server speaks plain HTTP. Over HTTPS, as to a cloud, Millpond leaves written data out of its signatures by
         // itself, as JuiceFS always does.
         options.insert("unsigned_payload".to_owned(), "true".to_owned());
-        let options = option_flags(&options);
         let (cache, memory) = (cache.to_string_lossy(), MEMORY.to_string());
         let size = self.cache_size().to_string();
-        let mut flags: Vec<&str> = options.iter().map(String::as_str).chain(TTL).collect();
+        let mut flags = TTL.to_vec();
         flags.extend(["--cache-dir", &cache, "--cache-size", &size]);
         flags.extend(["--memory-limit", &memory]);
         let uri = format!("s3://{BUCKET}");
-        let mount = writable_standalone_mount(self.fixture.context, &uri, &flags)?;
-        Ok(FieldMount {
-            root: mount.path().to_owned(),
-            mount: vec![mount.pid()],
-            cluster: Vec::new(),
-            limit: MEMORY.bytes(),
-            _server: Box::new((mount, dir)),
-        })
+        let mount = StoreMount::start(self.fixture.context, (&uri, &options), None, &flags)?;
+        Ok(FieldMount::of_millpond(mount, MEMORY, dir))
     }
 
     /// Returns the size of the cache directory, in which the files fit and a copy of them too.

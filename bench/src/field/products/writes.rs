@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use super::mounts::ProductMounts;
+use crate::cluster::wait_until;
 use crate::field::{MountResults, tools};
 use crate::measure::{Sample, interrupt};
-use crate::process_cluster::wait_until;
 use crate::writing::{self, FileData, files};
 
 /// Case of one long file, which `dd` writes.

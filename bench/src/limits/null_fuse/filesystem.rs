@@ -12,7 +12,7 @@ use fuser::{
 use millpond_fuse::session;
 
 use super::NullFuseSettings;
-use crate::limits::content::SeededContent;
+use crate::workload::content::SeededContent;
 
 /// One directory with files of equal content, all served from one buffer.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use millpond_process::announce_ready;
 
 use super::wire::{StreamConnection, StreamTransport};
 use super::{SET, StreamChildConfig};
-use crate::limits::content::SeededContent;
+use crate::workload::content::SeededContent;
 
 /// The served bytes, in memory and in a file.
 struct StreamServerData {

@@ -11,21 +11,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use millpond_ufs::{Ufs, UfsContext};
+use millpond_ufs::Ufs;
 
-use super::{FILE, GoalFixture, LONG_TTL, one_file, usage_proof};
-use crate::cluster::{UfsUsage, standalone_mount};
-use crate::measure::{Arm, CpuMeter, Sample, Spread, interleave};
-use crate::process_cluster::{MountProcess, option_flags, wait_for};
-use crate::read::SCENARIO;
-use crate::read::order::ShuffledOrder;
-use crate::read::page_cache;
-use crate::read::shape::ReadShape;
-use crate::read::source::DataSource;
-use crate::read::verify::{self, VerifyResult};
-use crate::read::workload::RunLength;
+use super::{FILE, GoalFixture, SCENARIO};
+use crate::cluster::{LONG_TTL, StoreMount, UfsUsage, wait_for};
+use crate::measure::Spread;
 use crate::record::{Better, Figure, FigureProof, Row};
-use crate::ufs_reads::{UfsFile, parallel_reads};
+use crate::scenario::need_fuse;
+use crate::workload::gets::{GetWorkload, open_store};
+use crate::workload::workers::run_threads;
+use crate::workload::{
+    FileInfo, ReadShape, ReadWorkload, RunLength, SeededFiles, ShuffledOrder, verify,
+};
+
+const SEQUENTIAL: &str = "fuse/cold/seq-1m-1job";
+const FIRST_BYTE: &str = "fuse/cold/first-byte";
+const RANDOM: &str = "fuse/cold/rand-4k-bytes";
 
 // A local directory answers in microseconds. Figures of first reads mean something only with the
 // latency and bandwidth of an object store.
@@ -46,39 +47,41 @@ const SETTLES: Duration = Duration::from_secs(10);
 struct ColdStore<'a> {
     fixture: &'a GoalFixture<'a>,
     dir: PathBuf,
-    mount: MountProcess,
+    mount: StoreMount,
     ufs: Arc<dyn Ufs>,
 }
 
-/// Measures the wanted cases on a new mount, and returns their rows.
-pub(super) fn run(fixture: &GoalFixture<'_>, wanted: &[&str]) -> Result<Vec<Row>> {
-    let store = ColdStore::open(fixture, &[PRESET])?;
-    let mut rows = Vec::new();
-    if wanted.contains(&"fuse/cold/seq-1m-1job") {
-        rows.push(store.measure_sequential_reads()?);
-    }
-    if wanted.contains(&"fuse/cold/first-byte") {
-        rows.push(ColdStore::open(fixture, &[PRESET, STEADY])?.measure_first_reads()?);
-    }
-    if wanted.contains(&"fuse/cold/rand-4k-bytes") {
-        rows.push(store.measure_random_reads()?);
-    }
-    Ok(rows)
+/// Measures the wanted cases, each on a new mount, and returns their rows.
+pub(super) fn run(fixture: &GoalFixture<'_>) -> Result<Vec<Row>> {
+    let measure = |figure, shape: &[_], run: fn(&ColdStore<'_>) -> Result<Row>| {
+        let row = || Ok(vec![run(&ColdStore::open(fixture, shape)?)?]);
+        fixture.context.measure(SCENARIO, [figure], row)
+    };
+    let rows = [
+        measure((SEQUENTIAL, "throughput"), &[PRESET], |it| {
+            it.measure_sequential_reads()
+        })?,
+        measure((FIRST_BYTE, "p50"), &[PRESET, STEADY], |it| {
+            it.measure_first_reads()
+        })?,
+        measure((RANDOM, "amplification"), &[PRESET], |it| {
+            it.measure_random_reads()
+        })?,
+    ];
+    Ok(rows.concat())
 }
 
 impl<'a> ColdStore<'a> {
     /// Creates an empty directory as a store with the options `shape`, and opens it directly and through a mount.
     fn open(fixture: &'a GoalFixture<'a>, shape: &[(&str, &str)]) -> Result<Self> {
+        need_fuse()?;
         let context = fixture.context;
         let dir = tempfile::tempdir_in(context.dir())?.keep();
         let uri = format!("file://{}", dir.display());
         let owned = |&(key, value): &(&str, &str)| (key.to_owned(), value.to_owned());
         let options: BTreeMap<_, _> = shape.iter().map(owned).collect();
-        let flags = option_flags(&options);
-        let flags: Vec<_> = flags.iter().map(String::as_str).chain(LONG_TTL).collect();
-        let mount = standalone_mount(context, &uri, &flags)?;
-        let opening = millpond_ufs::open(&uri, &options, UfsContext::detached());
-        let ufs = context.runtime.block_on(opening)?;
+        let mount = StoreMount::start(context, (&uri, &options), None, &LONG_TTL)?;
+        let ufs = open_store(&context.runtime, &uri, &options)?;
         Ok(Self {
             fixture,
             dir,
@@ -114,146 +117,90 @@ impl<'a> ColdStore<'a> {
         std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
     }
 
-    /// Describes the first `size` bytes of the file `name`, for direct reads of the store.
-    fn ufs_file(&self, name: &str, size: u64) -> Result<UfsFile> {
-        let runtime = &self.fixture.context.runtime;
-        let version = runtime.block_on(self.ufs.stat(name))?.version;
-        Ok(UfsFile {
-            path: name.to_owned(),
-            version: version.context("a file without a version")?,
-            size,
-        })
-    }
-
     /// Measures how fast a file is read in order for the first time, in turn with parallel GETs. Returns the row.
     fn measure_sequential_reads(&self) -> Result<Row> {
-        const CASE: &str = "fuse/cold/seq-1m-1job";
         const LIMIT: &str = "16 parallel ranged GETs of the same store";
         let (context, size) = (self.fixture.context, self.fixture.size());
         let part = (size / PARALLEL as u64).clamp(1, PART);
-        let before = UfsUsage::of_mounts(&[&self.mount])?;
-        let mut used = UfsUsage::default();
-        let mut verified = VerifyResult::default();
         self.create_copy("gets")?;
-        let file = [self.ufs_file("gets", size)?];
-        let samples = interleave(
-            context.runs,
-            &mut [
-                Arm::new(CASE, |round| {
-                    context.step(CASE);
-                    let name = format!("sequential-{round}");
-                    self.create_copy(&name)?;
-                    let workload = self
-                        .fixture
-                        .workload(&one_file(&name, size), ReadShape::SEQUENTIAL);
-                    let source = DataSource::Dir(self.mount.path().to_owned());
-                    let pids = [self.mount.pid()];
-                    let sample =
-                        workload.run(&source, RunLength::Pass, &pids, context.progress())?;
-                    // The comparison reads the file once more, so it has to come after the counts
-                    // are taken.
-                    if round + 1 == context.runs {
-                        used = UfsUsage::of_mounts(&[&self.mount])? - before;
-                        self.verify(&name, &mut verified)?;
-                    }
-                    // Otherwise each run would need more of the machine's memory than the one before.
-                    page_cache::drop_pages(self.mount.path(), &one_file(&name, size))?;
-                    self.remove(&name)?;
-                    Ok(sample)
-                }),
-                Arm::new(LIMIT, |_| {
-                    context.step(LIMIT);
-                    let reading = parallel_reads(&self.ufs, &file, part, PARALLEL, None);
-                    context.runtime.block_on(reading).without_errors()
-                }),
-            ],
+        let gets = GetWorkload::new(
+            &context.runtime,
+            &self.ufs,
+            &FileInfo::single("gets", size),
+            part,
         )?;
+        let (source, before) = (self.mount.source(), self.mount.ufs_usage()?);
+        let (mut used, mut verified) = Default::default();
+        let ours = |round| {
+            let name = format!("sequential-{round}");
+            self.create_copy(&name)?;
+            let copy = SeededFiles::new(FileInfo::single(&name, size), context.seed);
+            let workload = ReadWorkload::new(copy.files(), ReadShape::SEQUENTIAL, context.seed);
+            let sample = workload.run(&source, RunLength::Pass, &self.mount.pids())?;
+            // The comparison reads the file once more, so it has to come after the counts are taken.
+            if round + 1 == context.runs {
+                used = self.mount.ufs_usage()? - before;
+                verified = verify::compare_with_seed(&source, &copy);
+            }
+            // Otherwise each run would need more of the machine's memory than the one before.
+            source.drop_pages(copy.files())?;
+            self.remove(&name)?;
+            Ok(sample)
+        };
+        let compared = context.compare((SEQUENTIAL, ours), (LIMIT, |_| gets.pass(PARALLEL)))?;
         self.remove("gets")?;
-        let row = Row::measured(SCENARIO, CASE, Figure::Throughput, &samples[0])
-            .with_limit(LIMIT, Figure::Throughput, &samples[1])
-            .with_note(format!(
-                "store in the shape {}; GETs of {} KiB",
-                PRESET.1,
-                part >> 10
-            ))
-            .with_proof(usage_proof(used, None));
-        let mut rows = [row];
-        verify::add_to_rows(&verified, &mut rows);
-        let [row] = rows;
+        let note = format!(
+            "store in the shape {}; GETs of {} KiB",
+            PRESET.1,
+            part >> 10
+        );
+        let row = compared.row(SCENARIO, Figure::Throughput).with_note(note);
+        let mut row = row.with_proof(FigureProof::of_caches(used, None));
+        verify::add_to_rows(&verified, std::slice::from_mut(&mut row));
         Ok(row)
     }
 
     /// Measures how long the first read of a file takes, in turn with a GET. Returns the row.
     fn measure_first_reads(&self) -> Result<Row> {
-        const CASE: &str = "fuse/cold/first-byte";
         const LIMIT: &str = "one GET of 128 KiB of the same store";
         let context = self.fixture.context;
-        let files = context.pick(30, 15);
-        let first = ROUNDED.min(self.fixture.size());
-        let mut mismatches = 0;
-        let mut bytes = 0;
-        let samples = interleave(
-            context.runs,
-            &mut [
-                Arm::new(CASE, |round| {
-                    context.step(CASE);
-                    let names = self.create_unread_files("first", round, files, first)?;
-                    let mut buffer = vec![0; first as usize];
-                    let mut sample = Sample::default();
-                    let (cpu, begun) = (CpuMeter::start(&[self.mount.pid()]), Instant::now());
-                    for name in &names {
-                        let path = self.mount.path().join(name);
-                        let start = Instant::now();
-                        let read =
-                            File::open(&path).and_then(|file| file.read_exact_at(&mut buffer, 0));
-                        sample.latency.record(start.elapsed());
-                        sample.ops += 1;
-                        match read {
-                            Ok(()) => {
-                                sample.bytes += first;
-                                bytes += first;
-                                mismatches += self.fixture.data.mismatches(0, 0, &buffer);
-                            }
-                            Err(error) => sample.fail(format!("{error} ({name})")),
-                        }
-                    }
-                    sample.elapsed = begun.elapsed();
-                    sample.cpu_seconds = cpu.seconds();
-                    Ok(sample)
-                }),
-                Arm::new(LIMIT, |round| {
-                    context.step(LIMIT);
-                    let names = self.create_unread_files("get", round, files, first)?;
-                    let files = names.iter().map(|name| self.ufs_file(name, first));
-                    let files = files.collect::<Result<Vec<_>>>()?;
-                    let reading = parallel_reads(&self.ufs, &files, first, 1, None);
-                    context.runtime.block_on(reading).without_errors()
-                }),
-            ],
-        )?;
-        let row = Row::measured(SCENARIO, CASE, Figure::P50, &samples[0])
-            .with_limit(LIMIT, Figure::P50, &samples[1])
-            .with_note(format!(
-                "open and first 128 KiB of files whose attributes are known; store in the shape \
-                 {}, always with its median latency",
-                PRESET.1
-            ));
-        Ok(row.with_proof(FigureProof {
-            verified_bytes: Some(bytes),
-            mismatches: Some(mismatches),
-            ..FigureProof::default()
-        }))
+        let (count, len) = (context.pick(30, 15), ROUNDED.min(self.fixture.size()));
+        let expected = self.fixture.data.content(0).bytes(0, len as usize);
+        let ours = |round| {
+            let files = self.create_unread_files("first", round, count, len)?;
+            let (mut files, mut buffer) = (files.iter(), vec![0; len as usize]);
+            let mut read = |info: &FileInfo| {
+                File::open(self.mount.root.join(&info.path))?.read_exact_at(&mut buffer, 0)?;
+                anyhow::ensure!(buffer == expected, "bytes of {} are wrong", info.path);
+                Ok(len)
+            };
+            let step = Box::new(|| files.next().map(&mut read).transpose());
+            run_threads(vec![step], None, &self.mount.pids())?.without_errors()
+        };
+        let gets = |round| {
+            let files = self.create_unread_files("get", round, count, len)?;
+            GetWorkload::new(&context.runtime, &self.ufs, &files, len)?.pass(1)
+        };
+        let row = context
+            .compare((FIRST_BYTE, ours), (LIMIT, gets))?
+            .row(SCENARIO, Figure::P50);
+        let proof = FigureProof::verified(row.detail.bytes);
+        Ok(row.with_proof(proof).with_note(format!(
+            "open and first 128 KiB of files whose attributes are known; store in the shape {}, always with its \
+             median latency",
+            PRESET.1
+        )))
     }
 
     /// Creates `count` files with the first `len` bytes of the data. Nothing has read them, but the mount knows their
-    /// attributes. Returns their names, which `kind` and `round` make unique.
+    /// attributes. Returns these beginnings, whose names `kind` and `round` make unique.
     fn create_unread_files(
         &self,
         kind: &str,
         round: usize,
         count: usize,
         len: u64,
-    ) -> Result<Vec<String>> {
+    ) -> Result<Arc<[FileInfo]>> {
         let dir = |number| format!("{kind}-{round}-{number}");
         let names: Vec<_> = (0..count).map(|n| format!("{}/{FILE}", dir(n))).collect();
         for (number, name) in names.iter().enumerate() {
@@ -262,14 +209,16 @@ impl<'a> ColdStore<'a> {
             std::fs::create_dir(self.dir.join(dir(number)))?;
             self.create_beginning(name, len)?;
             // The mount now knows the attributes, so that the measured read has only data to fetch.
-            std::fs::metadata(self.mount.path().join(name))?;
+            std::fs::metadata(self.mount.root.join(name))?;
         }
-        Ok(names)
+        Ok(names
+            .into_iter()
+            .map(|path| FileInfo { path, size: len })
+            .collect())
     }
 
     /// Measures how many bytes the mount fetches from the store for small random reads. Returns the row.
     fn measure_random_reads(&self) -> Result<Row> {
-        const CASE: &str = "fuse/cold/rand-4k-bytes";
         const READ: u64 = 4096;
         let (context, size) = (self.fixture.context, self.fixture.size());
         // The reads are so far apart that no read benefits from the bytes that another has fetched.
@@ -278,15 +227,15 @@ impl<'a> ColdStore<'a> {
         let mut ratios = Vec::new();
         let (mut used, mut dropped) = (UfsUsage::default(), None);
         for round in 0..context.runs {
-            context.step(format!("{CASE}, run {}", round + 1));
+            context.step(format!("{RANDOM}, run {}", round + 1));
             let name = format!("random-{round}");
             self.create_copy(&name)?;
-            let path = self.mount.path().join(&name);
+            let path = self.mount.root.join(&name);
             let file = File::open(&path).with_context(|| format!("opening {}", path.display()))?;
-            dropped = Some(page_cache::drop_pages(
-                self.mount.path(),
-                &one_file(&name, size),
-            )?);
+            dropped = self
+                .mount
+                .source()
+                .drop_pages(&FileInfo::single(&name, size))?;
             let before = self.wait_until_settled()?;
             let seed = context.seed.wrapping_add(round as u64);
             let (order, within) = (
@@ -310,7 +259,7 @@ impl<'a> ColdStore<'a> {
         let value = Spread::of(ratios).context("no runs")?;
         let row = Row::computed(
             SCENARIO,
-            CASE,
+            RANDOM,
             "amplification",
             "ratio",
             Better::Lower,
@@ -323,7 +272,7 @@ impl<'a> ColdStore<'a> {
             .with_proof(FigureProof {
                 verified_bytes: Some(ops * READ),
                 mismatches: Some(mismatches),
-                ..usage_proof(used, dropped)
+                ..FigureProof::of_caches(used, dropped)
             });
         row.detail.ops = ops;
         row.detail.bytes = ops * READ;
@@ -335,30 +284,12 @@ impl<'a> ColdStore<'a> {
         let mut last = None;
         let mut since = Instant::now();
         wait_for(SETTLES, || {
-            let now = UfsUsage::of_mounts(&[&self.mount]).ok()?;
+            let now = self.mount.ufs_usage().ok()?;
             if last != Some(now) {
                 (last, since) = (Some(now), Instant::now());
             }
             (since.elapsed() >= Duration::from_millis(300)).then_some(now)
         })
         .context("the mount does not stop reading from its store")
-    }
-
-    /// Reads the copy `name` through the mount, compares every byte with the data, and adds the result to `verified`.
-    fn verify(&self, name: &str, verified: &mut VerifyResult) -> Result<()> {
-        self.fixture.context.step("comparing every byte");
-        let path = self.mount.path().join(name);
-        let file = File::open(&path).with_context(|| format!("opening {}", path.display()))?;
-        let mut buffer = vec![0; 1 << 20];
-        let mut at = 0;
-        while at < self.fixture.size() {
-            let len = (self.fixture.size() - at).min(buffer.len() as u64) as usize;
-            file.read_exact_at(&mut buffer[..len], at)?;
-            let wrong = self.fixture.data.mismatches(0, at, &buffer[..len]);
-            verified.bytes += len as u64 - wrong;
-            verified.mismatches += wrong;
-            at += len as u64;
-        }
-        Ok(())
     }
 }

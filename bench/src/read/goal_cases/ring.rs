@@ -1,262 +1,217 @@
 //! Reads from three nodes that hold all data in memory, by clients whose own memory is too small for it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use millpond_client::ClientConfig;
 use millpond_process::Size;
 
-use super::{GoalFixture, ServedBytes, one_file, usage_proof};
-use crate::cluster::{Cluster, ClusterKind, ClusterSpec};
+use super::{GoalFixture, SCENARIO, ServedBytes};
+use crate::cluster::{Cluster, ClusterSpec, LONG_TTL, MountProcess, memory_limit_for};
 use crate::limits::QuinnLimit;
 use crate::measure::{Arm, Sample, Spread, interleave};
-use crate::process_cluster::{MountProcess, memory_limit_for};
-use crate::read::SCENARIO;
-use crate::read::dataset::SeededFiles;
-use crate::read::layout::FileInfo;
-use crate::read::page_cache;
-use crate::read::pattern::ReadPattern;
-use crate::read::shape::ReadShape;
-use crate::read::source::{DataSource, LibrarySource};
 use crate::read::target_cases::best_per_round;
-use crate::read::verify;
-use crate::read::workload::{ReadWorkload, RunLength};
-use crate::record::{Better, Figure, Row};
+use crate::record::{Better, Figure, FigureProof, Row};
+use crate::scenario::{Context, need_fuse};
+use crate::workload::{
+    DataSource, FileInfo, ReadPattern, ReadShape, ReadWorkload, RunLength, SeededFiles, verify,
+};
 
 /// Name of the reads over plain quinn in rows.
 const QUINN: &str = "plain quinn, same settings, 4 requests of 1 MiB in flight";
+const FOUR_JOBS: &str = "fuse/ring/seq-1m-4jobs";
+const ONE_THREAD: &str = "fuse/ring/one-thread";
+const RANDOM: &str = "fuse/ring/rand-256k-1job";
+const THROUGHPUT: Figure = Figure::Throughput;
 
-const SEQUENTIAL_4: ReadShape = ReadShape::new(ReadPattern::Sequential, 1 << 20, 4);
-const SEQUENTIAL_32: ReadShape = ReadShape::new(ReadPattern::Sequential, 1 << 20, 32);
-const RANDOM: ReadShape = ReadShape::new(ReadPattern::Random, 256 << 10, 1);
-
-/// A cluster that holds all data in memory.
+/// A cluster that has room for all data in memory, and the server of plain quinn that it is compared with.
 struct WarmCluster<'a> {
-    fixture: &'a GoalFixture<'a>,
+    context: &'a Context,
     cluster: Cluster,
+    quinn: QuinnLimit,
     data: SeededFiles,
     /// Memory of each client, which is too small for the data.
     memory: Size,
 }
 
-/// Measures the wanted cases on a new cluster, and returns their rows.
-pub(super) fn run(fixture: &GoalFixture<'_>, wanted: &[&str]) -> Result<Vec<Row>> {
-    let ring = WarmCluster::start(fixture)?;
-    let quinn = QuinnLimit::start(&fixture.context.runtime, true, fixture.context.seed)?;
-    let mut rows = Vec::new();
-    if wanted.iter().any(|case| case.starts_with("fuse/")) {
-        rows.extend(ring.measure_mount(wanted, &quinn)?);
-    }
-    if wanted.contains(&"library/ring/seq-1m-4jobs") {
-        rows.push(ring.measure_library(&quinn)?);
-    }
-    Ok(rows)
+/// Measures the wanted cases that read through a mount, and returns their rows.
+pub(super) fn through_mount(fixture: &GoalFixture<'_>) -> Result<Vec<Row>> {
+    let figures = [
+        (FOUR_JOBS, "throughput"),
+        (ONE_THREAD, "ratio"),
+        (RANDOM, "throughput"),
+    ];
+    fixture.context.measure(SCENARIO, figures, || {
+        need_fuse()?;
+        WarmCluster::start(fixture)?.measure_mount()
+    })
+}
+
+/// Measures reads through the client library, in turn with plain quinn, and returns the row.
+pub(super) fn through_library(fixture: &GoalFixture<'_>) -> Result<Vec<Row>> {
+    let (context, case) = (fixture.context, "library/ring/seq-1m-4jobs");
+    context.measure(SCENARIO, [(case, "throughput")], || {
+        let ring = WarmCluster::start(fixture)?;
+        let config = ClientConfig {
+            memory: ring.memory.bytes(),
+            metadata_ttl: Duration::from_secs(3600),
+            ..ClientConfig::default()
+        };
+        let source = DataSource::library(
+            &ring.cluster.client(context, config)?,
+            "/data",
+            &context.runtime,
+        );
+        ring.warm_up(&source, &[])?;
+        let (workload, pids) = (
+            ring.workload(ReadShape::SEQUENTIAL.by(4)),
+            ring.cluster.pids(),
+        );
+        let before = ring.cluster.ufs_usage(&[])?;
+        let ours = |_| workload.run(&source, RunLength::Time(context.duration), &pids);
+        let compared = context.compare((case, ours), (QUINN, |_| ring.run_quinn()))?;
+        let proof = FigureProof::of_caches(ring.cluster.ufs_usage(&[])? - before, None);
+        let mut rows =
+            vec![with_cpu_bound_ratio(compared.row(SCENARIO, THROUGHPUT)).with_proof(proof)];
+        verify::add_to_rows(&verify::compare_with_seed(&source, &ring.data), &mut rows);
+        Ok(rows)
+    })
 }
 
 impl<'a> WarmCluster<'a> {
     /// Writes data of its own and starts a cluster with room for it, which has read nothing yet.
-    fn start(fixture: &'a GoalFixture<'a>) -> Result<Self> {
+    fn start(fixture: &GoalFixture<'a>) -> Result<Self> {
         let (context, size) = (fixture.context, 2 * fixture.size());
         context.step("writing the data of the ring");
-        let dir = context.new_dir("ring")?;
-        let data = SeededFiles::write(&dir, one_file("file", size), context.seed + 1)?;
+        let data = SeededFiles::write(
+            &context.new_dir("ring")?,
+            FileInfo::single("file", size),
+            context.seed + 1,
+        )?;
         // The memory tier is two thirds of a node's memory, and no node owns more than twice its share of the blocks.
-        let spec = ClusterSpec {
-            block_size: "4MiB".to_owned(),
-            node_memory: Size::mib((size >> 20).max(128)).to_string(),
-            node_disk: "0".to_owned(),
-            log_level: "warn".to_owned(),
-            ..ClusterSpec::default()
-        };
-        let cluster = Cluster::start(context, spec, ClusterKind::Processes)?;
-        let uri = format!("file://{}", dir.display());
-        cluster.add_ufs("/data", &uri, &BTreeMap::new())?;
-        let memory = Size::mib((size >> 22).max(16));
+        let cluster =
+            Cluster::start_in(context, ClusterSpec::measured(3, Size(size.max(128 << 20))))?;
+        cluster.add_ufs("/data", &data.uri(), &BTreeMap::new())?;
         Ok(Self {
-            fixture,
+            context,
             cluster,
+            quinn: QuinnLimit::start(&context.runtime, context.seed)?,
             data,
-            memory,
+            memory: Size::mib((size >> 22).max(16)),
         })
     }
 
     /// Reads all data through `source` until the nodes have it in memory. `mounts` are the mounts that take part.
     fn warm_up(&self, source: &DataSource, mounts: &[&MountProcess]) -> Result<()> {
-        let progress = self.fixture.context.progress();
-        let once = self.workload(ReadShape::SEQUENTIAL);
+        self.context.step("warming the nodes");
         self.cluster.warm_up(mounts, || {
-            self.fixture.context.step("warming the nodes");
-            self.drop_pages(source)?;
-            once.run(source, RunLength::Pass, &[], progress)?
-                .without_errors()
-        })?;
-        Ok(())
-    }
-
-    /// Makes the kernel drop its pages of the data, if `source` is a directory.
-    fn drop_pages(&self, source: &DataSource) -> Result<()> {
-        if let Some(dir) = source.dir() {
-            page_cache::drop_pages(dir, self.files())?;
-        }
-        Ok(())
-    }
-
-    /// Returns the files of the data.
-    const fn files(&self) -> &Arc<[FileInfo]> {
-        self.data.files()
+            source.drop_pages(self.data.files())?;
+            self.workload(ReadShape::SEQUENTIAL).pass(source).map(drop)
+        })
     }
 
     /// Describes reads of the data in the order and size of `shape`.
-    fn workload(&self, shape: ReadShape) -> ReadWorkload {
-        self.fixture.workload(self.files(), shape)
+    fn workload(&self, shape: ReadShape) -> ReadWorkload<'_> {
+        ReadWorkload::new(self.data.files(), shape, self.context.seed)
     }
 
     /// Measures reads over plain quinn once. They show what the network can do without Millpond's protocol.
-    fn run_quinn(&self, limit: &QuinnLimit) -> Result<Sample> {
-        self.fixture.context.step(QUINN);
-        limit.run(1 << 20, 4, self.fixture.context.duration)
+    fn run_quinn(&self) -> Result<Sample> {
+        self.quinn.run(1 << 20, 4, self.context.duration)
     }
 
     /// Measures the wanted cases that read through a mount, in turn with plain quinn, and returns their rows.
-    fn measure_mount(&self, wanted: &[&str], limit: &QuinnLimit) -> Result<Vec<Row>> {
-        let context = self.fixture.context;
+    fn measure_mount(&self) -> Result<Vec<Row>> {
         let memory = memory_limit_for(self.memory);
-        let flags = [&super::LONG_TTL[..], &["--memory-limit", &memory]].concat();
-        let mount = self.cluster.mount(&flags)?;
-        let mut pids = self.cluster.pids();
-        pids.push(mount.pid());
-        let dir = mount.path().join("data");
-        let source = DataSource::Dir(dir.clone());
+        let mount = self
+            .cluster
+            .new_mount(&[LONG_TTL, ["--memory-limit", &memory]].concat())?;
+        let pids = [self.cluster.pids(), vec![mount.pid()]].concat();
+        let source = DataSource::Dir(mount.path().join("data"));
         self.warm_up(&source, &[&mount])?;
 
-        let one_thread = wanted.contains(&"fuse/ring/one-thread");
-        let random = wanted.contains(&"fuse/ring/rand-256k-1job");
-        let sequential = wanted.contains(&"fuse/ring/seq-1m-4jobs");
-        // The cases share their arms: each shape is run once, and then compared with other shapes and with the network.
-        let shapes = [
-            (ReadShape::SEQUENTIAL, one_thread || random),
-            (SEQUENTIAL_4, one_thread || sequential),
-            (SEQUENTIAL_32, one_thread),
-            (RANDOM, random),
+        // The cases share their arms, each of which is run once. An arm that no wanted case needs does nothing.
+        let is_needed = |cases: &[&str]| cases.iter().any(|case| self.context.wanted.wants(case));
+        let shapes: [(_, &[&str]); 4] = [
+            (ReadShape::SEQUENTIAL, &[ONE_THREAD, RANDOM]),
+            (ReadShape::SEQUENTIAL.by(4), &[ONE_THREAD, FOUR_JOBS]),
+            (ReadShape::SEQUENTIAL.by(32), &[ONE_THREAD]),
+            (ReadShape::new(ReadPattern::Random, 256 << 10, 1), &[RANDOM]),
         ];
-        let shapes: Vec<_> = shapes.into_iter().filter(|(_, needed)| *needed).collect();
-        let mut dropped = vec![None; shapes.len()];
-        let before = (
+        let dropped = std::cell::Cell::new(None);
+        let read = |shape: ReadShape| {
+            self.context.step(format!("fuse/ring/{}", shape.name()));
+            let (sample, last) =
+                self.workload(shape)
+                    .run_dropped(&source, self.context.duration, &pids)?;
+            dropped.set(last);
+            Ok(sample)
+        };
+        let nothing = || Ok(Sample::default());
+        let mut arms = Vec::from(shapes.map(|(shape, cases)| {
+            Arm::new(shape.name(), move |_| {
+                if is_needed(cases) {
+                    read(shape)
+                } else {
+                    nothing()
+                }
+            })
+        }));
+        arms.push(Arm::new(QUINN, |_| {
+            if is_needed(&[FOUR_JOBS]) {
+                self.run_quinn()
+            } else {
+                nothing()
+            }
+        }));
+        let (used, served) = (
             self.cluster.ufs_usage(&[&mount])?,
             ServedBytes::of_mount(&mount)?,
         );
-        let mut arms = Vec::new();
-        for ((shape, _), dropped) in shapes.iter().zip(&mut dropped) {
-            let (workload, name) = (self.workload(*shape), format!("fuse/ring/{}", shape.name()));
-            let (dir, pids) = (&dir, &pids);
-            arms.push(Arm::new(name.clone(), move |_| {
-                let files = (&**dir, &self.files()[..]);
-                self.fixture
-                    .run_dropped(&name, &workload, files, pids, dropped)
-            }));
-        }
-        if sequential {
-            arms.push(Arm::new(QUINN, |_| self.run_quinn(limit)));
-        }
-        let samples = interleave(context.runs, &mut arms)?;
-        drop(arms);
-        let used = self.cluster.ufs_usage(&[&mount])? - before.0;
-        let (memory, peer) = ServedBytes::of_mount(&mount)?.shares_since(before.1);
+        let samples = interleave(self.context.runs, &mut arms)?;
+        let proof =
+            FigureProof::of_caches(self.cluster.ufs_usage(&[&mount])? - used, dropped.take());
+        let (memory, peer) = ServedBytes::of_mount(&mount)?.shares_since(served);
 
-        let of = |shape: ReadShape| {
-            let index = shapes.iter().position(|(known, _)| *known == shape);
-            index.map(|index| (&*samples[index], dropped[index].clone()))
+        let four_jobs = Row::measured(SCENARIO, FOUR_JOBS, THROUGHPUT, &samples[1]);
+        let mut rows = vec![with_cpu_bound_ratio(four_jobs.with_limit(
+            QUINN,
+            THROUGHPUT,
+            &samples[4],
+        ))];
+        if is_needed(&[ONE_THREAD]) {
+            rows.push(one_thread_row(&samples[..3])?);
+        }
+        let random = Row::measured(SCENARIO, RANDOM, THROUGHPUT, &samples[3]);
+        rows.push(random.with_limit("the same mount, sequential, 1 job", THROUGHPUT, &samples[0]));
+        let complete = |row: Row| {
+            let row = row.with_extra("from_memory_tier", memory);
+            row.with_extra("from_peers", peer).with_proof(proof.clone())
         };
-        let mut rows = Vec::new();
-        if let (true, Some((ours, dropped))) = (sequential, of(SEQUENTIAL_4)) {
-            let theirs = samples.last().map_or(&[][..], |samples| samples);
-            let row = Row::measured(SCENARIO, "fuse/ring/seq-1m-4jobs", Figure::Throughput, ours);
-            let row = row.with_limit(QUINN, Figure::Throughput, theirs);
-            rows.push(with_cpu_bound_ratio(row).with_proof(usage_proof(used, dropped)));
-        }
-        if let (true, Some((one, dropped))) = (one_thread, of(ReadShape::SEQUENTIAL)) {
-            let throughput =
-                |samples: &[Sample]| Spread::of(samples.iter().map(Sample::gb_per_second));
-            let all = [ReadShape::SEQUENTIAL, SEQUENTIAL_4, SEQUENTIAL_32];
-            let all: Vec<_> = all
-                .iter()
-                .filter_map(|shape| throughput(of(*shape)?.0))
-                .collect();
-            let ratio = throughput(one).zip(best_per_round(&all));
-            let ratio = ratio.and_then(|(one, best)| Spread::ratio(&one, &best));
-            let ratio = ratio.context("nothing came from the ring")?;
-            let case = "fuse/ring/one-thread";
-            let row = Row::computed(SCENARIO, case, "ratio", "ratio", Better::Higher, ratio);
-            let row =
-                row.with_note("1 job against the best of 1, 4 and 32 jobs, 1 MiB, sequential");
-            let mut row = row.with_proof(usage_proof(used, dropped));
-            row.detail.errors = count_errors(&samples);
-            rows.push(row);
-        }
-        if let (true, Some((ours, dropped)), Some((theirs, _))) =
-            (random, of(RANDOM), of(ReadShape::SEQUENTIAL))
-        {
-            let name = "the same mount, sequential, 1 job";
-            let row = Row::measured(
-                SCENARIO,
-                "fuse/ring/rand-256k-1job",
-                Figure::Throughput,
-                ours,
-            );
-            let row = row.with_limit(name, Figure::Throughput, theirs);
-            rows.push(row.with_proof(usage_proof(used, dropped)));
-        }
-        for row in &mut rows {
-            for (name, share) in [("from_memory_tier", memory), ("from_peers", peer)] {
-                if share.is_finite() {
-                    row.detail.more.insert(name.to_owned(), share);
-                }
-            }
-        }
-        self.drop_pages(&source)?;
+        let mut rows: Vec<_> = rows.into_iter().map(complete).collect();
+        source.drop_pages(self.data.files())?;
         verify::add_to_rows(&verify::compare_with_seed(&source, &self.data), &mut rows);
         Ok(rows)
     }
-
-    /// Measures reads through the client library, in turn with plain quinn, and returns the row.
-    fn measure_library(&self, limit: &QuinnLimit) -> Result<Row> {
-        let context = self.fixture.context;
-        let filesystem = self.cluster.client(ClientConfig {
-            memory: self.memory.bytes(),
-            metadata_ttl: std::time::Duration::from_secs(3600),
-            ..ClientConfig::default()
-        })?;
-        let source = DataSource::Library(LibrarySource {
-            filesystem: filesystem.clone(),
-            root: "/data".to_owned(),
-            runtime: context.runtime.clone(),
-        });
-        self.warm_up(&source, &[])?;
-        let (case, pids) = ("library/ring/seq-1m-4jobs", self.cluster.pids());
-        let workload = self.workload(SEQUENTIAL_4);
-        let before = self.cluster.ufs_usage(&[])?;
-        let samples = interleave(
-            context.runs,
-            &mut [
-                Arm::new(case, |_| self.fixture.run(case, &workload, &source, &pids)),
-                Arm::new(QUINN, |_| self.run_quinn(limit)),
-            ],
-        )?;
-        let used = self.cluster.ufs_usage(&[])? - before;
-        let row = Row::measured(SCENARIO, case, Figure::Throughput, &samples[0]);
-        let row = row.with_limit(QUINN, Figure::Throughput, &samples[1]);
-        let mut rows = [with_cpu_bound_ratio(row).with_proof(usage_proof(used, None))];
-        verify::add_to_rows(&verify::compare_with_seed(&source, &self.data), &mut rows);
-        context.runtime.block_on(filesystem.shutdown());
-        let [row] = rows;
-        Ok(row)
-    }
 }
 
-/// Returns the number of failed operations in all samples.
-fn count_errors(samples: &[Vec<Sample>]) -> u64 {
-    samples.iter().flatten().map(|sample| sample.errors).sum()
+/// Returns the row that compares the first of `samples`, of one job, with the best of all.
+fn one_thread_row(samples: &[Vec<Sample>]) -> Result<Row> {
+    let throughput = |samples: &Vec<Sample>| Spread::of(samples.iter().map(Sample::gb_per_second));
+    let all: Vec<_> = samples.iter().filter_map(throughput).collect();
+    let ratio = best_per_round(&all).and_then(|best| Spread::ratio(&all[0], &best));
+    let ratio = ratio.context("nothing came from the ring")?;
+    let mut row = Row::computed(
+        SCENARIO,
+        ONE_THREAD,
+        "ratio",
+        "ratio",
+        Better::Higher,
+        ratio,
+    );
+    row.detail.errors = samples.iter().flatten().map(|sample| sample.errors).sum();
+    Ok(row.with_note("1 job against the best of 1, 4 and 32 jobs, 1 MiB, sequential"))
 }
 
 /// Adds the value `cpu_bound_ratio` to the row: the ratio to its limit on a machine whose processors are the bottleneck

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use millpond_bench::process_cluster::{ClusterSpec, MountProcess, ProcessCluster};
+use millpond_bench::cluster::{Cluster, ClusterSpec, MountProcess};
 
 /// A running cluster whose store is at `/data`, and a mount of it.
 #[derive(Debug)]
 pub(crate) struct MountedCluster {
-    pub(crate) cluster: ProcessCluster,
+    pub(crate) cluster: Cluster,
     /// The directory in which the mount shows the store.
     pub(crate) data: PathBuf,
 }
@@ -21,7 +21,7 @@ impl MountedCluster {
         options: &BTreeMap<String, String>,
         flags: &[&str],
     ) -> Self {
-        let mut cluster = ProcessCluster::start(spec).unwrap();
+        let mut cluster = Cluster::start(spec).unwrap();
         cluster.add_ufs("/data", uri, options).unwrap();
         let mount = cluster.add_mount(flags).unwrap();
         let data = cluster.mount(mount).path().join("data");

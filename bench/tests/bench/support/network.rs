@@ -14,7 +14,7 @@ pub(crate) struct Networks {
 
 impl Networks {
     /// Creates `count` namespaces. If this machine cannot, prints that the test `test` is skipped and returns `None`.
-    pub(crate) fn new(test: &str, count: usize) -> Option<Self> {
+    pub(crate) fn new(count: usize) -> Option<Self> {
         // Several tests of this process may have networks at the same time.
         static MADE: AtomicU32 = AtomicU32::new(0);
         let made = MADE.fetch_add(1, Ordering::Relaxed);
@@ -25,7 +25,7 @@ impl Networks {
             count,
         };
         if let Err(why) = networks.set_up() {
-            println!("SKIPPED: {test}: no network namespaces: {why}");
+            millpond_s3_fixture::skip(format!("no network namespaces: {why}"));
             return None;
         }
         Some(networks)

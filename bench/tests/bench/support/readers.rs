@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use millpond_bench::process_cluster::wait_until;
+use millpond_bench::cluster::wait_until;
 use millpond_s3_fixture::Content;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

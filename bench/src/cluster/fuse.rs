@@ -1,6 +1,5 @@
 //! FUSE support of this machine, and the mounts that exist.
 
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,23 +7,9 @@ use std::process::{Command, Stdio};
 use millpond_fuse::preflight;
 use nix::mount::{MntFlags, umount2};
 
-use super::environment;
-
-/// Reports whether the test `test` can mount. If not, prints that the test is skipped.
-///
-/// # Panics
-/// If mounting is impossible and `MILLPOND_REQUIRE_FUSE=1` requires it.
-pub fn fuse_or_skip(test: &str) -> bool {
-    let Err(why) = preflight::check_right() else {
-        return true;
-    };
-    assert!(
-        environment::test_variable("MILLPOND_REQUIRE_FUSE").is_none_or(|value| value == "0"),
-        "{test} needs FUSE, and MILLPOND_REQUIRE_FUSE is set: {why}"
-    );
-    // The test harness hides the output of `println!` for tests that pass.
-    let _ = writeln!(std::io::stdout(), "SKIPPED: {test}: {why}");
-    false
+/// Reports whether the running test can mount. If not, prints that it is skipped.
+pub fn fuse_or_skip() -> bool {
+    millpond_s3_fixture::mount_or_skip(preflight::check_right())
 }
 
 /// Reports whether something is mounted at `dir`. Works for a mount that does not respond, too.

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use anyhow::Result;
 
-use super::dataset::SeededFiles;
-use super::layout::{BlockLayout, BlockRead, FileInfo};
-use super::source::DataSource;
+use super::layout::BlockRead;
+use super::{Access, BlockLayout, DataSource, FileInfo, SeededFiles};
 use crate::record::Row;
 
 /// Bytes that are compared at once.
@@ -51,7 +50,7 @@ pub(crate) fn add_to_rows(verified: &VerifyResult, rows: &mut [Row]) {
 /// Reads every file of `dataset` through `source` and compares every byte with its seed.
 pub(crate) fn compare_with_seed(source: &DataSource, dataset: &SeededFiles) -> VerifyResult {
     let layout = BlockLayout::new(dataset.files(), BLOCK);
-    let mut reader = source.reader(&layout, false);
+    let mut reader = source.reader(&layout, Access::Buffered);
     compare(&layout, |piece| {
         let found = reader.read(piece)?;
         let wrong = dataset.mismatches(piece.file, piece.offset, found);
@@ -60,7 +59,7 @@ pub(crate) fn compare_with_seed(source: &DataSource, dataset: &SeededFiles) -> V
 }
 
 /// Reads `files` through `source` and compares every byte with the files of the same names in `dir`.
-pub(super) fn compare_with_dir(
+pub(crate) fn compare_with_dir(
     source: &DataSource,
     files: &Arc<[FileInfo]>,
     dir: &Path,
@@ -68,8 +67,8 @@ pub(super) fn compare_with_dir(
     let layout = BlockLayout::new(files, BLOCK);
     let expected = DataSource::Dir(dir.to_owned());
     let (mut ours, mut theirs) = (
-        source.reader(&layout, false),
-        expected.reader(&layout, false),
+        source.reader(&layout, Access::Buffered),
+        expected.reader(&layout, Access::Buffered),
     );
     let mut verified = compare(&layout, |piece| {
         let (ours, theirs) = (ours.read(piece)?, theirs.read(piece)?);

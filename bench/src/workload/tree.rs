@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::read::layout::FileInfo;
+use super::FileInfo;
 
 /// Returns names for `count` files of `size` bytes, evenly spread over `dirs` directories (at least 1), sorted by path.
-pub(super) fn files(count: usize, size: u64, dirs: usize) -> Arc<[FileInfo]> {
+pub(crate) fn files(count: usize, size: u64, dirs: usize) -> Arc<[FileInfo]> {
     let dirs = dirs.min(count.max(1));
     let file = |number: usize| {
         // Consecutive files share a directory. If the division leaves a remainder, the first directories have one file
@@ -21,7 +21,7 @@ pub(super) fn files(count: usize, size: u64, dirs: usize) -> Arc<[FileInfo]> {
 }
 
 /// Returns the relative paths of the directories that contain `files`, sorted. That of the root is empty.
-pub(super) fn dirs(files: &[FileInfo]) -> Vec<String> {
+pub(crate) fn dirs(files: &[FileInfo]) -> Vec<String> {
     let parent = |info: &FileInfo| match info.path.rsplit_once('/') {
         Some((dir, _)) => dir.to_owned(),
         None => String::new(),

@@ -1,6 +1,6 @@
 //! Order, size and parallelism of reads, and the names of these combinations.
 
-use super::pattern::ReadPattern;
+use super::ReadPattern;
 use crate::record::Figure;
 
 /// Size in bytes. Random reads below it are counted, larger ones are measured in bytes per second.
@@ -8,55 +8,72 @@ const LARGE: u64 = 64 << 10;
 
 /// Order, size and parallelism of reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ReadShape {
-    pub(super) pattern: ReadPattern,
+pub(crate) struct ReadShape {
+    pub(crate) pattern: ReadPattern,
     /// Bytes of one read, at least 1.
-    pub(super) block: u64,
+    pub(crate) block: u64,
     /// Number of threads, at least 1.
-    pub(super) jobs: usize,
-    /// `true` to copy from a memory mapping.
-    pub(super) mmap: bool,
+    pub(crate) jobs: usize,
+    pub(crate) access: Access,
+}
+
+/// The way in which the files of a directory are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// By calls, through the page cache.
+    Buffered,
+    /// By calls with `O_DIRECT`, which bypass the page cache.
+    Direct,
+    /// By copies from a memory mapping.
+    Mapped,
 }
 
 impl ReadShape {
     /// Describes reads by calls, without a mapping.
-    pub(super) const fn new(pattern: ReadPattern, block: u64, jobs: usize) -> Self {
+    pub(crate) const fn new(pattern: ReadPattern, block: u64, jobs: usize) -> Self {
         Self {
             pattern,
             block,
             jobs,
-            mmap: false,
+            access: Access::Buffered,
         }
     }
 
     /// One thread that reads 1 MiB at a time from start to end.
-    pub(super) const SEQUENTIAL: Self = Self::new(ReadPattern::Sequential, 1 << 20, 1);
+    pub(crate) const SEQUENTIAL: Self = Self::new(ReadPattern::Sequential, 1 << 20, 1);
+
+    /// One thread that reads 4 KiB at a time at random.
+    pub(crate) const RANDOM_4K: Self = Self::new(ReadPattern::Random, 4096, 1);
 
     /// One thread that copies from a mapping from start to end.
-    pub(super) const MAPPED: Self = Self {
-        pattern: ReadPattern::Sequential,
-        block: 1 << 20,
-        jobs: 1,
-        mmap: true,
-    };
+    pub(crate) const MAPPED: Self = Self::SEQUENTIAL.with(Access::Mapped);
+
+    /// Returns the same reads in another way.
+    pub(crate) const fn with(self, access: Access) -> Self {
+        Self { access, ..self }
+    }
+
+    /// Returns the same reads by `jobs` threads.
+    pub(crate) const fn by(self, jobs: usize) -> Self {
+        Self { jobs, ..self }
+    }
 
     /// Returns the last part of a case's name: `seq-1m-4jobs`, `rand-4k-1job`, `mmap-1job`.
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let plural = if self.jobs == 1 { "" } else { "s" };
         format!("{}-{}job{plural}", self.name_without_jobs(), self.jobs)
     }
 
     /// Returns the [`name`](Self::name) without the number of jobs: `seq-1m`.
-    pub(super) fn name_without_jobs(&self) -> String {
-        if *self
-            == (Self {
-                jobs: self.jobs,
-                ..Self::MAPPED
-            })
-        {
+    pub(crate) fn name_without_jobs(&self) -> String {
+        if *self == Self::MAPPED.by(self.jobs) {
             return "mmap".to_owned();
         }
-        let mapped = if self.mmap { "mmap-" } else { "" };
+        let mapped = if self.access == Access::Mapped {
+            "mmap-"
+        } else {
+            ""
+        };
         let pattern = match self.pattern {
             ReadPattern::Sequential => "seq",
             ReadPattern::Random => "rand",
@@ -66,7 +83,7 @@ impl ReadShape {
     }
 
     /// Returns the quantity that is measured: operations per second for small random reads, otherwise throughput.
-    pub(super) const fn figure(&self) -> Figure {
+    pub(crate) const fn figure(&self) -> Figure {
         match self.pattern {
             ReadPattern::Random | ReadPattern::Strided if self.block < LARGE => {
                 Figure::Ops("reads/s")
@@ -101,10 +118,7 @@ mod tests {
         assert_eq!(name(ReadPattern::Random, 4096, 4), "rand-4k-4jobs");
         assert_eq!(name(ReadPattern::Strided, 1000, 1), "strided-1000b-1job");
         assert_eq!(ReadShape::MAPPED.name(), "mmap-1job");
-        let mapped = ReadShape {
-            mmap: true,
-            ..ReadShape::new(ReadPattern::Random, 4096, 2)
-        };
+        let mapped = ReadShape::RANDOM_4K.by(2).with(Access::Mapped);
         assert_eq!(mapped.name(), "mmap-rand-4k-2jobs");
     }
 

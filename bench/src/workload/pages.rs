@@ -1,4 +1,4 @@
-//! The kernel's pages of a file: counting and dropping them.
+//! The kernel's pages of files: counting and dropping them.
 #![allow(
     unsafe_code,
     reason = "the kernel tells of resident pages, and lends them, only through a mapping"
@@ -13,6 +13,7 @@ use anyhow::{Context, Result};
 use rustix::fs::{Advice, fadvise};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 
+use super::FileInfo;
 use crate::record::KernelCache;
 
 /// A read-only memory mapping of a file.
@@ -104,26 +105,48 @@ pub fn resident(path: &Path) -> Result<u64> {
     mapping.resident().with_context(cannot)
 }
 
-/// Makes the kernel drop its pages of the file, and returns how many bytes were in the page cache before and after.
-/// Pages stay there if a process has the file mapped.
+/// Returns the [`KernelCache`] of a measurement that keeps the pages of `files` below `root` on purpose.
 ///
 /// # Errors
-/// If the file cannot be opened, or its pages cannot be counted.
-pub fn drop_pages(path: &Path) -> Result<KernelCache> {
-    let before = resident(path)?;
-    let cannot = || format!("cannot drop the pages of {}", path.display());
-    let file = File::open(path).with_context(cannot)?;
-    // The kernel keeps pages that were not written to the disk. A read-only file system may refuse the call.
-    let _ = file.sync_data();
-    // The kernel keeps pages that a process has mapped, and reports no error.
-    if let Err(errno) = fadvise(&file, 0, None, Advice::DontNeed) {
-        return Ok(KernelCache::CouldNotDrop {
-            why: errno.to_string(),
-        });
+/// If the pages of a file cannot be counted.
+pub(crate) fn kept_pages(root: &Path, files: &[FileInfo]) -> Result<KernelCache> {
+    let of_file = |info: &FileInfo| resident(&root.join(&info.path));
+    let resident = files.iter().map(of_file).sum::<Result<_>>()?;
+    Ok(KernelCache::Kept { resident })
+}
+
+/// Makes the kernel drop its pages of `files` below `root`, and returns how many bytes were in the page cache before
+/// and after. Pages stay there if a process has the file mapped.
+///
+/// # Errors
+/// If a file cannot be opened, or its pages cannot be counted.
+pub(crate) fn drop_pages(root: &Path, files: &[FileInfo]) -> Result<KernelCache> {
+    let (mut before, mut after) = (0, 0);
+    for path in files.iter().map(|info| root.join(&info.path)) {
+        before += resident(&path)?;
+        let cannot = || format!("cannot drop the pages of {}", path.display());
+        let file = File::open(&path).with_context(cannot)?;
+        // The kernel keeps pages that were not written to the disk. A read-only file system may refuse the call.
+        let _ = file.sync_data();
+        if let Err(errno) = fadvise(&file, 0, None, Advice::DontNeed) {
+            let why = errno.to_string();
+            return Ok(KernelCache::CouldNotDrop { why });
+        }
+        drop(file);
+        after += resident(&path)?;
     }
-    drop(file);
-    let after = resident(path)?;
     Ok(KernelCache::Dropped { before, after })
+}
+
+/// Makes the kernel drop its pages, dentries and inodes of all files of the machine.
+///
+/// # Errors
+/// Without root rights.
+pub(crate) fn drop_system_caches() -> Result<()> {
+    // The kernel keeps pages that were not written to the disk.
+    rustix::fs::sync();
+    std::fs::write("/proc/sys/vm/drop_caches", "3")
+        .context("cannot drop the page cache through /proc/sys/vm/drop_caches")
 }
 
 #[cfg(test)]
@@ -144,7 +167,7 @@ mod tests {
         mapping.copy(99_000, &mut copy);
         assert_eq!(copy, bytes[99_000..]);
         assert!(std::panic::catch_unwind(move || mapping.copy(99_001, &mut copy)).is_err());
-        match drop_pages(&path).unwrap() {
+        match drop_pages(dir.path(), &FileInfo::single("file", 100_000)).unwrap() {
             KernelCache::Dropped { before, after } => assert!(before >= after),
             other => panic!("{other:?}"),
         }

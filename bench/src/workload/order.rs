@@ -1,7 +1,17 @@
 //! Orders in which numbered blocks are visited, each block once. Pure.
 
-use super::pattern::ReadPattern;
-use crate::limits::content::{GOLDEN_GAMMA, mix_bits};
+use clap::ValueEnum;
+
+/// The order in which the blocks of all files are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ReadPattern {
+    /// Each job reads one stretch of the data from its start to its end.
+    Sequential,
+    /// Each block once, in a random order over all files.
+    Random,
+    /// Each block once: every 16th from the first on, then every 16th from the second on.
+    Strided,
+}
 
 /// An order of the numbers `0..len`. It is computed, not stored.
 #[derive(Debug, Clone)]
@@ -72,12 +82,21 @@ impl ShuffledOrder {
         let mut round = 0;
         while round < 4 {
             let key = self.seed.rotate_left(round * 16) ^ round as u64;
-            let mixed = mix_bits((right ^ key).wrapping_add(GOLDEN_GAMMA));
+            let mixed = mix_bits(right ^ key);
             (left, right) = (right, left ^ (mixed & mask));
             round += 1;
         }
         left << self.half_bits | right
     }
+}
+
+/// Returns a number that looks random and is different for each `z`: SplitMix64 (Steele, Lea and Flood, Fast splittable
+/// pseudorandom number generators, 2014).
+const fn mix_bits(mut z: u64) -> u64 {
+    z = z.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    z ^ (z >> 31)
 }
 
 /// Every `stride`-th block from the first on, then every `stride`-th from the second on, and so on.
