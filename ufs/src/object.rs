@@ -36,6 +36,7 @@ mod store;
 mod tags;
 mod target;
 mod trusted_roots;
+mod xml;
 
 use std::fmt;
 use std::ops::Range;

@@ -1,12 +1,12 @@
-//! Parsing of the XML of listings and errors, as far as it is needed.
+//! The names in the XML of a listing.
 
 // The store's client fails a whole page because of one key that it cannot represent, and removes
 // white space from names. So the names are read here from the same bytes, and elements with such
-// keys are removed before the client parses them. The documents are written by machines: they have
-// no comments and no CDATA, and `<` and `&` in text are always escaped.
+// keys are removed before the client parses them.
 
 use bytes::Bytes;
 
+use super::xml;
 use crate::name;
 
 /// The names on a page of a listing, in the order of the document.
@@ -30,20 +30,29 @@ pub(crate) fn filter_listing(body: Bytes, prefix: &str) -> (Bytes, ListedNames) 
     let mut kept = String::new();
     let mut directories = Vec::new();
     let mut copied = 0;
-    let mut at = 0;
-    while let Some(element) = ListingElement::next(text, at) {
-        at = element.end;
-        let Some(name) = element.name else { continue };
-        if is_shown(&name, prefix, element.is_prefix) {
-            match element.is_prefix {
+    for element in xml::elements(text, &["Contents", "CommonPrefixes", "Blob", "BlobPrefix"]) {
+        // The first two are those of S3 and GCS, the others those of Azure.
+        let (name_tag, is_prefix) = match element.tag {
+            "Contents" => ("Key", false),
+            "CommonPrefixes" => ("Prefix", true),
+            tag => ("Name", tag == "BlobPrefix"),
+        };
+        let Some(name) = xml::text(element.content, name_tag) else {
+            continue;
+        };
+        // In an Azure account with a hierarchical namespace, a blob may stand for a directory.
+        let is_directory = element.tag == "Blob"
+            && xml::text(element.content, "ResourceType").is_some_and(|kind| kind == "directory");
+        if is_shown(&name, prefix, is_prefix) {
+            match is_prefix {
                 true => listed.prefixes.push(name),
-                false if element.is_directory && name != prefix => directories.push(name + "/"),
+                false if is_directory && name != prefix => directories.push(name + "/"),
                 false => listed.keys.push(name),
             }
         } else {
             listed.hidden += 1;
-            kept.push_str(&text[copied..element.start]);
-            copied = element.end;
+            kept.push_str(&text[copied..element.span.start]);
+            copied = element.span.end;
         }
     }
     // Azure may list a directory as a blob and as a common prefix.
@@ -71,93 +80,6 @@ fn is_shown(key: &str, prefix: &str, is_prefix: bool) -> bool {
     let is_marker = rest.is_empty() && !is_prefix && !prefix.is_empty();
     is_marker || name::find_fault(name).is_none()
 }
-
-/// An element of a listing that names an object or a common prefix.
-struct ListingElement {
-    start: usize,
-    end: usize,
-    is_prefix: bool,
-    /// The element is a blob that stands for a directory, in an Azure account with a hierarchical
-    /// namespace.
-    is_directory: bool,
-    name: Option<String>,
-}
-
-impl ListingElement {
-    /// Returns the first element at or after the byte `from`.
-    fn next(text: &str, from: usize) -> Option<Self> {
-        let mut from = from;
-        loop {
-            let start = from + text[from..].find('<')?;
-            let rest = &text[start + 1..];
-            let found = ELEMENTS.iter().find(|(tag, _, _)| {
-                rest.strip_prefix(tag)
-                    .is_some_and(|after| after.starts_with(['>', ' ']))
-            });
-            let Some((tag, name_tag, is_prefix)) = found else {
-                from = start + 1;
-                continue;
-            };
-            let close = format!("</{tag}>");
-            let end = start + text[start..].find(&close)? + close.len();
-            return Some(Self {
-                start,
-                end,
-                is_prefix: *is_prefix,
-                is_directory: element_text(&text[start..end], "ResourceType") == Some("directory"),
-                name: element_text(&text[start..end], name_tag).and_then(unescape),
-            });
-        }
-    }
-}
-
-/// Returns the text of the first element `tag`.
-pub(crate) fn element_text<'a>(text: &'a str, tag: &str) -> Option<&'a str> {
-    let (open, close) = (format!("<{tag}>"), format!("</{tag}>"));
-    let start = text.find(&open)? + open.len();
-    let end = start + text[start..].find(&close)?;
-    Some(&text[start..end])
-}
-
-/// Replaces the escapes in `text`. Returns `None` for an escape that XML does not have.
-pub(crate) fn unescape(text: &str) -> Option<String> {
-    if !text.contains('&') {
-        return Some(text.to_owned());
-    }
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find('&') {
-        out.push_str(&rest[..at]);
-        let (entity, after) = rest[at + 1..].split_once(';')?;
-        out.push(match entity {
-            "amp" => '&',
-            "lt" => '<',
-            "gt" => '>',
-            "quot" => '"',
-            "apos" => '\'',
-            _ => {
-                let number = entity.strip_prefix('#')?;
-                let code = match number.strip_prefix(['x', 'X']) {
-                    Some(hex) => u32::from_str_radix(hex, 16).ok()?,
-                    None => number.parse().ok()?,
-                };
-                char::from_u32(code)?
-            }
-        });
-        rest = after;
-    }
-    out.push_str(rest);
-    Some(out)
-}
-
-/// Elements of a listing with the child that has the name, and whether they are prefixes: those of
-/// S3 and GCS, then those of Azure.
-const ELEMENTS: [(&str, &str, bool); 4] = [
-    ("Contents", "Key", false),
-    ("CommonPrefixes", "Prefix", true),
-    ("BlobPrefix", "Name", true),
-    ("Blob", "Name", false),
-];
 
 #[cfg(test)]
 mod tests {

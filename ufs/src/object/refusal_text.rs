@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use reqwest::header::HeaderMap;
 
-use crate::object::listing_xml::{element_text, unescape};
 use crate::object::retry::requested_pause;
+use crate::object::xml;
 
 /// The details of a refusal beside its status.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl RefusalText {
     /// Reads the details from a response, whose headers have some of them if it has no body.
     pub(crate) fn from_response(headers: &HeaderMap, body: &[u8]) -> Self {
         let text = std::str::from_utf8(body).unwrap_or_default();
-        let element = |tag| element_text(text, tag).and_then(unescape);
+        let element = |tag| xml::text(text, tag);
         // The response to a HEAD has no document, so stores repeat the code in a header.
         let header = |names: &[&str]| {
             let value = names.iter().find_map(|name| headers.get(*name))?;

@@ -7,7 +7,7 @@ use url::form_urlencoded;
 
 use crate::error::UfsError;
 use crate::object::client::{SignedClient, StoreRequest};
-use crate::object::listing_xml::{element_text, unescape};
+use crate::object::xml;
 use crate::object_call::ObjectTags;
 
 impl SignedClient {
@@ -59,11 +59,13 @@ pub(crate) fn tags_from_header(header: &str) -> ObjectTags {
 }
 
 fn from_document(document: &str) -> ObjectTags {
-    let parse = |tag| {
-        let text = |name| element_text(tag, name).and_then(unescape);
+    let parse = |tag: xml::Element<'_>| {
+        let text = |name| xml::text(tag.content, name);
         Some((text("Key")?, text("Value").unwrap_or_default()))
     };
-    document.split("<Tag>").skip(1).filter_map(parse).collect()
+    xml::elements(document, &["Tag"])
+        .filter_map(parse)
+        .collect()
 }
 
 fn to_document(root: &str, tags: &ObjectTags) -> String {

@@ -22,8 +22,8 @@ use crate::name::UNFINISHED;
 use crate::object::azure::writer::{AzureWriter, MD5, md5, with_extra};
 use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter};
 use crate::object::client::{FailedRequest, StoreRequest};
-use crate::object::listing_xml::element_text;
 use crate::object::parts::{SentPart, SentParts};
+use crate::object::xml;
 use crate::write::{Condition, Upload};
 
 /// An upload in blocks. Its paths are keys.
@@ -148,7 +148,7 @@ impl AzureUpload {
             .query("blocklisttype", "committed");
         let answer = self.writer.client.send(&request).await.ok()?;
         let blocks = std::str::from_utf8(&answer.body).ok()?;
-        if element_text(blocks, "Name") != Some(first) {
+        if xml::text(blocks, "Name").as_deref() != Some(first) {
             return None;
         }
         let (object, _) = self.writer.describe(key).await.ok()??;

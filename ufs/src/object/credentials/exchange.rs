@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 
 use crate::error::chain;
 use crate::object::credentials::KeyError;
-use crate::object::listing_xml::{element_text, unescape};
 use crate::object::trusted_roots::TrustedRoots;
+use crate::object::xml;
 
 /// Sends requests to services that issue credentials.
 // Most mounts have keys that need no service, so the clients are created on first use.
@@ -221,7 +221,7 @@ fn reason(body: &[u8]) -> Option<String> {
             let found = fields.iter().find_map(|name| value.get(name)?.as_str());
             found.map(str::to_owned)
         }
-        Err(_) => element_text(text, "Message").and_then(unescape),
+        Err(_) => xml::text(text, "Message"),
     };
     said.map(|text| text.chars().take(LONGEST_REASON).collect())
 }

@@ -10,7 +10,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::object::backend::{ExtraHeaders, ObjectMeta, TagBackend, VersionBackend};
 use crate::object::client::{StoreRequest, etag_version};
-use crate::object::listing_xml::{element_text, unescape};
+use crate::object::xml;
 use crate::object_call::{ListedVersion, ObjectTags, VersionPage, VersionQuery, Versioning};
 
 #[async_trait]
@@ -121,7 +121,7 @@ fn request<'a>(method: Method, op: UfsOp, key: &'a str, id: Option<&str>) -> Sto
 
 /// Parses the answer to `ListObjectVersions`, and removes `below` from its keys.
 fn parse_page(document: &str, below: &str) -> VersionPage {
-    let text = |within: &str, name| element_text(within, name).and_then(unescape);
+    use xml::text;
     let path = |within: &str, name| Some(text(within, name)?.strip_prefix(below)?.to_owned());
     let version = |element: &str, is_delete_marker| {
         let size = text(element, "Size").and_then(|size| size.parse().ok());
@@ -130,20 +130,17 @@ fn parse_page(document: &str, below: &str) -> VersionPage {
         Some(ListedVersion {
             path: path(element, "Key")?,
             id: text(element, "VersionId")?,
-            is_latest: element_text(element, "IsLatest") == Some("true"),
+            is_latest: text(element, "IsLatest").as_deref() == Some("true"),
             is_delete_marker,
             metadata: Metadata::file(size.unwrap_or(0), etag, time.map(Into::into)),
         })
     };
-    let elements = |start, end| {
-        let parts = document.split::<&str>(start).skip(1);
-        parts.filter_map(move |rest| Some(rest.split_once::<&str>(end)?.0))
-    };
-    let objects = elements("<Version>", "</Version>").filter_map(|one| version(one, false));
-    let markers =
-        elements("<DeleteMarker>", "</DeleteMarker>").filter_map(|one| version(one, true));
-    let prefixes = elements("<CommonPrefixes>", "</CommonPrefixes>");
-    let is_truncated = element_text(document, "IsTruncated") == Some("true");
+    let contents =
+        |tags: &'static [_]| xml::elements(document, tags).map(|element| element.content);
+    let objects = contents(&["Version"]).filter_map(|one| version(one, false));
+    let markers = contents(&["DeleteMarker"]).filter_map(|one| version(one, true));
+    let prefixes = contents(&["CommonPrefixes"]);
+    let is_truncated = text(document, "IsTruncated").as_deref() == Some("true");
     let next = path(document, "NextKeyMarker").filter(|_| is_truncated);
     VersionPage {
         versions: objects.chain(markers).collect(),

@@ -25,8 +25,8 @@ use crate::object::client::{
     FailedRequest, SignedClient, StoreAnswer, StoreRequest, encode_key, etag_version,
 };
 use crate::object::headers::ContentTypes;
-use crate::object::listing_xml::{element_text, unescape};
 use crate::object::tags_to_header;
+use crate::object::xml;
 use crate::write::{Abilities, Condition, PartRules, UnfinishedUpload, Upload};
 
 /// Describes and changes the objects of one bucket.
@@ -475,8 +475,8 @@ impl ObjectWriter for S3Writer {
         let answer = answer.map_err(|refused| refused.error)?;
         let text = String::from_utf8_lossy(&answer.body);
         let mut page = RawUploads::default();
-        for element in text.split("<Upload>").skip(1) {
-            let field = |tag| element_text(element, tag).and_then(unescape);
+        for element in xml::elements(&text, &["Upload"]) {
+            let field = |tag| xml::text(element.content, tag);
             if let (Some(path), Some(id)) = (field("Key"), field("UploadId")) {
                 let started =
                     field("Initiated").and_then(|text| OffsetDateTime::parse(&text, &Rfc3339).ok());
@@ -487,8 +487,8 @@ impl ObjectWriter for S3Writer {
                 });
             }
         }
-        if element_text(&text, "IsTruncated") == Some("true") {
-            let field = |tag| element_text(&text, tag).and_then(unescape);
+        if xml::text(&text, "IsTruncated").as_deref() == Some("true") {
+            let field = |tag| xml::text(&text, tag);
             let next = field("NextKeyMarker").zip(field("NextUploadIdMarker"));
             page.next = next.map(|(key, id)| format!("{key}\n{id}"));
         }
@@ -517,8 +517,8 @@ pub(super) fn copy_source(bucket: &str, key: &str) -> String {
 }
 
 /// Returns the text of the element `tag` in a response.
-pub(super) fn xml_text(answer: &StoreAnswer, tag: &str) -> Option<String> {
-    element_text(std::str::from_utf8(&answer.body).ok()?, tag).and_then(unescape)
+pub(super) fn xml_text(answer: &StoreAnswer, tag: &'static str) -> Option<String> {
+    xml::text(std::str::from_utf8(&answer.body).ok()?, tag)
 }
 
 /// Returns the CRC32C of `data` in the form of a header.

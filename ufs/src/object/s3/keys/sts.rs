@@ -10,8 +10,8 @@ use crate::object::credentials::{
     CredentialExchange, CredentialSource, IssuedKey, KeyError, ServiceReach, form_request,
     parse_time, read_token,
 };
-use crate::object::listing_xml::{element_text, unescape};
 use crate::object::s3::keys::source::S3KeySource;
+use crate::object::xml;
 
 /// A role that the keys of `base` may assume
 /// (<https://docs.aws.amazon.com/sdkref/latest/guide/feature-assume-role-credentials.html>).
@@ -140,8 +140,8 @@ impl TokenService {
 /// Parses the keys in a response.
 fn parse(body: &[u8]) -> Option<IssuedKey<AwsCredential>> {
     let text = std::str::from_utf8(body).ok()?;
-    let keys = element_text(text, "Credentials")?;
-    let value = |tag| unescape(element_text(keys, tag)?.trim());
+    let keys = xml::elements(text, &["Credentials"]).next()?.content;
+    let value = |tag| Some(xml::text(keys, tag)?.trim().to_owned());
     Some(IssuedKey {
         key: AwsCredential {
             key_id: value("AccessKeyId")?,
