@@ -187,72 +187,36 @@ fn matches_components(pattern: &[&str], names: &[&str]) -> bool {
 /// `*` stands for any characters, `?` for one, `[a-z]` for one of a set, `[!a-z]` for one outside it. `\` takes the
 /// next character literally. A `[` without `]` is an ordinary character.
 pub(super) fn matches(pattern: &str, name: &str) -> bool {
-    let pattern: Vec<char> = pattern.chars().collect();
-    let name: Vec<char> = name.chars().collect();
-    let (mut p, mut n) = (0, 0);
-    // The position after the last `*`, and the number of characters that it has skipped so far. On a mismatch the `*`
-    // skips one more. Earlier ones need no second try, so that many stars cost little.
-    let mut retry: Option<(usize, usize)> = None;
-    loop {
-        if pattern.get(p) == Some(&'*') {
-            retry = Some((p + 1, n));
-            p += 1;
-            continue;
-        }
-        let step = match name.get(n) {
-            Some(&c) => match_one(&pattern[p..], c),
-            None if p == pattern.len() => return true,
-            None => return false,
-        };
-        match (step, retry) {
-            (Some(used), _) => {
-                p += used;
-                n += 1;
-            }
-            (None, Some((back, taken))) => {
-                retry = Some((back, taken + 1));
-                (p, n) = (back, taken + 1);
-            }
-            (None, None) => return false,
-        }
-    }
+    glob::Pattern::new(&for_library(pattern)).is_ok_and(|pattern| pattern.matches(name))
 }
 
-/// Returns the number of pattern characters that match the one character `c`. Returns `None` if they do not match it.
-fn match_one(pattern: &[char], c: char) -> Option<usize> {
-    match pattern {
-        ['?', ..] => Some(1),
-        ['[', rest @ ..] => match match_set(rest, c) {
-            Some((true, used)) => Some(used + 1),
-            Some((false, _)) => None,
-            None => (c == '[').then_some(1),
-        },
-        ['\\', literal, ..] => (*literal == c).then_some(2),
-        [literal, ..] => (*literal == c).then_some(1),
-        [] => None,
-    }
-}
-
-/// Reports whether `c` is in the set at the beginning of `pattern`, and the length of the set with its `]`. Returns
-/// `None` if there is no `]`.
-fn match_set(pattern: &[char], c: char) -> Option<(bool, usize)> {
-    let negated = matches!(pattern.first(), Some('!' | '^'));
-    let first = usize::from(negated);
-    // A `]` in the first place is a member, as in a shell.
-    let end = first + 1 + pattern.get(first + 1..)?.iter().position(|&c| c == ']')?;
-    let members = &pattern[first..end];
-    let mut found = false;
-    let mut i = 0;
-    while i < members.len() {
-        if let [from, '-', to, ..] = members[i..] {
-            found |= (from..=to).contains(&c);
-            i += 3;
-        } else {
-            found |= members[i] == c;
-            i += 1;
+/// Rewrites what the library spells otherwise than a shell, or refuses: `\`, `[^`, `**` and a `[` without `]`.
+fn for_library(pattern: &str) -> String {
+    let (mut out, mut chars) = (String::new(), pattern.chars());
+    while let Some(c) = chars.next() {
+        let rest = chars.as_str();
+        let members = rest.strip_prefix(['!', '^']).unwrap_or(rest);
+        // A `]` in the first place is a member.
+        let set_end = || members.char_indices().skip(1).find(|(_, c)| *c == ']');
+        match c {
+            '*' if out.ends_with('*') => {}
+            '*' | '?' => out.push(c),
+            '[' if let Some((end, _)) = set_end() => {
+                out.push_str(if members.len() < rest.len() {
+                    "[!"
+                } else {
+                    "["
+                });
+                out.push_str(&members[..=end]);
+                chars = members[end + 1..].chars();
+            }
+            '\\' => out.push_str(&glob::Pattern::escape(
+                &chars.next().unwrap_or(c).to_string(),
+            )),
+            _ => out.push_str(&glob::Pattern::escape(&c.to_string())),
         }
     }
-    Some((found != negated, end + 1))
+    out
 }
 
 #[cfg(test)]
@@ -269,6 +233,8 @@ mod tests {
             ("?", "é"),
             ("[a-c]1", "b1"),
             ("[!a-c]1", "d1"),
+            ("[^é]{a,b}", "ü{a,b}"),
+            ("a**b", "ab"),
             ("[]x]", "]"),
             ("[-a]", "-"),
             ("[", "["),
@@ -356,6 +322,6 @@ mod tests {
     #[test]
     fn a_pattern_with_many_stars_is_fast() {
         let pattern = "*a".repeat(30);
-        assert!(!matches(&pattern, &"b".repeat(5000)));
+        assert!(!matches(&pattern, &("a".repeat(29) + &"b".repeat(5000))));
     }
 }
