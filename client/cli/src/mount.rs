@@ -10,6 +10,7 @@ mod link;
 mod locks;
 mod memory;
 mod process;
+mod section;
 mod settings;
 mod source;
 mod supervised;
@@ -28,7 +29,7 @@ use millpond_process::{
     AdminServer, Readiness, SharedRegistry, UsageError, logging, shared_registry, shutdown,
     telemetry,
 };
-use millpond_proto::{ErrorKind, MetadataMode};
+use millpond_proto::ErrorKind;
 
 use crate::options::{StoreLimitArgs, parse_option};
 pub use memory::BESIDE_DATA;
@@ -67,12 +68,6 @@ pub(crate) struct MountArgs {
     // SOURCE.
     #[arg(long, hide = true, env = "MILLPOND_COORDINATOR", value_delimiter = ',')]
     coordinator_of_environment: Vec<String>,
-    /// File with a client token, for coordinators on other hosts
-    ///
-    /// `millpond token create --role client` makes a token. The first mount with a --state-dir needs it; later ones use
-    /// the certificate that is kept there.
-    #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
-    token_file: Option<PathBuf>,
     /// TOML file with a `[mount]` section; flags override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -81,142 +76,10 @@ pub(crate) struct MountArgs {
     options: Vec<(String, String)>,
     #[command(flatten)]
     budget: StoreLimitArgs,
-    /// Memory limit of the mount [default: 1/8 of the host's memory, 64MiB to 1GiB]
-    ///
-    /// The process may exceed the limit by 64MiB for a moment. In a control group, such as a container, the default is
-    /// an eighth of the group's limit.
-    #[arg(long, value_name = "SIZE")]
-    memory_limit: Option<String>,
-    /// Directory for a disk cache [default: none]
-    #[arg(long, value_name = "DIR")]
-    cache_dir: Option<PathBuf>,
-    /// Size limit of --cache-dir [default: 10GiB]
-    #[arg(long, value_name = "SIZE")]
-    cache_size: Option<String>,
-    /// Let the kernel read cached files directly from --cache-dir: auto or off [default: auto]
-    ///
-    /// With auto, the kernel does this for files that are completely cached, if it supports it and this process is
-    /// allowed to ask for it.
-    #[arg(long, value_name = "auto|off")]
-    passthrough: Option<String>,
-    /// Use of the kernel's page cache: auto, always or never [default: auto]
-    ///
-    /// With auto, files of 1MiB or more bypass it, until they are read a second time and fit into memory, or are mapped
-    /// or read in short pieces. Use always for a data set that fits and is read many times.
-    #[arg(long, value_name = "auto|always|never")]
-    page_cache: Option<String>,
-    /// Has no effect
-    #[arg(long, value_name = "auto|off", hide = true)]
-    io_uring: Option<String>,
-    /// Offer extended attributes: auto or off [default: auto]
-    ///
-    /// With off, the kernel sends one request less for each written file.
-    #[arg(long, value_name = "auto|off")]
-    xattr: Option<String>,
-    /// Read from cache nodes on this host through Unix sockets: auto or off [default: auto]
-    ///
-    /// With auto, a node that does not let this user in is asked over the network.
-    #[arg(long, value_name = "auto|off")]
-    local_socket: Option<String>,
-    /// Protocol for cache nodes on other hosts: auto, quic or tcp [default: auto]
-    ///
-    /// With auto, QUIC carries everything where the network has jumbo frames. Block data take TCP where packets are
-    /// smaller, and everything does where UDP is blocked. `millpond status DIR` shows the choice.
-    #[arg(long, value_name = "auto|quic|tcp")]
-    transport: Option<String>,
-    /// Encryption of block data over TCP: on or off [default: on]
-    ///
-    /// With off, block data take TCP. It needs nodes with the same setting; from others the data stay encrypted. Whoever can tap
-    /// the network then sees the data that are read. All other traffic stays encrypted.
-    #[arg(long, value_name = "on|off")]
-    encryption: Option<String>,
-    /// Hold no store credentials: cache nodes access the stores for this mount
-    ///
-    /// The mount then needs a reachable cache node at all times.
-    #[arg(long, conflicts_with = "options")]
-    nodes_only: bool,
-    /// Failure domain of this host, such as a rack [default: none]
-    ///
-    /// Cache nodes in the same zone are asked first.
-    #[arg(long, value_name = "NAME")]
-    zone: Option<String>,
+    #[command(flatten)]
+    settings: section::SettingFlags,
     #[command(flatten)]
     label: crate::label::LabelArgs,
-    /// Directory for the certificate and the last view of the cluster [default: one per mount point]
-    ///
-    /// The default is below /var/lib/millpond/mount for root, else below ~/.local/share/millpond/mount.
-    #[arg(long, value_name = "DIR")]
-    state_dir: Option<PathBuf>,
-    /// Owner of files whose store records none [default: your user]
-    #[arg(long, value_name = "UID")]
-    uid: Option<u32>,
-    /// Group of files whose store records none [default: your group]
-    #[arg(long, value_name = "GID")]
-    gid: Option<u32>,
-    /// Octal mode of files whose store records none [default: 0644]
-    #[arg(long, value_name = "MODE")]
-    file_mode: Option<String>,
-    /// Octal mode of directories whose store records none [default: 0755]
-    #[arg(long, value_name = "MODE")]
-    dir_mode: Option<String>,
-    /// Octal bits to clear in --file-mode and --dir-mode [default: 0]
-    #[arg(long, value_name = "MODE")]
-    umask: Option<String>,
-    /// Let other users access the mount, as far as file modes allow
-    ///
-    /// Needs root, or user_allow_other in /etc/fuse.conf.
-    #[arg(long)]
-    allow_other: bool,
-    /// Refuse every change with EROFS
-    ///
-    /// Without it, files can be written where their store allows it. A mount none of whose stores can be written is
-    /// read-only anyway.
-    #[arg(long)]
-    read_only: bool,
-    /// Kernel mount flags: noexec, sync, dirsync or nosymfollow [default: none]
-    ///
-    /// With sync, each write returns when the store has the whole file. The flags nosuid and nodev are always set.
-    #[arg(
-        long,
-        value_name = "FLAG,…",
-        value_delimiter = ',',
-        value_enum,
-        hide_possible_values = true
-    )]
-    mount_flags: Vec<flags::MountFlag>,
-    /// Directory for written data that no store has yet [default: staging in the state directory]
-    ///
-    /// If this mount is killed, the next mount finds the data there.
-    #[arg(long, value_name = "DIR")]
-    staging_dir: Option<PathBuf>,
-    /// Size limit of --staging-dir [default: 16GiB]
-    #[arg(long, value_name = "SIZE")]
-    staging_size: Option<String>,
-    /// Fail with ESTALE on close if the file was replaced in its store since it was opened
-    ///
-    /// Without it, the file that is closed last replaces the others.
-    #[arg(long)]
-    if_match: bool,
-    /// Scope of flock and fcntl locks: local (this host) or cluster [default: local]
-    ///
-    /// With cluster, the coordinators keep the locks. They hold on all mounts of the cluster that have this setting.
-    #[arg(long, value_name = "local|cluster", value_enum)]
-    locks: Option<locks::LocksMode>,
-    /// Most entries below a directory that is renamed by copying [default: 100000]
-    ///
-    /// Object stores rename a directory by copying every object below it. Renaming a larger one fails with EXDEV, upon
-    /// which `mv` copies the files itself.
-    #[arg(long, value_name = "N")]
-    rename_limit: Option<u64>,
-    /// When cached attributes and listings are checked: strict, ttl or immutable [default: ttl]
-    ///
-    /// strict asks the store at each open and stat, ttl asks after --metadata-ttl, and immutable asks only after
-    /// `millpond fs refresh`. An entry of the mount table that sets its own mode keeps it.
-    #[arg(long, value_name = "MODE")]
-    metadata: Option<MetadataMode>,
-    /// Longest time that a change in the store stays unseen in mode ttl [default: 1s]
-    #[arg(long, value_name = "DURATION")]
-    metadata_ttl: Option<String>,
     /// Return once mounted, and keep the mount running in the background
     ///
     /// The mount gets a supervisor, as with --supervise.
@@ -228,14 +91,6 @@ pub(crate) struct MountArgs {
     /// Programs keep their open files if that process crashes or is killed, and through `millpond upgrade`.
     #[arg(long, conflicts_with = "background")]
     supervise: bool,
-    /// Address for metrics and health checks (HTTP), or none [default: none]
-    ///
-    /// Serves /metrics, /healthz and /readyz.
-    #[arg(long, value_name = "HOST:PORT|none")]
-    admin: Option<String>,
-    /// Let --admin listen where other hosts reach it, without encryption
-    #[arg(long)]
-    insecure_plaintext: bool,
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
     /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from

@@ -4,19 +4,17 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use millpond_client::ClientConfig;
 use millpond_fuse::MountOptions;
 use millpond_process::config::{self, ConfigError, ENV_PREFIX, to_toml};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::allocator;
-use millpond_process::{Size, UsageError, admin_address, default_data_dir};
-use millpond_proto::MetadataMode;
+use millpond_process::{UsageError, admin_address, default_data_dir};
 use serde::{Deserialize, Serialize};
 
-use super::flags::MountFlag;
 use super::locks::LocksMode;
+use super::section::{MountSection, SettingFlags};
 use super::source::MountSource;
 use super::{MountArgs, flags, memory};
 use crate::options::option_map;
@@ -31,94 +29,6 @@ pub(crate) struct MountSettings {
     log: LogConfig,
 }
 
-/// The `[mount]` section of the configuration file. The help of `millpond mount` explains each key.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct MountSection {
-    coordinators: Vec<String>,
-    token_file: Option<PathBuf>,
-    memory_limit: Size,
-    cache_dir: Option<PathBuf>,
-    cache_size: Size,
-    passthrough: String,
-    page_cache: String,
-    /// Has no effect.
-    io_uring: String,
-    xattr: String,
-    local_socket: String,
-    transport: String,
-    encryption: String,
-    nodes_only: bool,
-    zone: String,
-    /// Labels for usage, separated by commas.
-    label: String,
-    state_dir: Option<PathBuf>,
-    uid: Option<u32>,
-    gid: Option<u32>,
-    file_mode: String,
-    dir_mode: String,
-    umask: String,
-    allow_other: bool,
-    read_only: bool,
-    mount_flags: Vec<MountFlag>,
-    staging_dir: Option<PathBuf>,
-    staging_size: Size,
-    if_match: bool,
-    locks: LocksMode,
-    rename_limit: u64,
-    metadata: MetadataMode,
-    #[serde(with = "humantime_serde")]
-    metadata_ttl: Duration,
-    read_ahead: Size,
-    admin: String,
-    insecure_plaintext: bool,
-    /// Options of the store, for a mount without a cluster.
-    options: BTreeMap<String, String>,
-}
-
-impl Default for MountSection {
-    fn default() -> Self {
-        Self {
-            coordinators: vec!["127.0.0.1:7000".to_owned()],
-            token_file: None,
-            memory_limit: memory::default_limit(),
-            cache_dir: None,
-            cache_size: Size::gib(10),
-            passthrough: "auto".to_owned(),
-            page_cache: "auto".to_owned(),
-            io_uring: "off".to_owned(),
-            xattr: "auto".to_owned(),
-            local_socket: "auto".to_owned(),
-            transport: "auto".to_owned(),
-            encryption: "on".to_owned(),
-            nodes_only: false,
-            zone: String::new(),
-            label: String::new(),
-            state_dir: None,
-            uid: None,
-            gid: None,
-            // Text, because TOML does not allow integers that begin with 0.
-            file_mode: "0644".to_owned(),
-            dir_mode: "0755".to_owned(),
-            umask: "0".to_owned(),
-            allow_other: false,
-            read_only: false,
-            mount_flags: Vec::new(),
-            staging_dir: None,
-            staging_size: Size::gib(16),
-            if_match: false,
-            locks: LocksMode::Local,
-            rename_limit: ClientConfig::default().rename_limit,
-            metadata: MetadataMode::Ttl,
-            metadata_ttl: Duration::from_secs(1),
-            read_ahead: Size::mib(2),
-            admin: "none".to_owned(),
-            insecure_plaintext: false,
-            options: BTreeMap::new(),
-        }
-    }
-}
-
 /// The flags that were given, in the shape of [`MountSettings`].
 #[derive(Debug, Serialize)]
 struct MountOverrides {
@@ -130,39 +40,10 @@ struct MountOverrides {
 /// The flags that belong to the `[mount]` section. `None` leaves the value of the file or the environment.
 #[derive(Debug, Serialize)]
 struct MountSectionOverrides {
+    #[serde(flatten)]
+    flags: SettingFlags,
     coordinators: Option<Vec<String>>,
-    token_file: Option<PathBuf>,
-    memory_limit: Option<String>,
-    cache_dir: Option<PathBuf>,
-    cache_size: Option<String>,
-    passthrough: Option<String>,
-    page_cache: Option<String>,
-    io_uring: Option<String>,
-    xattr: Option<String>,
-    local_socket: Option<String>,
-    transport: Option<String>,
-    encryption: Option<String>,
-    nodes_only: Option<bool>,
-    zone: Option<String>,
     label: Option<String>,
-    state_dir: Option<PathBuf>,
-    uid: Option<u32>,
-    gid: Option<u32>,
-    file_mode: Option<String>,
-    dir_mode: Option<String>,
-    umask: Option<String>,
-    allow_other: Option<bool>,
-    read_only: Option<bool>,
-    mount_flags: Option<Vec<MountFlag>>,
-    staging_dir: Option<PathBuf>,
-    staging_size: Option<String>,
-    if_match: Option<bool>,
-    locks: Option<LocksMode>,
-    rename_limit: Option<u64>,
-    metadata: Option<MetadataMode>,
-    metadata_ttl: Option<String>,
-    admin: Option<String>,
-    insecure_plaintext: Option<bool>,
     options: Option<BTreeMap<String, String>>,
 }
 
@@ -360,39 +241,8 @@ impl MountOverrides {
         Ok(Self {
             mount: MountSectionOverrides {
                 coordinators: given_coordinators(args),
-                token_file: args.token_file.clone(),
-                memory_limit: args.memory_limit.clone(),
-                cache_dir: args.cache_dir.clone(),
-                cache_size: args.cache_size.clone(),
-                passthrough: args.passthrough.clone(),
-                page_cache: args.page_cache.clone(),
-                io_uring: args.io_uring.clone(),
-                xattr: args.xattr.clone(),
-                local_socket: args.local_socket.clone(),
-                transport: args.transport.clone(),
-                encryption: args.encryption.clone(),
-                // A switch that was not given must not override the file and the environment with `false`.
-                nodes_only: args.nodes_only.then_some(true),
-                zone: args.zone.clone(),
+                flags: args.settings.clone(),
                 label: args.label.joined(),
-                state_dir: args.state_dir.clone(),
-                uid: args.uid,
-                gid: args.gid,
-                file_mode: args.file_mode.clone(),
-                dir_mode: args.dir_mode.clone(),
-                umask: args.umask.clone(),
-                allow_other: args.allow_other.then_some(true),
-                read_only: args.read_only.then_some(true),
-                mount_flags: (!args.mount_flags.is_empty()).then(|| args.mount_flags.clone()),
-                staging_dir: args.staging_dir.clone(),
-                staging_size: args.staging_size.clone(),
-                if_match: args.if_match.then_some(true),
-                locks: args.locks,
-                rename_limit: args.rename_limit,
-                metadata: args.metadata,
-                metadata_ttl: args.metadata_ttl.clone(),
-                admin: args.admin.clone(),
-                insecure_plaintext: args.insecure_plaintext.then_some(true),
                 options: (!options.is_empty()).then_some(options),
             },
             otlp_endpoint: args.otlp_endpoint.clone(),
@@ -433,7 +283,11 @@ fn parse_octal(setting: &str, text: &str) -> Result<u32, UsageError> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use millpond_net::tcp::Encryption;
+    use millpond_process::Size;
+    use millpond_proto::MetadataMode;
 
     use super::*;
 

@@ -1,0 +1,202 @@
+//! The settings of a mount, each declared once: as a flag, and as a key of the `[mount]` section with its default.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use millpond_client::ClientConfig;
+use millpond_process::Size;
+use millpond_proto::MetadataMode;
+use serde::{Deserialize, Serialize};
+
+use super::flags::MountFlag;
+use super::locks::LocksMode;
+use super::memory;
+
+/// Declares [`SettingFlags`] and [`MountSection`]. A setting is `NAME: TYPE OF THE FLAG => TYPE OF THE KEY = DEFAULT`.
+/// The keys after the semicolon have no flag of the same form.
+macro_rules! settings {
+    (
+        $($(#[$flag:meta])* $name:ident: $given:ty => $(#[$key:meta])? $value:ty = $default:expr,)*;
+        $($(#[$doc:meta])* $other:ident: $other_value:ty = $other_default:expr,)*
+    ) => {
+        /// The flags that override keys of the same names.
+        #[derive(Debug, Clone, clap::Args, Serialize)]
+        #[command(about = None, long_about = None)]
+        pub(super) struct SettingFlags {
+            $($(#[$flag])* #[serde(skip_serializing_if = "is_not_given")] $name: $given,)*
+        }
+
+        /// The `[mount]` section of the configuration file.
+        #[derive(Debug, Clone, Serialize, Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        pub(super) struct MountSection {
+            $($(#[$key])? pub(super) $name: $value,)*
+            $($(#[$doc])* pub(super) $other: $other_value,)*
+        }
+
+        impl Default for MountSection {
+            fn default() -> Self {
+                Self { $($name: $default,)* $($other: $other_default,)* }
+            }
+        }
+    };
+}
+
+/// Reports whether a flag is absent. A switch must not override the file and the environment with `false` then.
+fn is_not_given<T: Default + PartialEq>(flag: &T) -> bool {
+    *flag == T::default()
+}
+
+settings! {
+    /// File with a client token, for coordinators on other hosts
+    ///
+    /// `millpond token create --role client` makes a token. The first mount with a --state-dir needs it; later ones use
+    /// the certificate that is kept there.
+    #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
+    token_file: Option<PathBuf> => Option<PathBuf> = None,
+    /// Memory limit of the mount [default: 1/8 of the host's memory, 64MiB to 1GiB]
+    ///
+    /// The process may exceed the limit by 64MiB for a moment. In a control group, such as a container, the default is
+    /// an eighth of the group's limit.
+    #[arg(long, value_name = "SIZE")]
+    memory_limit: Option<String> => Size = memory::default_limit(),
+    /// Directory for a disk cache [default: none]
+    #[arg(long, value_name = "DIR")]
+    cache_dir: Option<PathBuf> => Option<PathBuf> = None,
+    /// Size limit of --cache-dir [default: 10GiB]
+    #[arg(long, value_name = "SIZE")]
+    cache_size: Option<String> => Size = Size::gib(10),
+    /// Let the kernel read cached files directly from --cache-dir: auto or off [default: auto]
+    ///
+    /// With auto, the kernel does this for files that are completely cached, if it supports it and this process is
+    /// allowed to ask for it.
+    #[arg(long, value_name = "auto|off")]
+    passthrough: Option<String> => String = "auto".into(),
+    /// Use of the kernel's page cache: auto, always or never [default: auto]
+    ///
+    /// With auto, files of 1MiB or more bypass it, until they are read a second time and fit into memory, or are mapped
+    /// or read in short pieces. Use always for a data set that fits and is read many times.
+    #[arg(long, value_name = "auto|always|never")]
+    page_cache: Option<String> => String = "auto".into(),
+    /// Has no effect
+    #[arg(long, value_name = "auto|off", hide = true)]
+    io_uring: Option<String> => String = "off".into(),
+    /// Offer extended attributes: auto or off [default: auto]
+    ///
+    /// With off, the kernel sends one request less for each written file.
+    #[arg(long, value_name = "auto|off")]
+    xattr: Option<String> => String = "auto".into(),
+    /// Read from cache nodes on this host through Unix sockets: auto or off [default: auto]
+    ///
+    /// With auto, a node that does not let this user in is asked over the network.
+    #[arg(long, value_name = "auto|off")]
+    local_socket: Option<String> => String = "auto".into(),
+    /// Protocol for cache nodes on other hosts: auto, quic or tcp [default: auto]
+    ///
+    /// With auto, QUIC carries everything where the network has jumbo frames. Block data take TCP where packets are
+    /// smaller, and everything does where UDP is blocked. `millpond status DIR` shows the choice.
+    #[arg(long, value_name = "auto|quic|tcp")]
+    transport: Option<String> => String = "auto".into(),
+    /// Encryption of block data over TCP: on or off [default: on]
+    ///
+    /// With off, block data take TCP. It needs nodes with the same setting; from others the data stay encrypted. Whoever can tap
+    /// the network then sees the data that are read. All other traffic stays encrypted.
+    #[arg(long, value_name = "on|off")]
+    encryption: Option<String> => String = "on".into(),
+    /// Hold no store credentials: cache nodes access the stores for this mount
+    ///
+    /// The mount then needs a reachable cache node at all times.
+    #[arg(long, conflicts_with = "options")]
+    nodes_only: bool => bool = false,
+    /// Failure domain of this host, such as a rack [default: none]
+    ///
+    /// Cache nodes in the same zone are asked first.
+    #[arg(long, value_name = "NAME")]
+    zone: Option<String> => String = String::new(),
+    /// Directory for the certificate and the last view of the cluster [default: one per mount point]
+    ///
+    /// The default is below /var/lib/millpond/mount for root, else below ~/.local/share/millpond/mount.
+    #[arg(long, value_name = "DIR")]
+    state_dir: Option<PathBuf> => Option<PathBuf> = None,
+    /// Owner of files whose store records none [default: your user]
+    #[arg(long, value_name = "UID")]
+    uid: Option<u32> => Option<u32> = None,
+    /// Group of files whose store records none [default: your group]
+    #[arg(long, value_name = "GID")]
+    gid: Option<u32> => Option<u32> = None,
+    /// Octal mode of files whose store records none [default: 0644]
+    #[arg(long, value_name = "MODE")]
+    // Text, because TOML does not allow integers that begin with 0.
+    file_mode: Option<String> => String = "0644".into(),
+    /// Octal mode of directories whose store records none [default: 0755]
+    #[arg(long, value_name = "MODE")]
+    dir_mode: Option<String> => String = "0755".into(),
+    /// Octal bits to clear in --file-mode and --dir-mode [default: 0]
+    #[arg(long, value_name = "MODE")]
+    umask: Option<String> => String = "0".into(),
+    /// Let other users access the mount, as far as file modes allow
+    ///
+    /// Needs root, or user_allow_other in /etc/fuse.conf.
+    #[arg(long)]
+    allow_other: bool => bool = false,
+    /// Refuse every change with EROFS
+    ///
+    /// Without it, files can be written where their store allows it. A mount none of whose stores can be written is
+    /// read-only anyway.
+    #[arg(long)]
+    read_only: bool => bool = false,
+    /// Kernel mount flags: noexec, sync, dirsync or nosymfollow [default: none]
+    ///
+    /// With sync, each write returns when the store has the whole file. The flags nosuid and nodev are always set.
+    #[arg(long, value_name = "FLAG,…", value_delimiter = ',', value_enum, hide_possible_values = true)]
+    mount_flags: Vec<MountFlag> => Vec<MountFlag> = Vec::new(),
+    /// Directory for written data that no store has yet [default: staging in the state directory]
+    ///
+    /// If this mount is killed, the next mount finds the data there.
+    #[arg(long, value_name = "DIR")]
+    staging_dir: Option<PathBuf> => Option<PathBuf> = None,
+    /// Size limit of --staging-dir [default: 16GiB]
+    #[arg(long, value_name = "SIZE")]
+    staging_size: Option<String> => Size = Size::gib(16),
+    /// Fail with ESTALE on close if the file was replaced in its store since it was opened
+    ///
+    /// Without it, the file that is closed last replaces the others.
+    #[arg(long)]
+    if_match: bool => bool = false,
+    /// Scope of flock and fcntl locks: local (this host) or cluster [default: local]
+    ///
+    /// With cluster, the coordinators keep the locks. They hold on all mounts of the cluster that have this setting.
+    #[arg(long, value_name = "local|cluster", value_enum)]
+    locks: Option<LocksMode> => LocksMode = LocksMode::Local,
+    /// Most entries below a directory that is renamed by copying [default: 100000]
+    ///
+    /// Object stores rename a directory by copying every object below it. Renaming a larger one fails with EXDEV, upon
+    /// which `mv` copies the files itself.
+    #[arg(long, value_name = "N")]
+    rename_limit: Option<u64> => u64 = ClientConfig::default().rename_limit,
+    /// When cached attributes and listings are checked: strict, ttl or immutable [default: ttl]
+    ///
+    /// strict asks the store at each open and stat, ttl asks after --metadata-ttl, and immutable asks only after
+    /// `millpond fs refresh`. An entry of the mount table that sets its own mode keeps it.
+    #[arg(long, value_name = "MODE")]
+    metadata: Option<MetadataMode> => MetadataMode = MetadataMode::Ttl,
+    /// Longest time that a change in the store stays unseen in mode ttl [default: 1s]
+    #[arg(long, value_name = "DURATION")]
+    metadata_ttl: Option<String> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(1),
+    /// Address for metrics and health checks (HTTP), or none [default: none]
+    ///
+    /// Serves /metrics, /healthz and /readyz.
+    #[arg(long, value_name = "HOST:PORT|none")]
+    admin: Option<String> => String = "none".into(),
+    /// Let --admin listen where other hosts reach it, without encryption
+    #[arg(long)]
+    insecure_plaintext: bool => bool = false,
+    ;
+    coordinators: Vec<String> = vec!["127.0.0.1:7000".into()],
+    /// Labels for usage, separated by commas.
+    label: String = String::new(),
+    read_ahead: Size = Size::mib(2),
+    /// Options of the store, for a mount without a cluster.
+    options: BTreeMap<String, String> = BTreeMap::new(),
+}
