@@ -6,6 +6,7 @@
 //! | module | contains |
 //! |---|---|
 //! | [`backoff`] | [`Backoff`](backoff::Backoff): growing pauses between attempts |
+//! | [`budget`] | [`ByteBudget`](budget::ByteBudget): a limit in bytes that threads share |
 //! | [`id`] | [`FileId`], [`BlockId`], [`NodeId`], [`MountId`], [`ClusterId`], [`Epoch`] |
 //! | [`version`] | [`FileVersion`]: identifies the content of an object |
 //! | [`block`] | [`BlockSize`], and the arithmetic from byte ranges to block spans |
@@ -33,6 +34,7 @@
 
 pub mod backoff;
 pub mod block;
+pub mod budget;
 pub mod cached;
 pub mod change;
 pub mod checksum;

@@ -6,12 +6,12 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 use hyper::HeaderMap;
+use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream as _;
@@ -37,21 +37,14 @@ const SILENCE: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub(crate) struct UploadSpace {
     dir: PathBuf,
-    bytes: ByteBudget,
-    memory: ByteBudget,
-}
-
-/// A number of bytes that several objects may take together.
-#[derive(Debug, Clone)]
-struct ByteBudget {
-    limit: u64,
-    used: Arc<AtomicU64>,
+    bytes: Arc<ByteBudget>,
+    memory: Arc<ByteBudget>,
 }
 
 /// Bytes of a budget that an object takes until this is dropped.
 #[derive(Debug)]
 struct ReservedBytes {
-    used: Arc<AtomicU64>,
+    budget: Arc<ByteBudget>,
     bytes: u64,
 }
 
@@ -73,27 +66,11 @@ enum IncomingContent {
     File(Arc<File>),
 }
 
-impl ByteBudget {
-    /// Returns a budget of `limit` bytes.
-    fn new(limit: u64) -> Self {
-        Self {
-            limit,
-            used: Arc::default(),
-        }
-    }
-
-    /// Takes `bytes`; `None` if there are not as many left.
-    fn take(&self, bytes: u64) -> Option<ReservedBytes> {
-        // A larger number could make the counter wrap around.
-        if bytes > self.limit {
-            return None;
-        }
-        let before = self.used.fetch_add(bytes, Ordering::Relaxed);
-        let taken = ReservedBytes {
-            used: Arc::clone(&self.used),
-            bytes,
-        };
-        (before.saturating_add(bytes) <= self.limit).then_some(taken)
+impl ReservedBytes {
+    /// Takes `bytes` of `budget`; `None` if there are not as many left.
+    fn take(budget: &Arc<ByteBudget>, bytes: u64) -> Option<Self> {
+        let budget = budget.take(bytes).then(|| Arc::clone(budget))?;
+        Some(Self { budget, bytes })
     }
 }
 
@@ -102,8 +79,8 @@ impl UploadSpace {
     pub(crate) fn new(dir: PathBuf, limit: u64) -> Self {
         Self {
             dir,
-            bytes: ByteBudget::new(limit),
-            memory: ByteBudget::new(MEMORY_LIMIT),
+            bytes: ByteBudget::new(limit).into(),
+            memory: ByteBudget::new(MEMORY_LIMIT).into(),
         }
     }
 
@@ -112,8 +89,8 @@ impl UploadSpace {
     /// # Errors
     /// `EntityTooLarge` if there is never as much; `SlowDown` if other objects take it.
     fn reserve(&self, size: u64) -> S3Result<ReservedBytes> {
-        self.bytes.take(size).ok_or_else(|| {
-            let code = match size > self.bytes.limit {
+        ReservedBytes::take(&self.bytes, size).ok_or_else(|| {
+            let code = match size > self.bytes.limit() {
                 true => S3ErrorCode::EntityTooLarge,
                 false => S3ErrorCode::SlowDown,
             };
@@ -174,7 +151,9 @@ impl UploadSpace {
     ) -> S3Result<(IncomingObject, VerifiedChecksums)> {
         let space = self.reserve(size)?;
         let is_short = size <= MOST_IN_MEMORY;
-        let memory = is_short.then(|| self.memory.take(size)).flatten();
+        let memory = is_short
+            .then(|| ReservedBytes::take(&self.memory, size))
+            .flatten();
         let mut received = match &memory {
             Some(_) => PartialObject::Memory(BytesMut::with_capacity(size as usize)),
             None => PartialObject::File(self.create_file().await.map_err(disk_error)?),
@@ -217,7 +196,7 @@ impl UploadSpace {
 
 impl Drop for ReservedBytes {
     fn drop(&mut self) {
-        self.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.give_back(self.bytes);
     }
 }
 
@@ -312,7 +291,7 @@ mod tests {
     async fn short_objects_wait_in_files_when_there_is_no_memory() {
         let dir = tempfile::tempdir().unwrap();
         let mut space = UploadSpace::new(dir.path().to_owned(), 1_000_000);
-        space.memory = ByteBudget::new(15);
+        space.memory = ByteBudget::new(15).into();
         let objects = [receive(&space, 10).await, receive(&space, 10).await];
         let objects = objects.map(Result::unwrap);
         assert!(matches!(objects[0].content, IncomingContent::Memory(..)));

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -59,13 +60,6 @@ const LEAST_MEMORY_FILES: u64 = 32 << 20;
 /// Least memory that a draft borrows from the tier, in bytes.
 const LEAST_LENT: u64 = 4 << 10;
 
-/// A limit in bytes, and the number of bytes in use.
-#[derive(Debug)]
-struct ByteBudget {
-    limit: u64,
-    used: AtomicU64,
-}
-
 impl Staging {
     /// Returns the staging in `dir`, with at most `limit` bytes on disk and the `memory` that `tier` lends. Nothing is
     /// created before it is needed.
@@ -96,7 +90,7 @@ impl Staging {
 
     /// Returns the limit for all staging files together, in bytes.
     pub(crate) const fn limit(&self) -> u64 {
-        self.disk.limit
+        self.disk.limit()
     }
 
     /// Returns the notes beside the staging files; `None` if the files have no names.
@@ -131,10 +125,8 @@ impl Staging {
     pub(super) fn count_unsent(&self) -> bool {
         let now = self.unsent().map_or(0, |dir| dir.bytes());
         let before = self.unsent.swap(now, Ordering::Relaxed);
-        // Atomics wrap around, so this also subtracts when there are fewer bytes than before.
-        self.disk
-            .used
-            .fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        self.disk.take_anyway(now);
+        self.disk.give_back(before);
         now < before
     }
 
@@ -159,7 +151,7 @@ impl Staging {
     pub(crate) fn memory_used(&self) -> (u64, u64) {
         let free = self.sending.available_permits() as u64;
         let sending = u64::from(self.sending_kib).saturating_sub(free) << 10;
-        (self.memory.used.load(Ordering::Relaxed), sending)
+        (self.memory.used(), sending)
     }
 
     /// Logs once that staging files are in memory because of `error`.
@@ -171,7 +163,7 @@ impl Staging {
         tracing::warn!(
             dir = dir.map(|dir| dir.to_string()),
             %error,
-            limit = self.memory_files.limit,
+            limit = self.memory_files.limit(),
             "the staging directory cannot be written: files that are written from start to end go \
              through memory, changes of long files fail, and nothing is kept should this mount end; \
              name a directory with --staging-dir"
@@ -215,31 +207,6 @@ pub(super) fn create_private(path: &Path) -> io::Result<File> {
         .create_new(true)
         .mode(0o600)
         .open(path)
-}
-
-impl ByteBudget {
-    /// Returns an unused budget.
-    const fn new(limit: u64) -> Self {
-        Self {
-            limit,
-            used: AtomicU64::new(0),
-        }
-    }
-
-    /// Takes `bytes`; `false` if not as many are left.
-    fn take(&self, bytes: u64) -> bool {
-        let taken = self
-            .used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
-                used.checked_add(bytes).filter(|used| *used <= self.limit)
-            });
-        taken.is_ok()
-    }
-
-    /// Gives `bytes` back.
-    fn give_back(&self, bytes: u64) {
-        self.used.fetch_sub(bytes, Ordering::Relaxed);
-    }
 }
 
 /// The share of a budget that one draft takes. It is given back when this is dropped.
@@ -344,7 +311,7 @@ impl StagedBytes {
     pub(super) fn set_beyond_budget(&self, bytes: u64) {
         let before = self.bytes.swap(bytes, Ordering::Relaxed);
         let more = bytes.wrapping_sub(before);
-        self.budget().used.fetch_add(more, Ordering::Relaxed);
+        self.budget().take_anyway(more);
     }
 }
 
@@ -376,7 +343,7 @@ mod tests {
         drop(a);
         assert!(b.set(100));
         drop(b);
-        assert_eq!(staging.disk.used.load(Ordering::Relaxed), 0);
+        assert_eq!(staging.disk.used(), 0);
     }
 
     #[tokio::test]
