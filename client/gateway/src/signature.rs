@@ -130,6 +130,7 @@ fn parse_time(text: &str) -> Option<OffsetDateTime> {
 #[cfg(test)]
 mod tests {
     use millpond_s3_fixture::S3Client;
+    use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
     use super::*;
 
@@ -158,5 +159,42 @@ mod tests {
         ));
         assert!(!verify("GET", "/b/a%20b", "other.localhost", "secret"));
         assert!(!verify("GET", "/b/a%20b", "127.0.0.1:80", "other"));
+    }
+
+    /// Implements no operation, so it answers 501 to each request that the S3 library lets through.
+    struct NoOperations;
+
+    impl s3s::S3 for NoOperations {}
+
+    proptest::proptest! {
+        /// Signs a read, and may then change one character of its path or of a header.
+        #[test]
+        fn the_s3_library_accepts_whatever_is_accepted_here(
+            key in "[a-z][ -~é]{0,12}",
+            change in proptest::option::of((0usize..5, 0usize..1000, "[!-~ ]?")),
+        ) {
+            const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+            let path = format!("/lake/{}", utf8_percent_encode(&key, ESCAPED));
+            let client = S3Client::new(([127, 0, 0, 1], 80).into(), "ID", "secret");
+            let mut parts = Vec::from(client.sign("GET", &path, ""));
+            parts.extend([("host", "127.0.0.1:80".to_owned()), ("path", path)]);
+            if let Some((part, at, other)) = &change {
+                let text = &mut parts[*part].1;
+                let at = at % text.len();
+                text.replace_range(at..=at, other);
+            }
+            let request = Request::get(parts.pop().unwrap().1);
+            let request = parts.iter().fold(request, |request, (name, value)| request.header(*name, value));
+            let Ok(request) = request.body(s3s::Body::empty()) else {
+                return Ok(());
+            };
+            let is_accepted = verified_key(&request, |id| (id == "ID").then(|| "secret".into())).is_some();
+
+            let mut library = s3s::service::S3ServiceBuilder::new(NoOperations);
+            library.set_auth(s3s::auth::SimpleAuth::from_single("ID", "secret"));
+            let answer = futures::executor::block_on(library.build().call(request)).unwrap();
+            proptest::prop_assert!(is_accepted || change.is_some());
+            proptest::prop_assert!(!is_accepted || answer.status() == 501, "{parts:?}: {answer:?}");
+        }
     }
 }
