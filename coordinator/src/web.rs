@@ -8,12 +8,14 @@
 //! | `reply` | answers and errors as JSON |
 //! | `cluster` | routes about the cluster, its nodes, mounts and ring |
 //! | `cache` | routes about jobs, pins, cached shares and usage |
-//! | `assets` | the files of the dashboard, and the OpenAPI document |
+//! | `assets` | the files of the dashboard |
+//! | `openapi` | the description of the API |
 
 mod assets;
 mod cache;
 mod caller;
 mod cluster;
+mod openapi;
 mod reply;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -44,7 +46,7 @@ impl Website {
         self.context.get_or_init(|| Arc::downgrade(context));
     }
 
-    /// Returns all routes. `dashboard/openapi.json` describes them.
+    /// Returns all routes. The module `openapi` describes them.
     pub(crate) fn routes(&self) -> Router {
         let api = Router::new()
             .route("/session", get(caller::session))
@@ -59,7 +61,10 @@ impl Website {
             .route("/pins", get(cache::pins))
             .route("/cached", get(cache::cached))
             .route("/usage", get(cache::usage))
-            .route("/openapi.json", get(assets::openapi))
+            .route(
+                "/openapi.json",
+                get(async || reply::json(&openapi::document())),
+            )
             .fallback(async || ApiError::no_route())
             .method_not_allowed_fallback(async || {
                 ApiError::new(

@@ -18,6 +18,7 @@ pub struct CachedQuery {
 /// The cached part of the present versions of all files at and below a path.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CachedReport {
     /// The file or directory.
     pub path: String,
@@ -49,6 +50,7 @@ pub struct CachedReport {
 
 /// The bytes of a directory that one node has cached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CachedAtNode {
     /// The node.
     pub node: NodeId,
@@ -61,6 +63,7 @@ pub struct CachedAtNode {
 /// A share in tenths of a percent. Its JSON form is the number of percent.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "f64", into = "f64")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(value_type = f64))]
 pub struct Percent(u16);
 
 impl Percent {

@@ -88,6 +88,7 @@ pub struct Member {
 /// The state of a node's membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum MemberState {
     /// Has joined and does not own blocks yet.
     Joining,
@@ -111,6 +112,7 @@ impl MemberState {
 /// Counters of a cache node, sent with heartbeats and on request. They start at 0 with the process; numbers of cached
 /// bytes and blocks are present values.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeStats {
     /// Bytes in the memory tier.
     pub memory_used: u64,

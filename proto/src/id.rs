@@ -114,6 +114,7 @@ pub struct ParseIdError(&'static str);
 /// keeps its number in its data directory. Prints as `node-7`, which is also the node's TLS name.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeId(pub u64);
 
 impl fmt::Display for NodeId {

@@ -21,6 +21,7 @@ pub const MAX_LIST_BYTES: usize = 256 << 20;
 /// The number of a job. The coordinators assign numbers from 1 and never reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JobId(pub u64);
 
 impl fmt::Display for JobId {
@@ -32,6 +33,7 @@ impl fmt::Display for JobId {
 /// The name of a list of paths that cache nodes keep: a hash of its content, as 32 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[0-9a-f]{32}$"))]
 pub struct ListId([u8; 16]);
 
 impl ListId {
@@ -69,6 +71,7 @@ impl TryFrom<String> for ListId {
 /// The action of a job on each file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum JobKind {
     /// Reads the blocks from the store into the cache.
     Load,
@@ -95,22 +98,25 @@ impl fmt::Display for JobKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 // A misspelt option must not be ignored, as it would be if `metadata_only` were missed.
 #[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JobSpec {
     /// The action.
     pub kind: JobKind,
-    /// Files and directories of the namespace.
+    /// Files and directories of the namespace, of at most 16 KiB together. A job needs these or `list`.
+    #[cfg_attr(feature = "openapi", schema(max_items = 64))]
     #[serde(default)]
     pub paths: Vec<MountPath>,
-    /// A list with further paths.
+    /// A list of further paths, which `millpond load --list` has stored on the nodes.
     #[serde(default)]
     pub list: Option<ListId>,
     /// For a load: number of nodes that get each block.
     #[serde(default = "one_replica")]
+    #[cfg_attr(feature = "openapi", schema(default = 1, minimum = 1, maximum = 8))]
     pub replicas: u8,
     /// For a load: true if the files are pinned, too.
     #[serde(default)]
     pub pin: bool,
-    /// For a load: true if only listings and attributes are cached.
+    /// For a load: true if only listings and attributes are cached. Excludes `replicas`, `pin` and `max_rate`.
     #[serde(default)]
     pub metadata_only: bool,
     /// For a load: most bytes per second that are read from the stores; `None` for no limit.
@@ -174,6 +180,7 @@ impl JobSpec {
 /// The state of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum JobState {
     /// Waits for a cache node, or for earlier jobs.
     Queued,
@@ -209,6 +216,7 @@ impl fmt::Display for JobState {
 /// The step that a running job is at.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum JobPhase {
     /// Finds the files. The totals still grow.
     #[default]
@@ -222,6 +230,7 @@ pub enum JobPhase {
 /// The progress of a job.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JobProgress {
     /// The present step.
     pub phase: JobPhase,
@@ -241,12 +250,13 @@ pub struct JobProgress {
     pub seconds_left: Option<u64>,
     /// Number of files and directories that failed.
     pub failed_paths: u64,
-    /// The first [`MAX_SHOWN_FAILURES`] of them.
+    /// The first 20 of them.
     pub failures: Vec<JobFailure>,
 }
 
 /// A path for which a job failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Failure))]
 pub struct JobFailure {
     /// The file or directory; empty if the whole job failed.
     pub path: String,
@@ -256,6 +266,7 @@ pub struct JobFailure {
 
 /// The record of a job. Its size does not depend on the number of files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Job {
     /// Its number.
     pub id: JobId,

@@ -20,6 +20,7 @@ use crate::schedule::LoadSchedule;
 /// 4096 bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Path, pattern = "^/"))]
 pub struct MountPath(String);
 
 impl MountPath {

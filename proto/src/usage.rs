@@ -17,6 +17,7 @@ macro_rules! usage {
         /// Counters of reads, and of the requests to stores that they cause.
         #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(default)]
+        #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
         pub struct Usage {
             $($(#[$doc])* pub $counter: u64,)*
         }
@@ -142,6 +143,7 @@ pub struct UsageReceipt {
 /// The usage of a cluster, in four tables of the same reads.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct UsageTables {
     /// Time at which this leader began to count, in Unix milliseconds. Processes that ran then report all since their start.
     pub since_ms: u64,
@@ -158,6 +160,7 @@ pub struct UsageTables {
 /// The usage of one mount, client, node or directory.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct UsageRow {
     /// Its name.
     pub name: String,

@@ -1,9 +1,7 @@
-//! The files of the dashboard and the OpenAPI document. They are part of the program, so the page needs no other server.
+//! The files of the dashboard. They are part of the program, so the page needs no other server.
 
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-
-use super::reply::json_bytes;
 
 /// Lets the page load and contact nothing but this server, run no inline script, and appear in no frame.
 const CONTENT_SECURITY_POLICY: &str =
@@ -67,10 +65,4 @@ pub(super) async fn file(method: Method, uri: Uri) -> Response {
         (header::CACHE_CONTROL, "no-cache"),
     ];
     (headers, *content).into_response()
-}
-
-/// `GET /openapi.json`: returns the description of the API.
-#[allow(clippy::unused_async, reason = "axum handlers are async")]
-pub(super) async fn openapi() -> Response {
-    json_bytes(include_bytes!("../../dashboard/openapi.json").to_vec())
 }

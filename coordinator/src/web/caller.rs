@@ -108,6 +108,15 @@ impl WebCaller {
     }
 }
 
+/// The rights of the caller.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+pub(super) struct Session {
+    /// True if the caller may see jobs, pins, cached shares and usage.
+    may_inspect: bool,
+    /// True if the caller may start jobs and change nodes.
+    may_change: bool,
+}
+
 /// `GET /session`: returns the rights of the caller.
 #[allow(clippy::unused_async, reason = "axum handlers are async")]
 pub(super) async fn session(caller: WebCaller) -> ApiResult {
@@ -117,9 +126,11 @@ pub(super) async fn session(caller: WebCaller) -> ApiResult {
             "the token has expired, was revoked, or is neither for operators nor for viewers";
         return Err(ApiError::new(StatusCode::UNAUTHORIZED, message));
     }
-    json(
-        &serde_json::json!({ "may_inspect": may_inspect, "may_change": may_change && caller.bearer.is_some() }),
-    )
+    let may_change = may_change && caller.bearer.is_some();
+    json(&Session {
+        may_inspect,
+        may_change,
+    })
 }
 
 /// Returns the token of a request in the form of gRPC calls; `None` if it has none.

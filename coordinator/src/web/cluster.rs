@@ -8,9 +8,12 @@ use millpond_net::control::ClusterStatus;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::change_node_request::Change;
 use millpond_proto::wire::pb::control_server::Control as _;
-use millpond_proto::{BlockId, ClusterView, Epoch, FileId, MemberState, NodeId, Ring};
-use serde_json::{Value, json as value};
+use millpond_proto::{
+    BlockId, ClusterView, Epoch, FileId, MemberState, MountPath, NodeId, NodeStats, Ring,
+};
+use serde::Serialize;
 use tokio::sync::Mutex;
+use utoipa::ToSchema;
 
 use super::Website;
 use super::caller::WebCaller;
@@ -25,6 +28,107 @@ const SAMPLES_PER_NODE: u64 = 2000;
 pub(super) struct RingShares(Mutex<Option<(Epoch, Shares)>>);
 
 type Shares = Arc<BTreeMap<NodeId, f64>>;
+
+/// The health and the sums of the cluster. Sums cover active and draining nodes.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Cluster {
+    /// The id of the cluster.
+    cluster: String,
+    /// The release of the coordinator that answers.
+    release: &'static str,
+    /// The version of block placement.
+    epoch: u64,
+    /// Bytes of a block.
+    block_size: u64,
+    /// True if there are no problems.
+    healthy: bool,
+    /// A sentence for each fault that an operator should look into.
+    problems: Vec<String>,
+    coordinators: Vec<Coordinator>,
+    /// Number of cache nodes, in any state.
+    nodes: usize,
+    /// Number of nodes that own blocks.
+    serving_nodes: usize,
+    /// Number of mounts.
+    mounts: usize,
+    /// Bytes in the memory tiers.
+    memory_used: u64,
+    /// Limit of the memory tiers in bytes.
+    memory_capacity: u64,
+    /// Bytes in the disk tiers.
+    disk_used: u64,
+    /// Limit of the disk tiers in bytes.
+    disk_capacity: u64,
+}
+
+/// A member of the group of coordinators.
+#[derive(Serialize, ToSchema)]
+struct Coordinator {
+    /// Its id. It is text, because JavaScript's numbers cannot hold it.
+    id: String,
+    /// Its gRPC address.
+    address: String,
+    /// True for the leader.
+    leads: bool,
+    /// False while it catches up.
+    votes: bool,
+    /// True if it does not answer.
+    silent: bool,
+    /// Its release; empty if unknown.
+    release: String,
+}
+
+/// A cache node, as of its last heartbeat.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Node {
+    id: NodeId,
+    /// The address at which it serves blocks.
+    address: String,
+    /// The zone; empty if the node has none.
+    zone: String,
+    /// Only active nodes own blocks. A cordoned node is `draining`, too.
+    state: MemberState,
+    /// The weight in the ring.
+    weight: u32,
+    /// Its release; empty if unknown.
+    release: String,
+    /// Milliseconds since its last heartbeat; `None` if the leader has had none.
+    heartbeat_age_ms: Option<u64>,
+    /// Hits of both tiers divided by all block requests; `None` before the first.
+    hit_ratio: Option<f64>,
+    stats: NodeStats,
+}
+
+/// A store at a path of the namespace.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Mount<'a> {
+    path: &'a MountPath,
+    /// The URI of the store.
+    ufs: &'a str,
+    /// Its options. The values of credentials are `***`.
+    options: &'a BTreeMap<String, String>,
+}
+
+/// The nodes that own blocks.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Ring)]
+pub(super) struct RingOwners {
+    /// The version of block placement.
+    epoch: u64,
+    nodes: Vec<RingNode>,
+}
+
+/// A node that owns blocks.
+#[derive(Serialize, ToSchema)]
+struct RingNode {
+    id: NodeId,
+    /// The zone; empty if the node has none.
+    zone: String,
+    /// The weight in the ring.
+    weight: u32,
+    /// The share of all blocks that it owns, estimated from 2,000 blocks per node. The shares add up to 1.
+    share: f64,
+}
 
 /// `GET /cluster`: returns the health and the sums of the cluster.
 pub(super) async fn overview(caller: WebCaller) -> ApiResult {
@@ -48,26 +152,31 @@ pub(super) async fn overview(caller: WebCaller) -> ApiResult {
             .filter(|node| is_live(node.node))
             .map(|node| &node.stats)
     };
-    let coordinators = group.iter().map(|member| {
-        value!({ "id": member.id.to_string(), "address": member.addr, "leads": member.leads, "votes": member.votes, "silent": member.silent, "release": member.release })
+    let coordinators = group.iter().map(|member| Coordinator {
+        id: member.id.to_string(),
+        address: member.addr.clone(),
+        leads: member.leads,
+        votes: member.votes,
+        silent: member.silent,
+        release: member.release.clone(),
     });
     let problems = problems(&status, &group);
-    json(&value!({
-        "cluster": view.cluster.to_string(),
-        "release": env!("CARGO_PKG_VERSION"),
-        "epoch": view.epoch,
-        "block_size": view.block_size.bytes(),
-        "healthy": problems.is_empty(),
-        "problems": problems,
-        "coordinators": coordinators.collect::<Vec<_>>(),
-        "nodes": view.members.len(),
-        "serving_nodes": view.serving().count(),
-        "mounts": view.mounts.iter().len(),
-        "memory_used": live().map(|stats| stats.memory_used).sum::<u64>(),
-        "memory_capacity": live().map(|stats| stats.memory_capacity).sum::<u64>(),
-        "disk_used": live().map(|stats| stats.disk_used).sum::<u64>(),
-        "disk_capacity": live().map(|stats| stats.disk_capacity).sum::<u64>(),
-    }))
+    json(&Cluster {
+        cluster: view.cluster.to_string(),
+        release: env!("CARGO_PKG_VERSION"),
+        epoch: view.epoch.0,
+        block_size: view.block_size.bytes(),
+        healthy: problems.is_empty(),
+        problems,
+        coordinators: coordinators.collect(),
+        nodes: view.members.len(),
+        serving_nodes: view.serving().count(),
+        mounts: view.mounts.iter().len(),
+        memory_used: live().map(|stats| stats.memory_used).sum(),
+        memory_capacity: live().map(|stats| stats.memory_capacity).sum(),
+        disk_used: live().map(|stats| stats.disk_used).sum(),
+        disk_capacity: live().map(|stats| stats.disk_capacity).sum(),
+    })
 }
 
 /// `GET /nodes`: returns the cache nodes with their counters.
@@ -95,17 +204,18 @@ pub(super) async fn change_node(caller: WebCaller, path: PathParts<(String, Stri
     json(
         &node_list(&status(&caller).await?)
             .into_iter()
-            .find(|shown| shown["id"] == node.0),
+            .find(|shown| shown.id == node),
     )
 }
 
 /// `GET /mounts`: returns the mount table without credentials.
 pub(super) async fn mounts(caller: WebCaller) -> ApiResult {
     let status = status(&caller).await?;
-    let mounts =
-        status.view.mounts.iter().map(
-            |mount| value!({ "path": mount.path, "ufs": mount.ufs, "options": mount.options }),
-        );
+    let mounts = status.view.mounts.iter().map(|mount| Mount {
+        path: &mount.path,
+        ufs: &mount.ufs,
+        options: &mount.options,
+    });
     json(&mounts.collect::<Vec<_>>())
 }
 
@@ -115,9 +225,17 @@ pub(super) async fn ring(State(website): State<Website>, caller: WebCaller) -> A
     let shares = website.ring.of(&view).await?;
     let nodes = view.serving().map(|member| {
         let share = shares.get(&member.id).copied().unwrap_or_default();
-        value!({ "id": member.id, "zone": member.zone, "weight": member.weight, "share": share })
+        RingNode {
+            id: member.id,
+            zone: member.zone.clone(),
+            weight: member.weight,
+            share,
+        }
     });
-    json(&value!({ "epoch": view.epoch, "nodes": nodes.collect::<Vec<_>>() }))
+    json(&RingOwners {
+        epoch: view.epoch.0,
+        nodes: nodes.collect(),
+    })
 }
 
 /// Returns the leader's status without credentials. Only the leader has the nodes' counters.
@@ -134,20 +252,20 @@ async fn status(caller: &WebCaller) -> Result<ClusterStatus, ApiError> {
 }
 
 /// Returns all members with their last heartbeats.
-fn node_list(status: &ClusterStatus) -> Vec<Value> {
+fn node_list(status: &ClusterStatus) -> Vec<Node> {
     let nodes = status.nodes.iter().filter_map(|node| {
         let member = status.view.member(node.node)?;
-        Some(value!({
-            "id": member.id,
-            "address": member.addr,
-            "zone": member.zone,
-            "state": member.state,
-            "weight": member.weight,
-            "release": node.release,
-            "heartbeat_age_ms": node.heartbeat_age.map(|age| age.as_millis() as u64),
-            "hit_ratio": node.stats.hit_ratio(),
-            "stats": node.stats,
-        }))
+        Some(Node {
+            id: member.id,
+            address: member.addr.clone(),
+            zone: member.zone.clone(),
+            state: member.state,
+            weight: member.weight,
+            release: node.release.clone(),
+            heartbeat_age_ms: node.heartbeat_age.map(|age| age.as_millis() as u64),
+            hit_ratio: node.stats.hit_ratio(),
+            stats: node.stats,
+        })
     });
     nodes.collect()
 }

@@ -15,10 +15,14 @@ pub(super) type ApiResult = Result<Response, ApiError>;
 /// The parameters in the path of a route. With a bare [`Path`], axum would report an invalid one as plain text.
 pub(super) type PathParts<T> = Result<Path<T>, PathRejection>;
 
-/// A refused request: `{"error": MESSAGE}` with an HTTP status.
-#[derive(Debug)]
+/// A refused or failed request.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[schema(as = Error)]
 pub(super) struct ApiError {
+    #[serde(skip)]
     status: StatusCode,
+    /// The cause, and the remedy where one is known.
+    #[serde(rename = "error")]
     message: String,
 }
 
@@ -91,11 +95,7 @@ impl From<PathRejection> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut response = json_bytes(
-            serde_json::json!({ "error": self.message })
-                .to_string()
-                .into_bytes(),
-        );
+        let mut response = json_bytes(serde_json::to_vec(&self).unwrap_or_default());
         *response.status_mut() = self.status;
         if self.status == StatusCode::UNAUTHORIZED {
             response

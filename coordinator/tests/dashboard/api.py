@@ -1,9 +1,10 @@
-"""A client of the REST API that checks every answer against `openapi.json`."""
+"""A client of the REST API that checks every answer against the `openapi.json` of its server."""
 
 import json
 import re
 from contextlib import closing
 from dataclasses import dataclass, field
+from functools import cache
 from http.client import HTTPConnection, HTTPMessage
 from pathlib import Path
 from typing import Any
@@ -11,12 +12,6 @@ from typing import Any
 from jsonschema import Draft202012Validator
 
 DASHBOARD = Path(__file__).parents[2] / "dashboard"
-DOCUMENT = json.loads((DASHBOARD / "openapi.json").read_text())
-# The document leaves room for the fields of later releases. Here an undocumented field is a fault.
-STRICT_COMPONENTS = json.loads(
-    json.dumps(DOCUMENT["components"]),
-    object_hook=lambda schema: schema | {"additionalProperties": False} if "properties" in schema else schema,
-)
 
 
 @dataclass
@@ -49,8 +44,9 @@ class Api:
         answer = self.fetch(method, f"/api/v1/{route}", encoded)
         assert answer.headers["Content-Type"] == "application/json", answer.text
         assert answer.status != 500, answer.text
-        schema = documented_schema(method, route, answer.status)
-        Draft202012Validator(schema | {"components": STRICT_COMPONENTS}).validate(answer.json)
+        document = strict_document(self.address)
+        schema = documented_schema(document, method, route, answer.status)
+        Draft202012Validator(schema | {"components": document["components"]}).validate(answer.json)
         return answer
 
     def get(self, route: str) -> Any:
@@ -64,13 +60,22 @@ class Api:
         return answer.json
 
 
-def documented_schema(method: str, route: str, status: int) -> Any:
+@cache
+def strict_document(address: str) -> Any:
+    """Returns the description. It leaves room for the fields of later releases; here an undocumented one is a fault."""
+    return json.loads(
+        Api(address).fetch("GET", "/api/v1/openapi.json").text,
+        object_hook=lambda schema: schema | {"additionalProperties": False} if "properties" in schema else schema,
+    )
+
+
+def documented_schema(document: Any, method: str, route: str, status: int) -> Any:
     """Returns the schema of an answer. The document must name its status."""
-    for template, operations in DOCUMENT["paths"].items():
+    for template, operations in document["paths"].items():
         if re.fullmatch(template.replace("{id}", "[^/]+"), "/" + route.split("?")[0]) and method.lower() in operations:
             response = operations[method.lower()]["responses"][str(status)]
             if "$ref" in response:
-                response = DOCUMENT["components"]["responses"][response["$ref"].split("/")[-1]]
+                response = document["components"]["responses"][response["$ref"].split("/")[-1]]
             return response["content"]["application/json"]["schema"]
     assert status in (404, 405), f"{method} {route} is not documented"
     return {"$ref": "#/components/schemas/Error"}

@@ -8,7 +8,7 @@ import pytest
 from openapi_spec_validator import validate
 from processes import wait_until
 
-from api import DASHBOARD, DOCUMENT, Api
+from api import DASHBOARD, Api
 from cluster import Cluster
 
 PUBLIC = ["cluster", "nodes", "mounts", "ring", "openapi.json"]
@@ -21,14 +21,14 @@ def statuses(api: Api, method: str, routes: list[str]) -> set[int]:
     return {api.call(method, route).status for route in routes}
 
 
-def test_the_description_is_valid_and_has_all_routes() -> None:
-    validate(DOCUMENT)
+def test_the_description_is_valid_and_has_all_routes(empty: Cluster) -> None:
+    document = empty.api().get("openapi.json")
+    validate(document)
     routes = re.findall(r'\.route\(\s*"(.*?)"', (DASHBOARD.parent / "src/web.rs").read_text())
-    assert {re.sub(r"\{id\}/\w+", "{id}/{action}", path) for path in DOCUMENT["paths"]} == set(routes)
+    assert {re.sub(r"\{id\}/\w+", "{id}/{action}", path) for path in document["paths"]} == set(routes)
 
 
 def test_the_coordinator_serves_the_present_files(empty: Cluster) -> None:
-    assert empty.api().get("openapi.json") == DOCUMENT
     for file in (path for kind in ("html", "css", "js", "svg") for path in DASHBOARD.rglob(f"*.{kind}")):
         answer = empty.api().fetch("GET", f"/{file.relative_to(DASHBOARD)}")
         assert answer.text == file.read_text(), f"list {file.name} in src/web/assets.rs, and build the coordinator"
