@@ -161,26 +161,10 @@ impl Location {
 
     /// Creates the directory `path` and those above it, as far as they are missing.
     pub(crate) async fn make_directories(&self, path: &str) -> Result<(), Failure> {
-        match self.make_missing_directories(path).await {
-            // While others make the same directories, a look-up may still answer that one of them is absent.
-            Err(failure) if failure.errno == libc::ENOENT => {
-                for dir in std::iter::successors(Some(path), |dir| parent(dir)) {
-                    self.client.refresh(dir, false).await.at(&self.url)?;
-                }
-                self.make_missing_directories(path).await
-            }
-            made => made,
-        }
-    }
-
-    /// Makes one attempt of [`make_directories`](Self::make_directories).
-    async fn make_missing_directories(&self, path: &str) -> Result<(), Failure> {
         for dir in self.missing_directories(path).await?.into_iter().rev() {
             match self.client.mkdir(dir, &Attributes::default()).await {
-                // Another caller was faster. Its announcement may not have arrived, and the next step needs the directory.
-                Err(error) if error.refusal() == Some(Refusal::Exists) => {
-                    self.client.refresh(dir, false).await.at(&self.url)?;
-                }
+                // Another caller was faster.
+                Err(error) if error.refusal() == Some(Refusal::Exists) => {}
                 made => drop(made.at(&self.url)?),
             }
         }

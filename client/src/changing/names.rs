@@ -69,6 +69,10 @@ impl ChangeService {
         match &result {
             Ok(_) => self.metadata.announce(changes, None).await,
             Err(error) if may_have_happened(error) => self.metadata.announce(changes, None).await,
+            // The nodes may still know the path as absent, and would tell that to the caller's next step.
+            Err(error) if error.refusal() == Some(Refusal::Exists) => {
+                self.metadata.announce(changes, None).await
+            }
             // The store refused the change, so the cached state that allowed it is outdated.
             Err(_) => self.metadata.forget_here(changes),
         }

@@ -423,6 +423,18 @@ async fn each_stat_in_a_strict_mount_asks_the_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_that_another_caller_made_first_can_be_used_at_once() {
+    let cluster = TestCluster::start(2, &[("metadata", "immutable")]).await;
+    let (fs, none) = (&cluster.clients(1).await[0], crate::Attributes::default());
+    fs.stat("/data/d").await.unwrap_err();
+    // The other caller has not told the nodes yet.
+    cluster.server.put("bucket", "d/", "");
+    let refused = fs.mkdir("/data/d", &none).await.unwrap_err();
+    assert_eq!(refused.refusal(), Some(crate::Refusal::Exists));
+    fs.mkdir("/data/d/below", &none).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_through_one_client_are_seen_by_the_others() {
     let cluster = TestCluster::start(2, &[("metadata", "immutable")]).await;
     cluster.server.put("bucket", "d/old", "x");
