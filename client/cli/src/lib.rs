@@ -40,6 +40,7 @@ mod explain;
 mod fs;
 mod gateway;
 mod gc;
+mod help;
 mod info;
 mod jobs;
 mod keys;
@@ -68,7 +69,7 @@ pub use mount::BESIDE_DATA as MEMORY_BESIDE_DATA;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::{CommandFactory as _, FromArgMatches as _};
 
 /// Runs the program with the arguments `args`, of which the first is the program's name. Returns its exit code.
 ///
@@ -79,7 +80,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Returns the definition of the command line, with hidden commands and flags.
 pub fn command_line() -> clap::Command {
-    cli::MillpondCli::command()
+    help::with_groups(cli::MillpondCli::command())
 }
 
 /// Runs the program with the arguments `args`.
@@ -89,6 +90,7 @@ fn run(args: Vec<OsString>) -> ExitCode {
     if mount::helper::is_helper(args.peek()) {
         return mount::helper::run(args.skip(1));
     }
-    let cli = cli::MillpondCli::parse_from(args);
+    let cli = cli::MillpondCli::from_arg_matches(&command_line().get_matches_from(args));
+    let cli = cli.unwrap_or_else(|error| error.exit());
     millpond_process::run::main_with(cli.run_options(), cli::run(cli))
 }
