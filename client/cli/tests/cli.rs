@@ -17,6 +17,7 @@ mod cli {
     mod deploy;
     mod dev;
     mod doctor;
+    mod documented_flags;
     mod explain;
     mod files;
     mod gateway;
