@@ -24,7 +24,7 @@ use crate::metrics::PutOutcome;
 use crate::server::NodeService;
 
 /// Number of blocks that are handed over at the same time.
-const AT_ONCE: usize = 4;
+const PARALLEL_BLOCKS: usize = 4;
 
 /// Longest wait for the cluster view in which other nodes own the blocks.
 const VIEW_PATIENCE: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ const PAUSES: [Duration; 4] = [
 
 /// Number of blocks in a row that reach no owner, despite all retries, after which the drain ends. When a whole cluster
 /// is stopped, the last view may name owners that are gone, and each block would wait for them.
-const MAX_UNANSWERED: usize = 2 * AT_ONCE;
+const MAX_UNANSWERED: usize = 2 * PARALLEL_BLOCKS;
 
 /// Hands all blocks of a node to their new owners.
 ///
@@ -87,7 +87,7 @@ impl Drain {
         let unanswered = AtomicUsize::new(0);
         let no_owners = CancellationToken::new();
         let (left, due, unanswered, no_owners) = (&left, &due, &unanswered, &no_owners);
-        let all = stream::iter(blocks).for_each_concurrent(AT_ONCE, |id| async move {
+        let all = stream::iter(blocks).for_each_concurrent(PARALLEL_BLOCKS, |id| async move {
             if view.load().ring().is_empty() || unanswered.load(Ordering::Relaxed) >= MAX_UNANSWERED
             {
                 no_owners.cancel();

@@ -250,7 +250,7 @@ pub fn run(
         tasks.wait().await;
         watch.shutdown().await;
         peers.shutdown().await;
-        info!("shutting down: closing the store");
+        info!("shutting down: closing the block cache");
         // Requests and fills use the store, so it is closed after both have ended.
         store.shutdown().await;
         shutdown_admin(admin).await;
@@ -326,7 +326,7 @@ struct ViewApplier {
 }
 
 impl ViewApplier {
-    /// Applies the present view and each later one until `stop` is cancelled.
+    /// Applies the current view and each later one until `stop` is cancelled.
     fn run(
         self,
         mut views: watch::Receiver<Option<Arc<Routing>>>,

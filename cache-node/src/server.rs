@@ -92,7 +92,7 @@ pub struct NodeService {
     pub lists: ListStore,
     /// The counters for `millpond top`.
     pub usage: NodeUsage,
-    /// The times at which this process got no processor.
+    /// The times at which this process was not scheduled.
     pub stalls: StallWatch,
 }
 

@@ -1,4 +1,4 @@
-//! The cluster as one client knows it: the present view, connections to the nodes, and the stores behind the mounts.
+//! The cluster as one client knows it: the current view, connections to the nodes, and the stores behind the mounts.
 //!
 //! | module | holds |
 //! |---|---|
@@ -88,12 +88,12 @@ impl ClusterService {
         })
     }
 
-    /// Returns the present view with its ring and stores.
+    /// Returns the current view with its ring and stores.
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
     }
 
-    /// Replaces the present view by that of `routing`, which is later. Forgets nodes and mounts that it lacks.
+    /// Replaces the current view by that of `routing`, which is later. Forgets nodes and mounts that it lacks.
     pub(crate) fn advance(&self, routing: Arc<Routing>) {
         let before = self.snapshot();
         if let Some(peers) = &self.peers {

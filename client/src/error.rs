@@ -89,7 +89,7 @@ pub enum ClientError {
         /// The node.
         node: NodeId,
     },
-    /// The present view has no such node.
+    /// The current view has no such node.
     #[error("{node} is no member of this cluster")]
     NoSuchNode {
         /// The node.

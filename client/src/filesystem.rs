@@ -107,7 +107,7 @@ impl FileSystem {
         &self.services.cluster.config
     }
 
-    /// Returns the present view. A standalone client has one without members, in epoch 0, with the one mount.
+    /// Returns the current view. A standalone client has one without members, in epoch 0, with the one mount.
     pub fn view(&self) -> Arc<ClusterView> {
         Arc::clone(self.services.cluster.snapshot().view())
     }

@@ -13,7 +13,7 @@
 //! | `accounts`, `read_times` | usage by directory, and time by hop |
 //! | `pieces`, `flights`, `tasks`, `retry` | pieces of files, single-flight, background tasks, pauses between attempts |
 //! | `records` | state in shared memory, which outlives this process |
-//! | `cluster` | the present view, the nodes, and the stores behind the mounts |
+//! | `cluster` | the current view, the nodes, and the stores behind the mounts |
 //! | `metadata` | what is at each path, and who is told when that changes |
 //! | `data` | the bytes of files: the local tiers, and the race of the sources |
 //! | `reading` | open files, and files that are fetched before they are opened |

@@ -35,7 +35,7 @@ pub struct HopTimes {
     pub client_disk_us: u64,
     /// On the way to and from cache nodes, including encryption.
     pub network_us: u64,
-    /// At nodes that sent from memory, or got no processor.
+    /// At nodes that sent from memory, or were not scheduled.
     pub node_memory_us: u64,
     /// At nodes that read their disks.
     pub node_disk_us: u64,

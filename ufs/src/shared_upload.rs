@@ -39,7 +39,7 @@ const LONGEST_PLAN: u64 = 1 << 20;
 const ID_LEN: usize = 44;
 
 /// Requests at a time, where one is needed for each part or upload.
-const AT_ONCE: usize = 16;
+const PARALLEL_REQUESTS: usize = 16;
 
 /// Attempts to create the directories of an upload, while others that end remove the outer one.
 const ATTEMPTS: usize = 8;
@@ -136,7 +136,7 @@ impl SharedUpload {
                 plan => Ok((upload, plan?)),
             }
         });
-        with_plans.buffered(AT_ONCE).try_collect().await
+        with_plans.buffered(PARALLEL_REQUESTS).try_collect().await
     }
 
     /// Returns the id. Ids sort by the time at which their uploads began.
@@ -230,7 +230,9 @@ impl SharedUpload {
             let remove = |part: UfsEntry| async move {
                 ignore_races(self.ufs.remove_member(&self.file(&part.name)).await)
             };
-            parts.try_for_each_concurrent(AT_ONCE, remove).await?;
+            parts
+                .try_for_each_concurrent(PARALLEL_REQUESTS, remove)
+                .await?;
             if let Err(error) = self.remove_old_versions().await {
                 tracing::debug!(%error, "the store may keep old versions of an upload's parts");
             }
@@ -274,7 +276,10 @@ impl SharedUpload {
                 .await
                 .map(drop)
         });
-        removals.buffer_unordered(AT_ONCE).try_collect().await
+        removals
+            .buffer_unordered(PARALLEL_REQUESTS)
+            .try_collect()
+            .await
     }
 
     fn dir(&self) -> String {

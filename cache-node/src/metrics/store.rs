@@ -11,7 +11,7 @@ use prometheus_client::registry::Unit;
 
 use millpond_proto::wire::frame::Tier;
 use millpond_store::stats::ScrubStats;
-use millpond_store::{BlockStore, BreakerState, DiskAccess, DiskHealth, RefusalReason, StoreStats};
+use millpond_store::{BlockStore, BreakerState, DiskAccess, DiskHealth, RefusalReason, TierStats};
 
 use super::TierLabel;
 
@@ -30,7 +30,7 @@ impl Collector for StoreCollector {
 }
 
 /// Encodes the used bytes, the capacity, the held bytes and the number of blocks of each tier.
-fn encode_tiers(encoder: &mut DescriptorEncoder<'_>, stats: &StoreStats) -> Result<(), Error> {
+fn encode_tiers(encoder: &mut DescriptorEncoder<'_>, stats: &TierStats) -> Result<(), Error> {
     let mut per_tier = |name: &str, help: &str, unit: Option<&Unit>, memory, disk| {
         let family = Family::<TierLabels, Gauge>::default();
         for (tier, value) in [(Tier::Memory, memory), (Tier::Disk, disk)] {
@@ -74,7 +74,7 @@ fn encode_tiers(encoder: &mut DescriptorEncoder<'_>, stats: &StoreStats) -> Resu
 }
 
 /// Encodes the counts of blocks that were refused, evicted, dropped or lost.
-fn encode_losses(encoder: &mut DescriptorEncoder<'_>, stats: &StoreStats) -> Result<(), Error> {
+fn encode_losses(encoder: &mut DescriptorEncoder<'_>, stats: &TierStats) -> Result<(), Error> {
     let corrupt = ConstGauge::new(signed(stats.corrupt));
     let metric = encoder.encode_descriptor(
         "millpond_node_corrupt_blocks",

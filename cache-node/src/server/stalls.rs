@@ -1,4 +1,4 @@
-//! Notices when the node's process gets no processor. Requests wait unseen meanwhile, and clients would blame the network.
+//! Notices when the node's process is not scheduled. Requests wait unseen meanwhile, and clients would blame the network.
 
 use std::time::{Duration, Instant};
 

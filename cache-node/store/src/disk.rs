@@ -51,7 +51,7 @@ use tokio::time::timeout;
 use crate::admission::{Admission, RefusalReason};
 use crate::block::{Block, Hit};
 use crate::policy::Policy;
-use crate::stats::{DiskCounters, DiskHealth, StoreStats};
+use crate::stats::{DiskCounters, DiskHealth, TierStats};
 
 pub use encrypted::DiskKey;
 pub use files::{DiskFaults, FileOp};
@@ -334,14 +334,14 @@ impl DiskTier {
     }
 
     /// Returns the tier's counters. The memory fields are 0.
-    pub fn stats(&self) -> StoreStats {
-        let mut stats = StoreStats::default();
+    pub fn stats(&self) -> TierStats {
+        let mut stats = TierStats::default();
         self.add_to(&mut stats);
         stats
     }
 
     /// Adds the tier's counters to `stats`.
-    pub(crate) fn add_to(&self, stats: &mut StoreStats) {
+    pub(crate) fn add_to(&self, stats: &mut TierStats) {
         stats.disk_used += self.used();
         stats.disk_capacity += self.capacity();
         stats.disk_held += self.held_bytes();

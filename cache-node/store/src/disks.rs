@@ -10,7 +10,7 @@ use millpond_proto::BlockId;
 use crate::admission::{Admission, RefusalReason};
 use crate::block::{Block, Hit};
 use crate::disk::{DiskAccess, DiskConfig, DiskTier, FileRange, SharedFile};
-use crate::stats::{DiskHealth, StoreStats};
+use crate::stats::{DiskHealth, TierStats};
 
 /// The directories of the disk tier. Blocks are spread over them in proportion to capacity. If a disk fails, its blocks
 /// go to the next directory.
@@ -165,7 +165,7 @@ impl Disks {
     }
 
     /// Adds the counters of all directories to `stats`.
-    pub(crate) fn add_to(&self, stats: &mut StoreStats) {
+    pub(crate) fn add_to(&self, stats: &mut TierStats) {
         for tier in &self.tiers {
             tier.add_to(stats);
         }

@@ -33,6 +33,9 @@ pub use memory::MemoryTier;
 pub use millpond_disk::{BreakerState, DiskError};
 pub use policy::Policy;
 pub use quota::Quota;
-pub use stats::{DiskHealth, StoreStats};
+pub use stats::{DiskHealth, TierStats};
 pub use store::{BlockStore, StoreConfig};
 pub use tier::BlockTier;
+
+#[doc(hidden)]
+pub type StoreStats = TierStats;

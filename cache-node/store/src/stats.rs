@@ -17,7 +17,7 @@ use crate::admission::{Admission, RefusalReason};
 /// - `disk_found` + `disk_writes` equals `disk_blocks` + `disk_evictions` + `disk_dropped` + `disk_removed` +
 ///   `disk_lost`.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct StoreStats {
+pub struct TierStats {
     /// Memory that the blocks in the memory tier take, in bytes.
     pub memory_used: u64,
     /// Limit of the memory tier in bytes.
@@ -123,7 +123,7 @@ impl fmt::Debug for RefusedInserts {
     }
 }
 
-/// The counters of one directory. They make up the disk part of [`StoreStats`].
+/// The counters of one directory. They make up the disk part of [`TierStats`].
 #[derive(Debug, Default)]
 pub(crate) struct DiskCounters {
     pub(crate) corrupt: AtomicCounter,
@@ -158,7 +158,7 @@ impl DiskCounters {
     }
 
     /// Adds the counters to `stats`.
-    pub(crate) fn add_to(&self, stats: &mut StoreStats) {
+    pub(crate) fn add_to(&self, stats: &mut TierStats) {
         stats.corrupt += self.corrupt.value();
         stats.disk_found += self.found.value();
         stats.disk_writes += self.writes.value();
@@ -210,7 +210,7 @@ mod tests {
                 counters.count_insert(Admission::Refused(why));
             }
         }
-        let mut stats = StoreStats::default();
+        let mut stats = TierStats::default();
         counters.add_to(&mut stats);
         for (n, why) in RefusalReason::ALL.into_iter().enumerate() {
             assert_eq!(stats.disk_refused.count(why), n as u64 + 1, "{why:?}");

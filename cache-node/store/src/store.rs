@@ -21,7 +21,7 @@ use crate::block::{Block, Hit};
 use crate::disk::{DiskConfig, FileRange, ScrubConfig, SharedFile};
 use crate::disks::Disks;
 use crate::memory::MemoryTier;
-use crate::stats::{AtomicCounter, DiskHealth, StoreStats};
+use crate::stats::{AtomicCounter, DiskHealth, TierStats};
 
 use expiry::Expiries;
 use write_buffer::WriteBuffer;
@@ -262,9 +262,9 @@ impl BlockStore {
     }
 
     /// Returns a snapshot of the counters.
-    pub fn stats(&self) -> StoreStats {
+    pub fn stats(&self) -> TierStats {
         let inner = &self.inner;
-        let mut stats = StoreStats {
+        let mut stats = TierStats {
             memory_used: inner.memory.used(),
             memory_capacity: inner.memory.capacity(),
             memory_held: inner.memory.held_bytes(),
@@ -274,7 +274,7 @@ impl BlockStore {
             memory_hits: inner.memory_hits.value(),
             disk_hits: inner.disk_hits.value(),
             misses: inner.misses.value(),
-            ..StoreStats::default()
+            ..TierStats::default()
         };
         inner.disks.add_to(&mut stats);
         stats

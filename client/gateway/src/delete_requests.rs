@@ -22,7 +22,7 @@ use crate::versions;
 const MOST_DELETED: usize = 1000;
 
 /// Objects that one request deletes at a time.
-const AT_ONCE: usize = 16;
+const PARALLEL_DELETES: usize = 16;
 
 /// Deletes an object or one of its versions.
 pub(crate) async fn delete_object(
@@ -72,7 +72,7 @@ pub(crate) async fn delete_objects(
     let mut output = DeleteObjectsOutput::default();
     let mut outcomes = stream::iter(input.delete.objects)
         .map(delete_one)
-        .buffered(AT_ONCE);
+        .buffered(PARALLEL_DELETES);
     while let Some((outcome, key, version_id)) = outcomes.next().await {
         match outcome {
             Ok(_) if input.delete.quiet == Some(true) => {}

@@ -23,7 +23,7 @@ use crate::reader::{ListedFile, Reader};
 use crate::settings::Settings;
 
 /// Files of a batch that are read at a time.
-const AT_ONCE: usize = 64;
+const PARALLEL_FILES: usize = 64;
 
 /// The number of a file in the list, with the offset and length of a part of it. The part is cut at the file's end.
 type FilePart = (usize, u64, u64);
@@ -194,7 +194,7 @@ impl FileList {
             });
         }
         let read = stream::iter(reads)
-            .buffered(AT_ONCE)
+            .buffered(PARALLEL_FILES)
             .try_collect::<Vec<_>>();
         Ok(Call::new(process, GiveUp::Stop, read))
     }

@@ -70,7 +70,7 @@ pub(crate) use drafts::Drafts;
 
 pub use direct_upload::UploadSource;
 pub(crate) use draft_lock::LockedDrafts;
-pub use early_upload::AT_ONCE as PARTS_AT_ONCE;
+pub use early_upload::PARALLEL_PARTS as PARTS_AT_ONCE;
 pub use part_upload::PartUpload;
 pub use parts::FIRST as FIRST_PART;
 pub(crate) use staging::Staging;

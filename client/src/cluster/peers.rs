@@ -62,7 +62,7 @@ impl Peers {
         }
     }
 
-    /// Reports an epoch that a node named. If it is newer than the present view, the client asks the coordinators.
+    /// Reports an epoch that a node named. If it is newer than the current view, the client asks the coordinators.
     pub(crate) fn report_epoch(&self, epoch: Epoch) {
         self.watch.hint(epoch);
     }

@@ -24,7 +24,7 @@ use crate::data::fetch::OpenFile;
 use crate::error::ClientError;
 
 /// Blocks of a file that are loaded at a time.
-const AT_ONCE: usize = 8;
+const PARALLEL_BLOCKS: usize = 8;
 
 /// Pause before the owners of a block are asked again.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -78,7 +78,7 @@ impl DataService {
                 on_block(size.block_len(index, file.size).into());
                 Ok(loaded)
             })
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(PARALLEL_BLOCKS)
             .try_fold(empty, |sum, block| async move { Ok(sum.and(block)) })
             .await
     }
@@ -97,7 +97,7 @@ impl DataService {
         };
         stream::iter(blocks)
             .map(|index| self.load_block(peers, file, BlockId::new(file.id, index)))
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(PARALLEL_BLOCKS)
             .try_fold(LoadSummary::default(), |sum, block| async move {
                 Ok(sum.and(block))
             })

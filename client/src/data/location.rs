@@ -53,7 +53,7 @@ pub struct BlockLocation {
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Blocks that are asked for at a time. Each takes one small request to every node.
-const AT_ONCE: usize = 16;
+const PARALLEL_BLOCKS: usize = 16;
 
 impl DataService {
     /// Returns where the blocks with the numbers `blocks` of `file` are. Numbers beyond its end are left out.
@@ -70,7 +70,7 @@ impl DataService {
         };
         stream::iter(blocks.start.min(count)..blocks.end.min(count))
             .map(block)
-            .buffered(AT_ONCE)
+            .buffered(PARALLEL_BLOCKS)
             .collect()
             .await
     }

@@ -26,7 +26,7 @@ use crate::reading::ReadService;
 use crate::sources::{Origin, OriginBytes};
 
 /// Pieces that one read fetches at a time.
-const AT_ONCE: usize = 8;
+const PARALLEL_PIECES: usize = 8;
 
 /// Longest read that is answered without waiting, in bytes.
 // Copying more would occupy a thread that also serves other readers.
@@ -265,7 +265,7 @@ impl FileHandle {
             }
         };
         let fetched: Vec<_> = spans.map(fetch).collect();
-        let mut parts = stream::iter(fetched).buffered(AT_ONCE);
+        let mut parts = stream::iter(fetched).buffered(PARALLEL_PIECES);
         while let Some(part) = parts.try_next().await? {
             part.copy_out(out, counted);
         }

@@ -106,7 +106,7 @@ const READS: u8 = 2;
 
 /// Files that are looked up or fetched ahead at a time.
 // This hides a latency of 100 ms behind files that take 3 ms to use.
-const AT_ONCE: usize = 32;
+const PARALLEL_FILES: usize = 32;
 
 /// Most files that are fetched ahead of a reader of a directory.
 const MOST_SIBLINGS: u64 = 64;
@@ -119,7 +119,7 @@ impl Default for Prefetch {
             siblings: Mutex::default(),
             subdirectories: Mutex::default(),
             recorder: TraceRecorder::default(),
-            gate: Arc::new(Semaphore::new(AT_ONCE)),
+            gate: Arc::new(Semaphore::new(PARALLEL_FILES)),
             sibling_slots: Arc::new(Semaphore::new(4 * MOST_SIBLINGS as usize)),
             counts: Counts::default(),
         }

@@ -13,7 +13,7 @@ use crate::error::ClientError;
 use crate::metadata::listing::ListingPage;
 
 /// Number of directories that are listed, and of paths that are looked up, at a time.
-const AT_ONCE: usize = 32;
+const PARALLEL_REQUESTS: usize = 32;
 
 /// One result of a walk. They come in no particular order.
 #[derive(Debug)]
@@ -109,9 +109,9 @@ impl<P: Iterator<Item = String>> Walker<P> {
         }
     }
 
-    /// Starts listings and look-ups until [`AT_ONCE`] are running.
+    /// Starts listings and look-ups until [`PARALLEL_REQUESTS`] are running.
     fn start_more(&mut self) {
-        while self.running.len() < AT_ONCE {
+        while self.running.len() < PARALLEL_REQUESTS {
             if let Some(dir) = self.waiting.pop() {
                 self.running.push(list(&self.service, dir.into()));
             } else if let Some(root) = self.roots.next() {

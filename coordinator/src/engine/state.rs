@@ -100,7 +100,8 @@ impl Default for ClusterState {
 }
 
 impl ClusterState {
-    /// Applies `command`, in whole or not at all.
+    /// Applies `command`, in whole or not at all. Advances the epoch if the serving nodes change, and records the change
+    /// for the audit.
     pub fn apply(&mut self, command: &ClusterCommand) -> AppliedCommand {
         // A snapshot needs the latest format among the commands that made it, and no later one: earlier releases can
         // read it as long as possible.

@@ -1202,7 +1202,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("millpond.v1.Control", "Certify"));
             self.inner.unary(req, path, codec).await
         }
-        /// The present view at once, then every later one. Intermediate views may be skipped.
+        /// The current view at once, then every later one. Intermediate views may be skipped.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -1802,7 +1802,7 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
-        /// The present view at once, then every later one. Intermediate views may be skipped.
+        /// The current view at once, then every later one. Intermediate views may be skipped.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,

@@ -237,7 +237,7 @@ pub struct ResponseHead {
 pub struct NodeEffort {
     /// Microseconds from the arrival of the request to the head of the response.
     pub busy_us: u32,
-    /// Microseconds for which the node's process got no processor just before it took the request.
+    /// Microseconds for which the node's process was not scheduled just before it took the request.
     pub stalled_us: u32,
     /// For data from the store: the share of the store's recent time that calls waited for Millpond's own limits.
     pub limited_percent: u8,

@@ -26,7 +26,7 @@ const ENTRY_OVERHEAD: u64 = 256;
 const READ_WITH_INDEX: u64 = 1 << 20;
 
 /// Files of a listing whose sizes are read at a time.
-const AT_ONCE: usize = 32;
+const PARALLEL_FILES: usize = 32;
 
 /// Most entries of a page. Each may cost requests, and callers limit the time for a page.
 const PAGE: usize = 250;
@@ -139,7 +139,9 @@ impl EncodedUfs {
             }
             Ok::<_, UfsError>(Some(ListedVersion { path, ..version }))
         };
-        let versions = stream::iter(page.versions).map(convert).buffered(AT_ONCE);
+        let versions = stream::iter(page.versions)
+            .map(convert)
+            .buffered(PARALLEL_FILES);
         let versions: Vec<_> = versions.try_collect().await?;
         page.versions = versions.into_iter().flatten().collect();
         Ok(page)
@@ -162,7 +164,7 @@ impl EncodedUfs {
             }
             let rest = page.split_off(page.len().min(PAGE));
             let entries = stream::iter(page).map(|entry| ufs.shown_entry(&dir, entry));
-            let entries: Vec<_> = entries.buffered(AT_ONCE).try_collect().await?;
+            let entries: Vec<_> = entries.buffered(PARALLEL_FILES).try_collect().await?;
             Ok(Some((
                 entries.into_iter().flatten().collect(),
                 (ufs, dir, pages, rest),

@@ -26,7 +26,7 @@ use crate::write::{Condition, PartRules, Upload};
 const REPLACEABLE: u64 = 16 << 20;
 
 /// Parts that one call sends at a time.
-const AT_ONCE: usize = 4;
+const PARALLEL_PARTS: usize = 4;
 
 /// An upload that encodes the file.
 pub(super) struct EncodedUpload {
@@ -182,7 +182,7 @@ impl Upload for EncodedUpload {
             while self.send_next(true).await? {}
             Ok::<(), UfsError>(())
         };
-        stream::iter(0..AT_ONCE)
+        stream::iter(0..PARALLEL_PARTS)
             .map(Ok)
             .try_for_each_concurrent(None, sender)
             .await?;

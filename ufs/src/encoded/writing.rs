@@ -16,7 +16,7 @@ use crate::ufs::{Ufs as _, read_to_bytes};
 use crate::write::{Attributes, Condition, RenameMode, Upload};
 
 /// Slices of a file that are rewritten at a time.
-const AT_ONCE: usize = 4;
+const PARALLEL_SLICES: usize = 4;
 
 impl EncodedUfs {
     /// Encodes `data`, and writes it as the file at `path` with one request.
@@ -119,7 +119,9 @@ impl EncodedUfs {
             let copy = |(number, start)| async move {
                 upload.part(number, start, read(start).await?).await
             };
-            starts.try_for_each_concurrent(AT_ONCE, copy).await?;
+            starts
+                .try_for_each_concurrent(PARALLEL_SLICES, copy)
+                .await?;
             upload.complete(size, condition).await
         };
         let copied = copied.await;

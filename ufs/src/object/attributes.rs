@@ -107,7 +107,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
             }))
         });
         let described: Vec<Option<UfsEntry>> = futures::stream::iter(described)
-            .buffered(AT_ONCE)
+            .buffered(PARALLEL_REQUESTS)
             .try_collect()
             .await?;
         Ok(described.into_iter().flatten().collect())
@@ -337,6 +337,6 @@ const LONGEST_TARGET: u64 = 4096;
 const MOST_METADATA: usize = 2 << 10;
 
 /// Entries of a listing whose attributes are requested at a time.
-const AT_ONCE: usize = 32;
+const PARALLEL_REQUESTS: usize = 32;
 /// Repetitions of a change that raced with other writers.
 const MAX_RACES: usize = 4;

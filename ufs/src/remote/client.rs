@@ -25,7 +25,7 @@ use crate::write::{
 /// Bytes of one request of a read.
 const PIECE: u64 = 2 << 20;
 /// Requests of one read in flight at a time.
-const AT_ONCE: usize = 4;
+const PARALLEL_REQUESTS: usize = 4;
 
 /// A store that other processes access for this one, which has neither its address nor its
 /// credentials. It can do all that the store can, with these exceptions:
@@ -241,7 +241,7 @@ impl Ufs for RemoteUfs {
         // A wrong version or a missing file fails the call itself, and not the stream.
         let first = piece(range.start).await?;
         let others = (range.start + PIECE..range.end).step_by(PIECE as usize);
-        let others = stream::iter(others).map(piece).buffered(AT_ONCE);
+        let others = stream::iter(others).map(piece).buffered(PARALLEL_REQUESTS);
         let first = stream::iter([Ok(first)]);
         Ok(first.chain(others).boxed())
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use millpond_proto::checksum::{crc32c, pieces};
 use millpond_proto::{BlockId, FileId};
-use millpond_store::{Block, Hit, StoreStats};
+use millpond_store::{Block, Hit, TierStats};
 
 /// Longer than any step of these tests takes. A step that exceeds it hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
@@ -89,7 +89,7 @@ pub(crate) fn block_files(dir: &Path) -> Vec<PathBuf> {
 
 /// Checks that every insert into the disk tier has an outcome, and that every block that was ever on disk is still
 /// there or was counted when it left. Valid while no write is running.
-pub(crate) fn assert_accounted(stats: &StoreStats, inserts: u64) {
+pub(crate) fn assert_accounted(stats: &TierStats, inserts: u64) {
     let outcomes =
         stats.disk_writes + stats.disk_present + stats.disk_overtaken + stats.disk_refused.total();
     assert_eq!(outcomes, inserts, "{stats:?}");

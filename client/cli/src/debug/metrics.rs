@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const MAX_BYTES: usize = 16 << 20;
 
 /// The most endpoints that are asked at a time.
-const AT_ONCE: usize = 64;
+const PARALLEL_REQUESTS: usize = 64;
 
 /// Adds the metrics of the nodes and mounts that were `seen`, and those of the further `admins`.
 pub(super) async fn add(bundle: &mut Bundle, seen: &Examination, admins: &[String]) {
@@ -55,7 +55,7 @@ pub(super) async fn add(bundle: &mut Bundle, seen: &Examination, admins: &[Strin
         Ok(client) => client,
         Err(error) => return bundle.note_missing("metrics", error),
     };
-    let turns = &Semaphore::new(AT_ONCE);
+    let turns = &Semaphore::new(PARALLEL_REQUESTS);
     let texts = join_all(endpoints.iter().map(|(_, url)| fetch(client, turns, url))).await;
     for ((name, _), text) in endpoints.iter().zip(texts) {
         bundle.add_text_or_note(name, text);

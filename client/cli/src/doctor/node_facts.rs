@@ -19,7 +19,7 @@ use tokio::time::Instant;
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The most nodes that are contacted at a time. More handshakes at once would delay each other beyond [`PATIENCE`].
-const AT_ONCE: usize = 128;
+const PARALLEL_NODES: usize = 128;
 
 /// The outcome of contacting a node, for each transport: the time of the handshake and one request, or the error.
 #[derive(Debug, Clone)]
@@ -46,7 +46,7 @@ pub(super) async fn contact_all(
         &client(identity, Transport::Quic)?,
         &client(identity, Transport::Tcp)?,
     );
-    let turns = &Semaphore::new(AT_ONCE);
+    let turns = &Semaphore::new(PARALLEL_NODES);
     let present = members
         .iter()
         .filter(|member| member.state != MemberState::Left);

@@ -95,7 +95,7 @@ pub(super) fn release_unanswered(mount: &MountState, request: RequestNumber) {
     };
     let open = mount.files.get(fh);
     if let Some(writer) = open.as_ref().and_then(|open| open.writer.as_ref()) {
-        takeover::hold_for_resent_requests(mount, vec![Writer::again(writer.draft())]);
+        takeover::hold_for_resent_requests(mount, vec![Writer::reopen(writer.draft())]);
     }
     remove_handle(mount, fh);
 }

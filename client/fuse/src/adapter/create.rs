@@ -124,7 +124,7 @@ async fn create_file(
     for _ in 0..2 {
         let entry = entry::register_lookup(mount, parent.0, &name, &draft.attr())?;
         let ino = entry.attr.ino;
-        let handle = Some(Writer::again(draft));
+        let handle = Some(Writer::reopen(draft));
         if let Ok((opened, _)) = open::register_draft_open(mount, ino, Arc::clone(draft), handle) {
             let passed = mount.passthrough.count_open(ino.0, || None);
             if passed.is_none() {

@@ -224,7 +224,7 @@ pub(super) async fn open_writer(mount: &MountState, ino: INodeNo) -> Result<Writ
     };
     // A file that was removed or replaced while it is open can still be written.
     if let Some(draft) = open.filter(|draft| draft.is_changed() || draft.path().is_none()) {
-        return Ok(Writer::again(&draft));
+        return Ok(Writer::reopen(&draft));
     }
     let path = path.ok_or(Errno::ESTALE)?;
     let opened = mount.fs.open_for_writing(&path, false).await;

@@ -136,7 +136,7 @@ impl SavedState {
             ino,
             file: file.map(Arc::new),
             draft: draft.cloned(),
-            writer: draft.filter(|_| saved.writes).map(Writer::again),
+            writer: draft.filter(|_| saved.writes).map(Writer::reopen),
             writer_processes: WriterProcesses::resume(&saved.processes),
             group,
             // Only a new open can prove again that the kernel has no older pages.

@@ -15,7 +15,7 @@ use crate::settings::Settings;
 use crate::url;
 
 /// Paths that are looked up at a time.
-const AT_ONCE: usize = 64;
+const PARALLEL_LOOKUPS: usize = 64;
 
 /// Calls `found` with the relative name and the attributes of each entry of a directory, or with `recursive` of its tree.
 /// Its third argument is the entry's real path, if symbolic links lead to it. For anything but a directory, calls `found`
@@ -72,7 +72,9 @@ pub(super) async fn visit(
         let mut at = root.child(&name);
         (at.follow().await, name, at)
     };
-    let mut looked_up = stream::iter(unclear).map(look_up).buffer_unordered(AT_ONCE);
+    let mut looked_up = stream::iter(unclear)
+        .map(look_up)
+        .buffer_unordered(PARALLEL_LOOKUPS);
     while let Some((attr, name, at)) = looked_up.next().await {
         match attr {
             Ok(attr) => found(name, &attr, at.link_target()),
@@ -96,7 +98,7 @@ pub(super) async fn look_up_files(
         let attr = reader::file_attributes(&mut at).await?;
         Ok::<_, Failure>((at, attr))
     };
-    let mut looked_up = stream::iter(urls).map(look_up).buffered(AT_ONCE);
+    let mut looked_up = stream::iter(urls).map(look_up).buffered(PARALLEL_LOOKUPS);
     while let Some((at, attr)) = looked_up.try_next().await? {
         files.push(&at.url, &attr, at.link_target());
     }

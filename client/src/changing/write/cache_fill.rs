@@ -29,7 +29,7 @@ use super::draft::Draft;
 
 /// Blocks of one file that are sent to nodes at a time.
 // Sending blocks during the upload would need a temporary name, other nodes, and a second transfer to the owners.
-const AT_ONCE: usize = 8;
+const PARALLEL_BLOCKS: usize = 8;
 
 /// Longest time that a reachable node may take for a block, busy times included.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ impl Draft {
         };
         let unsent = stream::iter(self.blocks_with_data(file.size))
             .map(|index| fill.send_block(index))
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(PARALLEL_BLOCKS)
             .filter_map(std::future::ready);
         let unsent: Vec<u64> = unsent.collect().await;
         if let Some(error) = fill.failure.into_inner() {

@@ -17,7 +17,7 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 
 use super::commit::abort;
-use super::early_upload::AT_ONCE;
+use super::early_upload::PARALLEL_PARTS;
 use super::parts::{self, PartLayout};
 
 /// A complete file that is to be sent, wherever its bytes are.

@@ -19,7 +19,7 @@ use super::staged::Staged;
 
 /// Parts of one file that are uploaded at a time.
 // One connection to S3 carries about 85 MB/s, so these fill a link of 10 Gbit/s.
-pub const AT_ONCE: usize = 16;
+pub const PARALLEL_PARTS: usize = 16;
 
 /// An upload of a file that is still being written. Dropping it aborts the upload, unless it has
 /// [ended](Self::mark_ended).
@@ -80,7 +80,7 @@ impl EarlyUpload {
             .values()
             .rev()
             .filter(|fate| **fate == PartState::InFlight);
-        in_flight.nth(AT_ONCE - 1).is_some()
+        in_flight.nth(PARALLEL_PARTS - 1).is_some()
     }
 
     /// Reports whether the upload can become the file `below` of `size` bytes.
@@ -237,7 +237,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Starts to send the parts that are complete, [`AT_ONCE`] at a time. Each that ends starts the next.
+    /// Starts to send the parts that are complete, [`PARALLEL_PARTS`] at a time. Each that ends starts the next.
     fn send_parts(&self) {
         let Some(draft) = self.shared_ref() else {
             return;

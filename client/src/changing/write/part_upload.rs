@@ -16,7 +16,7 @@ use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
 
 use super::commit::abort;
 use super::direct_upload::UploadSource;
-use super::early_upload::AT_ONCE;
+use super::early_upload::PARALLEL_PARTS;
 use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;

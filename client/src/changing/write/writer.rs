@@ -32,8 +32,13 @@ impl Writer {
     }
 
     /// Opens another handle on `draft`.
-    pub fn again(draft: &Arc<Draft>) -> Self {
+    pub fn reopen(draft: &Arc<Draft>) -> Self {
         Self::of(Arc::clone(draft))
+    }
+
+    #[doc(hidden)]
+    pub fn again(draft: &Arc<Draft>) -> Self {
+        Self::reopen(draft)
     }
 
     /// Reports whether other handles may write the file.

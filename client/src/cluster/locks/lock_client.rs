@@ -19,7 +19,7 @@ use crate::tasks::Tasks;
 
 /// Most calls in one message.
 // A lock takes a commit to the disks of a majority. Calls that share a message pay for it once.
-const AT_ONCE: usize = 64;
+const CALLS_PER_MESSAGE: usize = 64;
 
 /// Pause before a message without an answer is repeated.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -67,7 +67,7 @@ impl LockClient {
     ) {
         let mut batch = Vec::new();
         loop {
-            let more = requests.recv_many(&mut batch, AT_ONCE);
+            let more = requests.recv_many(&mut batch, CALLS_PER_MESSAGE);
             if closing.run_until_cancelled(more).await.unwrap_or(0) == 0 {
                 break;
             }

@@ -17,7 +17,7 @@ use crate::data::fetch::OpenFile;
 use crate::error::ClientError;
 
 /// Blocks that are filled at a time.
-const AT_ONCE: usize = 32;
+const PARALLEL_BLOCKS: usize = 32;
 /// Longest wait for a node to say which blocks it has. After it, all of them count as missing.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -56,7 +56,7 @@ impl DataService {
                     false => fills.push(self.load_block(peers, file, *block)),
                 }
             }
-            let mut fills = stream::iter(fills).buffer_unordered(AT_ONCE);
+            let mut fills = stream::iter(fills).buffer_unordered(PARALLEL_BLOCKS);
             while let Some(filled) = fills.next().await {
                 match filled {
                     Ok(filled) => summary = summary.and(filled),

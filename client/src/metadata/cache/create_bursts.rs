@@ -33,10 +33,10 @@ const SMALL: usize = LARGEST / 8;
 const FOR_A_GROUP: u32 = 8;
 
 /// Number of listed groups after which their use is judged.
-const JUDGED: u32 = 16;
+const GROUPS_PER_REVIEW: u32 = 16;
 
 /// Answers that a group has to give on average.
-const WORTHWHILE: u32 = 3;
+const MIN_ANSWERS_PER_GROUP: u32 = 3;
 
 /// Time for which names are looked up one by one after groups were of little use, or the store could not list them.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -103,8 +103,8 @@ impl DirectoryBurst {
         if now >= self.until || now < self.paused_until {
             return false;
         }
-        if self.listed >= JUDGED {
-            if self.answered < self.listed * WORTHWHILE {
+        if self.listed >= GROUPS_PER_REVIEW {
+            if self.answered < self.listed * MIN_ANSWERS_PER_GROUP {
                 self.pause(now);
                 return false;
             }

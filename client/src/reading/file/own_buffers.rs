@@ -12,13 +12,13 @@ use millpond_proto::BlockId;
 use millpond_proto::wire::frame::Tier;
 use tokio::time::Instant;
 
-use super::{AT_ONCE, FileHandle};
+use super::{FileHandle, PARALLEL_PIECES};
 use crate::error::ClientError;
 use crate::pieces::TRANSFER;
 use crate::sources::{Origin, OriginBytes};
 
 /// Bytes of a long read that are fetched at a time. The client's deadline holds for each such step.
-const STEP: usize = AT_ONCE * TRANSFER as usize;
+const STEP: usize = PARALLEL_PIECES * TRANSFER as usize;
 
 impl FileHandle {
     /// Fills `out` with the bytes at `offset`, and returns their number. It is short only at the end of the file.

@@ -52,7 +52,7 @@ impl TraceRecorder {
     /// Starts a record. Finishes the one under way, and drops an earlier one of the same name.
     ///
     /// # Errors
-    /// [`ClientError::BadPath`] for a name that is no file name.
+    /// [`ClientError::BadPath`] unless the name has 1 to 100 letters, digits, `.`, `_` or `-`, and no leading dot.
     pub(crate) fn start(&self, name: &str) -> Result<(), ClientError> {
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         if name.is_empty() || name.len() > 100 || name.starts_with('.') || !name.chars().all(plain)

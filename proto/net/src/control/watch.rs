@@ -331,7 +331,7 @@ impl ViewFollower {
         true
     }
 
-    /// Writes the present view to disk, unless it is there already.
+    /// Writes the current view to disk, unless it is there already.
     async fn save(&mut self) {
         let present = self.routing.borrow().as_ref().map(Arc::clone);
         let (Some(path), Some(routing)) = (&self.file, present) else {

@@ -38,7 +38,7 @@ const PROBATION: Duration = Duration::from_millis(50);
 /// Delay of an alarm from which on this process counts as short of CPU time.
 // The answer of a node may have arrived in time, and not been read yet. So the node is not judged before this process
 // has had some time.
-const STARVED: Duration = Duration::from_millis(100);
+const MAX_TIMER_LAG: Duration = Duration::from_millis(100);
 
 /// Most times that the alarms of one race are postponed for that reason.
 const POSTPONED: u32 = 3;
@@ -243,7 +243,7 @@ impl<'a> Race<'a> {
         };
         let late = at.elapsed();
         let judges = !matches!(measure, Measure::Ping { .. });
-        if judges && late > STARVED && self.postponed < POSTPONED {
+        if judges && late > MAX_TIMER_LAG && self.postponed < POSTPONED {
             self.postponed += 1;
             self.set_alarm(late.min(PROBE_WAIT), measure);
             return;

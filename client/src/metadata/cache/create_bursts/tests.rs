@@ -140,7 +140,7 @@ fn names_are_looked_up_one_by_one_where_groups_answer_for_few() {
     let start = Instant::now();
     let bursts = busy(start);
     let list = |now| bursts.group_to_list("/d", "f", 1, now).is_some();
-    for _ in 0..JUDGED {
+    for _ in 0..GROUPS_PER_REVIEW {
         assert!(list(start));
         bursts.record_listing("/d", "f", "", &COMPLETE);
     }
