@@ -16,6 +16,7 @@ use crate::cluster::ClusterService;
 use crate::data::DataService;
 use crate::metadata::MetadataService;
 use crate::reading::ReadService;
+use crate::shareable::shareable;
 use names::journal::RenameJournal;
 use names::markers::MarkedDirectories;
 use write::{Drafts, Staging};
@@ -36,6 +37,17 @@ pub(crate) struct ChangeService {
     /// Notes of directory renames in progress.
     journal: RenameJournal,
 }
+
+shareable!(ChangeService {
+    cluster,
+    metadata,
+    data,
+    reading,
+    drafts,
+    staging,
+    marked,
+    journal
+});
 
 impl ChangeService {
     /// Returns the service, without changes in progress.

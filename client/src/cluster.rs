@@ -41,6 +41,7 @@ use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::metrics::ClientMetrics;
 use crate::read_times::HopClock;
+use crate::shareable::shareable;
 use crate::sources::OriginBytes;
 use crate::tasks::Tasks;
 use peers::Peers;
@@ -64,6 +65,19 @@ pub(crate) struct ClusterService {
     ufs_context: UfsContext,
     snapshot: ArcSwap<Snapshot>,
 }
+
+shareable!(ClusterService {
+    me,
+    config,
+    metrics,
+    accounts,
+    hops,
+    usage_reporter,
+    tasks,
+    peers,
+    ufs_context,
+    snapshot
+});
 
 impl ClusterService {
     /// Returns the service for a client that starts with the view `first`.

@@ -26,6 +26,7 @@ use crate::cluster::pace::Pace;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::pieces::Layout;
+use crate::shareable::shareable;
 use budget::MemoryBudget;
 use disk::LocalDisk;
 use fetch::in_flight::FetchesInFlight;
@@ -47,6 +48,18 @@ pub(crate) struct DataService {
     /// Earned by requests to a store, and spent on sending late ones a second time.
     repeat_credit: AtomicU64,
 }
+
+shareable!(DataService {
+    cluster,
+    metadata,
+    layout,
+    budget,
+    memory,
+    disk,
+    fetches,
+    peer_pace,
+    repeat_credit
+});
 
 impl DataService {
     /// Divides the memory limit, and opens the local disk tier if one is configured.

@@ -12,6 +12,7 @@
 //! | `attr`, `config`, `error`, `errno`, `metrics`, `sources` | attributes, settings, errors and counters |
 //! | `accounts`, `read_times` | usage by directory, and time by hop |
 //! | `pieces`, `flights`, `tasks`, `retry` | pieces of files, single-flight, background tasks, pauses between attempts |
+//! | `shareable` | `Send` and `Sync` for the services, proved once |
 //! | `records` | state in shared memory, which outlives this process |
 //! | `cluster` | the current view, the nodes, and the stores behind the mounts |
 //! | `metadata` | what is at each path, and who is told when that changes |
@@ -45,6 +46,7 @@ mod reading;
 mod records;
 mod retry;
 mod services;
+mod shareable;
 mod sources;
 mod survey;
 mod tasks;

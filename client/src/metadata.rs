@@ -26,6 +26,7 @@ use millpond_proto::MetadataTrust;
 
 use crate::cluster::ClusterService;
 use crate::flights::SharedCalls;
+use crate::shareable::shareable;
 use cache::MetadataCache;
 use change_batches::ChangeBatches;
 use listing::{ListingObserver, Listings};
@@ -51,6 +52,17 @@ pub(crate) struct MetadataService {
     /// Identifies this client's own changes at the nodes, which do not report them back.
     origin: u64,
 }
+
+shareable!(MetadataService {
+    cluster,
+    cache,
+    lookups,
+    listings,
+    groups,
+    feed,
+    batches,
+    origin
+});
 
 impl MetadataService {
     /// Returns the service with an empty cache. `observer` gets the file names of each directory that is listed to its

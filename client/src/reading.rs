@@ -18,6 +18,7 @@ use std::sync::atomic::AtomicU64;
 use crate::cluster::ClusterService;
 use crate::data::DataService;
 use crate::metadata::MetadataService;
+use crate::shareable::shareable;
 use prefetch::Prefetch;
 
 /// The open files of one client, and its prefetching.
@@ -30,6 +31,14 @@ pub(crate) struct ReadService {
     handles: AtomicU64,
     pub(crate) prefetch: Arc<Prefetch>,
 }
+
+shareable!(ReadService {
+    cluster,
+    metadata,
+    data,
+    handles,
+    prefetch
+});
 
 impl ReadService {
     /// Returns the service, without open files.
