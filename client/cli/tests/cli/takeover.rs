@@ -170,7 +170,7 @@ fn readers_of_files_that_are_passed_through_survive_kills() {
     workloads::prepare(&fixture.store());
     let cache = format!("--cache-dir={}", fixture.root().join("cache").display());
     let mount = SupervisedMount::start(&fixture, &fixture.uri(), &[&cache]);
-    if mount.config().passthrough != "available" {
+    if mount.config().passthrough != "on" {
         return millpond_s3_fixture::skip(format!("{:?}", mount.config().passthrough_off_because));
     }
     let reads = || {
