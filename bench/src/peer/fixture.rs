@@ -11,7 +11,7 @@ use millpond_process::Size;
 use millpond_proto::wire::frame::Tier;
 
 use super::node::{NodeReader, SET};
-use crate::cluster::{Cluster, ClusterSpec};
+use crate::cluster::{Cluster, ClusterSpec, log_tail};
 use crate::limits::streams::StreamTransport;
 use crate::limits::{QuinnLimit, StreamLimit};
 use crate::measure::Sample;
@@ -101,6 +101,7 @@ impl PeerFixture {
         cluster.add_ufs("/data", &data.uri(), &BTreeMap::new())?;
         context.step("filling the node");
         let mut readers = BTreeMap::new();
+        let log = || log_tail("node-0", &cluster.dir().join("node-0.log"));
         for (way, (config, tier)) in ways.iter().filter_map(|way| Some((*way, way.client()?))) {
             let reader = NodeReader::connect(
                 context,
@@ -109,7 +110,8 @@ impl PeerFixture {
                 data.content(0),
                 config,
                 tier,
-            )?;
+            )
+            .with_context(log)?;
             readers.insert(way, reader);
         }
         let quinn = || QuinnLimit::start(&context.runtime, context.seed);

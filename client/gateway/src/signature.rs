@@ -189,12 +189,15 @@ mod tests {
                 return Ok(());
             };
             let is_accepted = verified_key(&request, |id| (id == "ID").then(|| "secret".into())).is_some();
+            proptest::prop_assert!(is_accepted || change.is_some());
+            if !is_accepted {
+                return Ok(());
+            }
 
             let mut library = s3s::service::S3ServiceBuilder::new(NoOperations);
             library.set_auth(s3s::auth::SimpleAuth::from_single("ID", "secret"));
             let answer = futures::executor::block_on(library.build().call(request)).unwrap();
-            proptest::prop_assert!(is_accepted || change.is_some());
-            proptest::prop_assert!(!is_accepted || answer.status() == 501, "{parts:?}: {answer:?}");
+            proptest::prop_assert!(answer.status() == 501, "{parts:?}: {answer:?}");
         }
     }
 }

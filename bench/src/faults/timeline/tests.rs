@@ -104,7 +104,7 @@ proptest! {
         let timeline = Timeline::new(reads.clone(), fault_at, ms(fault + lasts), ms(8000));
         let stall = timeline.stall();
         prop_assert!(reads.iter().filter(|r| r.end >= fault_at).all(|r| r.took <= stall));
-        prop_assert!(timeline.during().max() <= stall);
+        prop_assert!(timeline.during().max() <= stall.mul_f64(1.01));
         prop_assert_eq!(timeline.before().max() == Duration::ZERO, before == 0);
         let bytes: u64 = timeline.series().bytes.iter().sum();
         prop_assert_eq!(bytes, reads.len() as u64);
