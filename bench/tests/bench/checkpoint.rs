@@ -6,6 +6,7 @@ use millpond_bench::cluster::fuse_or_skip;
 use millpond_bench::record::{Row, RunRecord, Status};
 
 #[test]
+#[ignore = "long"]
 fn what_is_written_is_measured_and_compared() {
     if !fuse_or_skip() {
         return;

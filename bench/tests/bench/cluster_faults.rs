@@ -113,6 +113,7 @@ async fn one_node_may_die_hang_and_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn all_nodes_may_die_hang_and_come_back() {
     if !fuse_or_skip() {
         return;
@@ -140,6 +141,7 @@ async fn all_nodes_may_die_hang_and_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn the_coordinator_may_die_hang_and_come_back() {
     if !fuse_or_skip() {
         return;

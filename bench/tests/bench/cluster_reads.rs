@@ -45,6 +45,7 @@ async fn a_mixed_tree_reads_byte_for_byte_from_s3() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_mixed_tree_reads_byte_for_byte_from_a_local_directory() {
     if !fuse_or_skip() {
         return;

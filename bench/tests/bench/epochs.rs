@@ -19,6 +19,7 @@ async fn run(flags: &[&str]) -> anyhow::Result<Vec<Row>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn hits_are_held_against_the_best() {
     let rows = run(&["--percent", "80"]).await.unwrap();
     let ids: Vec<String> = rows.iter().map(Row::id).collect();

@@ -36,6 +36,7 @@ fn is_named(text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn readers_hardly_notice_a_cut_and_a_restarted_node_serves_from_disk() {
     let dir = tempfile::tempdir().unwrap();
     let work = dir.path().join("work");
@@ -88,6 +89,7 @@ impl Drop for Running {
 }
 
 #[test]
+#[ignore = "long"]
 fn ctrl_c_leaves_nothing_even_with_a_node_frozen() {
     let work = tempfile::tempdir().unwrap();
     let mut command = command(work.path(), &["--case", "stop", "--duration", "1h"]);

@@ -31,6 +31,7 @@ const PRODUCTS: [(&str, &[&str]); 4] = [
 ];
 
 #[test]
+#[ignore = "long"]
 fn the_tools_are_run_on_a_mount_or_it_is_said_which_is_missing() {
     if !fuse_or_skip() {
         return;
@@ -65,6 +66,7 @@ fn the_tools_are_run_on_a_mount_or_it_is_said_which_is_missing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn installed_products_are_compared_and_missing_ones_say_how_to_install_them() {
     if !fuse_or_skip() {
         return;

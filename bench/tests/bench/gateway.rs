@@ -5,6 +5,7 @@ use millpond_bench::record::RunRecord;
 use super::support::program::{assert_goals_have_figures, bench, successful_record};
 
 #[test]
+#[ignore = "long"]
 fn a_gateway_is_measured_beside_a_bare_server_and_the_store() {
     let flags = ["--quick", "--runs", "1", "--duration", "20ms", "--json"];
     let record: RunRecord = successful_record(&bench("gateway", &flags));

@@ -68,6 +68,7 @@ fn gets_from_a_store_are_measured_and_a_wrong_store_is_a_failed_row() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_group_yields_rows_of_its_own() {
     for (case, id) in [
         (

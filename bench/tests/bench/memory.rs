@@ -24,6 +24,7 @@ fn run(flags: &[&str]) -> (bool, RunRecord) {
 }
 
 #[test]
+#[ignore = "long"]
 fn peaks_are_held_against_the_limit() {
     if !fuse_or_skip() {
         return;

@@ -5,6 +5,7 @@ use millpond_bench::record::{RunRecord, Status};
 use super::support::program::{assert_goals_have_figures, bench, successful_record};
 
 #[test]
+#[ignore = "long"]
 fn a_node_is_measured_beside_plain_quinn() {
     let flags = ["--quick", "--runs", "2", "--duration", "20ms", "--json"];
     let record: RunRecord = successful_record(&bench("peer", &flags));

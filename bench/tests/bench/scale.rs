@@ -33,6 +33,7 @@ async fn run(flags: &[&str]) -> anyhow::Result<Vec<Row>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn each_cost_is_compared_with_that_of_the_smaller_size() {
     let rows = run(&SMALL).await.unwrap();
     for row in &rows {

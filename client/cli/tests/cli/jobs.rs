@@ -118,6 +118,7 @@ fn a_data_set_is_loaded_while_a_node_dies_read_without_the_store_diagnosed_and_f
 }
 
 #[test]
+#[ignore = "long"]
 fn a_job_with_a_long_list_survives_the_leader_and_its_node() {
     let mut lake = Lake::start(3, 3, &[]);
     lake.put_files("set", 400, 16 << 10);

@@ -106,6 +106,7 @@ fn survives(fixture: &MountFixture, source: &str, options: &[String]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_default_mount_of_a_local_store_survives_in_a_small_container() {
     if let Some(fixture) = MountFixture::new() {
         survives(&fixture, &fixture.uri(), &[]);

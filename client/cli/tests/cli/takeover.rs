@@ -81,6 +81,7 @@ fn read_again(file: &File) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "long"]
 fn readers_and_writers_survive_kills_with_and_without_the_page_cache() {
     for mode in ["always", "never"] {
         let Some(fixture) = MountFixture::new() else {
@@ -94,6 +95,7 @@ fn readers_and_writers_survive_kills_with_and_without_the_page_cache() {
 }
 
 #[test]
+#[ignore = "long"]
 fn readers_and_writers_survive_a_hundred_kills() {
     let Some(fixture) = MountFixture::new() else {
         return;

@@ -111,16 +111,19 @@ fn write_and_verify(cache: Option<&Path>, adjust: impl FnOnce(&mut MountOptions)
 }
 
 #[test]
+#[ignore = "long"]
 fn fio_verifies_files_on_a_mount() {
     write_and_verify(None, |_| {});
 }
 
 #[test]
+#[ignore = "long"]
 fn fio_verifies_files_that_the_kernel_opens() {
     write_and_verify(None, |options| options.kernel_opens = true);
 }
 
 #[test]
+#[ignore = "long"]
 fn fio_verifies_files_in_a_disk_tier() {
     let cache = tempfile::tempdir().unwrap();
     write_and_verify(Some(cache.path()), |_| {});

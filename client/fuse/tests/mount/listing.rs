@@ -82,7 +82,7 @@ fn a_hundred_thousand_entries_stream_while_some_are_removed() {
 
 /// A listing requests only the pages that somebody reads, and keeps few of them.
 #[test]
-#[ignore = "a million objects take a minute and 1 GiB: cargo test -p millpond-fuse million -- --ignored"]
+#[ignore = "long"]
 fn a_listing_of_a_million_entries_requests_only_pages_that_are_read() {
     const ENTRIES: usize = 1_000_000;
     const PAGE: u64 = 1000;

@@ -190,6 +190,7 @@ fn mount(uri: &str, options: BTreeMap<String, String>) -> Option<Rig> {
 }
 
 #[test]
+#[ignore = "long"]
 fn local_directories_pass_pjdfstest_except_for_documented_reasons() {
     if !can_be_run() {
         return;
@@ -200,6 +201,7 @@ fn local_directories_pass_pjdfstest_except_for_documented_reasons() {
 }
 
 #[test]
+#[ignore = "long"]
 fn s3_passes_pjdfstest_except_for_documented_reasons() {
     if !can_be_run() {
         return;

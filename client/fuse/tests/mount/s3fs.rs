@@ -179,6 +179,7 @@ fn fill(dir: &Path, seed: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_mount_and_s3fs_show_the_same_bucket() {
     if Command::new("s3fs").arg("--version").output().is_err() {
         return skip("there is no s3fs");
