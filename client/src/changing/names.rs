@@ -31,7 +31,7 @@ pub(crate) mod validation;
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, PathChange};
+use millpond_proto::{ErrorKind, PathChange, Refusal};
 use millpond_ufs::UfsError;
 pub use remove_all::Removal;
 

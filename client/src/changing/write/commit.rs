@@ -14,7 +14,7 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 
 use super::draft::{Draft, SendProgress};
-use super::early_upload::{AT_ONCE, EarlyUpload, PartState};
+use super::early_upload::{EarlyUpload, PARALLEL_PARTS, PartState};
 use super::holes;
 use super::note::NoteLine;
 use super::parts::{self, UploadPart};
@@ -326,7 +326,7 @@ impl Draft {
                 Ok::<(), ClientError>(())
             }
         });
-        let all = stream::iter(parts).buffer_unordered(AT_ONCE);
+        let all = stream::iter(parts).buffer_unordered(PARALLEL_PARTS);
         let sent = async {
             if let Some(failure) = failure {
                 return Err(failure);
@@ -427,7 +427,9 @@ impl Draft {
                 self.send_part(upload, number, part.range).await
             }
         });
-        all.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+        all.buffer_unordered(PARALLEL_PARTS)
+            .try_collect::<()>()
+            .await?;
         Ok(upload.complete(size, &condition).await?)
     }
 

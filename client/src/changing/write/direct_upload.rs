@@ -179,7 +179,10 @@ impl ChangeService {
             source.sent(len);
             Ok::<(), S::Error>(())
         });
-        parts.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+        parts
+            .buffer_unordered(PARALLEL_PARTS)
+            .try_collect::<()>()
+            .await?;
         source.check().await?;
         let completed = upload.complete(size, condition).await;
         completed.map_err(store_error::<S>)

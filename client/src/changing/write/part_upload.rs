@@ -289,7 +289,10 @@ impl<'a> JoinedParts<'a> {
         };
         let copied = async {
             let copies = stream::iter(0..self.parts.len()).map(copy);
-            copies.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+            copies
+                .buffer_unordered(PARALLEL_PARTS)
+                .try_collect::<()>()
+                .await?;
             upload.complete(self.size, condition).await
         };
         let error = match copied.await {
