@@ -9,11 +9,12 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use super::support::program::{bench, figures, successful_record};
+use super::support::program::{bench, figures, lock_page_cache, successful_record};
 
 fn run(args: &[&str]) -> Output {
     let brief = ["--quick", "--json", "--duration", "50ms", "--runs", "2"];
     let small = ["--size", "1MiB", "--files", "24"];
+    let _page_cache = lock_page_cache();
     bench("field", &[args, &brief, &small].concat())
 }
 
@@ -108,12 +109,16 @@ fn installed_products_are_compared_and_missing_ones_say_how_to_install_them() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_interrupted_comparison_leaves_no_mount_and_no_file() {
-    let mut others = PRODUCTS.iter().skip(1);
-    let installed = others.find(|(_, programs)| programs.iter().copied().all(has));
-    let (true, Some((product, _))) = (fuse_or_skip(), installed) else {
+    if !fuse_or_skip() {
         return;
+    }
+    let mut others = PRODUCTS.iter().skip(1);
+    let Some((product, _)) = others.find(|(_, programs)| programs.iter().copied().all(has)) else {
+        return millpond_s3_fixture::skip("no other product is installed");
     };
+    let _page_cache = lock_page_cache();
     let dir = tempfile::tempdir().unwrap();
     let mounts = || {
         let all = std::fs::read_to_string("/proc/self/mountinfo").unwrap();

@@ -2,11 +2,14 @@
 
 use millpond_bench::record::{RunRecord, Status};
 
-use super::support::program::{assert_goals_have_figures, bench, successful_record};
+use super::support::program::{
+    assert_goals_have_figures, bench, lock_page_cache, successful_record,
+};
 
 #[test]
 #[ignore = "long"]
 fn a_node_is_measured_beside_plain_quinn() {
+    let _page_cache = lock_page_cache();
     let flags = ["--quick", "--runs", "2", "--duration", "20ms", "--json"];
     let record: RunRecord = successful_record(&bench("peer", &flags));
     let ids: Vec<_> = record.figures.iter().map(|row| row.id()).collect();

@@ -430,7 +430,7 @@ async fn a_directory_that_another_caller_made_first_can_be_used_at_once() {
     // The other caller has not told the nodes yet.
     cluster.server.put("bucket", "d/", "");
     let refused = fs.mkdir("/data/d", &none).await.unwrap_err();
-    assert_eq!(refused.refusal(), Some(crate::Refusal::Exists));
+    assert_eq!(refused.refusal(), Some(millpond_proto::Refusal::Exists));
     fs.mkdir("/data/d/below", &none).await.unwrap();
 }
 

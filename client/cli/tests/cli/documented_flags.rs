@@ -22,9 +22,11 @@ fn row(flag: &clap::Arg) -> Option<String> {
         .strip_suffix(']')
         .and_then(|it| it.split_once(" [default: "));
     let (summary, default) = named.unwrap_or((summary, default));
+    let mut is_quoted = false;
     let as_code = |word: &str| {
-        let (bare, end) = word.split_at(word.trim_end_matches(['.', ',', ';']).len());
-        let is_code = bare.starts_with(['-', '/', '~']) && !bare.contains('`');
+        is_quoted ^= word.matches('`').count() % 2 == 1;
+        let (bare, end) = word.split_at(word.trim_end_matches(['.', ',', ';', ':']).len());
+        let is_code = bare.starts_with(['-', '/', '~']) && !bare.contains('`') && !is_quoted;
         if is_code {
             format!("`{bare}`{end}")
         } else {

@@ -1,7 +1,7 @@
 //! Runs pjdfstest, the POSIX test suite for file systems, through mounts. Each case must pass, or
 //! be covered by a reason in `docs/SEMANTICS.md`.
 //!
-//! Skipped if the suite is not installed (`.ci/pjdfstest` installs it), and without root.
+//! `.ci/pjdfstest` installs the suite and runs these tests. They need root.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
