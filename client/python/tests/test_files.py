@@ -56,7 +56,6 @@ def test_random_calls_do_the_same_as_on_a_local_file(url: str, tmp_path: Path, m
     assert millpond.read(paths[0]) == paths[1].read_bytes()
 
 
-@pytest.mark.interpreter
 def test_text_files_have_encodings_and_line_endings(directory: str) -> None:
     file = f"{directory}/naïve 100%?#[1].txt"
     with millpond.open(file, "w", encoding="utf-16", newline="\r\n") as opened:
@@ -68,7 +67,6 @@ def test_text_files_have_encodings_and_line_endings(directory: str) -> None:
     assert millpond.listdir(directory) == ["naïve 100%?#[1].txt"]
 
 
-@pytest.mark.interpreter
 def test_any_writable_buffer_can_be_read_into(url: str) -> None:
     millpond.write(f"{url}/file", data := noise(4096))
     growing = bytearray(4096)
@@ -87,7 +85,6 @@ def mapped_block_files(cluster: Cluster) -> int:
     return Path("/proc/self/maps").read_text().count(str(cluster.dir))
 
 
-@pytest.mark.interpreter
 def test_a_view_maps_the_files_of_the_nodes_until_it_is_dropped(cluster: Cluster, url: str) -> None:
     file, data = f"{url}/file", noise(9 * MIB)
     millpond.write(file, data)
@@ -132,7 +129,6 @@ def test_a_reader_keeps_its_version_and_a_whole_read_gets_the_new_one(cluster: C
     assert (failure.value.errno, failure.value.filename) == (errno.ESTALE, file)
 
 
-@pytest.mark.interpreter
 def test_errors_are_those_of_python_and_name_the_url(url: str) -> None:
     millpond.write(f"{url}/dir/file", b"")
     cases = [
@@ -186,7 +182,6 @@ def test_wrong_arguments_leave_a_file_as_it_is(url: str) -> None:
     assert millpond.read(file) == b"kept"
 
 
-@pytest.mark.interpreter
 @pytest.mark.parametrize("size", [10, 10 * MIB])
 def test_an_exception_while_writing_keeps_the_old_file(cluster: Cluster, url: str, size: int) -> None:
     def fail_while_writing(path: str) -> None:
@@ -222,7 +217,6 @@ def test_a_file_with_a_failed_write_is_not_stored(url: str) -> None:
     assert millpond.read(file) == b"old"
 
 
-@pytest.mark.interpreter
 @pytest.mark.parametrize(("end", "status", "stored"), [("", 0, b"new"), ("1 / 0", 1, b"old")])
 def test_a_file_left_open_is_stored_unless_the_program_crashes(
     url: str, tmp_path: Path, end: str, status: int, stored: bytes
@@ -275,7 +269,6 @@ def test_a_reader_can_be_pickled_and_says_where_it_is(url: str) -> None:
             opened.fileno()
 
 
-@pytest.mark.interpreter
 def test_load_and_read_many_show_their_progress(cluster: Cluster, url: str, capsys: pytest.CaptureFixture[str]) -> None:
     paths = [f"{url}/{number:02}" for number in range(20)]
     for number, path in enumerate(paths):

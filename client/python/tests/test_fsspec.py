@@ -51,7 +51,6 @@ def test_a_refresh_shows_changes_that_were_made_in_the_store(cluster: Cluster, u
     assert len(fs.ls(url, refresh=True)) == 1
 
 
-@pytest.mark.interpreter
 def test_coroutines_run_at_once_and_can_be_cancelled(cluster: Cluster, url: str) -> None:
     async def main() -> None:
         fs = fsspec.filesystem("millpond", asynchronous=True)

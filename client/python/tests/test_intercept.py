@@ -54,14 +54,12 @@ FILES = """
 """
 
 
-@pytest.mark.interpreter
 def test_the_standard_library_does_the_same_with_a_url(url: str, tmp_path: Path) -> None:
     script = write_script(tmp_path, FILES)
     (local := tmp_path / "local").mkdir()
     assert run_python("-m", "millpond", script, url) == run_python(script, local)
 
 
-@pytest.mark.interpreter
 def test_modules_that_were_imported_before_take_urls_too(url: str, tmp_path: Path) -> None:
     millpond.write(f"{url}/a/file", b"text")
     source = """

@@ -52,7 +52,6 @@ FORKS = """
 """
 
 
-@pytest.mark.interpreter
 def test_children_read_while_their_parent_is_busy(url: str, tmp_path: Path, is_quick: bool) -> None:
     millpond.write(f"{url}/file", noise(6 * MIB))
     abandoned = tmp_path / "millpond-python-of-a-killed-program"
@@ -114,7 +113,6 @@ WAITS = """
 """
 
 
-@pytest.mark.interpreter
 def test_ctrl_c_ends_any_call_and_other_threads_run_meanwhile(cluster: Cluster, url: str, tmp_path: Path) -> None:
     cluster.write_to_store(f"{url}/file", noise(MIB))
     command = [sys.executable, str(write_script(tmp_path, WAITS)), url]

@@ -7,8 +7,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from machine import REPOSITORY, Machine
 from processes import run
+
+from machine import REPOSITORY, Machine
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

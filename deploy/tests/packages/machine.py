@@ -8,8 +8,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cgroups import Cgroups
 from processes import Process, wait_until
+
+from cgroups import Cgroups
 
 REPOSITORY = Path(__file__).parents[3]
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin", "HOME": "/root", "LC_ALL": "C.UTF-8"}

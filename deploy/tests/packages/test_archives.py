@@ -6,9 +6,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from processes import run
+
 from checks import check_commands, check_dev
 from machine import REPOSITORY, Machine
-from processes import run
 
 
 def test_the_archive_runs_where_it_is_unpacked_and_can_be_removed(bare: Machine, dev_flags: str) -> None:

@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from processes import require
+
 from checks import check_dev, finish_reader, start_reader
 from machine import REPOSITORY, Machine
-from processes import require
 
 pytestmark = pytest.mark.long
 

@@ -4,6 +4,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+
 from checks import INSTALL_DEB, NEXT_DEB, check_commands, check_dev, finish_reader, start_reader
 from machine import Machine
 
