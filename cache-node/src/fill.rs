@@ -65,7 +65,7 @@ impl FillLimits {
             bytes,
             queued: 4096,
             patience: Duration::from_secs(20),
-            peek: Duration::from_secs(1),
+            peek: Duration::from_secs(5),
             stall: Duration::from_secs(30),
         }
     }

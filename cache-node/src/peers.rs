@@ -1,15 +1,15 @@
 //! Reads blocks that other nodes hold.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use millpond_net::NetError;
-use millpond_net::block_client::{BlockClient, PeerAddr};
+use millpond_net::block_client::{BlockClient, PeerAddr, SignsOfLife};
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::{ErrorKind, NodeId};
 use millpond_store::Block;
@@ -17,15 +17,15 @@ use millpond_store::Block;
 use crate::fill::{FillJob, Peek};
 use crate::view::CurrentView;
 
-/// Longest time that a node may take to answer whether it holds a block, which needs two look-ups in memory. If it
-/// takes longer, the node is overloaded, and the UFS is faster.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Longest time that a node which was asked for a block may send nothing at all. As long as it sends anything, it is
+/// waited for: the store would bill for the block.
+const MAX_SILENCE: Duration = Duration::from_millis(500);
 
-/// The same for a node that has missed that time, and not answered since.
+/// The same for a node that has exceeded that time, and sent nothing since.
 // When a node hangs, its readers turn to the others, which ask it for each of its blocks.
-const SUSPECT_TIMEOUT: Duration = Duration::from_millis(20);
+const SUSPECT_SILENCE: Duration = Duration::from_millis(20);
 
-/// Time after which such a node gets [`ANSWER_TIMEOUT`] again, since a distant one never answers in less.
+/// Time after which such a node gets [`MAX_SILENCE`] again, since a distant one never answers in less.
 const SUSPICION: Duration = Duration::from_secs(10);
 
 /// Reads blocks from the nodes of the present cluster view.
@@ -47,29 +47,44 @@ impl PeerBlocks {
     }
 }
 
-/// The nodes that have missed [`ANSWER_TIMEOUT`] and not answered since, and when they missed it.
+/// The nodes that have exceeded [`MAX_SILENCE`]: when, and all that they had sent by then.
 #[derive(Debug, Default)]
-struct Suspects(HashMap<NodeId, Instant>);
+struct Suspects<Signs = SignsOfLife>(HashMap<NodeId, (Instant, Signs)>);
 
-impl Suspects {
-    /// Returns the time that `node` has for an answer.
-    fn patience(&mut self, node: NodeId, now: Instant) -> Duration {
-        self.0.retain(|_, since| now < *since + SUSPICION);
-        match self.0.contains_key(&node) {
-            true => SUSPECT_TIMEOUT,
-            false => ANSWER_TIMEOUT,
+impl<Signs: PartialEq + Copy> Suspects<Signs> {
+    /// Returns the time for which `node`, which has sent `signs` so far, may be silent.
+    fn patience(&mut self, node: NodeId, signs: Signs, now: Instant) -> Duration {
+        self.0.retain(|_, (since, _)| now < *since + SUSPICION);
+        match self.0.get(&node) {
+            Some((_, then)) if *then == signs => SUSPECT_SILENCE,
+            _ => MAX_SILENCE,
         }
     }
 
-    /// Records that `node` did not answer within `waited`.
-    fn missed(&mut self, node: NodeId, waited: Duration, now: Instant) {
-        if waited >= ANSWER_TIMEOUT {
-            self.0.insert(node, now);
+    /// Waits for `answer` of `node`. Returns `None` once the result of `signs` has stayed the same for too long.
+    async fn unless_silent<T>(
+        suspects: &Mutex<Self>,
+        node: NodeId,
+        signs: impl Fn() -> Signs,
+        answer: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut answer = pin!(answer);
+        let (mut seen, mut since) = (signs(), Instant::now());
+        loop {
+            let patience = suspects.lock().patience(node, seen, since);
+            if let Ok(answer) = timeout(patience / 4, &mut answer).await {
+                return Some(answer);
+            }
+            let now = Instant::now();
+            if signs() != seen {
+                (seen, since) = (signs(), now);
+            } else if now >= since + patience {
+                if patience == MAX_SILENCE {
+                    suspects.lock().0.insert(node, (now, seen));
+                }
+                return None;
+            }
         }
-    }
-
-    fn answered(&mut self, node: NodeId) {
-        self.0.remove(&node);
     }
 }
 
@@ -79,7 +94,7 @@ impl Peek for PeerBlocks {
         &self,
         node: NodeId,
         job: &FillJob,
-        deadline: Instant,
+        deadline: std::time::Instant,
     ) -> Result<Block, ErrorKind> {
         let placement = self.view.load();
         let member = placement.view().member(node);
@@ -93,41 +108,58 @@ impl Peek for PeerBlocks {
             // A peek never makes the other node fill the block. Two nodes could otherwise wait for each other.
             ..NodeRequest::new(NodeOp::Peek, placement.epoch(), job.block)
         };
-        let answer = self.client.request(&peer, &request, deadline.into());
-        let patience = self.suspects.lock().patience(node, Instant::now());
-        let Ok(response) = timeout(patience, answer).await else {
-            self.suspects.lock().missed(node, patience, Instant::now());
-            return Err(ErrorKind::Timeout);
+        let block = async {
+            let answer = self.client.request(&peer, &request, deadline.into());
+            let response = answer.await.map_err(|error| error.kind())?;
+            // A longer answer is not worth receiving: only the whole block can be stored.
+            if response.head.data_len != job.block_len() {
+                return Err(ErrorKind::Internal);
+            }
+            let data = response.read_data().await.map_err(|error| error.kind())?;
+            Block::verified(data.bytes, data.checksums).ok_or(ErrorKind::Internal)
         };
-        if matches!(response, Ok(_) | Err(NetError::Refused { .. })) {
-            self.suspects.lock().answered(node);
-        }
-        let response = response.map_err(|error| error.kind())?;
-        // A longer answer is not worth receiving: only the whole block can be stored.
-        if response.head.data_len != job.block_len() {
-            return Err(ErrorKind::Internal);
-        }
-        let data = response.read_data().await.map_err(|error| error.kind())?;
-        Block::verified(data.bytes, data.checksums).ok_or(ErrorKind::Internal)
+        let signs = || self.client.signs_of_life(node);
+        let block = Suspects::unless_silent(&self.suspects, node, signs, block).await;
+        block.unwrap_or(Err(ErrorKind::Timeout))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+
+    use tokio::time::sleep;
+
     use super::*;
 
-    #[test]
-    fn only_one_fill_waits_long_for_a_hanging_node() {
-        let (node, start) = (NodeId(1), Instant::now());
-        let mut suspects = Suspects::default();
-        suspects.missed(node, ANSWER_TIMEOUT, start);
-        assert_eq!(suspects.patience(node, start), SUSPECT_TIMEOUT);
-        assert_eq!(suspects.patience(NodeId(2), start), ANSWER_TIMEOUT);
-        suspects.missed(node, SUSPECT_TIMEOUT, start + SUSPICION / 2);
-        assert_eq!(suspects.patience(node, start + SUSPICION), ANSWER_TIMEOUT);
+    const NODE: NodeId = NodeId(1);
 
-        suspects.missed(node, ANSWER_TIMEOUT, start);
-        suspects.answered(node);
-        assert_eq!(suspects.patience(node, start), ANSWER_TIMEOUT);
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_node_that_sends_anything_is_waited_for() {
+        let (suspects, start) = (Mutex::<Suspects<u128>>::default(), Instant::now());
+        let signs = || start.elapsed().as_millis() / 300;
+        let answer = sleep(MAX_SILENCE * 8);
+        assert!(
+            Suspects::unless_silent(&suspects, NODE, signs, answer)
+                .await
+                .is_some()
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_one_fill_waits_long_for_a_hanging_node() {
+        let suspects = Mutex::<Suspects<u32>>::default();
+        let wait = async |node, signs| {
+            let start = Instant::now();
+            Suspects::unless_silent(&suspects, node, || signs, pending::<()>()).await;
+            start.elapsed()
+        };
+        assert_eq!(wait(NODE, 0).await, MAX_SILENCE);
+        assert_eq!(wait(NODE, 0).await, SUSPECT_SILENCE);
+        assert_eq!(wait(NodeId(2), 0).await, MAX_SILENCE);
+        sleep(SUSPICION).await;
+        assert_eq!(wait(NODE, 0).await, MAX_SILENCE);
+        // It has sent something in between.
+        assert_eq!(wait(NODE, 1).await, MAX_SILENCE);
     }
 }
