@@ -135,9 +135,10 @@ fn a_store_is_read_through_the_client_library() {
     let against = ["--verify-against", text(dir.path())];
     for (mode, ufs_bytes) in [("cold", 2 * 3_000_002), ("warm", 0)] {
         let flag = format!("--{mode}");
-        let args = ["--uri", &uri, &flag, "--pass", "--runs", "2", "--jobs", "2"];
+        // One job: one that ends cancels its read-ahead, which a slower one would then fetch again.
+        let args = ["--uri", &uri, &flag, "--pass", "--runs", "2", "--jobs", "1"];
         let record = measured(&[&args[..], &["--block-size", "64KiB"], &against].concat());
-        let row = figures(&record)[&format!("library/{mode}/seq-64k-2jobs/throughput")];
+        let row = figures(&record)[&format!("library/{mode}/seq-64k-1job/throughput")];
         assert_eq!(row["detail"]["bytes"], 2 * 3_000_002, "{row}");
         assert_eq!(row["proof"]["ufs_bytes"], ufs_bytes, "{row}");
         assert_eq!(row["proof"]["mismatches"], 0, "{row}");

@@ -46,7 +46,7 @@ fn case(call: impl Fn(&S3Fixture, &Path) -> io::Result<()> + 'static) -> Case {
     Box::new(call)
 }
 
-/// Runs `call` while the store answers every request like this.
+/// Runs `call` while the store answers every write like this.
 fn answered(status: u16, code: &'static str, call: fn(&Path) -> io::Result<()>) -> Case {
     case(move |s3, dir| {
         if !code.is_empty() {
@@ -85,7 +85,8 @@ fn written(status: u16, code: &'static str) -> Case {
             if !code.is_empty() {
                 s3.faults().set_code(code);
             }
-            s3.faults().fail_all(status);
+            // Not a HEAD that the mount may still send for the new name: its answer has no body, and so no code.
+            s3.faults().fail_next_of(S3Op::Write, u64::MAX, status);
         })
     })
 }

@@ -201,7 +201,7 @@ async fn a_client_certificate_cannot_be_used_by_a_server() {
 async fn a_node_connects_and_listens_on_one_endpoint() {
     let ca = ca();
     let (a, b) = (
-        Node::start(&ca, Behaviour::Serve),
+        Node::start_on_small_host(&ca),
         Node::start(&ca, Behaviour::Serve),
     );
     let metrics = Arc::new(BlockClientMetrics::default());

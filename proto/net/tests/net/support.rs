@@ -230,6 +230,9 @@ pub(crate) struct Node {
     pub(crate) server: BlockServer,
 }
 
+/// Number of endpoints of a node, as on a large host.
+const ENDPOINTS: usize = 3;
+
 impl Node {
     pub(crate) fn start(ca: &ClusterCa, behaviour: Behaviour) -> Self {
         let any = "127.0.0.1:0".parse().unwrap();
@@ -242,7 +245,13 @@ impl Node {
         addr: SocketAddr,
         limits: ServerLimits,
     ) -> Self {
-        Self::start_all(ca, behaviour, addr, limits, Encryption::On)
+        Self::start_all(ca, behaviour, addr, limits, Encryption::On, ENDPOINTS)
+    }
+
+    /// Starts a node with one endpoint. Only such a node can connect to others from the port that it listens on.
+    pub(crate) fn start_on_small_host(ca: &ClusterCa) -> Self {
+        let (any, limits) = ("127.0.0.1:0".parse().unwrap(), ServerLimits::default());
+        Self::start_all(ca, Behaviour::Serve, any, limits, Encryption::On, 1)
     }
 
     /// Starts a node that demands encryption over TCP, or does not.
@@ -252,7 +261,14 @@ impl Node {
         encryption: Encryption,
     ) -> Self {
         let any = "127.0.0.1:0".parse().unwrap();
-        Self::start_all(ca, behaviour, any, ServerLimits::default(), encryption)
+        Self::start_all(
+            ca,
+            behaviour,
+            any,
+            ServerLimits::default(),
+            encryption,
+            ENDPOINTS,
+        )
     }
 
     fn start_all(
@@ -261,12 +277,12 @@ impl Node {
         addr: SocketAddr,
         limits: ServerLimits,
         encryption: Encryption,
+        endpoints: usize,
     ) -> Self {
         let identity = ca.issue(PeerRole::Node(NODE)).unwrap();
         let (endpoint, tcp) = tcp::listen_with_reports(addr, &identity, encryption).unwrap();
         let addr = endpoint.quinn.local_addr().unwrap();
-        // As on a large host.
-        let endpoint = endpoint.spread(3).unwrap();
+        let endpoint = endpoint.spread(endpoints).unwrap();
         let service = Arc::new(Service {
             behaviour: parking_lot::Mutex::new(behaviour),
             callers: parking_lot::Mutex::default(),
