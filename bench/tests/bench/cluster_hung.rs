@@ -43,6 +43,7 @@ fn df(dir: &Path) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn nothing_hangs_when_everything_else_does() {
     if !fuse_or_skip() {
         return;

@@ -94,6 +94,7 @@ fn data_take_tcp_where_packets_are_small_and_small_files_share_requests() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_mixed_tree_reads_byte_for_byte_without_encryption() {
     if !fuse_or_skip() {
         return;

@@ -164,6 +164,7 @@ fn takes_changes(clients: &ControlClients, during: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn whatever_happens_to_a_coordinator_nobody_loses_anything() {
     let Some(networks) = Networks::new(COORDINATORS) else {
         return;

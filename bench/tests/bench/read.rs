@@ -184,6 +184,7 @@ fn a_running_cluster_is_read_through_library_and_mount() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_standard_cases_are_measured_verified_and_proved() {
     if !fuse_or_skip() {
         return;

@@ -14,10 +14,6 @@ from servers import Cluster
 _numbers = itertools.count()
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--quick", action="store_true", help="use few and small files")
-
-
 def pytest_sessionstart() -> None:
     # No program may use the settings of the user, or ask the metadata service of a cloud or any other host.
     for name in list(os.environ):

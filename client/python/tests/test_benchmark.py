@@ -14,9 +14,8 @@ BENCH = (PROGRAMS / "millpond-bench", "python", "--quick", "--runs=1", "--json")
 
 
 @pytest.mark.timeout(900)
-def test_every_goal_gets_a_figure(is_quick: bool) -> None:
-    if is_quick:
-        pytest.skip("it measures for minutes")
+@pytest.mark.long
+def test_every_goal_gets_a_figure() -> None:
     goals = json.loads(run(*BENCH, "--python", sys.executable))["rows"]
     assert len([goal for goal in goals if goal["ratio"] > 0]) == 8
 

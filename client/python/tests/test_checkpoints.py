@@ -193,6 +193,7 @@ TWO_RANKS = """
 """
 
 
+@pytest.mark.long
 def test_a_checkpoint_of_two_ranks_is_loaded_by_one(url: str, tmp_path: Path) -> None:
     for number in range(4):
         millpond.write(f"{url}/train/{number}", b"")

@@ -44,10 +44,12 @@ class Fixtures(abstract.AbstractFixtures):
         return lambda *names: "/".join(names)
 
 
+@pytest.mark.long
 class TestCopy(abstract.AbstractCopyTests, Fixtures):
     pass
 
 
+@pytest.mark.long
 class TestGet(abstract.AbstractGetTests, Fixtures):
     pass
 

@@ -117,13 +117,9 @@ TRAINING = """
 """
 
 
-@pytest.mark.parametrize("start", ["fork", "spawn"])
-def test_a_training_script_gets_the_same_batches_from_a_url(
-    url: str, tmp_path: Path, start: str, is_quick: bool
-) -> None:
+@pytest.mark.parametrize("start", ["fork", pytest.param("spawn", marks=pytest.mark.long)])
+def test_a_training_script_gets_the_same_batches_from_a_url(url: str, tmp_path: Path, start: str) -> None:
     pytest.importorskip("torch")
-    if is_quick and start == "spawn":
-        pytest.skip("each spawned worker imports PyTorch")
     for root in (url, tmp_path):
         for number in range(40):
             millpond.write(f"{root}/train/{'ab'[number % 2]}/{number}.bin", noise(256, number))

@@ -151,9 +151,8 @@ RAY = """
 """
 
 
-def test_ray(tmp_path: Path, is_quick: bool) -> None:
-    if is_quick:
-        pytest.skip("Ray takes half a minute to start")
+@pytest.mark.long
+def test_ray(tmp_path: Path) -> None:
     require("ip")
     # Ray looks for the cloud that it runs in. So it gets a network of its own, which has only the loopback device.
     isolated = (

@@ -125,6 +125,7 @@ async fn a_listing_that_is_dropped_fetches_no_more_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_directory_too_large_for_the_cache_is_listed_in_bounded_memory() {
     let config = ClientConfig {
         metadata_memory: 4 << 20,

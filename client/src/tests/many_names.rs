@@ -46,6 +46,7 @@ async fn count_requests(old: usize, new: usize, exclusive: bool) -> Counters {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_new_file_costs_one_request_however_many_names_its_directory_has() {
     for (old, new) in [(1, 300), (1, 3000), (3000, 300), (30_000, 300)] {
         let asked = count_requests(old, new, false).await;

@@ -36,7 +36,7 @@ def test_the_coordinator_serves_the_present_files(empty: Cluster) -> None:
     assert [empty.api().fetch("GET", path).status for path in ("/../Cargo.toml", "/lib", "/metrics")] == [404, 404, 200]
 
 
-@pytest.mark.parametrize("size", ["empty", "small", "large"])
+@pytest.mark.parametrize("size", ["empty", "small", pytest.param("large", marks=pytest.mark.long)])
 def test_answers_match_the_description(request: pytest.FixtureRequest, size: str) -> None:
     api = request.getfixturevalue(size).api()
     assert statuses(api, "GET", ["session", *PUBLIC]) == {200}

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import Locator, expect
 from processes import run, wait_until
 
@@ -34,6 +35,7 @@ def follow_to_the_end(job: Locator) -> list[float]:
     return shares
 
 
+@pytest.mark.long
 def test_a_data_set_is_loaded_while_a_node_dies_read_without_the_store_diagnosed_and_freed(
     open_tab: Callable[..., Tab], cleanup: ExitStack, tmp_path: Path
 ) -> None:

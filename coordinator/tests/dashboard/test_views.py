@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable
 
+import pytest
 from playwright.sync_api import expect
 
 from cluster import HOSTILE, HOSTILE_AS_SHOWN, Cluster
@@ -70,6 +71,7 @@ def test_hostile_labels_and_prefixes_stay_text(open_tab: OpenTab, small: Cluster
         tab.check_width(f"small-{table}")
 
 
+@pytest.mark.long
 def test_200_nodes_are_shown(open_tab: OpenTab, large: Cluster) -> None:
     expected = {
         "Overview": ["8 problems", "A disk of node-25 fails", "3 more", "200 of 200"],
@@ -100,6 +102,7 @@ def test_200_nodes_are_shown(open_tab: OpenTab, large: Cluster) -> None:
     expect(tab.rows("Usage").nth(1).locator("th")).to_have_text("job=train-2")
 
 
+@pytest.mark.long
 def test_filter_order_focus_and_scroll_position_survive_polls(open_tab: OpenTab, large: Cluster) -> None:
     tab = open_tab(large, "Nodes")
     tab.button("Served").click()

@@ -13,13 +13,7 @@ from machine import REPOSITORY, Machine
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--quick", action="store_true", help="leave out systemd, containers and linters")
     parser.addoption("--packages", type=Path, help="directory with the result of .ci/package")
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if config.getoption("--quick"):
-        items[:] = [item for item in items if not item.get_closest_marker("long")]
 
 
 @pytest.fixture(scope="session")

@@ -58,6 +58,7 @@ fn a_slow_store_a_rate_limit_and_a_slow_disk_are_named() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_slow_network_node_mount_and_kernel_are_named() {
     if !can_mount() {
         return;

@@ -173,6 +173,7 @@ fn the_next_owner_of_a_lock_sees_earlier_writes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn locks_survive_the_death_of_the_leading_coordinator() {
     let Some(mut cluster) = Cluster::with_mounts(3, 8) else {
         return;

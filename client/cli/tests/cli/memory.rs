@@ -114,6 +114,7 @@ fn a_default_mount_of_a_local_store_survives_in_a_small_container() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_default_mount_of_an_object_store_survives_in_a_small_container() {
     let Some(fixture) = MountFixture::new() else {
         return;

@@ -214,6 +214,7 @@ fn change_in_every_way(mount: &Path, store: &dyn Store, dir: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_change_takes_effect_once_at_whichever_request_the_process_is_killed() {
     let Some(fixture) = MountFixture::new() else {
         return;

@@ -103,6 +103,7 @@ fn a_mount_sends_its_spans_and_last_metrics_over_grpc_when_it_ends() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_and_a_gateway_export_over_http_while_they_run() {
     let collector = Collector::default();
     let url = collector.serve_http();

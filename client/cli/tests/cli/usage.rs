@@ -18,6 +18,7 @@ fn row(lake: &Lake, table: &str, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_and_their_cost_are_counted_by_mount_client_node_and_prefix_across_a_change_of_the_leader()
 {
     if !can_mount() {
