@@ -2,25 +2,26 @@
 
 use millpond_proto::hedge::HedgeLimit;
 
-/// Most bytes that are saved up, and the bytes that a new client has.
+/// Most bytes that are saved up.
 // Hours of healthy reads must not pay for a flood of requests when the nodes become slow.
 const MOST_SAVED: u64 = 2 << 20;
 
 /// The budget of one client for one store.
 #[derive(Debug)]
 pub(crate) struct HedgeBudget {
-    /// Bytes that nodes have delivered, and that have not repaid anything yet.
+    /// Bytes that nodes have delivered, and whose share is not in `saved` yet.
     delivered: u64,
-    /// Bytes that were read from the store, and are not repaid yet.
-    spent: f64,
+    /// Bytes that may be read from the store.
+    saved: f64,
 }
 
 impl HedgeBudget {
-    /// Returns a budget of which nothing is spent.
+    /// Returns an empty budget.
+    // Loaders start new processes in every epoch, so a gift to each would add up.
     pub(crate) const fn new() -> Self {
         Self {
             delivered: 0,
-            spent: 0.0,
+            saved: 0.0,
         }
     }
 
@@ -34,11 +35,11 @@ impl HedgeBudget {
         let HedgeLimit::Share(share) = limit else {
             return true;
         };
-        let repaid = std::mem::take(&mut self.delivered) as f64 * share;
-        self.spent = (self.spent - repaid).max(0.0);
-        let is_allowed = share > 0.0 && self.spent + f64::from(bytes) <= MOST_SAVED as f64;
+        let earned = std::mem::take(&mut self.delivered) as f64 * share;
+        self.saved = (self.saved + earned).min(MOST_SAVED as f64);
+        let is_allowed = share > 0.0 && f64::from(bytes) <= self.saved;
         if is_allowed {
-            self.spent += f64::from(bytes);
+            self.saved -= f64::from(bytes);
         }
         is_allowed
     }
@@ -60,6 +61,15 @@ mod tests {
             is_hedged
         };
         (0..1000).filter(|_| read()).count()
+    }
+
+    #[test]
+    fn a_new_client_has_to_earn_its_first_request() {
+        let (mut budget, limit) = (HedgeBudget::new(), HedgeLimit::Share(0.25));
+        assert!(!budget.try_spend(1, limit));
+        budget.earn(4000);
+        assert!(!budget.try_spend(1001, limit));
+        assert!(budget.try_spend(1000, limit));
     }
 
     #[test]
