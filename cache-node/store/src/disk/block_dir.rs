@@ -476,6 +476,10 @@ impl BlockDir {
     pub(super) fn add_found(&self, found: Vec<scan::FoundBlock>) {
         let _names = self.names.lock();
         for file in found {
+            // Writes go on while a directory that was removed is scanned again.
+            if self.index.contains(&file.id) {
+                continue;
+            }
             if let Some(expires_at) = file.expires_at {
                 self.found_expiries.lock().push((expires_at, file.id));
             }
@@ -508,4 +512,23 @@ fn is_process_limit(error: &io::Error) -> bool {
 
     let errno = Errno::from_io_error(error);
     matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond_proto::FileId;
+
+    use super::*;
+
+    #[test]
+    fn a_block_that_is_written_before_a_scan_finds_it_counts_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let blocks = BlockDir::open(DiskConfig::new(dir.path().into(), 1 << 20, None)).unwrap();
+        let id = BlockId::new(FileId([1; 16]), 0);
+        let written = blocks.write(id, &Block::new(vec![7; 1000].into()));
+        assert_eq!(written, Admission::Accepted);
+        let used = blocks.used();
+        blocks.add_found(scan::scan(&blocks.layout, &blocks.codec).unwrap());
+        assert_eq!(blocks.used(), used);
+    }
 }
