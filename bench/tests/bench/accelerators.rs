@@ -32,11 +32,10 @@ fn check(row: &Row) {
     assert!(row.limit.as_ref().unwrap().value.median > 0.0);
     assert!(row.proof.verified_bytes.unwrap() > 4 << 20);
     assert_eq!(row.proof.mismatches, Some(0));
-    assert_eq!(
-        row.proof.ufs_bytes,
-        Some(0),
-        "the tier did not hold everything"
-    );
+    // Readers may spend their hedge budget, also what they have saved up while the nodes were warmed.
+    let allowed = (1 << 20) + row.detail.bytes / 50;
+    let from_store = row.proof.ufs_bytes.unwrap();
+    assert!(from_store < allowed, "the tier lacked {from_store} bytes");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use millpond_bench::cluster::{
 use millpond_s3_fixture::S3Fixture;
 
 use super::support::exposition;
-use super::support::mounted_cluster::MountedCluster;
+use super::support::mounted_cluster::{MountedCluster, without_hedges};
 use super::support::readers::{Readers, read_all};
 use super::support::tree::Tree;
 
@@ -31,7 +31,7 @@ async fn lake(files: u64) -> S3Fixture {
 /// Makes the nodes fetch all `files` files. Returns the number of bytes that the store has sent by then.
 fn fill(cluster: &mut Cluster, s3: &S3Fixture, files: u64) -> u64 {
     cluster
-        .add_ufs("/data", "s3://lake", &s3.options())
+        .add_ufs("/data", "s3://lake", &without_hedges(s3))
         .unwrap();
     // A node has read from the store to check it.
     let before = s3.counters().get_bytes;
@@ -99,7 +99,7 @@ async fn nodes_join_and_leave_under_readers() {
     tree.put(&s3, "lake", "");
     let flags = ["--memory-limit", "48MiB"];
     let spec = ClusterSpec::with_nodes(1);
-    let mounted = MountedCluster::start(spec, "s3://lake", &s3.options(), &flags);
+    let mounted = MountedCluster::start(spec, "s3://lake", &without_hedges(&s3), &flags);
     let (mut cluster, root) = (mounted.cluster, mounted.data);
     read_all(&root, &tree);
     let readers = Readers::start(&root, &tree, 2);

@@ -18,6 +18,7 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 use tokio::runtime::Runtime;
 
 use super::support::mmap::Mapped;
+use super::support::mounted_cluster::without_hedges;
 
 const MIB: usize = 1 << 20;
 
@@ -55,7 +56,7 @@ impl World {
         let cluster = Cluster::start(spec).unwrap();
         let s3 = runtime.block_on(S3Fixture::start());
         s3.create_bucket("lake");
-        let mut all = s3.options();
+        let mut all = without_hedges(&s3);
         all.extend(options.iter().map(|(k, v)| ((*k).into(), (*v).into())));
         cluster.add_ufs("/", "s3://lake", &all).unwrap();
         Self {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use millpond_bench::cluster::{Cluster, ClusterSpec, MountProcess};
+use millpond_s3_fixture::S3Fixture;
 
 /// A running cluster whose store is at `/data`, and a mount of it.
 #[derive(Debug)]
@@ -37,4 +38,11 @@ impl MountedCluster {
     pub(crate) fn mount(&mut self) -> &mut MountProcess {
         self.cluster.mount(0)
     }
+}
+
+/// Returns the options of `s3` for a test that counts the store's bytes: no reader asks it in place of a slow node.
+pub(crate) fn without_hedges(s3: &S3Fixture) -> BTreeMap<String, String> {
+    let mut options = s3.options();
+    options.insert("hedge_budget".to_owned(), "none".to_owned());
+    options
 }

@@ -29,7 +29,9 @@ fn without_extended_attributes_it_takes_six() {
 fn count_requests_of_new_files(xattr: bool) {
     const FILES: u64 = 100;
     let (_dir, uri) = local();
-    let rig = Rig::with(&uri, BTreeMap::new(), |options| {
+    // Nothing expires, however long the files take.
+    let lasting = [("metadata_ttl".to_owned(), "1h".to_owned())].into();
+    let rig = Rig::with(&uri, lasting, |options| {
         options.read_only = false;
         options.xattr = xattr;
     });
@@ -54,15 +56,14 @@ fn count_requests_of_new_files(xattr: bool) {
         ("open", FILES),
         // Before the first write, whether the file has capabilities.
         ("xattr", if xattr { FILES } else { 0 }),
-        // The directory, whose attributes the kernel forgets with each new file. If this process has
-        // to wait for a processor, some are of the new file.
-        ("getattr", FILES + FILES / 2),
+        // The directory, whose attributes the kernel forgets with each new file, and the root.
+        ("getattr", FILES + 1),
         // The content, and `close`.
         ("write", 2 * FILES),
         ("release", FILES),
     ] {
         let count = since(kind);
-        // Now and then something expires in the kernel.
-        assert!(count <= most + FILES / 4, "{kind}: {count}");
+        // A process that another test starts inherits the open file for a moment, and closes it, too.
+        assert!(count <= most + FILES / 2, "{kind}: {count}");
     }
 }
