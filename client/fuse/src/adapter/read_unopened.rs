@@ -150,11 +150,15 @@ async fn open_version(
         return Err(Errno::ESTALE);
     };
     let opened = mount.fs.open(&path).await;
-    let file = opened.map_err(|error| open_error(mount, ino, &error))?;
-    if file.file_id() != version && !version_switch::is_continued_by(mount, ino, &file).await {
-        invalidation::expire_name(mount, ino);
-        tracing::info!(path, "file changed while it was open");
-        return Err(Errno::ESTALE);
+    let mut file = opened.map_err(|error| open_error(mount, ino, &error))?;
+    if file.file_id() != version {
+        // Boxed, so that the future of an ordinary read stays small.
+        let later = Box::pin(version_switch::open_continuation(mount, ino, &path));
+        file = later.await.ok_or_else(|| {
+            invalidation::expire_name(mount, ino);
+            tracing::info!(path, "file changed while it was open");
+            Errno::ESTALE
+        })?;
     }
     if file.attr().size <= u64::from(size) {
         return Ok(file);

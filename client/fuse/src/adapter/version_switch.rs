@@ -49,12 +49,18 @@ pub(super) async fn switch_or_detach(mount: &Arc<MountState>, ino: u64, version:
     let _ = settled.await;
 }
 
-/// Reports whether `later` begins with all of the version that `ino` is bound to.
-pub(super) async fn is_continued_by(mount: &MountState, ino: u64, later: &FileHandle) -> bool {
-    match OldVersion::of_inode(mount, ino) {
-        Some(old) => old.is_continued_by(later).await.unwrap_or(false),
-        None => false,
-    }
+/// Opens `path`, if it begins with all of the version that `ino` is bound to.
+pub(super) async fn open_continuation(
+    mount: &MountState,
+    ino: u64,
+    path: &str,
+) -> Option<Arc<FileHandle>> {
+    let old = OldVersion::of_inode(mount, ino)?;
+    let open = || async {
+        let later = mount.fs.open(path).await?;
+        Ok(old.is_continued_by(&later).await?.then_some(later))
+    };
+    until_decided(open).await.ok().flatten()
 }
 
 /// Switches `ino` to the version that its name holds now, or detaches it, with its `switch_lock`
@@ -70,15 +76,7 @@ async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) {
     let Some(path) = path else {
         return;
     };
-    let mut switched = try_switch(mount, ino, &path).await;
-    let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
-    for _ in 1..ATTEMPTS {
-        if !is_undecided(&switched) {
-            break;
-        }
-        tokio::time::sleep(pauses.fail()).await;
-        switched = try_switch(mount, ino, &path).await;
-    }
+    let switched = until_decided(|| try_switch(mount, ino, &path)).await;
     let mut inodes = mount.inodes.lock();
     inodes.finish_switch(ino);
     // The next `stat` compares them again. A new inode would end a program that follows the file.
@@ -96,9 +94,25 @@ async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) {
     }
 }
 
+/// Repeats `compare` while the file gets yet another version during it, [`ATTEMPTS`] times at most.
+async fn until_decided<T, F>(compare: impl Fn() -> F) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+    for _ in 1..ATTEMPTS {
+        let compared = compare().await;
+        if !is_undecided(&compared) {
+            return compared;
+        }
+        tokio::time::sleep(pauses.fail()).await;
+    }
+    compare().await
+}
+
 /// Reports whether the file got yet another version while its versions were compared.
-fn is_undecided(switched: &Result<Option<VersionEnd>, ClientError>) -> bool {
-    matches!(switched, Err(error) if error.kind() == ErrorKind::Stale)
+fn is_undecided<T>(compared: &Result<T, ClientError>) -> bool {
+    matches!(compared, Err(error) if error.kind() == ErrorKind::Stale)
 }
 
 /// Switches `ino` to the version that `path` holds now, if that continues the old one. Returns the
@@ -133,8 +147,9 @@ async fn try_switch(
         let mut inodes = mount.inodes.lock();
         inodes.begin_rebind(ino, version, &attr);
         inodes.expect_end(ino, end);
-        drop(inodes);
+        // Opened again by its name, the file may have yet another version, which is gone before it is read.
         mount.handle_cache.remove(ino);
+        mount.handle_cache.insert(ino, new);
     } else {
         // The store may have yet another version by now. Readers get only the one that was compared:
         // a later one may be another file, and be gone before they have read it.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, FileTimes};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -62,6 +62,31 @@ fn changed_modes_and_times_show_on_another_mount_that_has_the_file_open() {
     });
 }
 
+#[test]
+fn appended_bytes_that_stat_has_shown_can_be_read_although_their_version_is_gone() {
+    let s3 = S3Server::start();
+    for (read_only, kernel_opens) in KINDS {
+        s3.put("data", "log", "first\n");
+        let rig = Rig::with("s3://data", s3.options(), |mount| {
+            (mount.read_only, mount.kernel_opens) = (read_only, kernel_opens);
+        });
+        let Some(rig) = rig else {
+            return;
+        };
+        let (mut log, mut text) = (File::open(rig.path("log")).unwrap(), String::new());
+        log.read_to_string(&mut text).unwrap();
+        s3.put("data", "log", "first\nsecond\n");
+        wait_for("the new size", || log.metadata().unwrap().len() == 13);
+
+        s3.put("data", "log", "another");
+        wait_for("the other file", || {
+            fs::metadata(rig.path("log")).unwrap().len() == 7
+        });
+        log.read_to_string(&mut text).unwrap();
+        assert_eq!(text, "first\nsecond\n");
+    }
+}
+
 /// A running `tail -F`, and the lines that it has printed.
 struct Tail {
     child: Child,
@@ -75,7 +100,6 @@ impl Tail {
             .args(["-F", "-n", "+1", "-s", "0.05"])
             .arg(path)
             .stdout(Stdio::piped())
-            .stderr(Stdio::null())
             .spawn()
             .unwrap();
         let lines = Arc::new(Mutex::new(Vec::new()));
