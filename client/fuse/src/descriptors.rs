@@ -5,13 +5,32 @@
 use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd, RawFd};
 
+use parking_lot::Mutex;
+
+/// The threads that are in [`close_other_descriptors`].
+static ISOLATING: Mutex<Vec<u32>> = Mutex::new(Vec::new());
+
+/// Reports whether the thread `tid` only closes its copies of this process's descriptors. Mounts get a `flush` for
+/// each, although the process is not done with the file.
+pub(crate) fn closes_copies(tid: u32) -> bool {
+    ISOLATING.lock().contains(&tid)
+}
+
 /// Gives this thread its own descriptor table, which contains only `one` and `two`. Other threads
 /// keep theirs.
 ///
 /// # Errors
 /// `Unsupported` before Linux 5.9.
 pub(crate) fn close_other_descriptors(one: RawFd, two: RawFd) -> io::Result<()> {
-    let (low, high) = (one.min(two), one.max(two));
+    let own = nix::unistd::gettid().as_raw().cast_unsigned();
+    ISOLATING.lock().push(own);
+    let closed = close_around(one.min(two), one.max(two));
+    ISOLATING.lock().retain(|tid| *tid != own);
+    closed
+}
+
+/// Closes all descriptors but `low` and `high`, for this thread only.
+fn close_around(low: RawFd, high: RawFd) -> io::Result<()> {
     // The highest first: the kernel then copies only the descriptors below them.
     for (first, last) in [(high + 1, RawFd::MAX), (low + 1, high - 1), (0, low - 1)] {
         if first > last {

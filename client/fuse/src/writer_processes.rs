@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::proc_status;
+use crate::{descriptors, proc_status};
 
 /// The processes that opened one handle or wrote through it.
 #[derive(Debug, Default)]
@@ -83,6 +83,9 @@ impl WriterProcesses {
 
     /// Reports whether a close by the thread `pid` uploads the file.
     pub(crate) fn includes(&self, pid: u32, process_ids: &ProcessIds) -> bool {
+        if descriptors::closes_copies(pid) {
+            return false;
+        }
         if pid == 0 || self.opener == 0 {
             return true;
         }

@@ -294,10 +294,12 @@ fn every_answer_of_a_store_gives_the_documented_errno() {
                 |mount| mount.read_only = false,
             );
             let rig = rig.unwrap();
-            let seen = errno(case(&s3, rig.dir()));
+            let result = case(&s3, rig.dir());
+            let facts = format!("{result:?} after {:?}", s3.counters());
+            let seen = errno(result);
             s3.faults().clear();
             if seen != row.error.1 {
-                wrong += &format!("\n{}, case {number}: {seen}", row.answer);
+                wrong += &format!("\n{}, case {number}: {facts}", row.answer);
             } else if seen == libc::EIO && !log.has(&s3.endpoint()) {
                 wrong += &format!("\n{}, case {number}: not logged", row.answer);
             }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use millpond_fuse::unmount::{Force, UnmountError, unmount};
 use millpond_fuse::{MountError, MountOptions, MountedFs, Unmounted, mountinfo};
 
-use crate::mount::support::{Rig, errno, memory, wait_for};
+use crate::mount::support::{Rig, errno, local, memory, wait_for};
 
 fn is_mounted(dir: &Path) -> bool {
     mountinfo::mount_at(dir).unwrap().is_some()
@@ -148,4 +148,18 @@ fn readahead_is_raised_where_permitted() {
         Ok(_) => assert_eq!(std::fs::read_to_string(&file).unwrap().trim(), "2048"),
         Err(error) => crate::mount::support::skip(format!("{file}: {error}")),
     }
+}
+
+#[test]
+fn a_further_mount_of_this_process_uploads_no_file_that_it_is_writing() {
+    let (store, uri) = local();
+    let mount = || Rig::with(&uri, Default::default(), |mount| mount.read_only = false);
+    let Some(first) = mount() else {
+        return;
+    };
+    let _unfinished = File::create(first.path("f")).unwrap();
+    let further = mount().unwrap();
+    // The pipe has a reader once the mount has opened it.
+    drop(File::create(further.path(".millpond/refresh")).unwrap());
+    assert!(!store.path().join("f").exists());
 }
