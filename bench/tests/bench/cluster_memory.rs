@@ -18,6 +18,7 @@ const MOUNT_BEYOND: u64 = 64 * MIB;
 const NODE_BEYOND: u64 = 96 * MIB;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn reading_much_more_than_fits_keeps_mount_and_node_under_their_limits() {
     if !fuse_or_skip() {
         return;

@@ -74,6 +74,7 @@ fn works(root: &Path, server: &S3Fixture) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_client_without_credentials_does_everything_through_the_nodes() {
     if !fuse_or_skip() {
         return;

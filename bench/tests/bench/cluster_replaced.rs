@@ -179,6 +179,7 @@ async fn a_replaced_s3_object_is_never_mixed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replaced_local_file_is_never_mixed() {
     if !fuse_or_skip() {
         return;

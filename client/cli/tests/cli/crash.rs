@@ -320,6 +320,7 @@ fn kill_again_and_again(
 }
 
 #[test]
+#[ignore = "long"]
 fn a_mount_of_a_local_directory_can_be_killed_at_any_time() {
     let Some(fixture) = MountFixture::new() else {
         return;

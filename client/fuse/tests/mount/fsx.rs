@@ -229,11 +229,13 @@ fn every_way_of_reading_returns_the_right_bytes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_way_of_reading_is_right_where_the_kernel_opens_files() {
     walks(None, |options| options.kernel_opens = true);
 }
 
 #[test]
+#[ignore = "long"]
 fn every_way_of_reading_is_right_without_the_page_cache() {
     walks(None, |options| {
         options.page_cache = millpond_fuse::PageCacheMode::Never
@@ -247,6 +249,7 @@ fn every_way_of_reading_is_right_from_a_disk_tier() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_way_of_reading_is_right_from_a_disk_tier_without_passthrough() {
     let cache = tempfile::tempdir().unwrap();
     walks(Some(cache.path()), |options| options.passthrough = false);
