@@ -237,15 +237,30 @@ impl Consensus {
     /// # Errors
     /// [`CommitError`] when it does not lead, or no majority answers.
     pub async fn catch_up(&self) -> Result<(), CommitError> {
-        let confirmed = tokio::time::timeout(PROPOSAL_DEADLINE, self.raft.ensure_linearizable());
-        match confirmed.await.map_err(|_| CommitError::Timeout)? {
-            Ok(_) => Ok(()),
-            Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to))) => {
-                let leader = to.leader_node.map(|n| n.addr);
-                Err(CommitError::NotLeader { leader })
+        let confirmed = async {
+            loop {
+                match self.raft.ensure_linearizable().await {
+                    Ok(_) => return Ok(()),
+                    // openraft gives the others the time of one heartbeat, which busy ones can miss.
+                    Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))
+                        if self.is_leader() =>
+                    {
+                        tokio::time::sleep(Duration::from_millis(HEARTBEAT_MS)).await;
+                    }
+                    Err(RaftError::APIError(refusal)) => {
+                        let leader = match refusal {
+                            CheckIsLeaderError::ForwardToLeader(to) => to.leader_node,
+                            CheckIsLeaderError::QuorumNotEnough(_) => None,
+                        };
+                        let leader = leader.map(|node| node.addr);
+                        return Err(CommitError::NotLeader { leader });
+                    }
+                    Err(error) => return Err(CommitError::Failed(error.to_string())),
+                }
             }
-            Err(error) => Err(CommitError::Failed(error.to_string())),
-        }
+        };
+        let confirmed = tokio::time::timeout(PROPOSAL_DEADLINE, confirmed).await;
+        confirmed.map_err(|_| CommitError::Timeout)?
     }
 
     /// Subscribes to the state. The receiver keeps only the latest value, so a slow reader skips some.

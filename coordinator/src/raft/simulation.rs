@@ -35,7 +35,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
-use super::GroupStanding;
+use super::{CommitError, GroupStanding};
 use group::SimulatedGroup;
 
 /// Number of seeds if `MILLPOND_TEST_SEEDS` is not set. Two hundred take four minutes.
@@ -96,6 +96,28 @@ fn a_group_is_founded_at_once_when_all_coordinators_run() {
         group.caught_up_leader().await;
         let took = began.elapsed();
         assert!(took < Duration::from_secs(2), "{took:?}");
+        group.stop().await;
+    });
+}
+
+#[test]
+fn a_leader_answers_while_the_others_are_slow_and_stops_when_they_are_gone() {
+    in_simulated_time(async {
+        let group = SimulatedGroup::start(3, 1).await;
+        sleep(Duration::from_secs(5)).await;
+        let leader = group.caught_up_leader().await;
+        // A third of the answers take longer than a heartbeat.
+        group.network.set_faults(0.0, 100);
+        for _ in 0..100 {
+            leader.catch_up().await.unwrap();
+        }
+
+        group.network.cut_off(group.place_of(leader.id()));
+        let began = tokio::time::Instant::now();
+        let error = leader.catch_up().await.unwrap_err();
+        assert!(matches!(error, CommitError::NotLeader { .. }), "{error}");
+        assert!(began.elapsed() < Duration::from_secs(2));
+        drop(leader);
         group.stop().await;
     });
 }
