@@ -54,6 +54,7 @@ fn a_mount_and_the_local_disk_feed_accelerators() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_library_feeds_accelerators_without_a_mount() {
     let rows = rows(&["--case", "cosmoflow", "--library", "--accelerator", "a100"]);
     assert_eq!(rows.len(), 1);

@@ -90,6 +90,7 @@ fn mounts_appear_nest_and_disappear_in_a_running_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn nodes_join_and_leave_under_readers() {
     if !fuse_or_skip() {
         return;

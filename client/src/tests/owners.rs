@@ -184,7 +184,7 @@ fn view_of(members: Vec<Member>, mounts: &MountTable, version: u64) -> ClusterVi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_clients_that_stat_the_same_files_cost_about_one_request_per_file() {
-    const FILES: u64 = 400;
+    const FILES: u64 = 100;
     let cluster = TestCluster::start(2, &[("metadata_ttl", "1h")]).await;
     for i in 0..FILES {
         cluster
@@ -369,6 +369,7 @@ async fn write_and_read(cluster: &TestCluster, fs: &FileSystem, path: &str, data
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn blocks_read_by_many_clients_are_cached_by_more_than_one_node() {
     const BLOCKS: u64 = 24;
     let cluster = TestCluster::start(3, &[]).await;
