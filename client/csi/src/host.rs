@@ -129,7 +129,10 @@ impl Host {
             Some(_) => Ok(()),
             None if self.belongs_to_another(id, path) => Ok(()),
             // The record may have been lost with the state directory.
-            None => kernel::detach(path).await,
+            None => {
+                self.dir(id).remove_if_empty();
+                kernel::detach(path).await
+            }
         }
     }
 
@@ -212,6 +215,7 @@ impl Host {
             },
             // The record may have been lost with the state directory.
             None => {
+                dir.remove_if_empty();
                 kernel::detach(&inline).await?;
                 kernel::remove_mount_point(&inline)
             }

@@ -142,6 +142,11 @@ impl VolumeDir {
         .await
     }
 
+    /// Removes the directory if it is empty, as a driver leaves it that is killed right after it has removed the record.
+    pub(super) fn remove_if_empty(&self) {
+        let _ = fs::remove_dir(&self.path);
+    }
+
     /// Gives the file `name` the `content`.
     async fn write(&self, name: &str, content: String) -> Result<(), Status> {
         let write = move |path: &Path| write_private(path, content.as_bytes());

@@ -66,6 +66,26 @@ fn interrupt(kubelet: &mut Kubelet, request: &impl CsiRequest, moment: u32, took
 }
 
 #[test]
+fn the_directory_of_a_volume_is_removed_when_its_record_is_gone_already() {
+    let Some(mut kubelet) = Kubelet::new() else {
+        return;
+    };
+    let volume = kubelet.volume("id", &[("source", &kubelet.store_uri())]);
+    kubelet.twice(&volume.stage());
+    let dir = kubelet.volume_dirs().remove(0);
+    kubelet.twice(&volume.unstage());
+
+    fs::create_dir(&dir).unwrap();
+    kubelet.twice(&volume.unstage());
+    kubelet.assert_clean();
+
+    // An inline volume is never unstaged.
+    fs::create_dir(&dir).unwrap();
+    kubelet.twice(&volume.unpublish(&kubelet.target("pod")));
+    kubelet.assert_clean();
+}
+
+#[test]
 fn a_mount_that_a_killed_driver_started_is_adopted_or_removed() {
     let Some(mut kubelet) = Kubelet::new() else {
         return;
