@@ -7,7 +7,7 @@ use millpond_bench::cluster::{Cluster, ClusterSpec, fuse_or_skip};
 use serde_json::Value;
 
 use super::support::program::{
-    assert_goals_have_figures, bench, figures, record, successful_record,
+    assert_goals_have_figures, bench, figures, lock_page_cache, record, successful_record,
 };
 
 fn measured(args: &[&str]) -> Value {
@@ -189,6 +189,7 @@ fn the_standard_cases_are_measured_verified_and_proved() {
     if !fuse_or_skip() {
         return;
     }
+    let _page_cache = lock_page_cache();
     let record = measured(&["--size", "4MiB", "--runs", "1", "--duration", "20ms"]);
     let rows = figures(&record);
     for id in [
