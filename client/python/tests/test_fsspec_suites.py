@@ -54,6 +54,7 @@ class TestGet(abstract.AbstractGetTests, Fixtures):
     pass
 
 
+@pytest.mark.long
 class TestPut(abstract.AbstractPutTests, Fixtures):
     pass
 
