@@ -5,7 +5,7 @@ use std::time::Instant;
 use millpond_proto::ErrorKind;
 use millpond_proto::wire::frame::Tier;
 
-use super::node::{BLOCK, Cluster, Manner};
+use super::node::{BLOCK, Cluster, Manner, Node};
 use super::*;
 use crate::SourceBytes;
 
@@ -25,6 +25,15 @@ async fn read_all(cluster: &Cluster, data: &[u8]) {
         let got = file.read(offset, BLOCK as u32).await.unwrap();
         let end = (offset + BLOCK).min(SIZE);
         assert!(got == data[offset as usize..end as usize], "at {offset}");
+    }
+}
+
+/// Returns the two nodes in the order in which they are asked for the first block of the file.
+async fn owners(cluster: &Cluster) -> (&Node, &Node) {
+    let location = cluster.fs.locate("/data/f", 0..1).await.unwrap();
+    match cluster.nodes[0].id == location.blocks[0].owners[0] {
+        true => (&cluster.nodes[0], &cluster.nodes[1]),
+        false => (&cluster.nodes[1], &cluster.nodes[0]),
     }
 }
 
@@ -217,21 +226,39 @@ async fn the_next_node_replaces_a_frozen_one_even_if_another_read_suspected_it_f
     store.put("f", "1");
     let cluster = Cluster::start(2, &uri).await;
     let file = cluster.fs.open("/data/f").await.unwrap();
-    let location = cluster.fs.locate("/data/f", 0..1).await.unwrap();
-    let owner = location.blocks[0].owners[0];
-    let (first, next) = match cluster.nodes[0].id == owner {
-        true => (&cluster.nodes[0], &cluster.nodes[1]),
-        false => (&cluster.nodes[1], &cluster.nodes[0]),
-    };
+    let (first, next) = owners(&cluster).await;
     let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
     let _frozen = first.freeze();
     let suspect = async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        peers.suspect(owner);
+        wait_for("the request", || peers.in_flight(first.id) > 0).await;
+        peers.suspect(first.id);
     };
     let (read, ()) = tokio::join!(file.read(0, 1), suspect);
     assert_eq!(read.unwrap(), "1");
     assert!(next.reads() > 0, "the next node was not asked");
+}
+
+#[tokio::test]
+async fn the_failure_of_a_node_that_was_already_replaced_does_not_call_the_store() {
+    let (store, uri) = fresh_store();
+    store.put("f", "1");
+    let config = ClientConfig {
+        silence: Duration::from_secs(20),
+        ..small()
+    };
+    let cluster = Cluster::start_with(2, &uri, false, &[], config).await;
+    let file = cluster.fs.open("/data/f").await.unwrap();
+    let (first, next) = owners(&cluster).await;
+    first.behave(Manner::Fails(ErrorKind::Unavailable));
+    next.behave(Manner::Slow(Duration::from_secs(1)));
+    let frozen = first.freeze();
+    let thaw = async {
+        wait_for("the next node's request", || next.reads() > 0).await;
+        drop(frozen);
+    };
+    let (read, ()) = tokio::join!(file.read(0, 1), thaw);
+    assert_eq!(read.unwrap(), "1");
+    assert_eq!(cluster.fs.ufs_bytes(), 0, "the client read the store");
 }
 
 #[tokio::test]

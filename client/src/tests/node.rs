@@ -266,16 +266,17 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts `count` nodes, and a client that mounts `uri` at `/data`.
     pub(super) async fn start(count: u64, uri: &str) -> Self {
-        Self::start_with(count, uri, false, &[]).await
+        Self::start_with(count, uri, false, &[], small()).await
     }
 
-    /// Does the same as [`start`](Self::start), for a mount with `options`. If the nodes `have_tcp`, a frozen one looks
-    /// like one without CPU time, and otherwise like one that is cut off.
+    /// Does the same as [`start`](Self::start), for a mount with `options` and a client with `config`. If the nodes
+    /// `have_tcp`, a frozen one looks like one without CPU time, and otherwise like one that is cut off.
     pub(super) async fn start_with(
         count: u64,
         uri: &str,
         have_tcp: bool,
         options: &[(&str, &str)],
+        config: ClientConfig,
     ) -> Self {
         let cluster = ClusterId([9; 16]);
         let ca = ClusterCa::create(&cluster).unwrap();
@@ -288,7 +289,7 @@ impl Cluster {
         let identity = ca.issue(PeerRole::Client).unwrap();
         let config = ClientConfig {
             memory: 32 * MIB,
-            ..small()
+            ..config
         };
         let registry = Mutex::new(Registry::default());
         let watch = fixed_view(cluster, members, mounts).await;

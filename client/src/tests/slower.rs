@@ -18,7 +18,10 @@ async fn cluster(budget: &str) -> (Cluster, Vec<u8>) {
     let data = pattern(7, SIZE);
     store.put("f", data.clone());
     let options = [("hedge_budget", budget)];
-    (Cluster::start_with(1, &uri, true, &options).await, data)
+    (
+        Cluster::start_with(1, &uri, true, &options, small()).await,
+        data,
+    )
 }
 
 /// Reads all blocks in order through one handle, so that there is readahead. The local memory is emptied first.
@@ -108,7 +111,8 @@ async fn a_bypassed_node_serves_blocks_that_the_store_has_lost() {
     let (store, uri) = fresh_store();
     let data = pattern(7, SIZE);
     store.put("f", data.clone());
-    let cluster = Cluster::start_with(1, &uri, true, &[("hedge_budget", "unlimited")]).await;
+    let options = [("hedge_budget", "unlimited")];
+    let cluster = Cluster::start_with(1, &uri, true, &options, small()).await;
     read_all(&cluster, &data).await;
     cluster.nodes[0].behave(SLOW);
     while bypasses(&cluster) == 0 {

@@ -4,7 +4,7 @@
 //! only asked to **peek**: it need not fetch a whole block for a few bytes, and the store is asked for them. If a node
 //! is asked for the same block again and again, by any clients, it fills it after all.
 //!
-//! The next source is asked as soon as one has failed, and if one is late, see [`alarm`].
+//! The next source is asked as soon as the latest one has failed, and if that is late, see [`alarm`].
 //!
 //! An owner that is slower than the store comes after it: see [`BypassPolicy`](crate::cluster::bypass::BypassPolicy).
 
@@ -96,6 +96,7 @@ pub(super) async fn run(
         first_is_replica,
         running: FuturesUnordered::new(),
         asked: 0,
+        latest_node: None,
         owner: OwnerState::Idle,
         ufs_runs: false,
         alarm: None,
@@ -170,6 +171,8 @@ struct Race<'a> {
     running: FuturesUnordered<BoxFuture<'a, RaceEvent<'a>>>,
     /// Number of nodes that were asked.
     asked: u32,
+    /// The source that was asked last, unless that is the store.
+    latest_node: Option<NodeId>,
     owner: OwnerState,
     ufs_runs: bool,
     /// `None` while no source can be late, or no other one is left.
@@ -233,6 +236,7 @@ impl<'a> Race<'a> {
     fn start_next(&mut self) {
         match self.sources.pop_front() {
             Some(RaceSource::Node(peers, peer)) => {
+                self.latest_node = Some(peer.id);
                 match self.choice() {
                     FirstSource::Trial { patience } if self.asked == 0 => {
                         self.set_alarm(patience, Measure::EndTrial(peers, peer.clone()));
@@ -258,7 +262,7 @@ impl<'a> Race<'a> {
                     }
                     FirstSource::Node | FirstSource::Trial { .. } => self.alarm = None,
                 }
-                self.ufs_runs = true;
+                (self.latest_node, self.ufs_runs) = (None, true);
                 self.timing.store_asked();
                 self.running.push(Box::pin(self.read_from_ufs()));
             }
@@ -337,7 +341,8 @@ impl<'a> Race<'a> {
         }
     }
 
-    /// Handles a node's answer. Returns the data if it has any, and otherwise asks the next source.
+    /// Handles a node's answer. Returns the data if it has any, and otherwise asks the next source, unless
+    /// one has already taken the node's place.
     fn node_answered(&mut self, end: NodeAnswer<'a>) -> Option<(Bytes, Origin)> {
         self.owner = OwnerState::Idle;
         match end.result {
@@ -387,16 +392,19 @@ impl<'a> Race<'a> {
                 if let Some(epoch) = error.epoch() {
                     end.peers.report_epoch(epoch);
                 }
+                let is_replaced = self.latest_node != Some(end.node) && !self.running.is_empty();
                 if end.peeked && error.kind() == ErrorKind::NotFound {
                     // The node does not hold the block, which is no failure.
                     end.peers.record_latency(end.node, end.took);
                     if let Some(bypass) = &self.bypass {
                         bypass.node_answered(end.node, end.took, end.load, None);
                     }
-                    self.start_next();
-                    return None;
+                    if !is_replaced {
+                        self.start_next();
+                    }
+                } else if !is_replaced {
+                    self.node_failed(end.node, error);
                 }
-                self.node_failed(end.node, error);
                 None
             }
         }
