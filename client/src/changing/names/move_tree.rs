@@ -67,12 +67,24 @@ impl ChangeService {
             Err(error) if error.kind() == ErrorKind::NotFound => true,
             Err(error) => return Err(error.into()),
         };
-        let note = self.journal.begin(source, target).await?;
         let moving = TreeMove::new(source, target);
+        let replaced = match moving.keeps_attributes && !top_is_new {
+            true => Some(target.ufs.attributes(&target.below).await?),
+            false => None,
+        };
+        let note = self.journal.begin(source, target).await?;
         let mut copied = Members::new();
-        if let Err(error) = moving.copy(&members, &mut copied, false).await {
+        let copying = async {
+            if replaced.is_some() {
+                moving.remove_empty_top().await?;
+            }
+            moving.copy(&members, &mut copied, false).await
+        };
+        if let Err(error) = copying.await {
             // If that fails as well, the note remains, and the next mount continues the rename.
-            if moving.remove_copies(&copied, top_is_new).await {
+            if moving.remove_copies(&copied, top_is_new).await
+                && moving.restore_top(replaced).await.is_ok()
+            {
                 note.end().await;
             }
             return Err(error.into());
@@ -93,6 +105,9 @@ pub(super) async fn resume(source: &Target, target: &Target) -> Result<(), Clien
         Err(error) => return Err(error.into()),
     };
     let moving = TreeMove::new(source, target);
+    if moving.keeps_attributes {
+        moving.remove_empty_top().await?;
+    }
     let mut copied = Members::new();
     moving.copy(&members, &mut copied, true).await?;
     moving.finish(copied).await
@@ -227,12 +242,33 @@ impl TreeMove {
             true => self.ufs.attributes(&join(&self.from, path)).await?,
             false => Attributes::default(),
         };
-        let new = join(&self.to, path);
-        match self.ufs.create_dir(&new, &attributes).await {
+        self.create_dir(&join(&self.to, path), &attributes).await
+    }
+
+    /// Creates the directory `new` with `attributes`, unless it exists.
+    async fn create_dir(&self, new: &str, attributes: &Attributes) -> Result<(), UfsError> {
+        match self.ufs.create_dir(new, attributes).await {
             Err(error) if error.refusal() == Some(Refusal::Exists) => Ok(()),
-            Err(error) if may_have_happened(&error) => self.ufs.stat(&new).await.map(drop),
+            Err(error) if may_have_happened(&error) => self.ufs.stat(new).await.map(drop),
             result => result,
         }
+    }
+
+    /// Removes the directory at the new path if it is empty, so that none of its attributes remain.
+    async fn remove_empty_top(&self) -> Result<(), UfsError> {
+        match remove_surely(|| self.ufs.remove_dir(&self.to)).await {
+            Err(error) if error.refusal() == Some(Refusal::NotEmpty) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Makes the empty directory at the new path again, if one with the attributes `replaced` was there.
+    async fn restore_top(&self, replaced: Option<Attributes>) -> Result<(), UfsError> {
+        let Some(attributes) = replaced else {
+            return Ok(());
+        };
+        self.remove_empty_top().await?;
+        self.create_dir(&self.to, &attributes).await
     }
 
     /// Removes the copies, and with `top_is_new` also the new directory. Returns whether everything is gone.

@@ -83,6 +83,10 @@ impl Ufs for Cut {
         self.pass(self.inner.read(path, version, range)).await
     }
 
+    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+        self.pass(self.inner.attributes(path)).await
+    }
+
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {
         self.pass(self.inner.read_link(path)).await
     }
@@ -110,9 +114,13 @@ impl Ufs for Cut {
 }
 
 /// Starts a client of `uri`. All its requests fail from number `cut` on.
-async fn cut_off(uri: &str, journal: &std::path::Path, cut: u32, takes_place: bool) -> FileSystem {
-    let options = BTreeMap::new();
-    let inner = millpond_ufs::open(uri, &options, UfsContext::detached()).await;
+async fn cut_off(
+    (uri, options): (&str, &BTreeMap<String, String>),
+    journal: &std::path::Path,
+    cut: u32,
+    takes_place: bool,
+) -> FileSystem {
+    let inner = millpond_ufs::open(uri, options, UfsContext::detached()).await;
     let ufs: Arc<dyn Ufs> = Arc::new(Cut {
         inner: inner.unwrap(),
         left: AtomicU32::new(cut),
@@ -153,6 +161,23 @@ fn tree(top: &str) -> Tree {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_rename_interrupted_at_any_request_is_finished_by_the_next_client() {
+    interrupt_rename(BTreeMap::new(), tree("/old"), tree("/new")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_that_replaces_an_empty_one_keeps_its_own_attributes() {
+    let options = [("posix_attributes".to_owned(), "full".to_owned())].into();
+    let dir = |path: &str, note| {
+        let content = Content::Directory;
+        (path.to_owned(), Node { content, note })
+    };
+    let before = [dir("/old", Some(1)), dir("/new", Some(2))].into();
+    interrupt_rename(options, before, [dir("/new", Some(1))].into()).await;
+}
+
+/// Interrupts the rename of `/old` to `/new` at each of its requests in turn. Once the next client has done its part, the
+/// store must be as `before` or as `after`.
+async fn interrupt_rename(options: BTreeMap<String, String>, before: Tree, after: Tree) {
     let mut succeeded = [false, false];
     for takes_place in [false, true] {
         for cut in 1..200 {
@@ -162,14 +187,19 @@ async fn a_directory_rename_interrupted_at_any_request_is_finished_by_the_next_c
                 rename_journal: Some(journal.path().to_owned()),
                 ..strict()
             };
-            let fs = standalone(&uri, config).await;
-            for (path, node) in tree("/old") {
+            let fs = standalone_with(&uri, options.clone(), config).await;
+            for (path, node) in before.clone() {
+                let note = |note| (NOTE.to_owned(), Bytes::from(vec![note]));
+                let attributes = Attributes {
+                    xattrs: node.note.map(note).into_iter().collect(),
+                    ..Attributes::default()
+                };
                 match node.content {
                     Content::File(content) => write(&fs, &path, &content).await.unwrap(),
-                    _ => drop(fs.mkdir(&path, &Attributes::default()).await.unwrap()),
+                    _ => drop(fs.mkdir(&path, &attributes).await.unwrap()),
                 }
             }
-            let broken = cut_off(&uri, journal.path(), cut, takes_place).await;
+            let broken = cut_off((&uri, &options), journal.path(), cut, takes_place).await;
             let renamed = broken.rename("/old", "/new", RenameMode::Replace).await;
             broken.shutdown().await;
             let notes = std::fs::read_dir(journal.path()).unwrap().count();
@@ -178,9 +208,9 @@ async fn a_directory_rename_interrupted_at_any_request_is_finished_by_the_next_c
             assert_eq!(std::fs::read_dir(journal.path()).unwrap().count(), 0);
             let shown = shown(&fs).await.unwrap();
             if renamed.is_ok() || finished > 0 {
-                assert_eq!(shown, tree("/new"), "cut at {cut}");
+                assert_eq!(shown, after, "cut at {cut}");
             } else {
-                assert_eq!(shown, tree("/old"), "cut at {cut}: {renamed:?}");
+                assert_eq!(shown, before, "cut at {cut}: {renamed:?}");
             }
             fs.shutdown().await;
             if renamed.is_ok() {
