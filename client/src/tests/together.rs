@@ -281,9 +281,8 @@ impl Model {
                 let mut was_there = self.files.remove(path).is_some();
                 if let Some(draft) = client.listed(path) {
                     was_there |= draft.is_changed;
-                    if was_there {
-                        draft.path = None;
-                    }
+                    // Also if another has removed the file first.
+                    draft.path = None;
                 }
                 assert_eq!(removed.is_ok(), was_there, "{removed:?}");
             }
