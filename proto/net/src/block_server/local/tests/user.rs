@@ -15,6 +15,10 @@ const OTHER: u32 = 65_534;
 /// Sends a greeting as user [`OTHER`] and returns whether it was answered; `None` if this process may not change its
 /// user.
 fn greeted(name: &str) -> Option<bool> {
+    // That user may itself run the tests, and could then "become" itself.
+    if !rustix::process::geteuid().is_root() {
+        return None;
+    }
     let name = name.to_owned();
     let thread = std::thread::spawn(move || {
         // SAFETY: it takes three numbers; the system call, unlike the function of libc, is for
