@@ -9,70 +9,39 @@
 //! | `draft`, `writer` | a file that is being written; a handle on it |
 //! | `open` | opening files for writing |
 //! | `drafts`, `overlay` | the drafts of a client by path; their place in look-ups and listings |
-//! | `content` | where each byte of a draft is: pure |
-//! | `buffer`, `staged`, `staging` | the written bytes; the directory and the budgets for them |
-//! | `direct_io` | staged bytes that bypass the page cache |
-//! | `parts`, `early_upload` | how uploads are cut: pure; uploads that begin while the file is written |
-//! | `changed_parts` | changes of files whose parts were sent already |
-//! | `part_buffers`, `filled_parts` | memory for the parts of uploads, which is reused; parts that are copied there as they are written |
-//! | `holes` | uploads to a store that keeps holes: pure |
-//! | `size_limits` | the sizes that a file may have |
-//! | `direct_upload` | complete files, which are sent without staging |
-//! | `note`, `recovery` | notes about drafts; how the next client uses them |
-//! | `draft::saved`, `draft::resume` | drafts in shared records; how the next process of the same mount continues them |
-//! | `rescue`, `unsent` | files that could not be sent |
 //! | `draft_lock` | locks drafts while their names change |
-//! | `commit` | turns a draft into a version of its file |
-//! | `shutdown` | files that are open when their mount ends |
-//! | `retained` | versions that their store is about to lose |
+//! | `staging` | the written bytes, in memory or on the local disk |
+//! | `upload` | sends bytes to a store |
 //! | `fsync` | makes stored files survive a power failure |
-//! | `cache_fill` | puts written data into the cache, here and at the nodes |
+//! | `shutdown` | files that are open when their mount ends |
+//! | `recovery` | files that did not reach their store |
 //!
 //! # Invariants
 //! - A draft reads exactly what was written to it, over one version of the file.
 //! - The store shows either the complete old file or the complete new one. A call that reports success has made the new
 //!   one visible.
 
-mod buffer;
-mod cache_fill;
-mod changed_parts;
-mod commit;
-mod content;
-mod direct_io;
-mod direct_upload;
 mod draft;
 mod draft_lock;
 mod drafts;
-mod early_upload;
-mod filled_parts;
 mod fsync;
-mod holes;
-mod note;
 mod open;
 pub(crate) mod overlay;
-mod part_buffers;
-mod part_upload;
-mod parts;
 mod recovery;
-mod rescue;
-mod retained;
 mod shutdown;
-mod size_limits;
-mod staged;
 mod staging;
 #[cfg(test)]
 pub(crate) mod tests;
-mod unsent;
+mod upload;
 mod writer;
 
 pub use draft::{Draft, ResumedDraft};
-pub(crate) use drafts::Drafts;
-
-pub use direct_upload::UploadSource;
 pub(crate) use draft_lock::LockedDrafts;
-pub use early_upload::PARALLEL_PARTS as PARTS_AT_ONCE;
-pub use part_upload::PartUpload;
-pub use parts::FIRST as FIRST_PART;
+pub(crate) use drafts::Drafts;
+pub use recovery::unsent::Unsent;
 pub(crate) use staging::Staging;
-pub use unsent::Unsent;
+pub use upload::direct_upload::UploadSource;
+pub use upload::early_upload::PARALLEL_PARTS as PARTS_AT_ONCE;
+pub use upload::part_upload::PartUpload;
+pub use upload::parts::FIRST as FIRST_PART;
 pub use writer::Writer;

@@ -1,12 +1,25 @@
 //! A file that is being written in this client.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `content` | where each byte is: pure |
+//! | `reading`, `changing`, `local_write` | reads; changes; writes that do not wait for a store |
+//! | `size_limits` | the sizes that a file may have |
+//! | `sharing` | files that several clients write under locks |
+//! | `retained` | base versions that their store is about to lose |
+//! | `noting` | notes for the next client, if this one dies |
+//! | `saved`, `resume` | drafts in shared records; how the next process of the same mount continues them |
 
 mod changing;
+pub(super) mod content;
 mod local_write;
 mod noting;
 mod reading;
 mod resume;
+mod retained;
 mod saved;
 mod sharing;
+mod size_limits;
 
 use std::fmt;
 use std::io;
@@ -14,8 +27,9 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::SystemTime;
 
-use millpond_proto::{FileId, Refusal};
-use millpond_ufs::{AttributeChange, Attributes, PartRules};
+use futures::future::BoxFuture;
+use millpond_proto::{ErrorKind, FileId, Refusal};
+use millpond_ufs::{Abilities, AttributeChange, Attributes};
 use tokio::sync::Notify;
 
 use crate::attr::{Attr, FileKind};
@@ -24,13 +38,14 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
-use super::content::ContentMap;
-use super::early_upload::EarlyUpload;
-use super::note::RecoveredNote;
-use super::staged::{Staged, StagedFile};
+use super::recovery::note::RecoveredNote;
+use super::staging::staged::{Staged, StagedFile};
+use super::upload::commit;
+use super::upload::early_upload::UploadState;
+use content::ContentMap;
 
 pub use resume::ResumedDraft;
-pub(super) use saved::SendProgress;
+pub(crate) use saved::SendProgress;
 use saved::{DraftRecord, SavingLock, StateGuard};
 
 /// A file that is being written in this client: the written bytes, over the version that the store has.
@@ -41,72 +56,71 @@ use saved::{DraftRecord, SavingLock, StateGuard};
 // Programs append, seek, map and truncate through several handles at once, while object stores take whole objects. One
 // kind of state serves all of this; sequential writing is not a separate mode.
 pub struct Draft {
-    pub(super) service: Arc<ChangeService>,
+    pub(crate) service: Arc<ChangeService>,
     /// Locked by the caller that changes or flushes the file.
     change_lock: Arc<tokio::sync::Mutex<()>>,
     state: SavingLock,
     /// Identifies the draft in the shared records, once it is saved there.
     number: OnceLock<u64>,
     /// Wakes callers when a part in flight has ended.
-    pub(super) ended: Notify,
+    pub(crate) ended: Notify,
     me: OnceLock<Weak<Self>>,
 }
 
 /// The state of a draft.
 #[derive(Debug)]
-pub(super) struct DraftState {
+pub(crate) struct DraftState {
     /// The normalized path in the namespace; `None` if the file has no name any more.
-    pub(super) path: Option<Box<str>>,
-    pub(super) content: ContentMap,
-    pub(super) staged: Staged,
+    pub(crate) path: Option<Box<str>>,
+    pub(crate) content: ContentMap,
+    pub(crate) staged: Staged,
     /// The base version; `None` if no store has the file yet.
-    pub(super) base: Option<Arc<FileHandle>>,
+    pub(crate) base: Option<Arc<FileHandle>>,
     /// Attributes of a new file.
-    pub(super) attributes: Attributes,
+    pub(crate) attributes: Attributes,
     /// Changes of attributes since the base version.
-    pub(super) change: AttributeChange,
+    pub(crate) change: AttributeChange,
     /// Time of the last change of the content.
-    pub(super) modified: SystemTime,
+    pub(crate) modified: SystemTime,
     /// True if the file must not exist when it is sent.
-    pub(super) exclusive: bool,
-    /// True if other clients write the file too. Their changes are then merged.
-    pub(super) shared: bool,
-    /// True if changes of others were merged since [`Draft::share`] last returned.
-    merged: bool,
-    /// True if only the base version may be replaced.
-    pub(super) if_match: bool,
-    /// True if the store keeps attributes.
-    keeps_attributes: bool,
-    /// The upload of the parts that were already sent.
-    pub(super) sending: Option<EarlyUpload>,
-    /// True while an early upload is being started.
-    pub(super) is_upload_starting: bool,
-    /// True if an early upload failed, so that the file is sent only when it is closed.
-    pub(super) early_upload_failed: bool,
-    /// True if the store keeps holes, so that bytes that were never written need not be sent.
-    pub(super) keeps_holes: bool,
-    /// The store's limits for the parts of an upload.
-    pub(super) rules: PartRules,
+    pub(crate) exclusive: bool,
+    pub(crate) on_conflict: OnConflict,
+    /// The abilities of the store when the file was opened.
+    pub(crate) abilities: Abilities,
+    /// The upload of the parts that are sent while the file is written.
+    pub(crate) upload: UploadState,
     /// Number of open handles that may write.
-    pub(super) writers: usize,
+    pub(crate) writers: usize,
     /// True if a handle was dropped that its program did not close: see
     /// [`Writer::leave_open`](super::Writer::leave_open).
-    pub(super) left_open: bool,
+    pub(crate) left_open: bool,
     /// True if the log already says that the file was left in the staging directory, or lost.
-    pub(super) is_reported: bool,
+    pub(crate) is_reported: bool,
     /// The steps of the present flush that are done.
-    pub(super) progress: SendProgress,
-    /// True if an earlier process died while it sent the draft, so that the store may have it.
-    pub(super) may_be_stored: bool,
+    pub(crate) progress: SendProgress,
     /// The draft's place in the shared records, if it is saved there.
     record: Option<Box<DraftRecord>>,
     /// The attributes of the base version, or of a new file.
     shown: Attr,
 }
 
+/// The treatment of a version that another client has stored since the base version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnConflict {
+    /// It is replaced: the last close wins.
+    Replace,
+    /// The flush fails.
+    Fail,
+    /// Its changes are merged, since the clients take locks.
+    Merge {
+        /// True if that has happened since [`Draft::share`] last returned.
+        has_merged: bool,
+    },
+}
+
 impl Draft {
     /// Returns the draft of a new file at `target`. With `exclusive` the file must not exist when it is sent.
-    pub(super) fn new_file(
+    pub(crate) fn new_file(
         service: &Arc<ChangeService>,
         target: &Target,
         attributes: Attributes,
@@ -119,7 +133,7 @@ impl Draft {
         let content = ContentMap::new_file();
         let mut draft = Self::new(service, target, content, shown);
         let state = draft.state.get_mut();
-        if state.keeps_attributes {
+        if state.abilities.attributes {
             state.attributes = attributes;
         }
         state.exclusive = exclusive;
@@ -127,7 +141,7 @@ impl Draft {
     }
 
     /// Returns the draft of the existing file at `target`, with the base version `base`.
-    pub(super) fn with_base(
+    pub(crate) fn with_base(
         service: &Arc<ChangeService>,
         target: &Target,
         base: FileHandle,
@@ -140,7 +154,7 @@ impl Draft {
     }
 
     /// Rebuilds the draft that a crashed client left in `file`, from its `note`. It does not appear in look-ups.
-    pub(super) fn recovered(
+    pub(crate) fn recovered(
         service: &Arc<ChangeService>,
         target: &Target,
         base: Option<FileHandle>,
@@ -154,8 +168,8 @@ impl Draft {
         let state = draft.state.get_mut();
         state.content = note.content.clone();
         state.staged = Staged::File(Arc::clone(file));
-        state.if_match = true;
-        if let Some(whole) = note.whole.as_ref().filter(|_| state.keeps_attributes) {
+        state.on_conflict = OnConflict::Fail;
+        if let Some(whole) = note.whole.as_ref().filter(|_| state.abilities.attributes) {
             state.change = whole.change();
         }
         draft
@@ -183,21 +197,16 @@ impl Draft {
                 change: AttributeChange::default(),
                 modified: SystemTime::now(),
                 exclusive: false,
-                shared: false,
-                merged: false,
-                if_match: service.cluster.config.if_match,
-                keeps_attributes: target.abilities.attributes,
-                sending: None,
-                is_upload_starting: false,
-                early_upload_failed: false,
-                // Encrypted and compressed files have no holes, and their stores copy no parts.
-                keeps_holes: target.abilities.local_files && target.abilities.copy_parts,
-                rules: target.abilities.parts,
+                on_conflict: match service.cluster.config.if_match {
+                    true => OnConflict::Fail,
+                    false => OnConflict::Replace,
+                },
+                abilities: target.abilities,
+                upload: UploadState::None,
                 writers: 0,
                 left_open: false,
                 is_reported: false,
                 progress: SendProgress::Idle,
-                may_be_stored: false,
                 record: None,
                 shown,
             }),
@@ -205,19 +214,19 @@ impl Draft {
     }
 
     /// Moves the draft into an `Arc` that its own tasks can clone.
-    pub(super) fn shared(self) -> Arc<Self> {
+    pub(crate) fn shared(self) -> Arc<Self> {
         let draft = Arc::new(self);
         let _ = draft.me.set(Arc::downgrade(&draft));
         draft
     }
 
     /// Returns another reference to this draft, for a task; `None` if it was not [shared](Self::shared).
-    pub(super) fn shared_ref(&self) -> Option<Arc<Self>> {
+    pub(crate) fn shared_ref(&self) -> Option<Arc<Self>> {
         self.me.get()?.upgrade()
     }
 
     /// Locks the state.
-    pub(super) fn state(&self) -> StateGuard<'_> {
+    pub(crate) fn state(&self) -> StateGuard<'_> {
         self.state.lock()
     }
 
@@ -225,6 +234,56 @@ impl Draft {
     pub(crate) async fn lock(&self) -> tokio::sync::OwnedMutexGuard<()> {
         // Without this lock a flush could send a file with half a write in it.
         Arc::clone(&self.change_lock).lock_owned().await
+    }
+
+    /// Sends the draft, so that the store has the file as it is now. Bytes that did not change are not sent.
+    ///
+    /// # Errors
+    /// Refused: `Exists` if the file had to be new and is not; the refusals of [`Ufs::put`](millpond_ufs::Ufs::put).
+    /// `Stale` if bytes of the base version are not available any more. Errors of the store.
+    ///
+    /// The store then shows the old file, but after `Timeout` and `Unavailable` possibly the new one. The draft keeps
+    /// its changes.
+    pub fn flush(&self) -> BoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async move {
+            let _lock = self.lock().await;
+            self.flush_locked().await
+        })
+    }
+
+    /// Does the same as [`flush`](Self::flush) for a caller that has locked the draft.
+    pub(crate) async fn flush_locked(&self) -> Result<(), ClientError> {
+        commit::send_changes(self).await
+    }
+
+    /// Returns the attributes for the new version: those of the present one, with the draft's changes.
+    pub(crate) async fn attributes_to_send(
+        &self,
+        target: &Target,
+    ) -> Result<Attributes, ClientError> {
+        // Stores replace an object together with its attributes. Those of the present version would be lost if they
+        // were not sent again.
+        let (mut attributes, change, replaces) = {
+            let state = self.state();
+            let replaces = state.base.is_some();
+            (state.attributes.clone(), state.change.clone(), replaces)
+        };
+        if target.abilities.attributes {
+            if replaces {
+                attributes = match target.ufs.attributes(&target.below).await {
+                    Ok(kept) => kept,
+                    // The file was removed meanwhile. The last close wins, so it is created again.
+                    Err(error) if error.kind() == ErrorKind::NotFound => attributes,
+                    Err(error) => return Err(error.into()),
+                };
+                // These times belong to the old content.
+                attributes.mtime = None;
+                attributes.atime = None;
+            }
+            attributes.apply(&change);
+        }
+        attributes.replaces = replaces;
+        Ok(attributes)
     }
 
     /// Reports whether the draft has changes that the store does not have.
@@ -304,7 +363,7 @@ impl Draft {
         if !state.content.is_changed() && state.path.is_some() {
             return false;
         }
-        if state.keeps_attributes {
+        if state.abilities.attributes {
             let merged = &mut state.change;
             merged.mode = change.mode.or(merged.mode);
             merged.uid = change.uid.or(merged.uid);
@@ -327,29 +386,27 @@ impl Draft {
     }
 
     /// Makes `base` the base version. It was made by sending the draft, which so has no changes any more.
-    pub(super) fn mark_committed(&self, base: Arc<FileHandle>) {
+    pub(crate) fn mark_committed(&self, base: Arc<FileHandle>) {
         let mut state = self.state.lock();
         state.shown = base.attr().clone();
         state.base = Some(base);
         state.content.mark_committed();
         state.progress = SendProgress::Committed;
-        state.may_be_stored = false;
         state.attributes = Attributes::default();
         state.change = AttributeChange::default();
         state.exclusive = false;
-        state.sending = None;
-        state.early_upload_failed = false;
+        state.upload = UploadState::None;
     }
 
     /// Sets the path; `None` if the file has no name any more. Its early upload then ends, unless bytes exist only
     /// there.
-    pub(super) fn set_path(&self, path: Option<String>) {
+    pub(crate) fn set_path(&self, path: Option<String>) {
         let is_gone = path.is_none();
         {
             let mut state = self.state.lock();
             state.path = path.map(String::into_boxed_str);
             if is_gone && !state.content.has_released() {
-                state.abort_early_upload();
+                state.upload.abort();
             }
         }
         if is_gone {
@@ -358,7 +415,7 @@ impl Draft {
     }
 
     /// Runs blocking `work` on the staging file. `action` names it in errors.
-    pub(super) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         action: &'static str,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -383,12 +440,12 @@ impl Draft {
     }
 
     /// Returns the error for a refused `action` on this file.
-    pub(super) fn refusal_error(&self, action: &'static str, refusal: Refusal) -> ClientError {
+    pub(crate) fn refusal_error(&self, action: &'static str, refusal: Refusal) -> ClientError {
         ClientError::refused(action, &self.path().unwrap_or_default(), refusal)
     }
 
     /// Releases the staged bytes if the store has all of them.
-    pub(super) fn release_staged(&self) {
+    pub(crate) fn release_staged(&self) {
         let staged = {
             let mut state = self.state.lock();
             if state.content.is_changed() {
@@ -405,13 +462,20 @@ impl Draft {
 
 impl DraftState {
     /// Reports whether parts may be sent while the file is written.
-    pub(super) fn may_send_early(&self) -> bool {
-        self.path.is_some() && self.content.base() == 0 && !self.early_upload_failed
+    pub(crate) fn may_send_early(&self) -> bool {
+        let has_failed = matches!(self.upload, UploadState::Failed);
+        self.path.is_some() && self.content.base() == 0 && !has_failed
     }
 
-    /// Aborts the early upload. The whole file is sent later.
-    pub(super) fn abort_early_upload(&mut self) {
-        self.sending = None;
+    /// Reports whether the store keeps holes, so that bytes that were never written need not be sent.
+    pub(crate) const fn keeps_holes(&self) -> bool {
+        // Encrypted and compressed files have no holes, and their stores copy no parts.
+        self.abilities.local_files && self.abilities.copy_parts
+    }
+
+    /// Reports whether other clients write the file too, under locks.
+    pub(crate) const fn is_shared(&self) -> bool {
+        matches!(self.on_conflict, OnConflict::Merge { .. })
     }
 }
 

@@ -30,12 +30,12 @@ impl Drafts {
     }
 
     /// Reports whether the client is shutting down, so that optional work is skipped.
-    pub(super) fn are_ending(&self) -> bool {
+    pub(crate) fn are_ending(&self) -> bool {
         self.ending.load(Ordering::Relaxed)
     }
 
     /// Records that the client is shutting down.
-    pub(super) fn set_ending(&self) {
+    pub(crate) fn set_ending(&self) {
         self.ending.store(true, Ordering::Relaxed);
     }
 
@@ -67,7 +67,7 @@ impl Drafts {
     }
 
     /// Returns the draft at `path` and those below it, in the order of their paths.
-    pub(super) fn at_and_below(&self, path: &str) -> Vec<Arc<Draft>> {
+    pub(crate) fn at_and_below(&self, path: &str) -> Vec<Arc<Draft>> {
         let below = self.in_tree(path).into_iter().map(|(_, draft)| draft);
         self.get(path).into_iter().chain(below).collect()
     }
@@ -76,7 +76,7 @@ impl Drafts {
     ///
     /// The replaced draft remains usable for its handles, with its own base version. If they change it, it becomes the
     /// file at that path when they close it.
-    pub(super) fn join_or_insert(
+    pub(crate) fn join_or_insert(
         &self,
         path: &str,
         draft: Draft,
@@ -98,14 +98,14 @@ impl Drafts {
     }
 
     /// Makes `draft` the one of `path`, in place of any other.
-    pub(super) fn insert(&self, path: &str, draft: &Arc<Draft>) {
+    pub(crate) fn insert(&self, path: &str, draft: &Arc<Draft>) {
         let mut by_path = self.by_path.lock();
         by_path.insert(path.into(), Arc::downgrade(draft));
         self.count.store(by_path.len(), Ordering::Relaxed);
     }
 
     /// Removes the entry of `path`, if it is `draft`. Other drafts and the file stay as they are.
-    pub(super) fn forget(&self, path: &str, draft: &Draft) {
+    pub(crate) fn forget(&self, path: &str, draft: &Draft) {
         let mut by_path = self.by_path.lock();
         let is_it = |at: &Weak<Draft>| std::ptr::eq(at.as_ptr(), draft);
         if by_path.get(path).is_some_and(is_it) {

@@ -106,7 +106,7 @@ impl ChangeService {
     }
 
     /// Opens the existing file at `target`, whose attributes are `attr`.
-    pub(super) fn open_existing(
+    pub(crate) fn open_existing(
         self: &Arc<Self>,
         target: &Target,
         attr: Arc<Attr>,

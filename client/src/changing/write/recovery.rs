@@ -1,4 +1,13 @@
 //! Finishes the files that an earlier client was writing when it died: sends them, or keeps them for their user.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `note` | the note beside a staging file |
+//! | `rescue`, `unsent` | keeps files that could not be sent; their directory |
+
+pub(super) mod note;
+pub(super) mod rescue;
+pub(super) mod unsent;
 
 use std::io;
 use std::path::PathBuf;
@@ -15,12 +24,12 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
-use super::content::ByteSource;
 use super::draft::Draft;
-use super::note::{self, NoteLine, RecoveredNote};
-use super::rescue::move_to_unsent;
-use super::staged::StagedFile;
-use super::unsent::Unsent;
+use super::draft::content::ByteSource;
+use super::staging::staged::StagedFile;
+use note::{NoteLine, RecoveredNote};
+use rescue::move_to_unsent;
+use unsent::Unsent;
 
 /// Bytes that are compared at a time.
 const STEP: u64 = 1 << 20;
@@ -220,8 +229,7 @@ impl ChangeService {
             return Ok(RecoveryOutcome::Nothing);
         }
         if !why.is_empty() {
-            return draft
-                .complete_and_keep(&file, why)
+            return rescue::complete_and_keep(&draft, &file, why)
                 .await
                 .map(RecoveryOutcome::Kept);
         }
@@ -235,8 +243,7 @@ impl ChangeService {
             }
             Err(error) => {
                 let why = format!("it could not be sent: {error}");
-                draft
-                    .complete_and_keep(&file, &why)
+                rescue::complete_and_keep(&draft, &file, &why)
                     .await
                     .map(RecoveryOutcome::Kept)
             }
@@ -281,7 +288,7 @@ impl ChangeService {
     }
 
     /// Reports whether the store has a file of the same length, with all bytes that are staged in `draft`.
-    pub(super) async fn has_all_bytes(
+    pub(crate) async fn has_all_bytes(
         self: &Arc<Self>,
         draft: &Draft,
         target: &Target,
@@ -319,7 +326,7 @@ impl ChangeService {
 }
 
 /// Aborts the `uploads` to `target` that a dead client has begun.
-pub(super) async fn abort_uploads(target: &Target, uploads: &[String]) {
+pub(crate) async fn abort_uploads(target: &Target, uploads: &[String]) {
     // The newest first: earlier successors of that client have probably aborted the others.
     for upload in uploads.iter().rev() {
         if let Err(error) = target.ufs.abort_upload(&target.below, upload).await {

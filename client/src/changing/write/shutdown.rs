@@ -9,10 +9,12 @@ use tokio::time::timeout;
 
 use crate::error::ClientError;
 
-use super::commit::abort;
 use super::draft::Draft;
 use super::drafts::Drafts;
-use super::staged::Staged;
+use super::recovery::rescue;
+use super::staging::staged::Staged;
+use super::upload::commit::abort;
+use super::upload::early_upload::UploadState;
 
 /// Longest wait for a store to abort an upload. If it takes longer, the next mount tries again.
 const ABORT_TIME: Duration = Duration::from_secs(2);
@@ -39,7 +41,7 @@ impl Drafts {
                     "a file that was being closed is not in its store yet; the next mount with this \
                      staging directory sends it"
                 ),
-                false => draft.keep_unsent(&late).await,
+                false => rescue::keep_unsent(draft, &late).await,
             }
         });
         futures::future::join_all(ends).await;
@@ -52,25 +54,21 @@ impl Draft {
         // If every handle was closed, a background task is sending the file.
         let is_closed = self.state().writers == 0;
         match is_closed && self.is_changed() {
-            true => self.send_or_keep().await,
+            true => rescue::send_or_keep(self).await,
             false => self.leave_in_staging().await,
         }
     }
 
     /// Leaves the written bytes in the staging directory, and sends nothing. Waits for a `close` or `fsync` in
     /// progress. A later one still sends the file.
-    pub(super) async fn leave_in_staging(&self) {
+    pub(crate) async fn leave_in_staging(&self) {
         let _lock = self.lock().await;
         let Some(path) = self.path().filter(|_| self.is_changed()) else {
             return;
         };
-        let sending = {
-            let mut state = self.state();
-            // A write that still comes must not begin another upload, which the end of the mount would cut off.
-            state.early_upload_failed = true;
-            state.sending.take()
-        };
-        if let Some(mut sending) = sending {
+        // A write that still comes must not begin another upload, which the end of the mount would cut off.
+        let upload = std::mem::replace(&mut self.state().upload, UploadState::Failed);
+        if let UploadState::Running(mut sending) = upload {
             sending.mark_ended();
             let _ = timeout(ABORT_TIME, abort(&*sending.upload, &path)).await;
         }

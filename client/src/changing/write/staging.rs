@@ -1,4 +1,16 @@
 //! Disk space and memory for bytes that are written and not in a store yet.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `staged`, `buffer` | the written bytes of one draft, in a file or in memory |
+//! | `direct_io` | staged bytes that bypass the page cache |
+//! | `part_buffers`, `filled_parts` | memory for the parts of uploads; parts that are copied there as they are written |
+
+pub(super) mod buffer;
+mod direct_io;
+mod filled_parts;
+pub(super) mod part_buffers;
+pub(super) mod staged;
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -11,14 +23,15 @@ use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::direct_io::DirectWrites;
-use super::note;
-use super::part_buffers::PartBuffers;
-use super::unsent::UnsentDir;
 use crate::changing::notes::{NoteDirectory, make_private_dir};
 use crate::data::budget::WriteBudget;
 use crate::data::memory::{LocalMemory, TierReservation};
 use crate::records::SharedRecords;
+use direct_io::DirectWrites;
+
+use super::recovery::note;
+use super::recovery::unsent::UnsentDir;
+use part_buffers::PartBuffers;
 
 /// The staging directory and the budgets of one client.
 ///
@@ -47,10 +60,10 @@ pub(crate) struct Staging {
     /// The total of that memory, in KiB.
     sending_kib: u32,
     /// Buffers for these parts.
-    pub(super) buffers: Arc<PartBuffers>,
+    pub(crate) buffers: Arc<PartBuffers>,
     /// The memory tier, which lends both.
     tier: Arc<LocalMemory>,
-    pub(super) direct: DirectWrites,
+    pub(crate) direct: DirectWrites,
     files: AtomicU64,
 }
 
@@ -94,12 +107,12 @@ impl Staging {
     }
 
     /// Returns the notes beside the staging files; `None` if the files have no names.
-    pub(super) const fn notes(&self) -> Option<&NoteDirectory> {
+    pub(crate) const fn notes(&self) -> Option<&NoteDirectory> {
         self.notes.as_ref()
     }
 
     /// Returns the records in which drafts are saved.
-    pub(super) fn records(&self) -> Option<&Arc<SharedRecords>> {
+    pub(crate) fn records(&self) -> Option<&Arc<SharedRecords>> {
         self.records.get()
     }
 
@@ -109,7 +122,7 @@ impl Staging {
     }
 
     /// Returns the id of the present boot.
-    pub(super) fn boot(&self) -> &str {
+    pub(crate) fn boot(&self) -> &str {
         &self.boot
     }
 
@@ -122,7 +135,7 @@ impl Staging {
 
     /// Counts the disk space of files that could not be sent. Returns whether it has shrunk since the last call. Blocks
     /// the thread.
-    pub(super) fn count_unsent(&self) -> bool {
+    pub(crate) fn count_unsent(&self) -> bool {
         let now = self.unsent().map_or(0, |dir| dir.bytes());
         let before = self.unsent.swap(now, Ordering::Relaxed);
         self.disk.take_anyway(now);
@@ -131,13 +144,13 @@ impl Staging {
     }
 
     /// Returns the disk space of files that could not be sent, as last counted.
-    pub(super) fn unsent_bytes(&self) -> u64 {
+    pub(crate) fn unsent_bytes(&self) -> u64 {
         self.unsent.load(Ordering::Relaxed)
     }
 
     /// Reserves memory to send `len` bytes, and waits until there is enough. More than the whole budget counts as all
     /// of it.
-    pub(super) async fn memory_to_send(&self, len: u64) -> MemoryToSend<'_> {
+    pub(crate) async fn memory_to_send(&self, len: u64) -> MemoryToSend<'_> {
         let kib = len.div_ceil(1024).min(u64::from(self.sending_kib)) as u32;
         MemoryToSend {
             // The semaphore is never closed.
@@ -155,7 +168,7 @@ impl Staging {
     }
 
     /// Logs once that staging files are in memory because of `error`.
-    pub(super) fn warn_of_memory(&self, error: &io::Error) {
+    pub(crate) fn warn_of_memory(&self, error: &io::Error) {
         if self.has_warned.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -171,7 +184,7 @@ impl Staging {
     }
 
     /// Creates a file without a name, which is deleted when it is closed.
-    pub(super) fn create_unnamed(&self) -> io::Result<File> {
+    pub(crate) fn create_unnamed(&self) -> io::Result<File> {
         let dir = match &self.notes {
             Some(notes) => {
                 make_private_dir(notes.dir())?;
@@ -194,13 +207,13 @@ impl Staging {
 
 /// Memory for a part that is being uploaded, until this is dropped.
 #[derive(Debug)]
-pub(super) struct MemoryToSend<'a> {
+pub(crate) struct MemoryToSend<'a> {
     _permit: Option<SemaphorePermit<'a>>,
     _room: TierReservation,
 }
 
 /// Creates a file that only this user can access.
-pub(super) fn create_private(path: &Path) -> io::Result<File> {
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)
         .write(true)
@@ -211,7 +224,7 @@ pub(super) fn create_private(path: &Path) -> io::Result<File> {
 
 /// The share of a budget that one draft takes. It is given back when this is dropped.
 #[derive(Debug)]
-pub(super) struct StagedBytes {
+pub(crate) struct StagedBytes {
     staging: Arc<Staging>,
     kind: BudgetKind,
     bytes: AtomicU64,
@@ -229,22 +242,22 @@ enum BudgetKind {
 
 impl StagedBytes {
     /// Returns the staging that has the budget.
-    pub(super) fn staging(&self) -> &Staging {
+    pub(crate) fn staging(&self) -> &Staging {
         &self.staging
     }
 
     /// Returns an empty share of the disk budget.
-    pub(super) fn on_disk(staging: &Arc<Staging>) -> Self {
+    pub(crate) fn on_disk(staging: &Arc<Staging>) -> Self {
         Self::new(staging, BudgetKind::Disk)
     }
 
     /// Returns an empty share of the memory for short drafts.
-    pub(super) fn in_memory(staging: &Arc<Staging>) -> Self {
+    pub(crate) fn in_memory(staging: &Arc<Staging>) -> Self {
         Self::new(staging, BudgetKind::Memory)
     }
 
     /// Returns an empty share of the memory for staging files.
-    pub(super) fn in_memory_files(staging: &Arc<Staging>) -> Self {
+    pub(crate) fn in_memory_files(staging: &Arc<Staging>) -> Self {
         Self::new(staging, BudgetKind::MemoryFiles)
     }
 
@@ -268,7 +281,7 @@ impl StagedBytes {
     }
 
     /// Changes the share to `bytes`; `false` if there is no room. Callers of one draft must not call this concurrently.
-    pub(super) fn set(&self, bytes: u64) -> bool {
+    pub(crate) fn set(&self, bytes: u64) -> bool {
         let before = self.bytes.load(Ordering::Relaxed);
         if bytes > before && !self.budget().take(bytes - before) {
             return false;
@@ -303,12 +316,12 @@ impl StagedBytes {
     }
 
     /// Returns the present share in bytes.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
     /// Changes the share to `bytes`, even if that exceeds the budget, since the bytes already exist.
-    pub(super) fn set_beyond_budget(&self, bytes: u64) {
+    pub(crate) fn set_beyond_budget(&self, bytes: u64) {
         let before = self.bytes.swap(bytes, Ordering::Relaxed);
         let more = bytes.wrapping_sub(before);
         self.budget().take_anyway(more);

@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use crate::error::ClientError;
 
 use super::draft::Draft;
+use super::recovery::rescue;
 
 /// A file that is open for writing.
 ///
@@ -21,7 +22,7 @@ pub struct Writer {
 
 impl Writer {
     /// Returns a new handle on `draft`.
-    pub(super) fn of(draft: Arc<Draft>) -> Self {
+    pub(crate) fn of(draft: Arc<Draft>) -> Self {
         draft.add_writer();
         Self { draft }
     }
@@ -112,7 +113,7 @@ impl Drop for Writer {
         service.cluster.tasks.start(async move {
             match is_left_open {
                 true => draft.leave_in_staging().await,
-                false => draft.send_or_keep().await,
+                false => rescue::send_or_keep(draft).await,
             }
         });
     }

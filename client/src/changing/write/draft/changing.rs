@@ -10,12 +10,14 @@ use futures::future::BoxFuture;
 use millpond_proto::Refusal;
 
 use crate::changing::ChangeService;
+use crate::changing::write::recovery::note::NoteLine;
+use crate::changing::write::staging::StagedBytes;
+use crate::changing::write::staging::staged::{IN_MEMORY, Staged, StagedFile};
+use crate::changing::write::upload::changed_parts;
+use crate::changing::write::upload::early_upload;
 use crate::error::ClientError;
 
-use super::super::content::ByteSource;
-use super::super::note::NoteLine;
-use super::super::staged::{IN_MEMORY, Staged, StagedFile};
-use super::super::staging::StagedBytes;
+use super::content::ByteSource;
 use super::{Draft, DraftState, SendProgress, usize_of};
 
 /// Most bytes of a base version that is staged completely when it is first changed.
@@ -58,7 +60,7 @@ impl Draft {
         if self.write_in_memory(&range, &data) {
             return Ok(());
         }
-        self.prepare_change(&range).await?;
+        changed_parts::prepare_change(self, &range).await?;
         let file = self.staged_file().await?;
         self.write_to_file(&file, &range, data, false).await?;
         self.finish_file_write(range);
@@ -72,7 +74,7 @@ impl Draft {
             state.content.write(range);
             state.touch();
         }
-        self.send_early();
+        early_upload::send_early(self);
     }
 
     /// Writes `data` to `range` in memory. Returns `false` if the draft is in a file, or there is no room.
@@ -100,7 +102,7 @@ impl Draft {
             if file.held.set(after) {
                 break;
             }
-            if !self.make_room().await? && !self.was_unsent_removed().await? {
+            if !changed_parts::make_room(self).await? && !self.was_unsent_removed().await? {
                 tracing::warn!(
                     path = self.path(),
                     limit = self.service.staging.limit(),
@@ -166,8 +168,8 @@ impl Draft {
     async fn truncate_locked(&self, size: u64) -> Result<(), ClientError> {
         self.checked_end("truncate", size, Some(size))?;
         match self.size() < size {
-            true => self.prepare_change(&(size..size)).await?,
-            false => self.prepare_cut(size).await?,
+            true => changed_parts::prepare_change(self, &(size..size)).await?,
+            false => changed_parts::prepare_cut(self, size).await?,
         }
         self.copy_up(&(size..size), size).await?;
         let (base, file) = {
@@ -198,10 +200,7 @@ impl Draft {
     }
 
     /// Does the same as [`extend`](Self::extend) for a caller that has locked the draft.
-    pub(in crate::changing::write) async fn extend_locked(
-        &self,
-        end: u64,
-    ) -> Result<(), ClientError> {
+    pub(crate) async fn extend_locked(&self, end: u64) -> Result<(), ClientError> {
         let size = self.state.lock().content.size();
         self.truncate_locked(size.max(end)).await
     }
@@ -224,7 +223,7 @@ impl Draft {
             if self.punch_in_memory(&range) {
                 return Ok(());
             }
-            self.prepare_change(&range).await?;
+            changed_parts::prepare_change(self, &range).await?;
             let file = self.staged_file().await?;
             // Ranges that are not staged may be cleared too, since the staging file is not read there.
             let (line, cleared) = (self.staged_line(&range, false), range.clone());
@@ -316,9 +315,7 @@ impl Draft {
     }
 
     /// Returns the staging file. Creates it if the bytes are in memory.
-    pub(in crate::changing::write) async fn staged_file(
-        &self,
-    ) -> Result<Arc<StagedFile>, ClientError> {
+    pub(crate) async fn staged_file(&self) -> Result<Arc<StagedFile>, ClientError> {
         let bytes = match &mut self.state.lock().staged {
             Staged::File(file) => return Ok(Arc::clone(file)),
             Staged::Memory { bytes, .. } => bytes.share(),
@@ -412,6 +409,6 @@ impl DraftState {
         // A time that was set explicitly is valid until the next write.
         self.change.mtime = None;
         // A flush that was cancelled has left its progress, which does not cover this change.
-        self.progress = SendProgress::Idle;
+        self.progress.end();
     }
 }

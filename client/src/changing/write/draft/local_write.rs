@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::super::staged::{IN_MEMORY, NotePhase, Staged};
+use crate::changing::write::staging::staged::{IN_MEMORY, NotePhase, Staged};
+
 use super::{Draft, range};
 
 impl Draft {

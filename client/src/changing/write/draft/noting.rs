@@ -4,16 +4,16 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::changing::write::recovery::note::{Begun, NoteLine, Whole};
+use crate::changing::write::staging::staged::{NotePhase, StagedFile};
 use crate::error::ClientError;
 
-use super::super::note::{Begun, NoteLine, Whole};
-use super::super::staged::{NotePhase, StagedFile};
 use super::Draft;
 
 impl Draft {
     /// Runs blocking `work`, which changes the staging file. Before it, the note says that the store lacks changes;
     /// after it, `line` is added to the note. `action` names the work in errors.
-    pub(in crate::changing::write) async fn change_file(
+    pub(crate) async fn change_file(
         &self,
         action: &'static str,
         file: &Arc<StagedFile>,
@@ -77,7 +77,7 @@ impl Draft {
     }
 
     /// Adds `line` to the note. A failure is only logged: it costs the recovery after a crash.
-    pub(in crate::changing::write) async fn note(&self, line: NoteLine) {
+    pub(crate) async fn note(&self, line: NoteLine) {
         let Some(file) = self.state().staged.file().map(Arc::clone) else {
             return;
         };
@@ -91,7 +91,7 @@ impl Draft {
     }
 
     /// Notes that the file is complete, with its size and attributes, so that the next client may send it.
-    pub(in crate::changing::write) async fn note_complete(&self) {
+    pub(crate) async fn note_complete(&self) {
         let whole = {
             let state = self.state();
             Whole::new(state.content.size(), &state.attributes, &state.change)
@@ -100,7 +100,7 @@ impl Draft {
     }
 
     /// Reports whether the next client would find the staged bytes.
-    pub(in crate::changing::write) fn is_recoverable(&self) -> bool {
+    pub(crate) fn is_recoverable(&self) -> bool {
         let state = self.state();
         let file = state.staged.file();
         file.is_some_and(|file| file.phase() != NotePhase::Gone)
@@ -118,7 +118,7 @@ impl Draft {
 
     /// Removes the staging file's name and note, so that the next client does not find the bytes. They stay usable
     /// here.
-    pub(in crate::changing::write) fn unlink_staging_file(&self) {
+    pub(crate) fn unlink_staging_file(&self) {
         let file = self.state().staged.file().map(Arc::clone);
         if let Some(file) = file {
             file.unlink();

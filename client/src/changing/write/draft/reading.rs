@@ -8,7 +8,7 @@ use millpond_proto::{ErrorKind, FileId};
 
 use crate::error::ClientError;
 
-use super::super::content::ByteSource;
+use super::content::ByteSource;
 use super::{Draft, range, usize_of};
 
 /// Most bytes of one read from the base version.
@@ -71,10 +71,7 @@ impl Draft {
     }
 
     /// Returns the bytes `range`, cut at the end of the file.
-    pub(in crate::changing::write) async fn read_range(
-        &self,
-        range: Range<u64>,
-    ) -> Result<Bytes, ClientError> {
+    pub(crate) async fn read_range(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
         let plan = self.state.lock().content.plan(range);
         if let [one] = plan.as_slice() {
             return self.read_stretch(one.range.clone(), one.from).await;
@@ -89,10 +86,7 @@ impl Draft {
     }
 
     /// Returns the bytes `range`, a part of an upload. Reads staged bytes into a buffer that earlier parts have used.
-    pub(in crate::changing::write) async fn read_part(
-        &self,
-        range: Range<u64>,
-    ) -> Result<Bytes, ClientError> {
+    pub(crate) async fn read_part(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
         let file = {
             let state = self.state.lock();
             let file = state.staged.file();

@@ -5,21 +5,23 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 
-use super::super::buffer::Buffer;
-use super::super::content::ContentMap;
-use super::super::note::{self, NoteLine};
-use super::super::recovery::abort_uploads;
-use super::super::retained;
-use super::super::staged::{Staged, StagedFile};
-use super::super::staging::StagedBytes;
-use super::super::writer::Writer;
-use super::Draft;
-use super::saved::{DraftRecord, SavedDraft, SendProgress};
 use crate::changing::ChangeService;
+use crate::changing::names::entry_changes;
+use crate::changing::write::recovery::abort_uploads;
+use crate::changing::write::recovery::note::{self, NoteLine};
+use crate::changing::write::staging::StagedBytes;
+use crate::changing::write::staging::buffer::Buffer;
+use crate::changing::write::staging::staged::{Staged, StagedFile};
+use crate::changing::write::writer::Writer;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 use crate::records::{RecordId, RecordKind, SharedRecords};
+
+use super::content::ContentMap;
+use super::retained;
+use super::saved::{DraftRecord, SavedDraft, SendProgress};
+use super::{Draft, OnConflict};
 
 /// A draft of an earlier process that this one continues.
 #[derive(Debug)]
@@ -58,6 +60,9 @@ impl ChangeService {
             let target = self.cluster.find_target(&saved.path).await?;
             if let Some(target) = target.as_ref().filter(|_| saved.may_be_stored) {
                 remove_unfinished_copies(target).await;
+            }
+            if let Some(target) = target.as_ref().filter(|_| saved.is_unannounced) {
+                self.metadata.announce(&entry_changes(target), None).await;
             }
             let base = match &saved.base {
                 Some(base) => self.reading.reopen(base).await?,
@@ -112,10 +117,12 @@ impl ChangeService {
         state.attributes = saved.attributes.clone().into_owned();
         state.change = saved.change.clone().into_owned();
         state.modified = saved.modified;
-        (state.exclusive, state.shared) = (saved.exclusive, saved.shared);
-        state.may_be_stored = saved.may_be_stored;
-        if saved.is_unannounced {
-            state.progress = SendProgress::Committed;
+        state.exclusive = saved.exclusive;
+        if saved.shared {
+            state.on_conflict = OnConflict::Merge { has_merged: false };
+        }
+        if saved.may_be_stored {
+            state.progress = SendProgress::Uncertain;
         }
         let retained = state.base.as_ref().zip(saved.retained_note.as_deref());
         let mut record = Box::new(record);

@@ -13,12 +13,14 @@ use millpond_ufs::{AttributeChange, Attributes};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use super::super::content::ContentMap;
-use super::super::staged::{NotePhase, Staged, StagedFile};
-use super::{Draft, DraftState};
+use crate::changing::write::staging::staged::{NotePhase, Staged, StagedFile};
+use crate::changing::write::upload::early_upload::UploadState;
 use crate::reading::file::FileHandle;
 use crate::reading::saved_version::SavedVersion;
 use crate::records::{RecordId, RecordKind, SharedRecords, saved_time};
+
+use super::content::ContentMap;
+use super::{Draft, DraftState};
 
 /// Most separate ranges of a draft in memory. All are saved at each write, so a draft with more moves to a file.
 const MOST_RANGES: usize = 256;
@@ -55,15 +57,33 @@ pub(super) struct SavedDraft<'a> {
 
 /// The steps of a flush that are done. The next process must not take a version that this one sent for another's.
 #[derive(Debug)]
-pub(in crate::changing::write) enum SendProgress {
+pub(crate) enum SendProgress {
     /// No flush is in progress.
     Idle,
     /// The store may have the draft.
     Sending,
+    /// An earlier attempt has ended without an answer, so the store may have the draft.
+    Uncertain,
     /// The store has the draft as this version, which is not the base yet.
     Stored(Arc<FileHandle>),
     /// The new version is the base, but other clients have not heard of it.
     Committed,
+}
+
+impl SendProgress {
+    /// Records that a flush begins.
+    pub(crate) fn begin(&mut self) {
+        if !matches!(self, Self::Uncertain) {
+            *self = Self::Sending;
+        }
+    }
+
+    /// Records that no flush is in progress.
+    pub(crate) fn end(&mut self) {
+        if !matches!(self, Self::Uncertain) {
+            *self = Self::Idle;
+        }
+    }
 }
 
 /// The records of one draft. They are removed when this is dropped.
@@ -86,7 +106,7 @@ pub(super) struct DraftRecord {
 pub(super) struct SavingLock(Mutex<DraftState>);
 
 /// The locked state of a draft.
-pub(in crate::changing::write) struct StateGuard<'a> {
+pub(crate) struct StateGuard<'a> {
     state: MutexGuard<'a, DraftState>,
     is_changed: bool,
 }
@@ -136,14 +156,14 @@ impl Drop for StateGuard<'_> {
 }
 
 impl Draft {
-    /// Returns the number by which [`ResumedDraft`](super::ResumedDraft) names this draft in the next process; `None`
+    /// Returns the number by which [`ResumedDraft`](](super::ResumedDraft) names this draft in the next process; `None`
     /// if drafts are not saved.
     pub fn number(&self) -> Option<u64> {
         self.number.get().copied()
     }
 
     /// Counts a handle that may write. With the first one, the draft is saved.
-    pub(in crate::changing::write) fn add_writer(&self) {
+    pub(crate) fn add_writer(&self) {
         // Not earlier: the next process sends a changed draft without writers, and a new one counts as changed.
         let mut state = self.state();
         state.writers += 1;
@@ -185,7 +205,7 @@ impl DraftState {
     }
 
     /// Names `copy` as the file that has the bytes of `version`.
-    pub(in crate::changing::write) fn save_retained(&mut self, version: FileId, copy: &StagedFile) {
+    pub(crate) fn save_retained(&mut self, version: FileId, copy: &StagedFile) {
         if let Some(record) = &mut self.record {
             record.retained = copy.note_name().map(|name| (version, name.into()));
         }
@@ -239,11 +259,13 @@ impl DraftRecord {
             change: Cow::Borrowed(&state.change),
             modified: state.modified,
             exclusive: state.exclusive,
-            shared: state.shared,
+            shared: state.is_shared(),
             is_open: state.writers > 0,
-            may_be_stored: state.may_be_stored
-                || state.is_upload_starting
-                || matches!(state.progress, SendProgress::Sending),
+            may_be_stored: matches!(state.upload, UploadState::Starting)
+                || matches!(
+                    state.progress,
+                    SendProgress::Sending | SendProgress::Uncertain
+                ),
             is_unannounced: matches!(state.progress, SendProgress::Committed),
             content: match bytes {
                 Some(_) => Some(Cow::Borrowed(&state.content)),

@@ -7,14 +7,15 @@ use millpond_proto::{ErrorKind, FileId, Refusal};
 
 use crate::attr::Attr;
 use crate::changing::ChangeService;
+use crate::changing::write::staging::staged::Staged;
+use crate::changing::write::upload::early_upload::UploadState;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
-use super::super::content::ContentMap;
-use super::super::staged::Staged;
-use super::{Draft, DraftState};
+use super::content::ContentMap;
+use super::{Draft, DraftState, OnConflict};
 
 impl ChangeService {
     /// Opens the file `path` as a draft for reading, also on read-only mounts.
@@ -43,9 +44,12 @@ impl Draft {
     pub fn share(&self) -> BoxFuture<'_, Result<bool, ClientError>> {
         Box::pin(async move {
             let _lock = self.lock().await;
-            self.state().shared = true;
+            let merge = OnConflict::Merge { has_merged: false };
+            if !self.state().is_shared() {
+                self.state().on_conflict = merge;
+            }
             self.flush_locked().await?;
-            Ok(std::mem::take(&mut self.state().merged))
+            Ok(std::mem::replace(&mut self.state().on_conflict, merge) != merge)
         })
     }
 
@@ -85,13 +89,13 @@ impl Draft {
     }
 
     /// Reports whether `error` means that another client changed the file, and its changes can be merged.
-    pub(in crate::changing::write) fn can_be_merged(&self, error: &ClientError) -> bool {
+    pub(crate) fn can_be_merged(&self, error: &ClientError) -> bool {
         let state = self.state();
         let is_from_other = match error.refusal() {
             Some(refusal) => refusal == Refusal::Exists,
             None => error.kind() == ErrorKind::Stale,
         };
-        is_from_other && state.shared && !state.exclusive && !state.content.has_released()
+        is_from_other && state.is_shared() && !state.exclusive && !state.content.has_released()
     }
 
     /// Merges the changes of other clients, for a caller that has locked the draft and found bytes of the base version
@@ -114,10 +118,7 @@ impl Draft {
 
     /// Fetches the store's present version, makes it the base, and keeps the bytes written here. Returns `false` if the
     /// file was removed.
-    pub(in crate::changing::write) async fn merge(
-        &self,
-        target: &Target,
-    ) -> Result<bool, ClientError> {
+    pub(crate) async fn merge(&self, target: &Target) -> Result<bool, ClientError> {
         // Clients that hold locks on different ranges write at the same time, while stores only take whole objects. So
         // each lays its own ranges over the version of the others.
         let metadata = match target.ufs.stat(&target.below).await {
@@ -149,8 +150,8 @@ impl Draft {
         }
         state.shown = base.attr().clone();
         state.base = Some(Arc::new(base));
-        state.merged = true;
-        state.abort_early_upload();
+        state.on_conflict = OnConflict::Merge { has_merged: true };
+        state.upload.abort();
     }
 }
 
@@ -161,7 +162,6 @@ impl DraftState {
         self.content = ContentMap::of_base(self.shown.size);
         self.staged = Staged::new();
         self.base = Some(base);
-        self.sending = None;
-        self.early_upload_failed = false;
+        self.upload = UploadState::None;
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::filesystem::FileSystem;
 
-use super::super::staged::Staged;
-use super::super::writer::Writer;
+use crate::changing::write::staging::staged::Staged;
+use crate::changing::write::writer::Writer;
 
 /// Ends a client as `kill -9` does: nothing more is sent, and no file is removed.
 pub(crate) async fn die(fs: FileSystem, writers: impl IntoIterator<Item = Writer>) {

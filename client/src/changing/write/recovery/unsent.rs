@@ -45,19 +45,19 @@ impl ChangeService {
 
 impl UnsentDir {
     /// Returns the directory within the directory `staging`.
-    pub(super) fn in_dir(staging: &Path) -> Self {
+    pub(crate) fn in_dir(staging: &Path) -> Self {
         Self(staging.join(DIR))
     }
 
     /// Returns an unused path for a file that was written to `path`. Creates the directory.
-    pub(super) fn unused_path(&self, path: &str) -> io::Result<PathBuf> {
+    pub(crate) fn unused_path(&self, path: &str) -> io::Result<PathBuf> {
         make_private_dir(&self.0)?;
         let name = format!("{:016x}-{}", rand::random::<u64>(), name_of(path));
         Ok(self.0.join(name))
     }
 
     /// Writes the description of a file.
-    pub(super) fn write_description(&self, unsent: &Unsent) -> io::Result<()> {
+    pub(crate) fn write_description(&self, unsent: &Unsent) -> io::Result<()> {
         fs::write(
             description_path(&unsent.kept),
             serde_json::to_vec_pretty(unsent)?,
@@ -65,7 +65,7 @@ impl UnsentDir {
     }
 
     /// Returns the disk space of all files.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         use std::os::unix::fs::MetadataExt as _;
 
         let files = fs::read_dir(&self.0).into_iter().flatten().flatten();

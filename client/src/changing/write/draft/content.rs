@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// - A byte that is neither staged nor released is that of the base version if it lies below `base`, and zero
 ///   otherwise.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ContentMap {
+pub(crate) struct ContentMap {
     size: u64,
     base: u64,
     #[serde(with = "listed")]
@@ -35,14 +35,14 @@ const RANGES_IN_NOTE: usize = 1000;
 
 /// A byte range of a file, and the place of its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Stretch {
-    pub(super) range: Range<u64>,
-    pub(super) from: ByteSource,
+pub(crate) struct Stretch {
+    pub(crate) range: Range<u64>,
+    pub(crate) from: ByteSource,
 }
 
 /// The place of a byte range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ByteSource {
+pub(crate) enum ByteSource {
     /// The staging file, at the same offset.
     Staged,
     /// The base version.
@@ -55,7 +55,7 @@ pub(super) enum ByteSource {
 
 impl ContentMap {
     /// Returns the map of an unchanged file of `size` bytes.
-    pub(super) fn of_base(size: u64) -> Self {
+    pub(crate) fn of_base(size: u64) -> Self {
         Self {
             size,
             base: size,
@@ -64,7 +64,7 @@ impl ContentMap {
     }
 
     /// Returns the map of an empty file that no store has yet.
-    pub(super) fn new_file() -> Self {
+    pub(crate) fn new_file() -> Self {
         Self {
             changed: true,
             ..Self::default()
@@ -72,27 +72,27 @@ impl ContentMap {
     }
 
     /// Returns the length of the file.
-    pub(super) const fn size(&self) -> u64 {
+    pub(crate) const fn size(&self) -> u64 {
         self.size
     }
 
     /// Returns the end of the range in which the base version shows through where nothing is staged.
-    pub(super) const fn base(&self) -> u64 {
+    pub(crate) const fn base(&self) -> u64 {
         self.base
     }
 
     /// Reports whether the file differs from the base version.
-    pub(super) const fn is_changed(&self) -> bool {
+    pub(crate) const fn is_changed(&self) -> bool {
         self.changed
     }
 
     /// Reports whether any byte has to be read from the base version.
-    pub(super) fn needs_base(&self) -> bool {
+    pub(crate) fn needs_base(&self) -> bool {
         self.base > 0 && self.staged.gaps(&(0..self.base)).next().is_some()
     }
 
     /// Records that `range` was written and is staged.
-    pub(super) fn write(&mut self, range: Range<u64>) {
+    pub(crate) fn write(&mut self, range: Range<u64>) {
         if range.is_empty() {
             return;
         }
@@ -103,14 +103,14 @@ impl ContentMap {
     }
 
     /// Records that `range` was copied from the base version, and is staged without being a change.
-    pub(super) fn copy_up(&mut self, range: Range<u64>) {
+    pub(crate) fn copy_up(&mut self, range: Range<u64>) {
         if !range.is_empty() {
             self.stage(range);
         }
     }
 
     /// Records that `range`, cut at the end of the file, is zeros, also in the staging file.
-    pub(super) fn punch(&mut self, range: Range<u64>) {
+    pub(crate) fn punch(&mut self, range: Range<u64>) {
         let range = range.start..range.end.min(self.size);
         if range.is_empty() {
             return;
@@ -126,14 +126,14 @@ impl ContentMap {
     }
 
     /// Records that nothing is staged any more, if the base version has all of it.
-    pub(super) fn drop_clean(&mut self) {
+    pub(crate) fn drop_clean(&mut self) {
         if !self.changed {
             self.unstage(0..self.size);
         }
     }
 
     /// Returns the length of the part that was written without a gap, from the beginning of the file.
-    pub(super) fn prefix(&self) -> u64 {
+    pub(crate) fn prefix(&self) -> u64 {
         let mut at = 0;
         while let Some(more) = self.staged.get(&at).or_else(|| self.released.get(&at)) {
             at = more.end;
@@ -142,17 +142,17 @@ impl ContentMap {
     }
 
     /// Reports whether all of `range` is staged.
-    pub(super) fn is_staged(&self, range: &Range<u64>) -> bool {
+    pub(crate) fn is_staged(&self, range: &Range<u64>) -> bool {
         self.staged.gaps(range).next().is_none()
     }
 
     /// Reports whether `range` is unchanged since the base version.
-    pub(super) fn is_clean(&self, range: &Range<u64>) -> bool {
+    pub(crate) fn is_clean(&self, range: &Range<u64>) -> bool {
         range.end <= self.base && self.dirty.overlapping(range).next().is_none()
     }
 
     /// Reports whether all of `range` can be read on this machine, without a store.
-    pub(super) fn is_local(&self, range: Range<u64>) -> bool {
+    pub(crate) fn is_local(&self, range: Range<u64>) -> bool {
         let plan = self.plan(range);
         let here =
             |stretch: &Stretch| matches!(stretch.from, ByteSource::Staged | ByteSource::Zeros);
@@ -160,43 +160,43 @@ impl ContentMap {
     }
 
     /// Records that `range` is no longer staged, and exists only in an incomplete upload.
-    pub(super) fn release(&mut self, range: Range<u64>) {
+    pub(crate) fn release(&mut self, range: Range<u64>) {
         self.unstage(range.clone());
         self.released.insert(range);
     }
 
     /// Reports whether any of `range` was released.
-    pub(super) fn is_released(&self, range: &Range<u64>) -> bool {
+    pub(crate) fn is_released(&self, range: &Range<u64>) -> bool {
         !range.is_empty() && self.released.overlapping(range).next().is_some()
     }
 
     /// Reports whether any bytes were released.
-    pub(super) fn has_released(&self) -> bool {
+    pub(crate) fn has_released(&self) -> bool {
         !self.released.is_empty()
     }
 
     /// Reports whether all of `range` was written.
-    pub(super) fn is_dirty(&self, range: &Range<u64>) -> bool {
+    pub(crate) fn is_dirty(&self, range: &Range<u64>) -> bool {
         self.dirty.gaps(range).next().is_none()
     }
 
     /// Reports whether any written bytes are staged.
-    pub(super) fn has_written(&self) -> bool {
+    pub(crate) fn has_written(&self) -> bool {
         !self.dirty.is_empty()
     }
 
     /// Returns the parts of `range` that are not staged.
-    pub(super) fn not_staged(&self, range: &Range<u64>) -> Vec<Range<u64>> {
+    pub(crate) fn not_staged(&self, range: &Range<u64>) -> Vec<Range<u64>> {
         self.staged.gaps(range).collect()
     }
 
     /// Reports whether the staged or the written bytes lie in more than `most` separate ranges.
-    pub(super) fn has_more_ranges_than(&self, most: usize) -> bool {
+    pub(crate) fn has_more_ranges_than(&self, most: usize) -> bool {
         self.staged.len() > most || self.dirty.len() > most
     }
 
     /// Returns a copy for a note. It leaves out staged ranges that the base version also has, if there are many.
-    pub(super) fn copy_for_note(&self) -> Self {
+    pub(crate) fn copy_for_note(&self) -> Self {
         let mut content = self.clone();
         if content.staged.iter().nth(RANGES_IN_NOTE).is_some() {
             let clean: Vec<Range<u64>> = content.dirty.gaps(&(0..self.base)).collect();
@@ -209,7 +209,7 @@ impl ContentMap {
 
     /// Sets the length to `size`, and records everything beyond the base version as staged, holes included, unless it
     /// was released.
-    pub(super) fn assume_staged(&mut self, size: u64) {
+    pub(crate) fn assume_staged(&mut self, size: u64) {
         self.truncate(size);
         let beyond = self.base..size;
         let there: Vec<Range<u64>> = self.released.gaps(&beyond).collect();
@@ -219,7 +219,7 @@ impl ContentMap {
     }
 
     /// Stops staging one range that the base version also has, and returns it.
-    pub(super) fn unstage_clean_range(&mut self) -> Option<Range<u64>> {
+    pub(crate) fn unstage_clean_range(&mut self) -> Option<Range<u64>> {
         let below = 0..self.base;
         let staged = self.staged.overlapping(&below);
         let within = staged.map(|staged| staged.start..staged.end.min(self.base));
@@ -232,7 +232,7 @@ impl ContentMap {
 
     /// Returns how many bytes before `end`, which lies beyond the end of the file, would be zeros that were never
     /// written.
-    pub(super) fn holes_up_to(&self, end: u64) -> u64 {
+    pub(crate) fn holes_up_to(&self, end: u64) -> u64 {
         let zeros = self.plan(self.base..self.size).into_iter();
         let zeros = zeros.filter(|stretch| stretch.from == ByteSource::Zeros);
         let zeros: u64 = zeros.map(|it| it.range.end - it.range.start).sum();
@@ -240,12 +240,12 @@ impl ContentMap {
     }
 
     /// Returns the number of staged bytes.
-    pub(super) const fn staged_len(&self) -> u64 {
+    pub(crate) const fn staged_len(&self) -> u64 {
         self.staged_len
     }
 
     /// Returns the number of staged bytes once `range` is staged too.
-    pub(super) fn staged_len_with(&self, range: &Range<u64>) -> u64 {
+    pub(crate) fn staged_len_with(&self, range: &Range<u64>) -> u64 {
         let gaps = self.staged.gaps(range);
         self.staged_len + gaps.map(|gap| gap.end - gap.start).sum::<u64>()
     }
@@ -257,7 +257,7 @@ impl ContentMap {
     }
 
     /// Records that `range` is no longer staged.
-    pub(super) fn unstage(&mut self, range: Range<u64>) {
+    pub(crate) fn unstage(&mut self, range: Range<u64>) {
         if range.is_empty() {
             return;
         }
@@ -270,7 +270,7 @@ impl ContentMap {
     }
 
     /// Cuts the file, or extends it with zeros.
-    pub(super) fn truncate(&mut self, size: u64) {
+    pub(crate) fn truncate(&mut self, size: u64) {
         if size == self.size {
             return;
         }
@@ -284,7 +284,7 @@ impl ContentMap {
     }
 
     /// Records that the store has this content as the new base version.
-    pub(super) fn mark_committed(&mut self) {
+    pub(crate) fn mark_committed(&mut self) {
         self.base = self.size;
         self.dirty = RangeSet::new();
         self.released = RangeSet::new();
@@ -293,7 +293,7 @@ impl ContentMap {
 
     /// Replaces the base version, which had `old_size` bytes, by one of `new_size` bytes. Bytes that the draft has not
     /// changed become those of the new version, and so does the length if the draft has not changed it.
-    pub(super) fn rebase(&mut self, old_size: u64, new_size: u64) {
+    pub(crate) fn rebase(&mut self, old_size: u64, new_size: u64) {
         let was_cut = self.base < old_size;
         let was_longer = self.size > old_size;
         self.staged = self.dirty.clone();
@@ -313,7 +313,7 @@ impl ContentMap {
     }
 
     /// Divides `range`, cut at the end of the file, into consecutive parts, and returns for each where its bytes are.
-    pub(super) fn plan(&self, range: Range<u64>) -> Vec<Stretch> {
+    pub(crate) fn plan(&self, range: Range<u64>) -> Vec<Stretch> {
         let end = range.end.min(self.size);
         let mut at = range.start;
         let mut plan = Vec::new();
@@ -365,7 +365,7 @@ impl ContentMap {
     }
 
     /// Returns the first byte at or after `offset` that may be other than zero.
-    pub(super) fn data_at_or_after(&self, offset: u64) -> Option<u64> {
+    pub(crate) fn data_at_or_after(&self, offset: u64) -> Option<u64> {
         let plan = self.plan(offset..self.size);
         let data = plan
             .iter()
@@ -374,7 +374,7 @@ impl ContentMap {
     }
 
     /// Returns the first byte at or after `offset` that is known to be zero. The end of the file counts as one.
-    pub(super) fn hole_at_or_after(&self, offset: u64) -> u64 {
+    pub(crate) fn hole_at_or_after(&self, offset: u64) -> u64 {
         let plan = self.plan(offset..self.size);
         let hole = plan
             .iter()
@@ -391,7 +391,7 @@ mod listed {
     use serde::{Deserialize as _, Deserializer, Serializer};
 
     /// Writes the ranges as a list.
-    pub(super) fn serialize<S: Serializer>(
+    pub(crate) fn serialize<S: Serializer>(
         ranges: &RangeSet<u64>,
         to: S,
     ) -> Result<S::Ok, S::Error> {
@@ -399,7 +399,7 @@ mod listed {
     }
 
     /// Reads a list of ranges, and skips empty ones.
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<RangeSet<u64>, D::Error> {
         let ranges = Vec::<Range<u64>>::deserialize(from)?;

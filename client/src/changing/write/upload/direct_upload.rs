@@ -60,7 +60,7 @@ impl ChangeService {
     }
 
     /// Returns the target for a file at `path`, if one can be sent there under `condition`.
-    pub(super) async fn target_to_send(
+    pub(crate) async fn target_to_send(
         self: &Arc<Self>,
         path: &str,
         condition: &Condition,
@@ -77,7 +77,7 @@ impl ChangeService {
     }
 
     /// Sends `source` to the store, and tells nobody of the new file.
-    pub(super) async fn send_to_store<S: UploadSource>(
+    pub(crate) async fn send_to_store<S: UploadSource>(
         &self,
         target: &Target,
         attributes: &Attributes,
@@ -98,7 +98,7 @@ impl ChangeService {
     }
 
     /// Announces that the file at `target` was replaced, or after an error may have been. Returns its attributes.
-    pub(super) async fn announce_sent<E>(
+    pub(crate) async fn announce_sent<E>(
         &self,
         target: &Target,
         sent: Result<Metadata, E>,

@@ -15,19 +15,20 @@ use rustix::buffer::spare_capacity;
 use rustix::fs::{FallocateFlags, MemfdFlags, SeekFrom, fallocate, memfd_create, seek};
 use rustix::io::{Errno, pread};
 
+use crate::changing::notes::{self, Note, NoteOwner};
+use crate::changing::write::recovery::note::NoteLine;
+use crate::changing::write::upload::parts::PartLayout;
+
 use super::buffer::Buffer;
 use super::direct_io;
 use super::filled_parts::FilledParts;
-use super::note::NoteLine;
-use super::parts::PartLayout;
-use super::staging::{StagedBytes, Staging};
-use crate::changing::notes::{self, Note, NoteOwner};
+use super::{StagedBytes, Staging};
 
 /// Most bytes of a draft that stay in memory.
-pub(super) const IN_MEMORY: u64 = 1 << 20;
+pub(crate) const IN_MEMORY: u64 = 1 << 20;
 
 /// The written bytes of a draft, at their offsets in the file.
-pub(super) enum Staged {
+pub(crate) enum Staged {
     /// Few bytes, or none.
     Memory {
         bytes: Buffer,
@@ -43,11 +44,11 @@ pub(super) enum Staged {
 /// It is deleted with its last user, unless it has a name and changes that the store does not have. Then the next
 /// client finds it.
 #[derive(Debug)]
-pub(super) struct StagedFile {
+pub(crate) struct StagedFile {
     data: Mutex<StagedData>,
-    pub(super) held: StagedBytes,
+    pub(crate) held: StagedBytes,
     named: Option<NotedFile>,
-    pub(super) filled: FilledParts,
+    pub(crate) filled: FilledParts,
 }
 
 /// The access to the bytes of a staging file.
@@ -71,7 +72,7 @@ struct NotedFile {
 
 /// The state of a file, as its note tells it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NotePhase {
+pub(crate) enum NotePhase {
     /// The store has the whole file.
     Stored,
     /// The file is being changed.
@@ -87,7 +88,7 @@ const LONG_NOTE: u64 = 1 << 20;
 
 impl Staged {
     /// Returns an empty buffer in memory.
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::Memory {
             bytes: Buffer::default(),
             held: None,
@@ -95,7 +96,7 @@ impl Staged {
     }
 
     /// Returns the staging file, if there is one.
-    pub(super) fn file(&self) -> Option<&Arc<StagedFile>> {
+    pub(crate) fn file(&self) -> Option<&Arc<StagedFile>> {
         match self {
             Self::Memory { .. } => None,
             Self::File(file) => Some(file),
@@ -103,7 +104,7 @@ impl Staged {
     }
 
     /// Returns the bytes `range`, cut at the end, if the draft is in memory.
-    pub(super) fn in_memory(&mut self, range: &Range<u64>) -> Option<Bytes> {
+    pub(crate) fn in_memory(&mut self, range: &Range<u64>) -> Option<Bytes> {
         match self {
             Self::Memory { bytes, .. } => {
                 Some(bytes.read(range.start as usize..range.end as usize))
@@ -116,7 +117,7 @@ impl Staged {
 impl StagedFile {
     /// Creates an empty file without a name, which only this process can reach. It is in memory if no directory is
     /// writable.
-    pub(super) fn unnamed(staging: &Arc<Staging>) -> io::Result<Self> {
+    pub(crate) fn unnamed(staging: &Arc<Staging>) -> io::Result<Self> {
         match staging.create_unnamed() {
             Ok(file) => Ok(Self::open(file, StagedBytes::on_disk(staging))),
             Err(error) => Self::in_memory(staging, error),
@@ -124,13 +125,13 @@ impl StagedFile {
     }
 
     /// Creates an empty file that the next client would find, if a staging directory is configured.
-    pub(super) fn create(staging: &Arc<Staging>) -> io::Result<Self> {
+    pub(crate) fn create(staging: &Arc<Staging>) -> io::Result<Self> {
         let Some(notes) = staging.notes() else {
             return Self::unnamed(staging);
         };
         let created = notes.create().and_then(|note| {
             let data = data_of(&note);
-            match super::staging::create_private(&data) {
+            match super::create_private(&data) {
                 Ok(_) => Ok((data, note)),
                 Err(error) => {
                     note.end();
@@ -169,7 +170,7 @@ impl StagedFile {
     }
 
     /// Opens the staging file that a dead client left beside `note`; `None` if there is none.
-    pub(super) fn recovered(staging: &Arc<Staging>, note: Note) -> io::Result<Option<Self>> {
+    pub(crate) fn recovered(staging: &Arc<Staging>, note: Note) -> io::Result<Option<Self>> {
         let data = data_of(&note);
         match data.metadata() {
             Ok(metadata) => {
@@ -187,7 +188,7 @@ impl StagedFile {
 
     /// Opens the staging file that a dead client left beside the note `name`, and returns it with the lines of the note;
     /// `None` if there is none.
-    pub(super) fn resume(
+    pub(crate) fn resume(
         staging: &Arc<Staging>,
         name: &str,
     ) -> io::Result<Option<(Self, Vec<NoteLine>)>> {
@@ -201,7 +202,7 @@ impl StagedFile {
     }
 
     /// Creates an empty file for bytes that nobody has changed. A later mount deletes it.
-    pub(super) fn for_copy(staging: &Arc<Staging>) -> io::Result<Self> {
+    pub(crate) fn for_copy(staging: &Arc<Staging>) -> io::Result<Self> {
         let file = Self::create(staging)?;
         if let Some(named) = &file.named
             && let (_, Some(note)) = &*named.state.lock()
@@ -238,17 +239,17 @@ impl StagedFile {
     }
 
     /// Returns the length in bytes. Blocks the thread.
-    pub(super) fn len(&self) -> io::Result<u64> {
+    pub(crate) fn len(&self) -> io::Result<u64> {
         Ok(self.file()?.metadata()?.len())
     }
 
     /// Returns the name of the note; `None` if the file never had one.
-    pub(super) fn note_name(&self) -> Option<&str> {
+    pub(crate) fn note_name(&self) -> Option<&str> {
         self.named.as_ref().map(|named| &*named.name)
     }
 
     /// Returns the parts of `range` that are holes, as far as the file system tells. Blocks the thread.
-    pub(super) fn holes(&self, range: Range<u64>) -> io::Result<Vec<Range<u64>>> {
+    pub(crate) fn holes(&self, range: Range<u64>) -> io::Result<Vec<Range<u64>>> {
         let (file, mut holes, mut at) = (self.file()?, Vec::new(), range.start);
         while at < range.end {
             let start = seek(&*file, SeekFrom::Hole(at)).unwrap_or(range.end);
@@ -263,14 +264,14 @@ impl StagedFile {
     }
 
     /// Returns the state of the file, as the note tells it.
-    pub(super) fn phase(&self) -> NotePhase {
+    pub(crate) fn phase(&self) -> NotePhase {
         let named = self.named.as_ref();
         named.map_or(NotePhase::Gone, |named| named.state.lock().0)
     }
 
     /// Adds `line` to the note, if there is one and it is about changes that the store does not have. Blocks the
     /// thread.
-    pub(super) fn append_to_note(&self, line: Option<NoteLine>) -> io::Result<()> {
+    pub(crate) fn append_to_note(&self, line: Option<NoteLine>) -> io::Result<()> {
         // Notes are not synced. After `kill -9` the kernel has everything that was written; after a power failure
         // nothing is sent anyway, but kept for its user.
         let (Some(named), Some(line)) = (&self.named, line) else {
@@ -298,7 +299,7 @@ impl StagedFile {
     }
 
     /// Removes the name and the note, so that no other client finds the file. It stays usable here. Blocks the thread.
-    pub(super) fn unlink(&self) {
+    pub(crate) fn unlink(&self) {
         let opened = match self.phase() {
             NotePhase::Gone => return,
             _ => self.file(),
@@ -318,7 +319,7 @@ impl StagedFile {
 
     /// Records that the draft has lost its name. Unlike after [`unlink`](Self::unlink), the next process of this mount
     /// still finds the file; a later mount deletes it. Blocks the thread.
-    pub(super) fn mark_removed(&self) {
+    pub(crate) fn mark_removed(&self) {
         if let Some(named) = &self.named {
             named.is_removed.store(true, Ordering::Relaxed);
         }
@@ -349,7 +350,7 @@ impl StagedFile {
     }
 
     /// Moves the file to `path`, in the same directory or below it, and ends its note. Blocks the thread.
-    pub(super) fn move_to(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn move_to(&self, path: &Path) -> io::Result<()> {
         let Some(named) = &self.named else {
             return Ok(());
         };
@@ -366,7 +367,7 @@ impl StagedFile {
     }
 
     /// Cuts the file to `size`, or extends it with zeros. Blocks the thread.
-    pub(super) fn resize(&self, size: u64) -> io::Result<()> {
+    pub(crate) fn resize(&self, size: u64) -> io::Result<()> {
         self.filled.forget(&(size..u64::MAX));
         match self.file()?.set_len(size) {
             // This file system allows no file of that length. The bytes there are zeros until they are written, which
@@ -377,7 +378,7 @@ impl StagedFile {
     }
 
     /// Writes `data` at `offset`. Blocks the thread.
-    pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.filled.forget(&(offset..offset + data.len() as u64));
         // The bytes are not synced. That would make every write slower, for a file that its program does not expect to
         // be safe yet.
@@ -386,7 +387,7 @@ impl StagedFile {
 
     /// Does the same as [`write`](Self::write) at the end of a file that is sent in the parts of `cut` meanwhile. If the
     /// disk is fast, long writes bypass the page cache, and their parts are kept in memory until they are sent.
-    pub(super) fn append(&self, cut: &PartLayout, offset: u64, data: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&self, cut: &PartLayout, offset: u64, data: &[u8]) -> io::Result<()> {
         let Some(path) = self.path() else {
             return self.write(offset, data);
         };
@@ -414,7 +415,7 @@ impl StagedFile {
     }
 
     /// Does the same as [`read_into`](Self::read_into) for a part of an upload, which is read once.
-    pub(super) fn read_part(&self, buffer: &mut Vec<u8>, range: Range<u64>) -> io::Result<()> {
+    pub(crate) fn read_part(&self, buffer: &mut Vec<u8>, range: Range<u64>) -> io::Result<()> {
         // The first and the last page may be cached although the rest was written directly.
         if let Some(path) = self.path()
             && direct_io::is_uncached(&*self.file()?, range.start.midpoint(range.end))
@@ -425,7 +426,7 @@ impl StagedFile {
     }
 
     /// Returns the bytes `range`, with zeros beyond the end of the file. Blocks the thread.
-    pub(super) fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+    pub(crate) fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
         let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
         let mut buffer = Vec::with_capacity(len);
         self.read_into(&mut buffer, range)?;
@@ -453,7 +454,7 @@ impl StagedFile {
     }
 
     /// Fills `range` with zeros, and frees its disk space. Blocks the thread.
-    pub(super) fn clear(&self, range: Range<u64>) -> io::Result<()> {
+    pub(crate) fn clear(&self, range: Range<u64>) -> io::Result<()> {
         self.filled.forget(&range);
         let file = self.file()?;
         let range = range.start..range.end.min(file.metadata()?.len());

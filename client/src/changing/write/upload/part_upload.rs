@@ -14,13 +14,14 @@ use millpond_ufs::object_call::ObjectHeaders;
 use millpond_ufs::shared_upload::{SharedUpload, StoredPart, UPLOADS_DIR, UploadPlan};
 use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
 
-use super::commit::abort;
-use super::direct_upload::UploadSource;
-use super::early_upload::PARALLEL_PARTS;
 use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+
+use super::commit::abort;
+use super::direct_upload::UploadSource;
+use super::early_upload::PARALLEL_PARTS;
 
 /// An upload in parts that any client of the cluster can continue. Its state is in the store.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ const MOST_FREE: u64 = 64 << 20;
 /// The free buffers of one client, for the next parts.
 // A new buffer costs a page fault for every 4 KiB, and these take longer than copying the data into it.
 #[derive(Debug)]
-pub(super) struct PartBuffers {
+pub(crate) struct PartBuffers {
     /// The memory tier, which lends the memory of free buffers.
     tier: Arc<LocalMemory>,
     /// Most bytes in free buffers.
@@ -33,18 +33,18 @@ struct PoolState {
 
 /// An upload in progress. Free buffers are kept until the last one is dropped.
 #[derive(Debug)]
-pub(super) struct BufferUser(Arc<PartBuffers>);
+pub(crate) struct BufferUser(Arc<PartBuffers>);
 
 /// The buffer of one part. It becomes free when this is dropped.
 #[derive(Debug)]
-pub(super) struct PartBuffer {
-    pub(super) bytes: Vec<u8>,
+pub(crate) struct PartBuffer {
+    pub(crate) bytes: Vec<u8>,
     pool: Arc<PartBuffers>,
 }
 
 /// The buffer of a part that is being written, or waits for its turn to be sent.
 #[derive(Debug)]
-pub(super) struct FillingBuffer {
+pub(crate) struct FillingBuffer {
     buffer: PartBuffer,
     _share: FillingShare,
 }
@@ -56,7 +56,7 @@ struct FillingShare(Arc<PartBuffers>, TierReservation);
 
 impl PartBuffers {
     /// Returns a pool without buffers, for a client that has `sending` bytes of memory for parts.
-    pub(super) fn new(tier: &Arc<LocalMemory>, sending: u64) -> Arc<Self> {
+    pub(crate) fn new(tier: &Arc<LocalMemory>, sending: u64) -> Arc<Self> {
         Arc::new(Self {
             tier: Arc::clone(tier),
             most_free: MOST_FREE.min(sending / 2),
@@ -66,13 +66,13 @@ impl PartBuffers {
     }
 
     /// Keeps free buffers until the returned value is dropped.
-    pub(super) fn begin_upload(self: &Arc<Self>) -> BufferUser {
+    pub(crate) fn begin_upload(self: &Arc<Self>) -> BufferUser {
         self.state.lock().uploads += 1;
         BufferUser(Arc::clone(self))
     }
 
     /// Returns an empty buffer with room for `len` bytes.
-    pub(super) fn take(self: &Arc<Self>, len: usize) -> PartBuffer {
+    pub(crate) fn take(self: &Arc<Self>, len: usize) -> PartBuffer {
         let free = {
             let free = &mut self.state.lock().free;
             let fits = free.iter().position(|(bytes, _)| bytes.capacity() >= len);
@@ -92,7 +92,7 @@ impl PartBuffers {
     }
 
     /// Returns an empty buffer for a part of `len` bytes that is yet to be written; `None` if too many are being filled.
-    pub(super) fn take_to_fill(self: &Arc<Self>, len: u64) -> Option<FillingBuffer> {
+    pub(crate) fn take_to_fill(self: &Arc<Self>, len: u64) -> Option<FillingBuffer> {
         {
             let filling = &mut self.state.lock().filling;
             *filling = Some(*filling + len).filter(|sum| *sum <= self.most_filling)?;
@@ -121,19 +121,19 @@ impl PartBuffers {
 
 impl FillingBuffer {
     /// Returns the number of bytes that it has.
-    pub(super) fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.buffer.bytes.len() as u64
     }
 
     /// Appends `data`, and returns the copy.
-    pub(super) fn push(&mut self, data: &[u8]) -> &[u8] {
+    pub(crate) fn push(&mut self, data: &[u8]) -> &[u8] {
         let bytes = &mut self.buffer.bytes;
         bytes.extend_from_slice(data);
         &bytes[bytes.len() - data.len()..]
     }
 
     /// Returns the buffer to a caller that has memory for sending it.
-    pub(super) fn into_part(self) -> PartBuffer {
+    pub(crate) fn into_part(self) -> PartBuffer {
         self.buffer
     }
 }

@@ -7,8 +7,8 @@ use millpond_proto::Refusal;
 
 use crate::error::ClientError;
 
+use super::Draft;
 use super::content::ByteSource;
-use super::draft::Draft;
 
 /// Longest file in bytes.
 // Offsets are signed in the system's calls.
@@ -23,7 +23,7 @@ impl Draft {
     ///
     /// # Errors
     /// Refused as `TooLarge`.
-    pub(super) fn checked_end(
+    pub(crate) fn checked_end(
         &self,
         action: &'static str,
         written: u64,
@@ -33,11 +33,11 @@ impl Draft {
         let (longest, holes) = {
             let state = self.state();
             let content = &state.content;
-            let holes = match state.keeps_holes || written <= content.size() {
+            let holes = match state.keeps_holes() || written <= content.size() {
                 true => 0,
                 false => content.holes_up_to(written),
             };
-            (state.rules.object.min(LONGEST), holes)
+            (state.abilities.parts.object.min(LONGEST), holes)
         };
         let Some(end) = end.filter(|end| *end <= longest) else {
             return Err(self.refusal_error(action, Refusal::TooLarge));

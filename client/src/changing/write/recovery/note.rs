@@ -12,12 +12,12 @@ use millpond_proto::FileVersion;
 use millpond_ufs::{AttributeChange, Attributes};
 use serde::{Deserialize, Serialize};
 
-use super::content::ContentMap;
+use crate::changing::write::draft::content::ContentMap;
 
 /// A line of a note.
 // The serialized names of the variants and fields are on users' disks.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum NoteLine {
+pub(crate) enum NoteLine {
     /// From here on, the staging file has changes that the store does not have.
     Begun(Box<Begun>),
     /// These bytes were written and are staged.
@@ -45,21 +45,21 @@ pub(super) enum NoteLine {
 
 /// The file that a note is about.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Begun {
+pub(crate) struct Begun {
     /// The path in the namespace; empty if the file has no name any more.
-    pub(super) path: String,
+    pub(crate) path: String,
     /// The URI of the object in its store.
-    pub(super) uri: String,
+    pub(crate) uri: String,
     /// The base version; `None` for a new file.
-    pub(super) below: Option<FileVersion>,
-    pub(super) content: ContentMap,
+    pub(crate) below: Option<FileVersion>,
+    pub(crate) content: ContentMap,
     /// The [id](boot_id) of the boot in which the note was begun.
-    pub(super) boot: String,
+    pub(crate) boot: String,
 }
 
 /// The final size and attributes of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Whole {
+pub(crate) struct Whole {
     size: u64,
     mode: Option<u32>,
     uid: Option<u32>,
@@ -71,7 +71,7 @@ pub(super) struct Whole {
 
 impl Whole {
     /// Returns the state of a complete file of `size` bytes. Its attributes are `initial`, with `change` applied.
-    pub(super) fn new(size: u64, initial: &Attributes, change: &AttributeChange) -> Self {
+    pub(crate) fn new(size: u64, initial: &Attributes, change: &AttributeChange) -> Self {
         let initial_xattrs = initial.xattrs.iter();
         let changed_xattrs = change.xattrs.iter();
         Self {
@@ -92,7 +92,7 @@ impl Whole {
     }
 
     /// Returns the change that gives a file these attributes.
-    pub(super) fn change(&self) -> AttributeChange {
+    pub(crate) fn change(&self) -> AttributeChange {
         let value = |value: &Option<Vec<u8>>| value.as_ref().map(|v| Bytes::copy_from_slice(v));
         let xattrs = self.xattrs.iter();
         AttributeChange {
@@ -110,20 +110,20 @@ impl Whole {
 // A file is sent only if it is known to be complete and to replace nothing else. Half a checkpoint must never appear
 // under the name of a whole one.
 #[derive(Debug)]
-pub(super) struct RecoveredNote {
-    pub(super) begun: Begun,
+pub(crate) struct RecoveredNote {
+    pub(crate) begun: Begun,
     /// The place of each byte.
-    pub(super) content: ContentMap,
+    pub(crate) content: ContentMap,
     /// The final state, if the file was being closed or synced.
-    pub(super) whole: Option<Whole>,
+    pub(crate) whole: Option<Whole>,
     /// Uploads that may still exist.
-    pub(super) uploads: Vec<String>,
+    pub(crate) uploads: Vec<String>,
     /// True if the file has no name any more.
-    pub(super) is_removed: bool,
+    pub(crate) is_removed: bool,
 }
 
 /// Evaluates the lines of a note beside a staging file of `len` bytes; `None` if the store has the whole file.
-pub(super) fn read(lines: Vec<NoteLine>, len: u64) -> Option<RecoveredNote> {
+pub(crate) fn read(lines: Vec<NoteLine>, len: u64) -> Option<RecoveredNote> {
     let mut note: Option<RecoveredNote> = None;
     for line in lines {
         if let NoteLine::Begun(begun) = line {
@@ -158,7 +158,7 @@ pub(super) fn read(lines: Vec<NoteLine>, len: u64) -> Option<RecoveredNote> {
 }
 
 /// Returns the id of the present boot of the system.
-pub(super) fn boot_id() -> String {
+pub(crate) fn boot_id() -> String {
     // After another boot, data that was not synced may be lost.
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.unwrap_or_default().trim().to_owned()

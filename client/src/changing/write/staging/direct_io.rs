@@ -43,7 +43,7 @@ thread_local! {
 
 /// The direct writes to one disk. They pause while it is slower than the page cache, which takes about 1 GB/s.
 #[derive(Debug, Default)]
-pub(super) struct DirectWrites(Mutex<DiskSpeed>);
+pub(crate) struct DirectWrites(Mutex<DiskSpeed>);
 
 /// The latest direct writes.
 #[derive(Debug, Default)]
@@ -86,13 +86,13 @@ impl DiskSpeed {
 
 impl DirectWrites {
     /// Reports whether `len` bytes are better written directly.
-    pub(super) fn suit(&self, len: usize) -> bool {
+    pub(crate) fn suit(&self, len: usize) -> bool {
         len >= SHORTEST && !self.0.lock().is_paused(Instant::now())
     }
 
     /// Writes the whole pages of `data`, which belongs at `offset` of the file at `path`, if that is
     /// [worth it](Self::suit). Returns the part of `data` that was written, which may be empty. Blocks the thread.
-    pub(super) fn write(&self, path: &Path, offset: u64, data: &[u8]) -> Range<usize> {
+    pub(crate) fn write(&self, path: &Path, offset: u64, data: &[u8]) -> Range<usize> {
         let start = (offset.next_multiple_of(ALIGNMENT as u64) - offset) as usize;
         let len = data.len().saturating_sub(start) / ALIGNMENT * ALIGNMENT;
         let Some(file) = self.suit(len).then(|| open(path)).flatten() else {
@@ -136,14 +136,14 @@ fn write_pages(file: &File, offset: u64, pages: &[u8]) -> io::Result<()> {
 }
 
 /// Reports whether the byte at `offset` of `file` would have to be read from the disk.
-pub(super) fn is_uncached(file: &File, offset: u64) -> bool {
+pub(crate) fn is_uncached(file: &File, offset: u64) -> bool {
     let mut byte = [0];
     let buffers = &mut [IoSliceMut::new(&mut byte)];
     preadv2(file, buffers, offset, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
 }
 
 /// Appends bytes from `offset` of the file at `path` to `buffer`, as many as it has room for, or fewer. Blocks the thread.
-pub(super) fn read(path: &Path, offset: u64, buffer: &mut Vec<u8>) {
+pub(crate) fn read(path: &Path, offset: u64, buffer: &mut Vec<u8>) {
     // The kernel refuses a buffer that is not aligned. Those of parts are, except for the last one.
     if let Some(file) = open(path) {
         let _ = pread(&file, spare_capacity(buffer), offset);

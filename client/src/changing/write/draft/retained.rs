@@ -12,14 +12,14 @@ use futures::future::BoxFuture;
 use millpond_proto::Refusal;
 use tokio::time::timeout;
 
+use crate::changing::write::recovery::note::NoteLine;
+use crate::changing::write::staging::Staging;
+use crate::changing::write::staging::staged::StagedFile;
 use crate::data::fetch::retained::RetainedVersion;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
-use super::draft::Draft;
-use super::note::NoteLine;
-use super::staged::StagedFile;
-use super::staging::Staging;
+use super::Draft;
 
 /// Bytes that are copied at a time.
 const STEP: u32 = 1 << 20;
@@ -54,7 +54,7 @@ impl RetainedVersion for RetainedFile {
 }
 
 /// Lets `version` read from the copy that an earlier process has made beside the note `name`, if that still exists.
-pub(super) fn resume(staging: &Arc<Staging>, version: &FileHandle, name: &str) -> io::Result<()> {
+pub(crate) fn resume(staging: &Arc<Staging>, version: &FileHandle, name: &str) -> io::Result<()> {
     if let Some((copy, _)) = StagedFile::resume(staging, name)? {
         // So it is deleted with its last user.
         copy.append_to_note(Some(NoteLine::Stored))?;

@@ -6,19 +6,20 @@ use std::ops::Range;
 
 use parking_lot::Mutex;
 
+use crate::changing::write::upload::parts::PartLayout;
+
 use super::part_buffers::{FillingBuffer, PartBuffer};
-use super::parts::PartLayout;
 
 /// The parts of one staging file that are being filled or wait to be sent, by their offsets.
 ///
 /// Each has the same bytes as the file. So whoever changes the file in another way [forgets](Self::forget) them first.
 #[derive(Debug, Default)]
-pub(super) struct FilledParts(Mutex<BTreeMap<u64, FillingBuffer>>);
+pub(crate) struct FilledParts(Mutex<BTreeMap<u64, FillingBuffer>>);
 
 impl FilledParts {
     /// Adds `data`, which is appended at `offset`, to the parts of `cut`. Calls `begin` with the length of each part that
     /// begins in it, for a buffer, and `write` with each piece and its offset, from that buffer if there is one.
-    pub(super) fn append(
+    pub(crate) fn append(
         &self,
         cut: &PartLayout,
         (mut offset, mut data): (u64, &[u8]),
@@ -50,7 +51,7 @@ impl FilledParts {
     }
 
     /// Removes the part that has exactly the bytes `range`, and returns it for sending.
-    pub(super) fn take(&self, range: &Range<u64>) -> Option<PartBuffer> {
+    pub(crate) fn take(&self, range: &Range<u64>) -> Option<PartBuffer> {
         self.remove(range).map(FillingBuffer::into_part)
     }
 
@@ -61,7 +62,7 @@ impl FilledParts {
     }
 
     /// Drops the parts that have any byte of `range`.
-    pub(super) fn forget(&self, range: &Range<u64>) {
+    pub(crate) fn forget(&self, range: &Range<u64>) {
         let parts = &mut *self.0.lock();
         parts.retain(|start, buffer| start + buffer.len() <= range.start || range.end <= *start);
     }
@@ -72,8 +73,8 @@ mod tests {
     use millpond_ufs::PartRules;
     use proptest::prelude::*;
 
-    use super::super::part_buffers::PartBuffers;
     use super::*;
+    use crate::changing::write::staging::part_buffers::PartBuffers;
     use crate::data::memory::LocalMemory;
 
     /// Length of the parts of these tests.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 /// A growing buffer whose bytes can be read without a copy. They are copied only if they are changed while a reader
 /// still has them.
 #[derive(Debug, Default)]
-pub(super) struct Buffer {
+pub(crate) struct Buffer {
     /// The bytes; empty while they are shared.
     own: Vec<u8>,
     shared: Option<Bytes>,
@@ -17,14 +17,14 @@ pub(super) struct Buffer {
 
 impl Buffer {
     /// Returns the length in bytes.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.shared
             .as_ref()
             .map_or_else(|| self.own.len(), Bytes::len)
     }
 
     /// Returns the bytes `range`, cut at the end.
-    pub(super) fn read(&mut self, range: Range<usize>) -> Bytes {
+    pub(crate) fn read(&mut self, range: Range<usize>) -> Bytes {
         let end = range.end.min(self.len());
         let range = range.start.min(end)..end;
         if range.len() == self.len() {
@@ -37,7 +37,7 @@ impl Buffer {
     }
 
     /// Returns all bytes, shared.
-    pub(super) fn share(&mut self) -> Bytes {
+    pub(crate) fn share(&mut self) -> Bytes {
         let shared = self.shared.get_or_insert_with(|| {
             // Readers may keep the bytes for long, and with them the unused capacity of the vector.
             if self.own.capacity() - self.own.len() > self.own.len() / 4 {
@@ -49,7 +49,7 @@ impl Buffer {
     }
 
     /// Writes `data` at `start`. A gap before it is filled with zeros.
-    pub(super) fn write(&mut self, start: usize, data: &[u8]) {
+    pub(crate) fn write(&mut self, start: usize, data: &[u8]) {
         self.mark_changed(start.min(self.len())..start + data.len());
         let own = self.own();
         if start > own.len() {
@@ -62,7 +62,7 @@ impl Buffer {
     }
 
     /// Fills `range` with zeros, cut at the end.
-    pub(super) fn clear(&mut self, range: Range<usize>) {
+    pub(crate) fn clear(&mut self, range: Range<usize>) {
         self.mark_changed(range.clone());
         let own = self.own();
         let end = range.end.min(own.len());
@@ -70,12 +70,12 @@ impl Buffer {
     }
 
     /// Cuts the bytes to `len`.
-    pub(super) fn truncate(&mut self, len: usize) {
+    pub(crate) fn truncate(&mut self, len: usize) {
         self.own().truncate(len);
     }
 
     /// Returns all bytes, and a range of them that covers the changes since the last call.
-    pub(super) fn take_changes(&mut self) -> (&[u8], Range<usize>) {
+    pub(crate) fn take_changes(&mut self) -> (&[u8], Range<usize>) {
         let changed = std::mem::take(&mut self.changed);
         let bytes = self.shared.as_deref().unwrap_or(&self.own);
         let end = changed.end.min(bytes.len());

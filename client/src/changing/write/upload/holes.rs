@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use super::content::{ByteSource, ContentMap, Stretch};
+use crate::changing::write::draft::content::{ByteSource, ContentMap, Stretch};
+
 use super::early_upload::{EarlyUpload, PartState};
 use super::parts::{PartLayout, UploadPart};
 
@@ -17,7 +18,7 @@ const SHORT: u64 = 1 << 20;
 const BLOCK: u64 = 64 << 10;
 
 /// Returns the parts of a new upload. With `copies`, the store copies unchanged ranges from its present version.
-pub(super) fn plan(content: &ContentMap, copies: bool) -> Vec<UploadPart> {
+pub(crate) fn plan(content: &ContentMap, copies: bool) -> Vec<UploadPart> {
     let mut parts = Vec::new();
     for Stretch { range, from } in content.plan(0..content.size()) {
         let is_long = range.end - range.start >= SHORT;
@@ -59,7 +60,7 @@ fn add(parts: &mut Vec<UploadPart>, mut range: Range<u64>) {
 
 /// Returns the ranges that an early upload lacks, with their part numbers: whole parts up to the last one that was
 /// started, and only the written bytes beyond it.
-pub(super) fn missing_parts(sending: &EarlyUpload, content: &ContentMap) -> Vec<(u32, Range<u64>)> {
+pub(crate) fn missing_parts(sending: &EarlyUpload, content: &ContentMap) -> Vec<(u32, Range<u64>)> {
     let (cut, size) = (sending.cut, content.size());
     let part = |number: u32| {
         let part = cut.part(number);

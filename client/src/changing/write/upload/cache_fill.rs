@@ -18,14 +18,13 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::changing::ChangeService;
+use crate::changing::write::draft::Draft;
+use crate::changing::write::draft::content::{ByteSource, Stretch};
 use crate::cluster::peers::Peers;
 use crate::cluster::snapshot::OWNERS;
 use crate::data::fetch::OpenFile;
 use crate::metrics::CacheFillOutcome;
 use crate::sources::Origin;
-
-use super::content::{ByteSource, Stretch};
-use super::draft::Draft;
 
 /// Blocks of one file that are sent to nodes at a time.
 // Sending blocks during the upload would need a temporary name, other nodes, and a second transfer to the owners.
@@ -37,86 +36,84 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Pause before a busy node is asked again.
 const PAUSE: Duration = Duration::from_millis(100);
 
-impl Draft {
-    /// Caches `file`, the version that the store has just made of this draft. Its last piece is cached here. If the
-    /// mount says so, all blocks are also sent to the nodes that own them; blocks that are no longer staged are fetched
-    /// by their nodes, in the background.
-    pub(super) async fn fill_cache(&self, file: &Arc<OpenFile>) {
-        let service = &self.service;
-        if service.drafts.are_ending() {
-            return;
-        }
-        self.cache_last_piece(file).await;
-        let snapshot = service.cluster.snapshot();
-        let Some(peers) = &service.cluster.peers else {
-            return;
-        };
-        if snapshot.has_no_nodes() || !snapshot.caches_writes(file.mount) {
-            return;
-        }
-        let fill = CacheFill {
-            draft: self,
-            peers,
-            file,
-            excluded: Mutex::default(),
-            failure: Mutex::default(),
-        };
-        let unsent = stream::iter(self.blocks_with_data(file.size))
-            .map(|index| fill.send_block(index))
-            .buffer_unordered(PARALLEL_BLOCKS)
-            .filter_map(std::future::ready);
-        let unsent: Vec<u64> = unsent.collect().await;
-        if let Some(error) = fill.failure.into_inner() {
-            tracing::warn!(
-                path = file.path,
-                error = &error as &dyn std::error::Error,
-                "some written blocks are not in the cache nodes; readers get them from the store"
-            );
-        }
-        if !unsent.is_empty() {
-            self.service.cluster.tasks.start(load_blocks(
-                Arc::clone(service),
-                Arc::clone(file),
-                unsent,
-            ));
-        }
+/// Caches `file`, the version that the store has just made of this draft. Its last piece is cached here. If the
+/// mount says so, all blocks are also sent to the nodes that own them; blocks that are no longer staged are fetched
+/// by their nodes, in the background.
+pub(crate) async fn fill_cache(draft: &Draft, file: &Arc<OpenFile>) {
+    let service = &draft.service;
+    if service.drafts.are_ending() {
+        return;
     }
-
-    /// Returns the indexes of the blocks that are not all zeros, in order. Readers get the others from the store.
-    fn blocks_with_data(&self, size: u64) -> impl Iterator<Item = u64> + use<> {
-        let block = self.service.data.layout.block_size().bytes();
-        let plan = self.state().content.plan(0..size).into_iter();
-        let data = plan.filter(|stretch| stretch.from != ByteSource::Zeros);
-        let mut next = 0;
-        data.flat_map(move |Stretch { range, .. }| {
-            let blocks = next.max(range.start / block)..range.end.div_ceil(block);
-            next = next.max(blocks.end);
-            blocks
-        })
+    cache_last_piece(draft, file).await;
+    let snapshot = service.cluster.snapshot();
+    let Some(peers) = &service.cluster.peers else {
+        return;
+    };
+    if snapshot.has_no_nodes() || !snapshot.caches_writes(file.mount) {
+        return;
     }
+    let fill = CacheFill {
+        draft,
+        peers,
+        file,
+        excluded: Mutex::default(),
+        failure: Mutex::default(),
+    };
+    let unsent = stream::iter(blocks_with_data(draft, file.size))
+        .map(|index| fill.send_block(index))
+        .buffer_unordered(PARALLEL_BLOCKS)
+        .filter_map(std::future::ready);
+    let unsent: Vec<u64> = unsent.collect().await;
+    if let Some(error) = fill.failure.into_inner() {
+        tracing::warn!(
+            path = file.path,
+            error = &error as &dyn std::error::Error,
+            "some written blocks are not in the cache nodes; readers get them from the store"
+        );
+    }
+    if !unsent.is_empty() {
+        draft.service.cluster.tasks.start(load_blocks(
+            Arc::clone(service),
+            Arc::clone(file),
+            unsent,
+        ));
+    }
+}
 
-    /// Caches the last piece of the file, which for a small file is all of it.
-    async fn cache_last_piece(&self, file: &OpenFile) {
-        // When a page was written in part, the kernel reads the rest of it as soon as somebody reads the page.
-        let Some(last) = file.size.checked_sub(1) else {
-            return;
-        };
-        let service = &self.service;
-        let piece = service.data.layout.piece_at(file.id, file.size, last);
-        if !self.state().content.is_local(piece.range()) {
-            return;
-        }
-        if let Ok(data) = self.read_range(piece.range()).await {
-            service
-                .data
-                .memory
-                .insert(piece.id, 0, data, Origin::Memory, None);
-            service
-                .cluster
-                .metrics
-                .cached_bytes
-                .set(service.data.memory.live_bytes() as i64);
-        }
+/// Returns the indexes of the blocks that are not all zeros, in order. Readers get the others from the store.
+fn blocks_with_data(draft: &Draft, size: u64) -> impl Iterator<Item = u64> + use<> {
+    let block = draft.service.data.layout.block_size().bytes();
+    let plan = draft.state().content.plan(0..size).into_iter();
+    let data = plan.filter(|stretch| stretch.from != ByteSource::Zeros);
+    let mut next = 0;
+    data.flat_map(move |Stretch { range, .. }| {
+        let blocks = next.max(range.start / block)..range.end.div_ceil(block);
+        next = next.max(blocks.end);
+        blocks
+    })
+}
+
+/// Caches the last piece of the file, which for a small file is all of it.
+async fn cache_last_piece(draft: &Draft, file: &OpenFile) {
+    // When a page was written in part, the kernel reads the rest of it as soon as somebody reads the page.
+    let Some(last) = file.size.checked_sub(1) else {
+        return;
+    };
+    let service = &draft.service;
+    let piece = service.data.layout.piece_at(file.id, file.size, last);
+    if !draft.state().content.is_local(piece.range()) {
+        return;
+    }
+    if let Ok(data) = draft.read_range(piece.range()).await {
+        service
+            .data
+            .memory
+            .insert(piece.id, 0, data, Origin::Memory, None);
+        service
+            .cluster
+            .metrics
+            .cached_bytes
+            .set(service.data.memory.live_bytes() as i64);
     }
 }
 
