@@ -164,7 +164,13 @@ impl Note {
         text.extend_from_slice(&json);
         text.push(b'\n');
         // The whole line is written in one call, so that a process that dies leaves at most its last line incomplete.
-        (&self.file).write_all(&text)
+        let written = (&self.file).write(&text)?;
+        if written < text.len() {
+            // Lines after a part of one would not be read.
+            self.file.set_len(self.len()? - written as u64)?;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
     }
 
     /// Removes all lines.

@@ -17,7 +17,7 @@
 //!   the disk has accepted (`fdatasync` succeeded), since the kernel forgets a page that it could not write. A damaged
 //!   page is dropped, counted and fetched again.
 //! - All files together never exceed the capacity, their maps and files that are unlinked but open included. Whole
-//!   files are evicted, the least recently used first.
+//!   files are evicted, the least recently used first. That also keeps some of the file system free.
 //! - No failure here fails a read: other sources have the same bytes.
 
 mod cached;
@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use millpond_disk::{DirLock, DiskError, Health};
+use millpond_disk::{CacheLimit, DirLock, DiskError, Health};
 use millpond_proto::{ClusterId, FileId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -68,6 +68,8 @@ pub(crate) struct LocalDisk {
 struct Inner {
     layout: CacheDirLayout,
     capacity: u64,
+    /// The capacity, or less while the file system is almost full.
+    limit: AtomicU64,
     /// Locked while files are created, removed or opened by name. Taken before `index`.
     names: Mutex<()>,
     index: Mutex<Index>,
@@ -116,9 +118,12 @@ impl LocalDisk {
             .await
             .map_err(|_| ClientError::ShutDown)?
             .map_err(|source| ClientError::Disk(Arc::new(source)))?;
-        Ok(Self {
-            inner: Arc::new(inner),
-        })
+        let inner = Arc::new(inner);
+        let limit = CacheLimit::new(dir, capacity);
+        inner
+            .tasks
+            .start(space::follow_free_space(Arc::downgrade(&inner), limit));
+        Ok(Self { inner })
     }
 
     /// Reports whether all of `range` of the file `id` is stored, as far as is known without touching the disk. Never
@@ -180,6 +185,7 @@ impl Inner {
         let inner = Self {
             layout,
             capacity,
+            limit: AtomicU64::new(capacity),
             names: Mutex::default(),
             index: Mutex::new(Index::new(most_open())),
             used: Arc::default(),

@@ -11,14 +11,17 @@
 //! | [`breaker`] | [`DiskBreaker`]: makes requests bypass a failing disk |
 //! | [`dir`] | [`CacheDir`]: claims and scans a directory |
 //! | [`error`] | [`DiskError`]: the reasons for which a directory cannot be used |
+//! | [`headroom`] | [`CacheLimit`]: makes a cache leave room for data that exist nowhere else |
 //! | [`health`] | [`Health`]: pauses writes to a failing disk |
 
 pub mod breaker;
 pub mod dir;
 pub mod error;
+pub mod headroom;
 pub mod health;
 
 pub use breaker::{BreakerState, DiskBreaker, IoFailure};
 pub use dir::{CacheDir, ClaimState, DirKind, DirLock};
 pub use error::DiskError;
+pub use headroom::{CacheLimit, wait_for_room};
 pub use health::Health;

@@ -42,6 +42,8 @@ pub(super) struct BlockDir {
     pub(super) lock: Mutex<DirLock>,
     pub(super) index: BlockIndex,
     capacity: u64,
+    /// The capacity, or less while the file system is almost full.
+    limit: AtomicU64,
     /// Locked for every change of the index, of `used`, and of the names of block files.
     names: Mutex<()>,
     /// Bytes of all files, including those being written.
@@ -72,6 +74,7 @@ impl BlockDir {
             lock: Mutex::new(lock),
             index: BlockIndex::new(config.capacity),
             capacity: config.capacity,
+            limit: AtomicU64::new(config.capacity),
             names: Mutex::default(),
             used: AtomicU64::new(0),
             next_tmp_number: AtomicU64::new(0),
@@ -369,12 +372,30 @@ impl BlockDir {
         self.capacity
     }
 
+    /// Lets the files take `bytes` of the capacity, and evicts blocks that do not fit.
+    pub(super) fn set_limit(&self, bytes: u64) {
+        let before = self.limit.swap(bytes, Ordering::Relaxed);
+        if before == bytes {
+            return;
+        }
+        if before == self.capacity {
+            let dir = self.monitor.dir().display();
+            warn!(%dir, bytes, "the file system has no room for the capacity of the disk tier, which keeps fewer blocks");
+        }
+        let _names = self.names.lock();
+        self.remove_evicted(self.index.set_capacity(bytes));
+    }
+
     /// Reserves space for the entry and adds it to the index, and evicts others if necessary. If there is no space or
     /// the block is already there, returns the outcome of the whole insert as an error.
     fn reserve_room(&self, id: BlockId, entry: &Arc<BlockEntry>) -> Result<(), Admission> {
         let _names = self.names.lock();
         if self.index.contains(&id) {
             return Err(Admission::Present);
+        }
+        let limit = self.limit.load(Ordering::Relaxed);
+        if entry.size > limit {
+            return Err(Admission::Refused(RefusalReason::Full));
         }
         let (inserted, evicted) = self.index.insert(id, entry);
         self.remove_evicted(evicted);
@@ -383,7 +404,7 @@ impl BlockDir {
         }
         // A block that is being written was evicted from the index, but its file still takes space until its writer
         // ends.
-        if self.used() + entry.size > self.capacity {
+        if self.used() + entry.size > limit {
             self.index.remove(&id);
             self.index.remove_from_writing(&id, entry);
             entry.set_state(BlockFileState::Gone);
@@ -530,5 +551,36 @@ mod tests {
         let used = blocks.used();
         blocks.add_found(scan::scan(&blocks.layout, &blocks.codec).unwrap());
         assert_eq!(blocks.used(), used);
+    }
+
+    #[test]
+    fn a_lower_limit_evicts_pinned_blocks_last_and_can_be_raised_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let blocks = BlockDir::open(DiskConfig::new(dir.path().into(), 1 << 20, None)).unwrap();
+        let id = |index| BlockId::new(FileId([1; 16]), index);
+        let write = |index, policy| {
+            let block = Block {
+                policy,
+                ..Block::new(vec![7; 10_000].into())
+            };
+            blocks.write(id(index), &block)
+        };
+        write(0, Policy::Pin);
+        for index in 1..60 {
+            assert_eq!(write(index, Policy::ScanResistant), Admission::Accepted);
+        }
+        blocks.set_limit(200_000);
+        assert!((150_000..=200_000).contains(&blocks.used()) && blocks.contains(&id(0)));
+        blocks.set_limit(0);
+        assert_eq!(blocks.used(), 0);
+        assert_eq!(
+            write(0, Policy::Pin),
+            Admission::Refused(RefusalReason::Full)
+        );
+        blocks.set_limit(1 << 20);
+        for index in 0..60 {
+            write(index, Policy::ScanResistant);
+        }
+        assert_eq!(blocks.index.len(), 60);
     }
 }

@@ -96,7 +96,6 @@ pub(super) type EvictedBlocks = Vec<(BlockId, Arc<BlockEntry>)>;
 /// - The caller locks the names of the block files for changes. Look-ups need no lock.
 #[derive(Debug)]
 pub(super) struct BlockIndex {
-    capacity: u64,
     cache: Cache<BlockId, Arc<BlockEntry>>,
     held: Mutex<HeldPartition>,
     evicted: Arc<Mutex<EvictedBlocks>>,
@@ -117,10 +116,10 @@ impl BlockIndex {
             .with_event_listener(Arc::new(listener))
             .build();
         Self {
-            capacity,
             cache,
             held: Mutex::new(HeldPartition {
                 blocks: HeldBlocks::new(),
+                capacity,
                 split: CapacitySplit::new(capacity),
                 largest: 0,
             }),
@@ -176,7 +175,7 @@ impl BlockIndex {
     fn insert_held(&self, id: &BlockId, entry: &Arc<BlockEntry>) -> (bool, EvictedBlocks) {
         let mut held = self.held.lock();
         held.largest = held.largest.max(entry.size);
-        let room = self.capacity - unheld_reserve(self.capacity, held.largest);
+        let room = held.room();
         let mut evicted = held.blocks.evict_down_to(room);
         let admitted = match entry.policy {
             Policy::ScanResistant => true,
@@ -191,6 +190,19 @@ impl BlockIndex {
         }
         self.fit_cache(&mut held);
         (admitted, evicted)
+    }
+
+    /// Changes the capacity, and returns the entries that do not fit any more. Held and pinned blocks go last.
+    pub(super) fn set_capacity(&self, capacity: u64) -> EvictedBlocks {
+        let mut held = self.held.lock();
+        held.capacity = capacity;
+        held.split = CapacitySplit::new(capacity);
+        let (room, partition) = (held.room(), &mut *held);
+        let mut evicted = partition.blocks.evict_down_to(room);
+        let left = partition.split.set_held(partition.blocks.bytes());
+        self.resize_cache(left.unwrap_or(capacity));
+        evicted.append(&mut self.evicted.lock());
+        evicted
     }
 
     /// Resizes `cache` to the capacity that held blocks leave.
@@ -246,8 +258,8 @@ impl BlockIndex {
         let mut removed = held.blocks.evict_down_to(0);
         // The cache's own `clear` would not reset the weight that it has accounted for.
         self.resize_cache(0);
-        held.split = CapacitySplit::new(self.capacity);
-        self.resize_cache(self.capacity);
+        held.split = CapacitySplit::new(held.capacity);
+        self.resize_cache(held.capacity);
         removed.append(&mut self.evicted.lock());
         removed
     }
@@ -263,9 +275,18 @@ impl BlockIndex {
     }
 }
 
+impl HeldPartition {
+    /// Returns the bytes that held and pinned blocks may take.
+    fn room(&self) -> u64 {
+        self.capacity - unheld_reserve(self.capacity, self.largest)
+    }
+}
+
 /// The blocks with [`Policy::Hold`] or [`Policy::Pin`], and their part of the capacity.
 #[derive(Debug)]
 struct HeldPartition {
+    /// The capacity of the whole index in bytes.
+    capacity: u64,
     blocks: HeldBlocks<Arc<BlockEntry>>,
     split: CapacitySplit,
     /// Disk space of the largest block so far, in bytes.

@@ -1,7 +1,8 @@
-//! The background work of a disk tier: finds operations that hang, and probes a failing disk.
+//! The background work of a disk tier: finds operations that hang, probes a failing disk, and leaves room for others.
 
 use std::time::{Duration, Instant};
 
+use millpond_disk::CacheLimit;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -17,9 +18,29 @@ impl DiskTier {
     /// Does the background work until `stop` is cancelled. Must run once per open directory.
     pub async fn maintain(&self, stop: CancellationToken) {
         let work = async {
-            tokio::join!(self.watch_operations(), self.probe_when_due());
+            tokio::join!(
+                self.watch_operations(),
+                self.probe_when_due(),
+                self.follow_free_space()
+            );
         };
         stop.run_until_cancelled(work).await;
+    }
+
+    /// Shrinks the tier while its file system is almost full.
+    async fn follow_free_space(&self) {
+        let mut limit = CacheLimit::new(self.inner.blocks.monitor.dir(), self.capacity());
+        loop {
+            let this = self.clone();
+            let checking = spawn_blocking(move || {
+                let blocks = &this.inner.blocks;
+                blocks.set_limit(limit.check(blocks.used()));
+                limit
+            });
+            let Ok(checked) = checking.await else { return };
+            limit = checked;
+            sleep(limit.pause()).await;
+        }
     }
 
     /// Checks regularly for operations that exceed their limit.

@@ -117,7 +117,7 @@ impl Inner {
             {
                 // Under this lock the sum is exact, so that it never exceeds the capacity.
                 let _index = self.index.lock();
-                if self.used.load(Ordering::Relaxed) + bytes <= self.capacity {
+                if self.used.load(Ordering::Relaxed) + bytes <= self.limit.load(Ordering::Relaxed) {
                     charge.add(bytes);
                     return true;
                 }
@@ -130,7 +130,8 @@ impl Inner {
 
     /// Evicts files other than `keep` until `bytes` more fit, or none is left that may be evicted.
     pub(super) fn make_room(&self, bytes: u64, keep: Option<&FileId>) {
-        while self.used.load(Ordering::Relaxed) + bytes > self.capacity && self.evict_one(keep) {}
+        let limit = self.limit.load(Ordering::Relaxed);
+        while self.used.load(Ordering::Relaxed) + bytes > limit && self.evict_one(keep) {}
     }
 
     /// Evicts the least recently used file other than `keep`. Returns `false` if none may be evicted.

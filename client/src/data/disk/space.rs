@@ -1,7 +1,11 @@
 //! Accounts for the disk space of the tier's files.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use millpond_disk::CacheLimit;
+
+use super::Inner;
 
 /// The disk space that one cached file takes of the capacity. It is given back when the last holder drops this.
 // The holders are the index and everybody who has the file open: an unlinked file takes space until it is closed.
@@ -17,6 +21,22 @@ const ALLOCATION: u64 = 4096;
 /// Returns the disk space that a file of `bytes` takes.
 pub(super) const fn footprint(bytes: u64) -> u64 {
     bytes.next_multiple_of(ALLOCATION)
+}
+
+/// Keeps `tier` within `limit`, for as long as it is open.
+pub(super) async fn follow_free_space(tier: Weak<Inner>, mut limit: CacheLimit) {
+    while let Some(tier) = tier.upgrade().filter(|tier| !tier.is_closed()) {
+        let checking = tokio::task::spawn_blocking(move || {
+            let bytes = limit.check(tier.used.load(Ordering::Relaxed));
+            tier.limit.store(bytes, Ordering::Relaxed);
+            tier.make_room(0, None);
+            tier.update_gauges();
+            limit
+        });
+        let Ok(checked) = checking.await else { return };
+        limit = checked;
+        tokio::time::sleep(limit.pause()).await;
+    }
 }
 
 impl SpaceCharge {
