@@ -66,6 +66,9 @@ pub struct ClientConfig {
     /// True if closing a file fails with `Stale` if its store has got another version since it was opened for writing.
     /// If `false`, the last close wins.
     pub if_match: bool,
+    /// Time between two uploads of a [log](crate::Writer::make_log) that is open and changes; longer for long logs.
+    /// With zero it is not sent regularly.
+    pub log_interval: Duration,
     /// Most files and directories in a directory that is renamed, where the store has to copy each of them. Larger
     /// directories are refused.
     pub rename_limit: u64,
@@ -144,6 +147,7 @@ impl Default for ClientConfig {
             staging_dir: None,
             staging_size: 16 << 30,
             if_match: false,
+            log_interval: Duration::from_secs(30),
             rename_limit: 100_000,
             rename_journal: None,
         }

@@ -113,6 +113,16 @@ pub enum ClientError {
         /// The file.
         path: String,
     },
+    /// The file being written is incomplete, so it is not sent.
+    #[error(
+        "{path} is not stored, because {why}; its store keeps the version that it has, so write it again"
+    )]
+    Unfinished {
+        /// The file.
+        path: String,
+        /// The reason.
+        why: String,
+    },
     /// The change is refused.
     #[error("cannot {action} {path}: {refusal}")]
     Refused {
@@ -213,7 +223,7 @@ impl ClientError {
             Self::NotFound { .. } => ErrorKind::NotFound,
             Self::Stale { .. } => ErrorKind::Stale,
             Self::Timeout { .. } => ErrorKind::Timeout,
-            Self::State { .. } => ErrorKind::Internal,
+            Self::State { .. } | Self::Unfinished { .. } => ErrorKind::Internal,
             Self::Ufs(source) => source.kind(),
             Self::Net(source) => source.kind(),
             Self::Answer { .. } => ErrorKind::Unsupported,

@@ -57,6 +57,7 @@ pub use attr::{Attr, DirEntry, FileKind, StatFs};
 pub use changing::names::Removal;
 pub use changing::write::{
     Draft, FIRST_PART, PARTS_AT_ONCE, PartUpload, ResumedDraft, Unsent, UploadSource, Writer,
+    WriterDeath,
 };
 pub use cluster::locks::{ClusterLocks, LockError, LockGrant};
 pub use config::ClientConfig;

@@ -55,6 +55,8 @@ pub enum RecordKind {
     Draft = 6,
     /// The bytes of a short draft.
     DraftBytes = 7,
+    /// The life of a draft that is a log, or must not be sent. Release 0.2.0 ignores it.
+    DraftLife = 8,
 }
 
 /// Changes of records that take effect together, when this is dropped. Other threads wait until then.

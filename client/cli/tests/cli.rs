@@ -34,6 +34,7 @@ mod cli {
     mod stopped;
     mod takeover;
     mod telemetry;
+    mod unfinished;
     mod upgrade;
     mod usage;
     mod support {

@@ -420,6 +420,9 @@ impl Adapter {
             return read_only::refuse(&self.mount, |errno| reply.error(errno));
         }
         if self.mount.is_lost(fh) || lock_request::is_lost(&self.mount, ino, fh) {
+            if let Some(draft) = self.mount.files.get(fh.0).and_then(|open| open.draft()) {
+                draft.note_failed_write();
+            }
             return reply.error(Errno::EIO);
         }
         write::write(&self.mount, fh, offset, data, how, caller::current(), reply);

@@ -134,12 +134,36 @@ pub(crate) fn program_name(tid: u32) -> [u8; 16] {
 
 /// Reports whether the process of the thread `pid` was killed by a signal and is exiting.
 pub(crate) fn was_killed(pid: u32) -> bool {
+    if pid == 0 || !proc_shows_our_pids() {
+        return false;
+    }
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The last field is `exit_code` (proc(5)), 0 while the thread lives. Its low seven bits are the
-    // signal; the exit status is above them.
+    // The last field is `exit_code` (proc(5)), 0 while the thread lives.
     let code = stat.trim_end().rsplit(' ').next();
-    code.and_then(|code| code.parse::<u32>().ok())
-        .is_some_and(|code| code & 0x7f != 0)
+    code.and_then(|code| code.parse().ok())
+        .is_some_and(is_end_by_signal)
+}
+
+/// Reports whether the wait status `code` tells of a signal.
+fn is_end_by_signal(code: i32) -> bool {
+    // Programs that handle a signal, such as Java's and shells, exit with 128 and its number.
+    libc::WTERMSIG(code) != 0 || (129..160).contains(&libc::WEXITSTATUS(code))
+}
+
+/// Reports whether the file `ino`, which is called `name`, is the standard output or error of the
+/// thread `tid`.
+pub(crate) fn has_as_output(tid: u32, ino: u64, name: &str) -> bool {
+    // Not with `stat`, which could wait for this very mount or for a file server that hangs.
+    let is_it = |fd: u8| {
+        let target = std::fs::read_link(format!("/proc/{tid}/fd/{fd}"));
+        target.is_ok_and(|target| target.ends_with(name)) && {
+            let info =
+                std::fs::read_to_string(format!("/proc/{tid}/fdinfo/{fd}")).unwrap_or_default();
+            // Linux has this field since 5.14.
+            field(&info, "ino:").is_none_or(|number| number.parse() == Ok(ino))
+        }
+    };
+    tid != 0 && proc_shows_our_pids() && (is_it(1) || is_it(2))
 }
 
 /// Reports whether `status` shows a pending SIGKILL.
@@ -261,6 +285,20 @@ mod tests {
             "it is the host's"
         );
         assert!(!has_one_pid(""));
+    }
+
+    #[test]
+    fn a_signal_and_the_exit_status_for_one_are_a_kill() {
+        assert!(
+            [libc::SIGKILL, libc::SIGSEGV | 0x80, 143 << 8]
+                .into_iter()
+                .all(is_end_by_signal)
+        );
+        assert!(
+            ![0, 1 << 8, 128 << 8, 255 << 8]
+                .into_iter()
+                .any(is_end_by_signal)
+        );
     }
 
     #[test]

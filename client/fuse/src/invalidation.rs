@@ -125,16 +125,14 @@ fn ignore_unknown(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Has the kernel look up the name of `ino` again before it uses it. Called when the name was found
-/// to hold something other than this inode.
-pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) {
+/// to hold something other than this inode. The returned handle ends when the kernel has done it.
+pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) -> Option<JoinHandle<()>> {
     let entry = {
         let inodes = mount.inodes.lock();
         let entry = inodes.name_of(ino);
         entry.map(|(parent, name)| (parent, OsString::from(name)))
     };
-    let Some((parent, name)) = entry else {
-        return;
-    };
+    let (parent, name) = entry?;
     let task = Arc::clone(mount);
     // The kernel needs the lock of the directory, which look-ups in flight hold.
     let notify = move || {
@@ -144,7 +142,7 @@ pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) {
             tracing::debug!(%error, ?name, "the kernel did not drop a name");
         }
     };
-    mount.spawn_blocking(notify);
+    Some(mount.spawn_blocking(notify))
 }
 
 /// Has the kernel drop the pages and attributes of `ino`. The returned handle ends when it has.

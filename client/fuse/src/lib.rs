@@ -21,6 +21,7 @@
 //! | `attr` | converts the client's attributes into the kernel's |
 //! | `handles` | open file and directory handles |
 //! | `writer_processes` | decides whether a `close` uploads the file |
+//! | `logs` | [`LogNames`]; decides which files are logs |
 //! | `handle_cache` | files that the kernel opened without a request |
 //! | `failed_reads` | answers the kernel's second request after a failed read |
 //! | `link_targets` | cached targets of symbolic links |
@@ -67,6 +68,7 @@ mod kernel_readahead;
 mod latency;
 mod link_targets;
 mod locks;
+mod logs;
 pub mod metrics;
 mod mount_error;
 mod mount_flags;
@@ -92,6 +94,7 @@ mod writer_processes;
 pub const LOCATION_XATTR: &str = adapter::LOCATION;
 
 pub use latency::LatencyCounts;
+pub use logs::LogNames;
 pub use metrics::FuseMetrics;
 pub use mount_flags::{MountFlags, remount};
 pub use mounted::{MountError, MountStats, MountedFs, Unmounted};

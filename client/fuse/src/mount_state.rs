@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime};
@@ -29,6 +29,7 @@ use crate::inode::{HandleGroup, InodeBinding, InodeTable, SharedInodes, VersionE
 use crate::kernel_listings::KernelListings;
 use crate::link_targets::LinkTargets;
 use crate::locks::FileLocks;
+use crate::logs::LogNames;
 use crate::metrics::FuseMetrics;
 use crate::notifier::KernelNotifier;
 use crate::options::MountOptions;
@@ -36,7 +37,7 @@ use crate::page_cache::PageCache;
 use crate::passthrough::PassthroughFiles;
 use crate::quota::Quota;
 use crate::takeover::{HandleRecord, KernelOffer, SavedState, SessionGate};
-use crate::writer_processes::{ProcessIds, WriterProcesses};
+use crate::writer_processes::{KilledWriters, ProcessIds, WriterProcesses};
 
 /// The state that all requests of one mount share.
 #[derive(Debug)]
@@ -101,8 +102,10 @@ pub(crate) struct MountState {
     /// Held by the thread of the session that writes to the staging directory. `None` if the session
     /// has only one thread, which must not wait for a disk.
     pub(crate) disk_turn: Option<Mutex<()>>,
-    /// The thread of a killed process that closed a changed file last.
-    pub(crate) last_killed: AtomicU32,
+    /// Decides which programs count as killed.
+    pub(crate) killed_writers: KilledWriters,
+    /// The names of files that are logs.
+    pub(crate) log_names: LogNames,
     runtime: Handle,
 }
 
@@ -215,7 +218,8 @@ impl MountState {
             services: TaskTracker::new(),
             ending: CancellationToken::new(),
             disk_turn: (options.threads > 1).then(Mutex::default),
-            last_killed: AtomicU32::new(0),
+            killed_writers: KilledWriters::new(options.send_killed),
+            log_names: options.log_names.clone(),
             runtime,
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use millpond_client::ClusterLocks;
 
+use crate::logs::LogNames;
 use crate::metrics::FuseMetrics;
 use crate::mount_flags::MountFlags;
 use crate::page_cache::PageCacheMode;
@@ -78,6 +79,11 @@ pub struct MountOptions {
     /// [`passthrough`](Self::passthrough) must be off. Default: `None`, the kernel keeps locks for
     /// this host.
     pub locks: Option<ClusterLocks>,
+    /// Sends the files of a program that is killed while it writes them, unless the mount is stopped
+    /// with it. Default: off, the store keeps its version of all files but logs.
+    pub send_killed: bool,
+    /// The names of files that are logs, however they are opened. Default: [`LogNames::DEFAULT`].
+    pub log_names: LogNames,
     /// The metrics that the mount updates. Default: `None`, metrics that are not exported.
     pub metrics: Option<Arc<FuseMetrics>>,
     /// The address of the process's admin endpoint that `.millpond/config` shows. Default: `None`.
@@ -110,6 +116,8 @@ impl Default for MountOptions {
             resend: true,
             xattr: true,
             locks: None,
+            send_killed: false,
+            log_names: LogNames::default(),
             metrics: None,
             admin: None,
         }

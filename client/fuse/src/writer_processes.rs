@@ -1,4 +1,4 @@
-//! Decides whether a `close` uploads the file.
+//! Decides whether a `close` uploads the file, by the process that closes it.
 //!
 //! The kernel reports each descriptor that is closed. A forked child holds copies of all
 //! descriptors for a moment and closes them without having written. If that close uploaded the
@@ -6,18 +6,22 @@
 //! wrote to it counts.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use millpond_client::WriterDeath;
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
-use crate::{descriptors, proc_status};
+use crate::{caller, descriptors, proc_status};
 
 /// The processes that opened one handle or wrote through it.
 #[derive(Debug, Default)]
 pub(crate) struct WriterProcesses {
     /// The process that opened the handle. 0 if unknown; then every close counts.
     opener: u32,
+    /// True if the handle was written, also by the kernel for a mapping.
+    has_written: AtomicBool,
     /// The thread that wrote last.
     last_writer: AtomicU32,
     /// Threads that wrote, each with its process. A list, because few threads write to one file.
@@ -43,6 +47,7 @@ impl WriterProcesses {
         let writers = processes.iter().skip(1).map(|process| (*process, *process));
         Self {
             opener: processes.first().copied().unwrap_or(0),
+            has_written: AtomicBool::new(true),
             last_writer: AtomicU32::new(0),
             writers: Mutex::new(writers.collect()),
         }
@@ -63,8 +68,10 @@ impl WriterProcesses {
         processes
     }
 
-    /// Records that the thread `pid` writes through the handle. Reports whether its process is new.
+    /// Records that the thread `pid` writes through the handle. Reports whether its process
+    /// does so for the first time.
     pub(crate) fn note_writer(&self, pid: u32, process_ids: &ProcessIds) -> bool {
+        self.has_written.store(true, Ordering::Relaxed);
         if pid == 0 || self.last_writer.swap(pid, Ordering::Relaxed) == pid {
             return false;
         }
@@ -76,9 +83,24 @@ impl WriterProcesses {
             writers.swap_remove(0);
         }
         let process = process_ids.process_of(pid);
-        let is_new = process != self.opener && writers.iter().all(|(_, of)| *of != process);
+        let is_new = writers.iter().all(|(_, of)| *of != process);
         writers.push((pid, process));
         is_new
+    }
+
+    /// Reports whether anything was written through the handle.
+    pub(crate) fn has_written(&self) -> bool {
+        self.has_written.load(Ordering::Relaxed)
+    }
+
+    /// Returns the circumstances in which a process of this handle was killed, whose file has `size`
+    /// bytes.
+    pub(crate) fn death(&self, size: u64) -> WriterDeath {
+        WriterDeath {
+            // The kernel does not tell for which handle it empties a file that is being opened.
+            has_written: self.has_written() || size == 0,
+            shares_handle: self.processes().len() > 1,
+        }
     }
 
     /// Reports whether a close by the thread `pid` uploads the file.
@@ -95,6 +117,43 @@ impl WriterProcesses {
         process == 0
             || process == self.opener
             || self.writers.lock().iter().any(|(_, of)| *of == process)
+    }
+}
+
+/// Recognises programs that were killed. The kernel closes their files, but nobody has said that
+/// these are complete.
+#[derive(Debug)]
+pub(crate) struct KilledWriters {
+    /// True if a program counts as killed only if its mount is stopped with it.
+    only_with_mount: bool,
+    /// The thread that has waited last for the mount to be stopped.
+    last_waiting: AtomicU32,
+}
+
+/// The longest time between the signals that stop a program and its mount, if both are stopped
+/// together.
+const STOP_WINDOW: Duration = Duration::from_millis(200);
+
+impl KilledWriters {
+    pub(crate) const fn new(only_with_mount: bool) -> Self {
+        Self {
+            only_with_mount,
+            last_waiting: AtomicU32::new(0),
+        }
+    }
+
+    /// Reports whether the thread `pid` closes a file because its process was killed. `ending` is
+    /// cancelled when the mount is stopped.
+    pub(crate) async fn includes(&self, pid: u32, ending: &CancellationToken) -> bool {
+        let was_killed = caller::was_killed(pid);
+        if !was_killed || !self.only_with_mount {
+            return was_killed;
+        }
+        // The kernel closes the files of a process one after the other. Only the first close waits.
+        if self.last_waiting.swap(pid, Ordering::Relaxed) != pid {
+            let _ = tokio::time::timeout(STOP_WINDOW, ending.cancelled()).await;
+        }
+        ending.is_cancelled()
     }
 }
 

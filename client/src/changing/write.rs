@@ -13,13 +13,13 @@
 //! | `staging` | the written bytes, in memory or on the local disk |
 //! | `upload` | sends bytes to a store |
 //! | `fsync` | makes stored files survive a power failure |
-//! | `shutdown` | files that are open when their mount ends |
 //! | `recovery` | files that did not reach their store |
 //!
 //! # Invariants
 //! - A draft reads exactly what was written to it, over one version of the file.
 //! - The store shows either the complete old file or the complete new one. A call that reports success has made the new
 //!   one visible.
+//! - Only [`Life`](draft::life::Life) decides whether a draft is sent.
 
 mod draft;
 mod draft_lock;
@@ -28,13 +28,14 @@ mod fsync;
 mod open;
 pub(crate) mod overlay;
 mod recovery;
-mod shutdown;
 mod staging;
 #[cfg(test)]
 pub(crate) mod tests;
 mod upload;
 mod writer;
 
+pub(crate) use draft::life::Purpose;
+pub use draft::life::WriterDeath;
 pub use draft::{Draft, ResumedDraft};
 pub(crate) use draft_lock::LockedDrafts;
 pub(crate) use drafts::Drafts;

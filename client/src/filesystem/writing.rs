@@ -8,7 +8,7 @@ use millpond_ufs::{Attributes, Condition};
 
 use super::FileSystem;
 use crate::attr::Attr;
-use crate::changing::write::{Draft, Unsent, UploadSource, Writer};
+use crate::changing::write::{Draft, Purpose, Unsent, UploadSource, Writer};
 use crate::error::ClientError;
 
 impl FileSystem {
@@ -24,7 +24,29 @@ impl FileSystem {
         attributes: Attributes,
         exclusive: bool,
     ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(self.services.changing.create(path, attributes, exclusive))
+        Box::pin(
+            self.services
+                .changing
+                .create(path, attributes, exclusive, Purpose::Shared),
+        )
+    }
+
+    /// Does the same as [`create`](Self::create), but the handle shares its changes with no other one. Of two such
+    /// handles on one path, the one that is closed last replaces the file, whole.
+    ///
+    /// # Errors
+    /// The errors of [`create`](Self::create).
+    pub fn create_private<'a>(
+        &'a self,
+        path: &'a str,
+        attributes: Attributes,
+        exclusive: bool,
+    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
+        Box::pin(
+            self.services
+                .changing
+                .create(path, attributes, exclusive, Purpose::Private),
+        )
     }
 
     /// Opens the file `path` for reading and writing. With `truncate` it is emptied.

@@ -84,6 +84,8 @@ struct Draft {
     is_listed: bool,
     bytes: Vec<u8>,
     is_changed: bool,
+    /// True if a change has failed, after which its programs give up.
+    has_failed: bool,
 }
 
 /// A client, and the expected state of its open files.
@@ -193,6 +195,7 @@ impl Model {
                     is_listed: true,
                     bytes: there.cloned().unwrap_or_default(),
                     is_changed: there.is_none(),
+                    has_failed: false,
                 };
                 client.add_handle(slot, path, writer.unwrap(), draft);
             }
@@ -308,6 +311,9 @@ impl Model {
             }
             Step::Die => self.die(client).await,
         }
+        for slot in &mut client.slots {
+            slot.take_if(|(_, number)| client.drafts[*number].has_failed);
+        }
     }
 
     async fn close(&mut self, client: &mut Client, slot: usize) {
@@ -333,6 +339,7 @@ impl Model {
             is_listed: true,
             bytes: there.cloned().unwrap_or_default(),
             is_changed: false,
+            has_failed: false,
         };
         client.add_handle(slot, path, writer, draft);
         let number = client.slots[slot].as_ref().unwrap().1;
@@ -427,7 +434,10 @@ fn change(draft: &mut Draft, made: Result<(), ClientError>, change: impl FnOnce(
             change(&mut draft.bytes);
             draft.is_changed |= draft.bytes != before;
         }
-        Err(error) => assert!(!draft.is_changed && is_gone(&error), "{error}"),
+        Err(error) => {
+            assert!(!draft.is_changed && is_gone(&error), "{error}");
+            draft.has_failed = true;
+        }
     }
 }
 

@@ -144,8 +144,7 @@ async fn write_to(fs: &FileSystem, path: &str, placement: InputPlacement) -> any
             Ok(bytes)
         }
         Err(error) => {
-            // The file in the store stays as it was.
-            writer.discard();
+            writer.abort().await;
             Err(error)
         }
     }
@@ -153,8 +152,9 @@ async fn write_to(fs: &FileSystem, path: &str, placement: InputPlacement) -> any
 
 /// Copies standard input to `writer`. Returns the number of bytes.
 async fn copy_input(writer: &Writer, placement: InputPlacement) -> anyhow::Result<u64> {
-    if placement == InputPlacement::Replace {
-        writer.truncate(0).await?;
+    match placement {
+        InputPlacement::Replace => writer.truncate(0).await?,
+        InputPlacement::Append => writer.make_log(),
     }
     let mut taken = 0;
     loop {

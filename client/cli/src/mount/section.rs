@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use millpond_client::ClientConfig;
+use millpond_fuse::LogNames;
 use millpond_process::Size;
 use millpond_proto::MetadataMode;
 use serde::{Deserialize, Serialize};
@@ -164,6 +165,21 @@ settings! {
     /// Without it, the file that is closed last replaces the others.
     #[arg(long)]
     if_match: bool => bool = false,
+    /// Send the files of a program that is killed while it writes them
+    ///
+    /// Without it, the store keeps its version of each file that is no log, and the written data go to `unsent` in
+    /// --staging-dir.
+    #[arg(long)]
+    send_killed: bool => bool = false,
+    /// Time between two uploads of a log that is open and changes; 0s for none [default: 30s]
+    ///
+    /// Logs are files that are opened for appending, a program's standard output and error, and files that --log-names
+    /// matches. They are also sent when their writer is killed.
+    #[arg(long, value_name = "DURATION")]
+    log_interval: Option<String> => #[serde(with = "humantime_serde")] Duration = ClientConfig::default().log_interval,
+    /// Patterns for the names of files that are logs, separated by colons [default: *.log:*.tfevents.*]
+    #[arg(long, value_name = "PATTERN:…")]
+    log_names: Option<String> => String = LogNames::DEFAULT.into(),
     /// Scope of flock and fcntl locks: local (this host) or cluster [default: local]
     ///
     /// With cluster, the coordinators keep the locks. They hold on all mounts of the cluster that have this setting.

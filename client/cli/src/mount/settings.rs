@@ -121,6 +121,7 @@ impl MountSettings {
             staging_dir: mount.staging_dir.clone(),
             staging_size: mount.staging_size.bytes(),
             if_match: mount.if_match,
+            log_interval: mount.log_interval,
             rename_limit: mount.rename_limit,
             ..ClientConfig::default()
         };
@@ -160,6 +161,9 @@ impl MountSettings {
             passthrough,
             page_cache: (mount.page_cache.parse())
                 .map_err(|why| UsageError(format!("--page-cache {why}")))?,
+            send_killed: mount.send_killed,
+            log_names: (mount.log_names.parse())
+                .map_err(|why| UsageError(format!("--log-names {why}")))?,
             io_uring: parse_auto("io-uring", &mount.io_uring)?,
             xattr: parse_auto("xattr", &mount.xattr)?,
             ..defaults

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::killed::MountProcessFixture;
-use super::support::mount_fixture::{millpond, succeeds, wait_for};
+use super::support::mount_fixture::{MILLPOND, millpond, succeeds, wait_for};
 
 /// A way in which a mount ends.
 #[derive(Debug, Clone, Copy)]
@@ -105,11 +105,12 @@ fn files_that_are_open_when_a_mount_ends_are_not_uploaded() {
 }
 
 #[test]
-fn a_file_is_not_uploaded_if_its_writer_is_killed_with_the_mount() {
+fn even_with_send_killed_a_file_is_not_uploaded_if_its_writer_is_killed_with_the_mount() {
     let Some(fixture) = MountProcessFixture::new() else {
         return;
     };
-    let mut mount = fixture.mount_in_foreground();
+    let flags = ["--send-killed".to_owned()];
+    let mut mount = fixture.foreground(Command::new(MILLPOND), &fixture.uri(), &flags);
     // Not a shell, which closes a copy of its descriptor after each line.
     let mut writer = Command::new("tee")
         .arg(fixture.dir().join("d/03"))
@@ -126,7 +127,7 @@ fn a_file_is_not_uploaded_if_its_writer_is_killed_with_the_mount() {
     writer.wait().unwrap();
     assert!(mount.wait().unwrap().success());
     assert!(fs::read(fixture.store().join("d/03")).unwrap() == vec![3; 10_000]);
-    let kept = fs::read_dir(fixture.root().join("state/staging")).unwrap();
+    let kept = fs::read_dir(fixture.root().join("state/staging/unsent")).unwrap();
     let data = kept.map(|file| fs::read(file.unwrap().path()).unwrap_or_default());
     assert_eq!(data.filter(|bytes| bytes == b"half\n").count(), 1);
 }

@@ -203,6 +203,9 @@ const FOR_EVERYBODY: &[(&str, ValueKind)] = &[
     ),
     ("metadata_ttl", ValueKind::Duration),
     ("if_match", ValueKind::Switch),
+    ("send_killed", ValueKind::Switch),
+    ("log_interval", ValueKind::Duration),
+    ("log_names", ValueKind::Text),
     ("locks", ValueKind::OneOf(&["local", "cluster"])),
     ("xattr", AUTO_OR_OFF),
 ];

@@ -2,11 +2,9 @@
 //! the last one.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use fuser::{Errno, FileHandle};
-use millpond_client::{ClientError, Draft, Writer};
+use millpond_client::{ClientError, Writer};
 
 use super::changes::run_change;
 use super::hard_links;
@@ -14,7 +12,7 @@ use crate::caller::RequestNumber;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState};
 use crate::reply::ReplyEmpty;
-use crate::{caller, invalidation, takeover};
+use crate::{invalidation, logs, takeover};
 
 /// Uploads the file and then answers the `close`. Answers at once if the handle cannot write, or if
 /// the process neither opened the file nor wrote to it.
@@ -34,48 +32,59 @@ pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: Re
         let Some(writer) = &open.writer else {
             return Ok(());
         };
-        if writer.is_changed() && is_killed_with_mount(&task, pid).await {
-            // The draft stays in the staging directory, where the next mount finds it. Uploading it
-            // would replace the last good version by a partial one.
-            writer.leave_open();
+        if let Some(ended) = end_if_killed(&task, &open, pid).await {
+            return ended;
+        }
+        // A shell opens a file, makes it the standard output, and closes the first descriptor. The
+        // empty file must not replace the old one before its program has even started.
+        let is_unwritten = writer.is_changed() && !open.writer_processes.has_written();
+        if is_unwritten && logs::note_output(writer, open.ino, pid) {
             return Ok(());
         }
-        upload(&task, open.ino, writer.draft()).await
+        update_inode(&task, open.ino, writer, writer.finish()).await
     });
 }
 
-/// Reports whether the process of the thread `pid` was killed while the mount is being stopped, as
-/// when a pod is evicted. The kernel then closes the files that the process was writing, but nobody
-/// has said that they are complete.
-pub(super) async fn is_killed_with_mount(mount: &MountState, pid: u32) -> bool {
-    if !caller::was_killed(pid) {
-        return false;
+/// Sees to the changes that were made through `open`, if the thread `pid` closes it because its
+/// process was killed. Returns `None` otherwise.
+pub(super) async fn end_if_killed(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+    pid: u32,
+) -> Option<Result<(), ClientError>> {
+    let writer = open.writer.as_ref().filter(|writer| writer.is_changed())?;
+    if !mount.killed_writers.includes(pid, &mount.ending).await {
+        return None;
     }
-    // The kernel closes the files of a process one after the other. Only the first close waits.
-    if mount.last_killed.swap(pid, Ordering::Relaxed) != pid {
-        let ending = mount.ending.cancelled();
-        let _ = tokio::time::timeout(STOP_WINDOW, ending).await;
-    }
-    mount.ending.is_cancelled()
+    let death = open.writer_processes.death(writer.size());
+    Some(update_inode(mount, open.ino, writer, writer.abandon(death)).await)
 }
 
-/// Uploads the draft of `ino`, which replaces the file under one name. Then makes the inode's other
-/// names hard links to the new file.
-pub(super) async fn upload(
+/// Runs `call`, which may upload the draft of `ino` or give it up, and brings the inode up to date.
+pub(super) async fn update_inode(
     mount: &Arc<MountState>,
     ino: u64,
-    draft: &Draft,
+    writer: &Writer,
+    call: impl Future<Output = Result<(), ClientError>>,
 ) -> Result<(), ClientError> {
-    let is_sent = draft.is_changed();
-    draft.flush().await?;
-    if is_sent {
+    // A log may have been sent since the last call.
+    let had_changes = writer.is_changed() || writer.is_log();
+    let result = call.await;
+    if writer.is_given_up() {
+        // The kernel's pages have the draft's bytes, so the store's version needs another inode.
+        mount.inodes.lock().detach(ino);
+        if let Some(expired) = invalidation::expire_name(mount, ino) {
+            let _ = expired.await;
+        }
+    } else if had_changes && result.is_ok() {
+        // An upload replaces the file under one name only.
         hard_links::link_again(mount, ino).await;
-        if draft.size() == 0 {
+        if writer.size() == 0 {
             // The store has given the file another time. After a write, the kernel requests it.
             invalidation::drop_attributes(mount, ino);
         }
     }
-    Ok(())
+    result
 }
 
 /// Drops the handle. What was written after the last `close`, through a mapping, is uploaded in the
@@ -112,7 +121,3 @@ fn remove_handle(mount: &MountState, fh: u64) {
         mount.metrics.open_files.set(mount.files.len() as i64);
     }
 }
-
-/// The longest time between the signals that stop a program and its mount, if both are stopped
-/// together.
-const STOP_WINDOW: Duration = Duration::from_millis(200);

@@ -13,7 +13,6 @@ use super::{close, entry, open, setid_bits};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState, log_failure};
 use crate::reply::ReplyCreate;
-use crate::writer_processes::WriterProcesses;
 use crate::{caller, session, takeover};
 
 /// A request to make a file, or to open the one that exists.
@@ -55,7 +54,7 @@ impl CreateRequest {
 
 /// Longest time for which the kernel may cache the name and the attributes of a new file.
 // It checks the mode as soon as it has the answer, and would request the attributes for that. Each
-// write makes it forget size and times, and `close::upload` does that for an empty file.
+// write makes it forget size and times, and `close::update_inode` does that for an empty file.
 const CHECK_TIME: Duration = Duration::from_millis(10);
 
 /// Answers a `create` with the new file and an open handle on it.
@@ -67,7 +66,7 @@ pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: Re
         let (pid, flags) = (creation.pid, OpenFlags(creation.flags));
         match create_file(&task, creation, number.is_resent()).await {
             Ok((entry, valid, mut opened)) => {
-                opened.writer_processes = WriterProcesses::opened_by(pid, &task.process_ids);
+                open::note_opener(&task, &mut opened, (flags, pid));
                 timer.finish(FuseOutcome::Miss);
                 let is_direct = open::choose_for_draft(&task, &opened, flags, None);
                 let fh = takeover::add_file(&task, opened, number, None);

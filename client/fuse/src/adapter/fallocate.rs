@@ -35,10 +35,15 @@ pub(super) fn fallocate(
     let task = Arc::clone(mount);
     let work = async move {
         if !keeps_size {
-            quota::admit(&task, &draft, range.end).await?;
+            let admitted = quota::admit(&task, &draft, range.end).await;
+            admitted.inspect_err(|_| draft.note_failed_resize())?;
         }
         match zeros {
-            false => draft.allocate(range, !keeps_size).await?,
+            false if keeps_size => draft.allocate(range, false).await?,
+            false => draft
+                .allocate(range, true)
+                .await
+                .inspect_err(|_| draft.note_failed_resize())?,
             true => {
                 if !keeps_size {
                     draft.extend(range.end).await?;

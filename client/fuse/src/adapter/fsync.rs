@@ -41,7 +41,7 @@ pub(super) async fn make_durable(
 ) -> Result<(), ClientError> {
     // The upload comes first, because a store can only make durable what it has received.
     if let Some(writer) = open.and_then(|open| open.writer.as_ref()) {
-        close::upload(mount, ino, writer.draft()).await?;
+        close::update_inode(mount, ino, writer, writer.flush()).await?;
     }
     let path = mount.inodes.lock().current_path(ino);
     match path {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo};
-use millpond_client::{ClientError, LockError, Writer};
+use millpond_client::{ClientError, LockError};
 use millpond_proto::{LockKind, LockRange};
 
 use super::hard_links;
@@ -81,16 +81,10 @@ pub(super) fn lock_path(mount: &MountState, locks: &FileLocks, ino: INodeNo) -> 
 }
 
 /// Uploads what was written through the file, and merges it with what other lock holders wrote.
-/// Does nothing if the writing program was stopped together with the mount.
 pub(super) async fn share_written(
     mount: &Arc<MountState>,
     open: &FuseFile,
 ) -> Result<(), ClientError> {
-    if open.writer.as_ref().is_some_and(Writer::is_left_open) {
-        // What the stopped program wrote may be incomplete. The draft stays in the staging
-        // directory for the next mount.
-        return Ok(());
-    }
     let Some(draft) = open.draft() else {
         return Ok(());
     };

@@ -48,9 +48,7 @@ pub(super) fn open(
         };
         match opened {
             Ok(mut opened) => {
-                if opened.writer.is_some() {
-                    opened.writer_processes = WriterProcesses::opened_by(pid, &task.process_ids);
-                }
+                note_opener(&task, &mut opened, (flags, pid));
                 timer.finish(FuseOutcome::Miss);
                 reply_opened(&task, opened, (flags, pid), number, reply);
             }
@@ -61,6 +59,18 @@ pub(super) fn open(
         }
     };
     mount.run(request.instrument(tracing::debug_span!("open", ino = ino.0)));
+}
+
+/// Records that the thread `pid` has opened `opened` with these `flags`, if that may write.
+pub(super) fn note_opener(
+    mount: &MountState,
+    opened: &mut FuseFile,
+    (flags, pid): (OpenFlags, u32),
+) {
+    if let Some(writer) = &opened.writer {
+        opened.writer_processes = WriterProcesses::opened_by(pid, &mount.process_ids);
+        mount.log_names.apply(writer, flags);
+    }
 }
 
 /// Answers an open on a mount whose inodes are bound to versions. The answer only tells whether the

@@ -156,7 +156,10 @@ async fn truncate(
     if let Some(open) = &open
         && let Some(writer) = &open.writer
     {
-        quota::admit(mount, writer, size).await.map_err(failed)?;
+        let admitted = quota::admit(mount, writer, size).await;
+        admitted
+            .inspect_err(|_| writer.note_failed_resize())
+            .map_err(failed)?;
         writer.truncate(size).await.map_err(failed)?;
         return Ok(Arc::clone(writer.draft()));
     }

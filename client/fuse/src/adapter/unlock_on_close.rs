@@ -34,14 +34,14 @@ pub(super) fn flush(
     let open = mount.files.get(fh.0);
     let task = Arc::clone(mount);
     mount.spawn(async move {
-        if let Some(writer) = open.as_ref().and_then(|open| open.writer.as_ref())
-            && writer.is_changed()
-            && close::is_killed_with_mount(&task, pid).await
-        {
-            writer.leave_open();
-        }
         let sent = match &open {
-            Some(open) => share_written(&task, open).await,
+            Some(open) => {
+                if open.writer_processes.includes(pid, &task.process_ids) {
+                    // `share_written` fails for the same reason.
+                    let _ = close::end_if_killed(&task, open, pid).await;
+                }
+                share_written(&task, open).await
+            }
             None => Ok(()),
         };
         // Not before the upload: whoever gets the lock next must see what was written under it.

@@ -13,7 +13,7 @@ use super::{fsync, setid_bits};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState, log_failure};
 use crate::reply::ReplyWrite;
-use crate::{caller, invalidation, quota};
+use crate::{caller, invalidation, logs, quota};
 
 /// Answers a write through an open handle.
 pub(super) fn write(
@@ -34,6 +34,9 @@ pub(super) fn write(
     confirm_open(mount, &open);
     if open.writer_processes.note_writer(pid, &mount.process_ids) {
         open.save();
+        if let Some(writer) = open.writer.as_ref().filter(|writer| !writer.is_log()) {
+            logs::note_output(writer, open.ino, pid);
+        }
     }
     let (write_flags, flags) = how;
     // Writes from the page cache have a fixed position, even if the file was opened with
@@ -77,6 +80,7 @@ pub(super) fn write(
             if let Some(end) = beyond_quota
                 && let Err(error) = quota::admit(&task, writer, end).await
             {
+                writer.note_failed_write();
                 return Some(Err(error));
             }
             Some(

@@ -2,6 +2,8 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | `life`, `ending` | decides whether the draft is sent: pure; does what was decided |
+//! | `log_timer` | sends logs while they are open |
 //! | `content` | where each byte is: pure |
 //! | `reading`, `changing`, `local_write` | reads; changes; writes that do not wait for a store |
 //! | `size_limits` | the sizes that a file may have |
@@ -12,7 +14,10 @@
 
 mod changing;
 pub(super) mod content;
+mod ending;
+pub(super) mod life;
 mod local_write;
+mod log_timer;
 mod noting;
 mod reading;
 mod resume;
@@ -31,6 +36,7 @@ use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileId, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes};
 use tokio::sync::Notify;
+use tokio_util::sync::DropGuard;
 
 use crate::attr::{Attr, FileKind};
 use crate::changing::ChangeService;
@@ -40,17 +46,17 @@ use crate::reading::file::FileHandle;
 
 use super::recovery::note::RecoveredNote;
 use super::staging::staged::{Staged, StagedFile};
-use super::upload::commit;
 use super::upload::early_upload::UploadState;
 use content::ContentMap;
 
+use life::{Event, Life, Purpose};
 pub use resume::ResumedDraft;
 pub(crate) use saved::SendProgress;
 use saved::{DraftRecord, SavingLock, StateGuard};
 
 /// A file that is being written in this client: the written bytes, over the version that the store has.
 ///
-/// - All handles of a client on one path share one draft. What is written through one is at once read through all.
+/// - All handles of a client on one path share one draft, unless it is private. What is written through one is at once read through all.
 /// - Changes and flushes lock the draft. So the version that the store gets is the file as it was between two changes.
 /// - A draft without a name, since its path was removed or replaced, remains usable for its handles and is never sent.
 // Programs append, seek, map and truncate through several handles at once, while object stores take whole objects. One
@@ -89,13 +95,9 @@ pub(crate) struct DraftState {
     pub(crate) abilities: Abilities,
     /// The upload of the parts that are sent while the file is written.
     pub(crate) upload: UploadState,
-    /// Number of open handles that may write.
-    pub(crate) writers: usize,
-    /// True if a handle was dropped that its program did not close: see
-    /// [`Writer::leave_open`](super::Writer::leave_open).
-    pub(crate) left_open: bool,
-    /// True if the log already says that the file was left in the staging directory, or lost.
-    pub(crate) is_reported: bool,
+    pub(crate) life: Life,
+    /// Ends the regular uploads of a log when it is dropped.
+    log_timer: Option<DropGuard>,
     /// The steps of the present flush that are done.
     pub(crate) progress: SendProgress,
     /// The draft's place in the shared records, if it is saved there.
@@ -203,14 +205,24 @@ impl Draft {
                 },
                 abilities: target.abilities,
                 upload: UploadState::None,
-                writers: 0,
-                left_open: false,
-                is_reported: false,
+                life: Life::default(),
+                log_timer: None,
                 progress: SendProgress::Idle,
                 record: None,
                 shown,
             }),
         }
+    }
+
+    /// Sets the purpose of a draft that has no handle yet.
+    pub(crate) fn with_purpose(mut self, purpose: Purpose) -> Self {
+        self.state.get_mut().life = Life::new(purpose);
+        self
+    }
+
+    /// Reports whether other handles must not join the draft.
+    pub(crate) fn is_private(&self) -> bool {
+        self.state().life.is_private()
     }
 
     /// Moves the draft into an `Arc` that its own tasks can clone.
@@ -240,20 +252,18 @@ impl Draft {
     ///
     /// # Errors
     /// Refused: `Exists` if the file had to be new and is not; the refusals of [`Ufs::put`](millpond_ufs::Ufs::put).
-    /// `Stale` if bytes of the base version are not available any more. Errors of the store.
+    /// `Stale` if bytes of the base version are not available any more. [`Unfinished`](ClientError::Unfinished) if a
+    /// change of the file has failed, or its writer was killed. Errors of the store.
     ///
     /// The store then shows the old file, but after `Timeout` and `Unavailable` possibly the new one. The draft keeps
     /// its changes.
     pub fn flush(&self) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move {
-            let _lock = self.lock().await;
-            self.flush_locked().await
-        })
+        self.handle(Event::Sync)
     }
 
     /// Does the same as [`flush`](Self::flush) for a caller that has locked the draft.
     pub(crate) async fn flush_locked(&self) -> Result<(), ClientError> {
-        commit::send_changes(self).await
+        self.handle_locked(Event::Sync).await
     }
 
     /// Returns the attributes for the new version: those of the present one, with the draft's changes.
@@ -405,6 +415,9 @@ impl Draft {
         {
             let mut state = self.state.lock();
             state.path = path.map(String::into_boxed_str);
+            if is_gone {
+                state.raise(Event::Removed);
+            }
             if is_gone && !state.content.has_released() {
                 state.upload.abort();
             }

@@ -4,10 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use crate::error::ClientError;
 
 use super::draft::Draft;
+use super::draft::life::Event;
+use super::recovery::rescue;
 
 /// The files that are being written in this client, by their paths in the namespace.
 ///
@@ -34,9 +40,31 @@ impl Drafts {
         self.ending.load(Ordering::Relaxed)
     }
 
-    /// Records that the client is shutting down.
-    pub(crate) fn set_ending(&self) {
+    /// Ends all drafts within about `limit`: sends logs and files that were closed, and leaves those that are open in
+    /// the staging directory.
+    pub(crate) async fn shut_down(&self, limit: Duration) {
         self.ending.store(true, Ordering::Relaxed);
+        let drafts = self.in_tree("/").into_iter();
+        let ends = drafts.map(|(path, draft)| async move {
+            if timeout(limit, draft.handle(Event::ShutDown)).await.is_ok() {
+                return;
+            }
+            let late = ClientError::Timeout {
+                action: "sending",
+                path: path.into(),
+                after: limit,
+            };
+            match draft.is_recoverable() {
+                true => tracing::error!(
+                    path = draft.path(),
+                    error = &late as &dyn std::error::Error,
+                    "a file that was being closed is not in its store yet; the next mount with this \
+                     staging directory sends it"
+                ),
+                false => rescue::keep_unsent(&draft, &late).await,
+            }
+        });
+        futures::future::join_all(ends).await;
     }
 
     /// Returns the draft of `path`.

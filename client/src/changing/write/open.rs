@@ -14,6 +14,7 @@ use crate::error::ClientError;
 use crate::metadata::cache::PathState;
 
 use super::draft::Draft;
+use super::draft::life::Purpose;
 use super::writer::Writer;
 
 impl ChangeService {
@@ -24,6 +25,7 @@ impl ChangeService {
         path: &str,
         attributes: Attributes,
         exclusive: bool,
+        purpose: Purpose,
     ) -> Result<Writer, ClientError> {
         let target = self
             .cluster
@@ -41,15 +43,15 @@ impl ChangeService {
         if exclusive {
             self.check_absent(&target).await?;
         } else if let PathState::Present(attr) = self.metadata.find(&target.path).await?.known {
-            return self.open_existing(&target, attr);
+            return self.open_existing(&target, attr, purpose);
         }
         let parent = self.parent_of(&target.path).await?;
         let attributes = inherit(&parent, &attributes, false);
-        let draft = Draft::new_file(self, &target, attributes, exclusive);
+        let draft = Draft::new_file(self, &target, attributes, exclusive).with_purpose(purpose);
         let mut is_taken = false;
         let joined = self.drafts.join_or_insert(&target.path, draft, |there| {
             is_taken = there.is_changed();
-            is_taken
+            is_taken && (exclusive || may_share(there, purpose))
         });
         if exclusive && is_taken {
             // Another call of this client was faster.
@@ -73,11 +75,15 @@ impl ChangeService {
             .cluster
             .writable_target("write", namespace::normalize(path)?)
             .await?;
-        let writer = match self.drafts.changed(&target.path) {
+        let writer = match self
+            .drafts
+            .changed(&target.path)
+            .filter(|draft| !draft.is_private())
+        {
             Some(draft) => Writer::of(draft),
             None => {
                 let attr = self.reading.look_up_for_open(&target.path).await?;
-                self.open_existing(&target, attr)?
+                self.open_existing(&target, attr, Purpose::Shared)?
             }
         };
         if truncate {
@@ -110,6 +116,7 @@ impl ChangeService {
         self: &Arc<Self>,
         target: &Target,
         attr: Arc<Attr>,
+        purpose: Purpose,
     ) -> Result<Writer, ClientError> {
         match attr.kind {
             FileKind::File => {}
@@ -129,8 +136,10 @@ impl ChangeService {
         let file = self.reading.file_at_target(target, &attr)?;
         let id = file.id;
         let base = self.reading.handle(file, attr);
-        let draft = Draft::with_base(self, target, base);
-        let is_same = |there: &Draft| there.is_changed() || there.version() == Some(id);
+        let draft = Draft::with_base(self, target, base).with_purpose(purpose);
+        let is_same = |there: &Draft| {
+            may_share(there, purpose) && (there.is_changed() || there.version() == Some(id))
+        };
         let joined = self.drafts.join_or_insert(&target.path, draft, is_same);
         Ok(Writer::of(joined))
     }
@@ -147,4 +156,9 @@ impl ChangeService {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Reports whether a handle with this `purpose` may join `draft`.
+fn may_share(draft: &Draft, purpose: Purpose) -> bool {
+    purpose != Purpose::Private && !draft.is_private()
 }

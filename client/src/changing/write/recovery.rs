@@ -26,6 +26,7 @@ use crate::reading::file::FileHandle;
 
 use super::draft::Draft;
 use super::draft::content::ByteSource;
+use super::draft::life::Crash;
 use super::staging::staged::StagedFile;
 use note::{NoteLine, RecoveredNote};
 use rescue::move_to_unsent;
@@ -208,17 +209,11 @@ impl ChangeService {
         let now = self.stored_version(&target).await?;
         let is_same =
             now.as_ref().map(|now| &now.source().version) == recovered.begun.below.as_ref();
-        let had_power = recovered.begun.boot == self.staging.boot();
-        let why = match &recovered.whole {
-            None => "it was not closed",
-            Some(_) if !had_power => {
-                "the machine stopped while it was being closed, and some bytes may not have reached the disk"
-            }
-            Some(_) if recovered.content.has_released() => {
-                "its beginning was uploaded and removed from the staging directory before it was closed"
-            }
-            Some(_) if !is_same => "its store has got another version since",
-            Some(_) => "",
+        let crash = Crash {
+            was_sending: recovered.whole.is_some(),
+            had_power: recovered.begun.boot == self.staging.boot(),
+            has_all_bytes: !recovered.content.has_released(),
+            is_base_current: is_same,
         };
         let base = now.filter(|_| is_same);
         let file = Arc::new(file);
@@ -228,7 +223,7 @@ impl ChangeService {
             draft.unlink_staging_file();
             return Ok(RecoveryOutcome::Nothing);
         }
-        if !why.is_empty() {
+        if let Some(why) = crash.reason_to_keep() {
             return rescue::complete_and_keep(&draft, &file, why)
                 .await
                 .map(RecoveryOutcome::Kept);

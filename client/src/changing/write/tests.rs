@@ -314,9 +314,13 @@ async fn a_long_file_is_uploaded_while_it_is_written_and_needs_little_staging_sp
     }
     // The beginning was released.
     assert_eq!(writer.read(0, 1).await.unwrap_err().kind(), ErrorKind::Busy);
-    let late = writer.write(0, Bytes::from_static(b"x")).await;
+    let late = writer.truncate(1).await;
     assert_eq!(late.unwrap_err().refusal(), Some(Refusal::NoSpace));
     let tail = 60 * MIB;
+    writer
+        .write(tail, Bytes::copy_from_slice(&bytes[tail as usize..]))
+        .await
+        .unwrap();
     assert!(writer.read(tail, 100).await.unwrap() == bytes[tail as usize..]);
     assert_eq!(store.get("f"), None);
     writer.flush().await.unwrap();
@@ -329,7 +333,7 @@ async fn a_long_file_is_uploaded_while_it_is_written_and_needs_little_staging_sp
 }
 
 #[tokio::test]
-async fn writes_beyond_the_staging_space_are_refused_and_earlier_ones_are_kept() {
+async fn writes_beyond_the_staging_space_are_refused_and_the_file_is_not_sent() {
     let (store, uri) = fresh_store();
     let config = ClientConfig {
         staging_size: 4 * MIB,
@@ -341,8 +345,12 @@ async fn writes_beyond_the_staging_space_are_refused_and_earlier_ones_are_kept()
     writer.write(0, Bytes::from(bytes.clone())).await.unwrap();
     let more = writer.write(4 * MIB, Bytes::from_static(b"more")).await;
     assert_eq!(more.unwrap_err().refusal(), Some(Refusal::NoSpace));
-    writer.close().await.unwrap();
-    assert!(store.get("f").unwrap() == bytes);
+    let closed = writer.close().await;
+    assert!(
+        matches!(closed, Err(crate::ClientError::Unfinished { .. })),
+        "{closed:?}"
+    );
+    assert_eq!(store.get("f"), None);
     // A closed file takes no staging space.
     let other = create(&fs, "/g").await;
     other.write(0, Bytes::from(bytes.clone())).await.unwrap();

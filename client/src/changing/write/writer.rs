@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use crate::error::ClientError;
 
 use super::draft::Draft;
-use super::recovery::rescue;
+use super::draft::life::{Event, WriterDeath};
 
 /// A file that is open for writing.
 ///
@@ -44,37 +44,70 @@ impl Writer {
 
     /// Reports whether other handles may write the file.
     pub fn is_shared(&self) -> bool {
-        self.draft.state().writers > 1
+        self.draft.state().life.handles() > 1
     }
 
-    /// Records that the program will not close this handle, because its mount or the program itself is stopped while it
-    /// writes. When the handle is dropped, the written bytes stay in the staging directory for the next mount, unless
-    /// another handle sends them.
+    /// Records that the program will not close this handle, because its mount is stopped. When the last handle is
+    /// dropped, the written bytes stay in the staging directory for the next mount, unless they were flushed or are a log.
     pub fn leave_open(&self) {
-        self.draft.state().left_open = true;
+        self.draft.state().raise(Event::LeftOpen);
     }
 
     /// Reports whether [`leave_open`](Self::leave_open) was called on a handle of this file.
     pub fn is_left_open(&self) -> bool {
-        self.draft.state().left_open
+        self.draft.state().life.is_left_open()
+    }
+
+    /// Makes the file a log, until its last handle is dropped. It is then also sent every
+    /// [`log_interval`](crate::ClientConfig::log_interval), and when its writer dies or its client shuts down.
+    pub fn make_log(&self) {
+        self.draft.make_log();
+    }
+
+    /// Reports whether the file is a [log](Self::make_log).
+    pub fn is_log(&self) -> bool {
+        self.draft.state().life.is_log()
     }
 
     /// Discards the changes that were not sent yet, for all handles. The store keeps its version.
     pub fn discard(self) {
-        if let Some(path) = self.draft.path() {
-            self.draft.service.drafts.forget(&path, &self.draft);
-            // Without a name the draft is never sent, not even when this handle is dropped.
-            self.draft.set_path(None);
-        }
+        self.draft.discard();
     }
 
-    /// Sends the changes that were not sent yet. The handle is closed even if that fails.
+    /// Closes the handle of a program that gives up because of an error. A log is sent, and other changes are discarded.
+    pub fn abort(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if let Err(error) = self.draft.handle(Event::Aborted).await {
+                tracing::debug!(path = self.draft.path(), %error, "a file was closed without being sent");
+            }
+        })
+    }
+
+    /// Sees to the changes of a program that was killed. They are sent if they are a log, stay in the draft if other
+    /// programs can repair them, and are otherwise moved to the [unsent files](crate::FileSystem::unsent).
+    ///
+    /// # Errors
+    /// The errors of [`flush`](Draft::flush).
+    pub fn abandon(&self, death: WriterDeath) -> BoxFuture<'_, Result<(), ClientError>> {
+        self.draft.handle(Event::Killed(death))
+    }
+
+    /// Does the same as [`close`](Self::close), but keeps the handle.
+    ///
+    /// # Errors
+    /// The errors of [`flush`](Draft::flush).
+    pub fn finish(&self) -> BoxFuture<'_, Result<(), ClientError>> {
+        self.draft.handle(Event::Close)
+    }
+
+    /// Sends the changes that were not sent yet. The handle is closed even if that fails. After a failed write, the
+    /// changes are discarded.
     ///
     /// # Errors
     /// The errors of [`flush`](Draft::flush).
     pub fn close(self) -> BoxFuture<'static, Result<(), ClientError>> {
         Box::pin(async move {
-            let flushed = self.draft.flush().await;
+            let flushed = self.finish().await;
             if let Err(error) = &flushed {
                 tracing::debug!(path = self.draft.path(), %error, "a file was closed without being sent");
             }
@@ -93,28 +126,6 @@ impl Deref for Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        let (is_last, is_left_open) = {
-            let mut state = self.draft.state();
-            // A handle that was left open counts as open forever.
-            state.writers -= usize::from(!state.left_open);
-            (state.writers == 0, state.left_open)
-        };
-        if !is_last && !is_left_open {
-            return;
-        }
-        let draft = Arc::clone(&self.draft);
-        if !draft.is_changed() {
-            if is_last {
-                draft.release_staged();
-            }
-            return;
-        }
-        let service = Arc::clone(&draft.service);
-        service.cluster.tasks.start(async move {
-            match is_left_open {
-                true => draft.leave_in_staging().await,
-                false => rescue::send_or_keep(draft).await,
-            }
-        });
+        self.draft.remove_writer();
     }
 }

@@ -142,7 +142,7 @@ fn the_capacity_of_a_dynamic_volume_is_a_quota_that_can_be_raised() {
             .unwrap()
             .contains("quota")
     );
-    fs::remove_file(pod.join("long")).unwrap();
+    assert!(!pod.join("long").exists());
     fs::create_dir(pod.join("dir")).unwrap();
     write("dir/a", 3).unwrap();
     write("dir/a", 3).unwrap();

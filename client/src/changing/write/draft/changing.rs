@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use millpond_disk::wait_for_room;
 use millpond_proto::Refusal;
 
 use crate::changing::ChangeService;
@@ -18,7 +19,8 @@ use crate::changing::write::upload::early_upload;
 use crate::error::ClientError;
 
 use super::content::ByteSource;
-use super::{Draft, DraftState, SendProgress, usize_of};
+use super::life::Event;
+use super::{Draft, DraftState, usize_of};
 
 /// Most bytes of a base version that is staged completely when it is first changed.
 // So the flushed file is complete, even if the store loses the base version meanwhile.
@@ -30,7 +32,7 @@ impl Draft {
     /// # Errors
     /// Refused: `TooLarge`; `NoSpace` if the staging directory is full. `Stale` if the rest of the file would have to
     /// be read from the store first, and was replaced there; errors of reading from the store and of the staging
-    /// directory. Nothing is written then.
+    /// directory. Nothing is written then, and the file is not sent any more, unless it is a log or is emptied.
     pub async fn write(&self, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let _lock = self.lock().await;
         self.write_locked(offset, data).await
@@ -49,6 +51,13 @@ impl Draft {
 
     /// Writes `data` at `offset`, for a caller that has locked the draft.
     async fn write_locked(&self, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        let written = self.try_write_locked(offset, data).await;
+        written.inspect_err(|_| self.note_failed_write())
+    }
+
+    /// Does the same as [`write_locked`](Self::write_locked), but does not record a failure.
+    async fn try_write_locked(&self, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        self.check_changeable()?;
         // A write waits for a flush of its own file. Programs that call `fsync` do the same, and the store gets the
         // file as it was between two writes.
         let end = offset.checked_add(data.len() as u64);
@@ -166,6 +175,20 @@ impl Draft {
 
     /// Does the same as [`truncate`](Self::truncate) for a caller that has locked the draft.
     async fn truncate_locked(&self, size: u64) -> Result<(), ClientError> {
+        self.check_changeable()?;
+        let resized = self.resize(size).await;
+        match resized {
+            Ok(()) if size == 0 => {
+                self.state().raise(Event::Emptied);
+            }
+            Ok(()) => {}
+            Err(_) => self.note_failed_resize(),
+        }
+        resized
+    }
+
+    /// Sets the length of the file, for a caller that has locked the draft.
+    async fn resize(&self, size: u64) -> Result<(), ClientError> {
         self.checked_end("truncate", size, Some(size))?;
         match self.size() < size {
             true => changed_parts::prepare_change(self, &(size..size)).await?,
@@ -202,7 +225,10 @@ impl Draft {
     /// Does the same as [`extend`](Self::extend) for a caller that has locked the draft.
     pub(crate) async fn extend_locked(&self, end: u64) -> Result<(), ClientError> {
         let size = self.state.lock().content.size();
-        self.truncate_locked(size.max(end)).await
+        match end > size {
+            true => self.truncate_locked(end).await,
+            false => Ok(()),
+        }
     }
 
     /// Fills `range` with zeros, cut at the end of the file.
@@ -212,29 +238,39 @@ impl Draft {
     pub fn punch(&self, range: Range<u64>) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
             let _lock = self.lock().await;
-            let range = {
-                let state = self.state.lock();
-                range.start..range.end.min(state.content.size())
-            };
-            if range.is_empty() {
-                return Ok(());
-            }
-            self.copy_up(&range, u64::MAX).await?;
-            if self.punch_in_memory(&range) {
-                return Ok(());
-            }
-            changed_parts::prepare_change(self, &range).await?;
-            let file = self.staged_file().await?;
-            // Ranges that are not staged may be cleared too, since the staging file is not read there.
-            let (line, cleared) = (self.staged_line(&range, false), range.clone());
-            self.change_file("clear", &file, line, move |file| file.clear(cleared))
-                .await?;
-            let mut state = self.state.lock();
-            state.content.punch(range);
-            state.touch();
-            file.held.set(state.content.staged_len());
-            Ok(())
+            self.punch_locked(range)
+                .await
+                .inspect_err(|_| self.note_failed_write())
         })
+    }
+
+    /// Does the same as [`punch`](Self::punch) for a caller that has locked the draft, but does not record a failure.
+    async fn punch_locked(&self, range: Range<u64>) -> Result<(), ClientError> {
+        self.check_changeable()?;
+        let range = {
+            let state = self.state.lock();
+            range.start..range.end.min(state.content.size())
+        };
+        if range.is_empty() {
+            return Ok(());
+        }
+        self.copy_up(&range, u64::MAX).await?;
+        if self.punch_in_memory(&range) {
+            return Ok(());
+        }
+        changed_parts::prepare_change(self, &range).await?;
+        let file = self.staged_file().await?;
+        // Ranges that are not staged may be cleared too, since the staging file is not read there.
+        let (line, cleared) = (self.staged_line(&range, false), range.clone());
+        self.change_file("clear", &file, line, move |file| {
+            file.clear(cleared.clone())
+        })
+        .await?;
+        let mut state = self.state.lock();
+        state.content.punch(range);
+        state.touch();
+        file.held.set(state.content.staged_len());
+        Ok(())
     }
 
     /// Fills `range` with zeros in memory. Returns `false` if the draft is in a file, or there is no room.
@@ -343,8 +379,8 @@ impl Draft {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             file.resize(size)?;
-            file.write(0, &bytes)?;
-            file.append_to_note(first_line)?;
+            wait_for_room(|| file.write(0, &bytes))?;
+            wait_for_room(|| file.append_to_note(first_line.clone()))?;
             Ok(file)
         });
         let file = Arc::new(created.await?);
@@ -403,12 +439,13 @@ impl DraftState {
         }
     }
 
-    /// Updates the modification time.
+    /// Records a change of the content, and updates the modification time.
     fn touch(&mut self) {
         self.modified = SystemTime::now();
         // A time that was set explicitly is valid until the next write.
         self.change.mtime = None;
         // A flush that was cancelled has left its progress, which does not cover this change.
         self.progress.end();
+        self.raise(Event::Wrote);
     }
 }

@@ -10,6 +10,7 @@ impl Draft {
     /// Writes `data` at `offset` if that takes nothing but memory; `None` otherwise. Never waits.
     pub fn try_write(&self, offset: u64, data: &[u8]) -> Option<()> {
         let _lock = self.change_lock.try_lock().ok()?;
+        self.check_changeable().ok()?;
         let range = range(offset, data.len() as u64);
         let is_in_file = matches!(self.state.lock().staged, Staged::File(_));
         if range.end > IN_MEMORY || is_in_file || self.needs_copy_up(&range, u64::MAX) {
@@ -22,6 +23,7 @@ impl Draft {
     /// waited for; `None` otherwise. Blocks the thread for as long as the disk needs.
     pub fn try_write_to_disk(&self, offset: u64, data: &[u8]) -> Option<()> {
         let _lock = self.change_lock.try_lock().ok()?;
+        self.check_changeable().ok()?;
         // Holes and refused sizes are left to `write`, which logs the reason.
         if data.is_empty() || self.size() < offset {
             return None;

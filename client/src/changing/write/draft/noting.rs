@@ -4,6 +4,8 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use millpond_disk::wait_for_room;
+
 use crate::changing::write::recovery::note::{Begun, NoteLine, Whole};
 use crate::changing::write::staging::staged::{NotePhase, StagedFile};
 use crate::error::ClientError;
@@ -18,7 +20,7 @@ impl Draft {
         action: &'static str,
         file: &Arc<StagedFile>,
         line: Option<NoteLine>,
-        work: impl FnOnce(&StagedFile) -> io::Result<()> + Send + 'static,
+        work: impl Fn(&StagedFile) -> io::Result<()> + Send + 'static,
     ) -> Result<(), ClientError> {
         let first = match file.phase() {
             NotePhase::Changing | NotePhase::Gone => None,
@@ -27,9 +29,9 @@ impl Draft {
         };
         let file = Arc::clone(file);
         self.blocking(action, move || {
-            file.append_to_note(first)?;
-            work(&file)?;
-            file.append_to_note(line)
+            wait_for_room(|| file.append_to_note(first.clone()))?;
+            wait_for_room(|| work(&file))?;
+            wait_for_room(|| file.append_to_note(line.clone()))
         })
         .await
     }

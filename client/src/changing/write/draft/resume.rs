@@ -1,5 +1,6 @@
 //! Continues the drafts that an earlier process of the same mount has saved.
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
@@ -19,9 +20,10 @@ use crate::reading::file::FileHandle;
 use crate::records::{RecordId, RecordKind, SharedRecords};
 
 use super::content::ContentMap;
+use super::life::{Life, SavedLife};
 use super::retained;
 use super::saved::{DraftRecord, SavedDraft, SendProgress};
-use super::{Draft, OnConflict};
+use super::{Draft, OnConflict, log_timer};
 
 /// A draft of an earlier process that this one continues.
 #[derive(Debug)]
@@ -43,12 +45,18 @@ impl ChangeService {
         let Some(records) = self.staging.records() else {
             return Ok(Vec::new());
         };
-        let all = records.read_all::<SavedDraft<'_>>(RecordKind::Draft);
-        let mut all = all.map_err(|source| ClientError::State {
+        let unreadable = |source| ClientError::State {
             action: "read",
             path: "the saved drafts".to_owned(),
             source: Arc::new(source),
-        })?;
+        };
+        let all = records.read_all::<SavedDraft<'_>>(RecordKind::Draft);
+        let mut all = all.map_err(unreadable)?;
+        let lives = records.read_all::<(u64, SavedLife)>(RecordKind::DraftLife);
+        let lives = lives.map_err(unreadable)?.into_iter();
+        let lives: HashMap<_, _> = lives
+            .map(|(id, (number, life))| (number, (id, life)))
+            .collect();
         // Of several drafts with one path, the last gets it: one with changes, or else the newest.
         let is_changed =
             |saved: &SavedDraft<'_>| saved.content.as_ref().is_none_or(|it| it.is_changed());
@@ -72,8 +80,10 @@ impl ChangeService {
         }
         let mut resumed = Vec::with_capacity(found.len());
         for (id, saved, target, base) in found {
-            let record = DraftRecord::adopt(records, id, &saved);
-            match self.resume_draft(&saved, record, target, base) {
+            let (life_id, life) = lives.get(&saved.number).copied().unzip();
+            let record = DraftRecord::adopt(records, (id, life_id), &saved);
+            let life = Life::resume(life.unwrap_or_default(), saved.has_name);
+            match self.resume_draft(&saved, (record, life), target, base) {
                 Ok(draft) => resumed.push(ResumedDraft {
                     number: saved.number,
                     writer: Writer::of(draft),
@@ -93,7 +103,7 @@ impl ChangeService {
     fn resume_draft(
         self: &Arc<Self>,
         saved: &SavedDraft<'_>,
-        record: DraftRecord,
+        (record, life): (DraftRecord, Life),
         target: Option<Target>,
         base: Option<FileHandle>,
     ) -> io::Result<Arc<Draft>> {
@@ -117,6 +127,7 @@ impl ChangeService {
         state.attributes = saved.attributes.clone().into_owned();
         state.change = saved.change.clone().into_owned();
         state.modified = saved.modified;
+        state.life = life;
         state.exclusive = saved.exclusive;
         if saved.shared {
             state.on_conflict = OnConflict::Merge { has_merged: false };
@@ -129,6 +140,9 @@ impl ChangeService {
         record.retained = retained.map(|(base, note)| (base.file_id(), note.into()));
         state.record = Some(record);
         let draft = draft.shared();
+        if life.is_log() {
+            draft.state().log_timer = log_timer::start(&draft);
+        }
         match saved.has_name {
             true => self.drafts.insert(&saved.path, &draft),
             false => draft.disown_staging_file(),
@@ -234,12 +248,17 @@ async fn remove_unfinished_copies(target: &Target) {
 }
 
 impl DraftRecord {
-    /// Takes ownership of the record `id`, which has the value `saved`.
-    fn adopt(records: &Arc<SharedRecords>, id: RecordId, saved: &SavedDraft<'_>) -> Self {
+    /// Takes ownership of the record `id`, which has the value `saved`, and of that of its life.
+    fn adopt(
+        records: &Arc<SharedRecords>,
+        (id, life_id): (RecordId, Option<RecordId>),
+        saved: &SavedDraft<'_>,
+    ) -> Self {
         Self {
             records: Arc::clone(records),
             number: saved.number,
             id: Some(id),
+            life_id,
             bytes_id: saved.bytes.and_then(|(id, _)| id),
             last_path: (*saved.path).into(),
             next_note: None,

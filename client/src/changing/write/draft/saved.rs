@@ -20,6 +20,7 @@ use crate::reading::saved_version::SavedVersion;
 use crate::records::{RecordId, RecordKind, SharedRecords, saved_time};
 
 use super::content::ContentMap;
+use super::life::Event;
 use super::{Draft, DraftState};
 
 /// Most separate ranges of a draft in memory. All are saved at each write, so a draft with more moves to a file.
@@ -93,6 +94,8 @@ pub(super) struct DraftRecord {
     pub(super) number: u64,
     pub(super) id: Option<RecordId>,
     pub(super) bytes_id: Option<RecordId>,
+    /// The record of the draft's life, which exists only if that is not the default.
+    pub(super) life_id: Option<RecordId>,
     /// The last path that the draft had.
     pub(super) last_path: Box<str>,
     /// The note of a staging file that is being made.
@@ -166,8 +169,8 @@ impl Draft {
     pub(crate) fn add_writer(&self) {
         // Not earlier: the next process sends a changed draft without writers, and a new one counts as changed.
         let mut state = self.state();
-        state.writers += 1;
-        if state.record.is_none()
+        state.raise(Event::Opened);
+        if self.number.get().is_none()
             && let Some(records) = self.service.staging.records()
         {
             state.record = Some(Box::new(DraftRecord {
@@ -175,11 +178,17 @@ impl Draft {
                 number: *self.number.get_or_init(|| records.unique_number()),
                 id: None,
                 bytes_id: None,
+                life_id: None,
                 last_path: Box::default(),
                 next_note: None,
                 retained: None,
             }));
         }
+    }
+
+    /// Removes the draft from the records for good. Its handles fail with EIO in the next process.
+    pub(super) fn stop_saving(&self) {
+        self.state().record = None;
     }
 
     /// Reports whether the draft has changes that would be lost with this process.
@@ -233,6 +242,14 @@ impl DraftRecord {
                 None
             }
         };
+        match state.life.save() {
+            Some(life) => transaction.save(
+                &mut self.life_id,
+                RecordKind::DraftLife,
+                &(self.number, life),
+            ),
+            None => transaction.remove(self.life_id.take()),
+        }
         let mut id = self.id;
         transaction.save(&mut id, RecordKind::Draft, &self.describe(state, bytes));
         self.id = id;
@@ -260,7 +277,7 @@ impl DraftRecord {
             modified: state.modified,
             exclusive: state.exclusive,
             shared: state.is_shared(),
-            is_open: state.writers > 0,
+            is_open: state.life.handles() > 0 || state.life.is_left_open(),
             may_be_stored: matches!(state.upload, UploadState::Starting)
                 || matches!(
                     state.progress,
@@ -293,6 +310,7 @@ impl Drop for DraftRecord {
         let mut transaction = self.records.begin();
         transaction.remove(self.id);
         transaction.remove(self.bytes_id);
+        transaction.remove(self.life_id);
     }
 }
 

@@ -15,6 +15,7 @@ use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
 use super::content::ContentMap;
+use super::life::Purpose;
 use super::{Draft, DraftState, OnConflict};
 
 impl ChangeService {
@@ -30,7 +31,7 @@ impl ChangeService {
             .await?
             .ok_or_else(not_a_file)?;
         let attr = self.metadata.look_up(path).await?;
-        let writer = self.open_existing(&target, attr)?;
+        let writer = self.open_existing(&target, attr, Purpose::Shared)?;
         Ok(Arc::clone(writer.draft()))
     }
 }

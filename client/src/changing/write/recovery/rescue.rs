@@ -20,15 +20,6 @@ use super::unsent::{Unsent, UnsentDir};
 /// Bytes that are copied at a time.
 const STEP: u64 = 4 << 20;
 
-/// Sends the file after its last handle was dropped. If that fails, keeps it for its user.
-pub(crate) async fn send_or_keep(draft: &Draft) {
-    // No program waits for this call any more, so an error can only be logged. The bytes must not be lost with it.
-    match draft.flush().await {
-        Ok(()) => draft.release_staged(),
-        Err(error) => keep_unsent(draft, &error).await,
-    }
-}
-
 /// Copies the file, which could not be sent because of `error`, to the directory of unsent files. Logs where it is.
 pub(crate) async fn keep_unsent(draft: &Draft, error: &ClientError) {
     let path = draft.path().unwrap_or_default();
@@ -120,8 +111,10 @@ pub(crate) async fn complete_and_keep(
     file: &Arc<StagedFile>,
     why: &str,
 ) -> Result<Unsent, ClientError> {
-    let (size, plan) = stretches(draft);
-    let plan = plan.into_iter().filter(|it| it.from != ByteSource::Staged);
+    let plan = stretches(draft)
+        .1
+        .into_iter()
+        .filter(|it| it.from != ByteSource::Staged);
     let missing = copy_stretches(draft, plan.collect(), |range, data| {
         let file = Arc::clone(file);
         draft.blocking("complete", move || {
@@ -133,15 +126,35 @@ pub(crate) async fn complete_and_keep(
         })
     })
     .await?;
-    let path = draft.path().unwrap_or_default();
+    keep_file(draft, file, why, missing).await
+}
+
+/// Moves the staging file `file` to the directory of unsent files as it is. Bytes that are not staged are missing.
+pub(crate) async fn keep_staged(
+    draft: &Draft,
+    file: &Arc<StagedFile>,
+    why: &str,
+) -> Result<Unsent, ClientError> {
+    let plan = stretches(draft).1.into_iter();
+    let missing = plan.filter(|it| matches!(it.from, ByteSource::Base | ByteSource::Released));
+    keep_file(draft, file, why, missing.map(|it| it.range).collect()).await
+}
+
+/// Moves the staging file `file`, which lacks the ranges `missing`, to the directory of unsent files.
+async fn keep_file(
+    draft: &Draft,
+    file: &Arc<StagedFile>,
+    why: &str,
+    missing: Vec<Range<u64>>,
+) -> Result<Unsent, ClientError> {
+    let (path, size) = (draft.path().unwrap_or_default(), draft.size());
     let (file, why) = (Arc::clone(file), why.to_owned());
     let staging = Arc::clone(&draft.service.staging);
-    draft
-        .blocking("keep", move || {
-            file.resize(size)?;
-            move_to_unsent(&staging, &file, &path, &why, missing)
-        })
-        .await
+    let keeping = draft.blocking("keep", move || {
+        file.resize(size)?;
+        move_to_unsent(&staging, &file, &path, &why, missing)
+    });
+    keeping.await
 }
 
 /// Returns the length of the file, and the place of each range.

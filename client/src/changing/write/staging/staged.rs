@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use millpond_disk::wait_for_room;
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{FallocateFlags, MemfdFlags, SeekFrom, fallocate, memfd_create, seek};
@@ -129,7 +130,8 @@ impl StagedFile {
         let Some(notes) = staging.notes() else {
             return Self::unnamed(staging);
         };
-        let created = notes.create().and_then(|note| {
+        let created = wait_for_room(|| {
+            let note = notes.create()?;
             let data = data_of(&note);
             match super::create_private(&data) {
                 Ok(_) => Ok((data, note)),

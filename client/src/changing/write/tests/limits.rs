@@ -39,8 +39,8 @@ async fn sizes_that_no_store_accepts_are_refused_at_once() {
                 assert_eq!(refused.unwrap_err().refusal(), Some(Refusal::TooLarge));
             }
         }
-        writer.close().await.unwrap();
-        assert_eq!(fs.stat("/f").await.unwrap().size, 3);
+        assert_eq!(writer.size(), 3);
+        writer.close().await.unwrap_err();
         fs.shutdown().await;
     }
 }
@@ -57,6 +57,7 @@ async fn the_holes_in_a_store_without_holes_are_limited() {
     ] {
         assert_eq!(refused.unwrap_err().refusal(), Some(Refusal::TooLarge));
     }
+    writer.truncate(0).await.unwrap();
     writer.truncate(20 * MIB).await.unwrap();
     writer.close().await.unwrap();
     assert_eq!(store.get("f").unwrap().len() as u64, 20 * MIB);

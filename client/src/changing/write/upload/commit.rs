@@ -9,6 +9,7 @@ use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, Metadata, 
 
 use crate::attr::Attr;
 use crate::changing::names::entry_changes;
+use crate::changing::write::draft::life::Event;
 use crate::changing::write::draft::{Draft, OnConflict, SendProgress};
 use crate::changing::write::recovery::note::NoteLine;
 use crate::changing::write::staging::staged::IN_MEMORY;
@@ -119,8 +120,8 @@ async fn sent_by_earlier_attempt(
 async fn handle_failure(draft: &Draft, path: String, error: ClientError) -> ClientError {
     if was_created_by_other(draft, &error) {
         // The file may be a lock. It must not appear later, after the other client has removed its own.
-        draft.service.drafts.forget(&path, draft);
-        draft.set_path(None);
+        draft.state().raise(Event::NameTaken);
+        draft.discard();
         return error;
     }
     // The caller learns that the call failed. So the next client must not send the file.

@@ -1,0 +1,220 @@
+//! Does what the [life](super::life) of a draft decides.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::time::timeout;
+
+use crate::changing::write::recovery::rescue;
+use crate::changing::write::staging::staged::Staged;
+use crate::changing::write::upload::commit;
+use crate::changing::write::upload::early_upload::UploadState;
+use crate::error::ClientError;
+
+use super::life::{Action, Change, Event, Flaw};
+use super::{Draft, DraftState, log_timer};
+
+/// Longest wait for a store to abort an upload. If it takes longer, `millpond gc` or the next mount removes its parts.
+const ABORT_TIME: Duration = Duration::from_secs(2);
+
+impl DraftState {
+    /// Applies `event` to the life of the draft. The caller has to do what is returned.
+    pub(crate) fn raise(&mut self, event: Event) -> Action {
+        let change = self.difference();
+        let action = self.life.on(event, change);
+        if !self.life.is_log() {
+            self.log_timer = None;
+        }
+        action
+    }
+
+    /// Returns how the draft differs from the base version.
+    fn difference(&self) -> Change {
+        match self.base.as_ref().map(|base| base.attr().size) {
+            _ if !self.content.is_changed() && self.change.is_empty() => Change::None,
+            _ if self.content.base() > 0 => Change::InPlace,
+            None if self.content.size() == 0 => Change::Empty,
+            None | Some(0) => Change::New,
+            Some(_) => Change::Replacement,
+        }
+    }
+}
+
+impl Draft {
+    /// Records that a write has failed before it reached the draft, which so must not be sent.
+    pub fn note_failed_write(&self) {
+        self.state().raise(Event::Failed(Flaw::FailedWrite));
+    }
+
+    /// Records that a change of the size has failed before it reached the draft. It is not sent before its next change.
+    pub fn note_failed_resize(&self) {
+        self.state().raise(Event::Failed(Flaw::FailedResize));
+    }
+
+    /// Reports whether the draft has lost its name because it cannot be finished. Its path shows the store's version.
+    pub fn is_given_up(&self) -> bool {
+        self.state().life.given_up().is_some()
+    }
+
+    /// Fails if the draft was given up.
+    pub(super) fn check_changeable(&self) -> Result<(), ClientError> {
+        let flaw = self.state().life.given_up();
+        flaw.map_or(Ok(()), |flaw| Err(self.flaw_error(flaw)))
+    }
+
+    /// Counts a dropped handle. After the last one, sees to the changes in the background.
+    pub(crate) fn remove_writer(self: &Arc<Self>) {
+        let action = self.state().raise(Event::Released);
+        match action {
+            Action::Settle => {
+                let draft = Arc::clone(self);
+                self.service.cluster.tasks.start(async move {
+                    // No program waits for the result. Bytes that could not be sent are kept.
+                    let _ = draft.handle(Event::Settle).await;
+                });
+            }
+            Action::Free => self.release_staged(),
+            _ => {}
+        }
+    }
+
+    /// Makes the draft a log, until its last handle is dropped.
+    pub(crate) fn make_log(self: &Arc<Self>) {
+        let mut state = self.state();
+        if state.raise(Event::BecameLog) == Action::StartTimer {
+            state.log_timer = log_timer::start(self);
+        }
+    }
+
+    /// Locks the draft, applies `event`, and does what follows from it.
+    pub(crate) fn handle(&self, event: Event) -> BoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async move {
+            let _lock = self.lock().await;
+            self.handle_locked(event).await
+        })
+    }
+
+    /// Does the same as [`handle`](Self::handle) for a caller that has locked the draft.
+    pub(crate) async fn handle_locked(&self, event: Event) -> Result<(), ClientError> {
+        let action = self.state().raise(event);
+        match action {
+            Action::Send | Action::SendOrKeep => match (commit::send_changes(self).await, action) {
+                (sent, Action::Send) => return sent,
+                (Ok(()), _) => self.release_staged(),
+                (Err(error), _) => rescue::keep_unsent(self, &error).await,
+            },
+            Action::Refuse(flaw) => return Err(self.flaw_error(flaw)),
+            Action::Discard(flaw) => {
+                let error = flaw.map(|flaw| self.flaw_error(flaw));
+                self.discard();
+                return error.map_or(Ok(()), Err);
+            }
+            Action::Keep => self.keep_for_user().await,
+            Action::LeaveInStaging => self.leave_in_staging().await,
+            // The others answer events that are raised without the lock.
+            Action::Nothing
+            | Action::Report
+            | Action::Settle
+            | Action::Free
+            | Action::StartTimer => {}
+        }
+        Ok(())
+    }
+
+    /// Takes the draft's name away, so that its path shows the store's version again.
+    pub(crate) fn discard(&self) {
+        if let Some(path) = self.path() {
+            self.service.drafts.forget(&path, self);
+            self.set_path(None);
+        }
+        if self.is_given_up() {
+            self.stop_saving();
+        }
+    }
+
+    fn flaw_error(&self, flaw: Flaw) -> ClientError {
+        ClientError::Unfinished {
+            path: self.path().unwrap_or_else(|| "the file".to_owned()),
+            why: flaw.to_string(),
+        }
+    }
+
+    /// Ends the early upload for good. Returns the path, if there are written bytes that must be kept.
+    async fn stop_sending(&self) -> Option<String> {
+        let path = self.path().filter(|_| self.is_changed())?;
+        // A write that still comes must not begin another upload.
+        let upload = std::mem::replace(&mut self.state().upload, UploadState::Failed);
+        if let UploadState::Running(mut upload) = upload {
+            upload.mark_ended();
+            let _ = timeout(ABORT_TIME, commit::abort(&*upload.upload, &path)).await;
+        }
+        let state = self.state();
+        // A file that was only created or cut has no bytes to lose.
+        (matches!(state.staged, Staged::File(_)) || state.content.has_written()).then_some(path)
+    }
+
+    /// Takes the name of a draft whose writer was killed, and moves its bytes to the unsent files.
+    async fn keep_for_user(&self) {
+        if let Some(path) = self.path() {
+            self.service.drafts.forget(&path, self);
+        }
+        let Some(path) = self.stop_sending().await else {
+            return self.discard();
+        };
+        let staged = self.staged_file().await;
+        // If this process dies from here on, the next one takes the file for one that a crash has left.
+        self.stop_saving();
+        let why = Flaw::KilledWriter.to_string();
+        let kept = match staged {
+            Ok(file) if self.is_recoverable() => {
+                rescue::keep_staged(self, &file, &why).await.map(Some)
+            }
+            Ok(_) => Ok(None),
+            Err(error) => Err(error),
+        };
+        self.state().path = None;
+        const KILLED: &str = "a program was killed while it wrote this file, so its store keeps the version that it has";
+        match kept {
+            Ok(Some(unsent)) => tracing::warn!(path, kept = %unsent.kept.display(), "{KILLED}"),
+            Ok(None) => tracing::warn!(
+                path,
+                "{KILLED}; there is no --staging-dir for what was written"
+            ),
+            Err(error) => tracing::error!(
+                path,
+                error = &error as &dyn std::error::Error,
+                "{KILLED}; what was written cannot be moved to the unsent files"
+            ),
+        }
+    }
+
+    /// Leaves the written bytes in the staging directory, where the next mount finds them as after a crash.
+    async fn leave_in_staging(&self) {
+        let Some(path) = self.stop_sending().await else {
+            return;
+        };
+        let staged = self.staged_file().await;
+        if self.state().raise(Event::Staged) != Action::Report {
+            return;
+        }
+        match staged {
+            Ok(_) if self.is_recoverable() => tracing::warn!(
+                path,
+                "the mount ends while this file is open for writing: its store keeps the version that \
+                 it has; what was written since is in the staging directory, and the next mount names it"
+            ),
+            Ok(_) => tracing::error!(
+                path,
+                "what was written is lost: the mount ends while this file is open for writing, and \
+                 there is no --staging-dir to keep it in"
+            ),
+            Err(error) => tracing::error!(
+                path,
+                error = &error as &dyn std::error::Error,
+                "what was written is lost: the mount ends while this file is open for writing, and it \
+                 cannot be kept in the staging directory"
+            ),
+        }
+    }
+}
