@@ -128,12 +128,19 @@ impl Client {
         })
     }
 
-    /// Opens a file for writing. `mode` is the first letter of a mode of Python's `open`.
-    fn open_for_writing(&self, py: Python<'_>, url: String, mode: char) -> PyResult<Call> {
+    /// Opens a file for writing. `mode` is the first letter of a mode of Python's `open`. A log is also sent
+    /// while it is open.
+    fn open_for_writing(
+        &self,
+        py: Python<'_>,
+        url: String,
+        mode: char,
+        is_log: bool,
+    ) -> PyResult<Call> {
         let process = current_process(py)?;
         // Nothing reaches the store before the writer is closed, so the caller may give up at any time.
         self.at(py, url, GiveUp::Stop, move |at| {
-            Writer::open(process, at, mode)
+            Writer::open(process, at, mode, is_log)
         })
     }
 

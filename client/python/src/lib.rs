@@ -12,6 +12,7 @@
 //! | `location` | one path at such a client |
 //! | `client` | the operations on URLs |
 //! | `reader`, `writer`, `file_list` | open files; the files of a data set |
+//! | `on_drop` | a finalizer that knows whether an exception is being raised |
 //! | `buffer`, `memory_view` | Python's memory in Rust; Rust's memory in Python |
 
 mod buffer;
@@ -25,6 +26,7 @@ mod fork;
 mod location;
 mod log;
 mod memory_view;
+mod on_drop;
 mod process;
 mod reader;
 mod settings;
@@ -42,7 +44,7 @@ mod _native {
     use crate::{
         buffer::use_huge_pages, call::Call, client::Client, completions::Completions,
         connections::disconnect, connections::stats, file_list::FileList, location::Entry,
-        log::start_logging, reader::Reader, settings::parse_size, writer::Writer,
+        log::start_logging, on_drop::OnDrop, reader::Reader, settings::parse_size, writer::Writer,
     };
 
     #[pymodule_init]

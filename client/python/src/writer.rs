@@ -40,21 +40,26 @@ impl Drop for Unsent {
 }
 
 impl Writer {
-    /// Opens the file at `at` as Python's mode `w`, `x`, `a` or `r+` does.
+    /// Opens the file at `at` as Python's mode `w`, `x`, `a` or `r+` does. Only logs share their changes with other
+    /// handles, so that two saves of one path cannot mix.
     pub(crate) async fn open(
         process: &'static Process,
         mut at: Location,
         mode: char,
+        is_log: bool,
     ) -> Result<Self, Failure> {
         match at.follow().await {
             Err(failure) if mode == 'r' || failure.errno != libc::ENOENT => return Err(failure),
             _ => {}
         }
-        let create = || {
-            at.client
-                .create(&at.path, Attributes::default(), mode == 'x')
+        let create = || match is_log {
+            true => at.client.create(&at.path, Attributes::default(), false),
+            false => (at.client).create_private(&at.path, Attributes::default(), mode == 'x'),
         };
         let handle = at.with_parents(create).await?;
+        if is_log {
+            handle.make_log();
+        }
         let draft = Arc::clone(handle.draft());
         let handle = ProcessBound::new(process, Unsent(Some(handle)));
         if mode == 'w' && draft.size() > 0 {
@@ -145,6 +150,17 @@ impl Writer {
             drop(unsent.0.take());
             Ok(())
         }))
+    }
+
+    /// Closes the file of a writer that was interrupted. Only a log is sent.
+    fn abort(&mut self) -> Call {
+        let handle = self.handle.take().and_then(|mut unsent| unsent.0.take());
+        Call::new(self.process, GiveUp::Finish, async move {
+            if let Some(handle) = handle {
+                handle.abort().await;
+            }
+            Ok(())
+        })
     }
 
     /// Closes the file without sending it. The store keeps the version that it has.

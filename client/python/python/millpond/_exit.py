@@ -2,7 +2,6 @@
 
 import atexit
 import logging
-import sys
 
 from millpond import _native, _state_dir
 from millpond._file import open_writers
@@ -23,14 +22,8 @@ def disconnect() -> None:
 
 @atexit.register
 def _finish() -> None:
-    """Stores the files that the program has left open, as the system does with local ones, and disconnects."""
-    # After an uncaught exception they may be incomplete, and must not replace a complete file.
-    has_crashed = hasattr(sys, "last_value") and not hasattr(sys, "ps1")
+    """Closes the files that the program has left open, as the system does with local ones, and disconnects."""
     for file in open_writers():
-        if has_crashed:
-            logging.getLogger("millpond").warning("%s was not closed before the error, and is not stored", file.name)
-            file.discard()
-            continue
         try:
             file.close()
         except OSError as error:

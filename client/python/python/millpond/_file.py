@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import io
 import weakref
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, TextIO, cast, overload
@@ -55,6 +56,7 @@ class _AllOrNothing:
     mode: Any
     closed: Any
     close: Any
+    flush: Any
 
     @property
     def _raw_writer(self) -> RawWriter:
@@ -65,11 +67,15 @@ class _AllOrNothing:
         return f"<millpond file {self.name!r} mode={self.mode!r}{' closed' if self.closed else ''}>"
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        # `sys.exit` and the end of a generator are no failures.
-        if error_type is None or issubclass(error_type, SystemExit | GeneratorExit):
+        if error_type is None or self.closed:
             self.close()
-        else:
-            self.discard()
+            return
+        try:
+            # The last lines of a log may tell of the exception, which must not be replaced by another.
+            with contextlib.suppress(OSError):
+                self.flush()
+        finally:
+            self._raw_writer.abort()
 
     def discard(self) -> None:
         """Closes the file without storing it. The store keeps the version that it has."""
@@ -145,7 +151,8 @@ def open(
     """Opens a file as Python's `open` does, in any of its modes.
 
     A reader keeps the version that it opened. A written file reaches its store at `close`, whole, and missing
-    directories are created. If its `with` block ends with an exception, the store keeps the old file.
+    directories are created. If an exception interrupts its writer, the store keeps the old file. Only a file in mode
+    `a` is a log, which is stored in any case, and also every 30 seconds.
 
     >>> with millpond.open(f"{url}/notes/a.txt", "w") as file:
     ...     file.write("first")
@@ -188,7 +195,8 @@ def open_binary(
     if kind == "r" and "+" not in mode:
         size = buffering if buffering > 1 else _READ_BUFFER
         return FileReader(url, client.open(url).wait(), options_or_default(options), size)
-    raw = RawWriter(url, f"{kind}b{'+' * ('+' in mode)}", client.open_for_writing(url, kind).wait(), is_deferred)
+    writer = client.open_for_writing(url, kind, kind == "a" and not is_deferred).wait()
+    raw = RawWriter(url, f"{kind}b{'+' * ('+' in mode)}", writer, is_deferred)
     file = FileUpdater(raw, _READ_BUFFER) if "+" in mode else FileWriter(raw, _WRITE_BUFFER)
     _writers.add(file)
     return file

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import errno
+import functools
 import io
+import logging
 import operator
 import os
+import weakref
 from typing import TYPE_CHECKING
 
 from millpond import _native
 from millpond._buffers import as_buffer
+from millpond._interruption import Watch
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
@@ -90,6 +94,21 @@ class RawReader(_RawFile):
         self.__dict__.pop("_reader", None)
 
 
+def abort(writer: _native.Writer, url: str, mode: str, interruption: str) -> _native.Call[object]:
+    """Closes a file whose writer was interrupted. Its `close` succeeds, so the log has to tell."""
+    if "a" not in mode:
+        logging.getLogger("millpond").warning("%s is not stored: its writer was interrupted by %s", url, interruption)
+    return writer.abort()
+
+
+def _end_dropped(writer: _native.Writer, url: str, mode: str, is_raising: bool) -> None:
+    """Closes a file that its program has dropped."""
+    (abort(writer, url, mode, "an exception") if is_raising else writer.close()).wait()
+
+
+_reachable: weakref.WeakSet[RawWriter] = weakref.WeakSet()
+
+
 class RawWriter(_RawFile):
     """Writes a file, which its store gets at `close`, or with `is_deferred` at `commit`."""
 
@@ -98,6 +117,9 @@ class RawWriter(_RawFile):
         self._writer = writer
         self._is_deferred = is_deferred
         self._failure: BaseException | None = None
+        self._watch: Watch | None = Watch()
+        self._is_dropped = False
+        _reachable.add(self)
         if "a" in mode:
             self._position = writer.size
 
@@ -146,17 +168,36 @@ class RawWriter(_RawFile):
         if self.closed:
             return
         super().close()
-        if not self._is_deferred and not self.is_inherited:
+        watch, self._watch = self._watch, None
+        if watch is None or self._is_deferred or self.is_inherited:
+            return
+        # The garbage collector clears weak references first. It may then close this file before its buffer is flushed.
+        if interruption := watch.interruption() if self in _reachable else "the garbage collector":
+            abort(self._writer, self.name, self.mode, interruption).wait()
+        elif self._is_dropped and not self._failure:
+            self._end = _native.OnDrop(functools.partial(_end_dropped, self._writer, self.name, self.mode))
+        else:
             self.commit()
+
+    def _dealloc_warn(self, _: object) -> None:
+        # The finalizers of buffered and text files call this before they close this one.
+        self._is_dropped = True
 
     def commit(self) -> None:
         """Sends the file to its store. If a write has failed, discards it and raises that error again."""
         if self._failure:
-            self._writer.discard()
+            self._writer.abort().wait()
             raise self._failure
         self._writer.close().wait()
+
+    def abort(self) -> None:
+        """Closes the file after an exception. Only a log is sent."""
+        super().close()
+        self._watch = None
+        self._writer.abort().wait()
 
     def discard(self) -> None:
         """Closes the file without sending it."""
         super().close()
+        self._watch = None
         self._writer.discard()

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING
 
 from millpond import _native
 from millpond._asyncio import finished
+from millpond._interruption import Watch
+from millpond._raw_files import abort
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer, Self
@@ -21,6 +23,7 @@ class AsyncFile:
         self.mode = mode
         self.loc = file.size if "a" in mode else 0
         self._file: _native.Reader | _native.Writer | None = file
+        self._watch = Watch() if isinstance(file, _native.Writer) else None
 
     @classmethod
     async def open(cls, client: _native.Client, url: str, mode: str) -> AsyncFile:
@@ -28,7 +31,7 @@ class AsyncFile:
             raise ValueError(f"the mode of open_async must be rb, wb, xb or ab, not {mode!r}")
         if mode == "rb":
             return cls(url, mode, await finished(client.open(url)))
-        return cls(url, mode, await finished(client.open_for_writing(url, mode[0])))
+        return cls(url, mode, await finished(client.open_for_writing(url, mode[0], mode == "ab")))
 
     def __repr__(self) -> str:
         return f"<millpond async file {self.path!r} mode={self.mode!r}{' closed' if self.closed else ''}>"
@@ -37,10 +40,10 @@ class AsyncFile:
         return self
 
     async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        if error_type is None:
-            await self.close()
-        else:
-            self.discard()
+        if error_type is not None and isinstance(self._file, _native.Writer):
+            file, self._file, self._watch = self._file, None, None
+            await finished(file.abort())
+        await self.close()
 
     @property
     def closed(self) -> bool:
@@ -93,8 +96,10 @@ class AsyncFile:
 
     async def close(self) -> None:
         file, self._file = self._file, None
+        watch, self._watch = self._watch, None
         if isinstance(file, _native.Writer):
-            await finished(file.close())
+            interruption = watch.interruption() if watch else None
+            await finished(abort(file, self.path, self.mode, interruption) if interruption else file.close())
 
     def discard(self) -> None:
         """Closes the file without storing it."""
