@@ -9,7 +9,8 @@
 //!   not UTF-8 are hidden, with one warning for each directory.
 //! - A listing is sorted by the bytes of the names. The names of a directory are read and sorted at
 //!   once, so memory grows with their number. Their inodes are read page by page.
-//! - The root is opened once. If another directory takes its name later, the old one stays mounted.
+//! - A directory that is mounted on the root or takes its name becomes the root within 0.1 s, unless
+//!   it is a mount of Millpond.
 //!
 //! # Writing
 //!
@@ -41,6 +42,7 @@
 
 mod attributes;
 mod failure;
+mod followed_dir;
 mod fsync;
 mod headers;
 mod inode;

@@ -2,7 +2,6 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::os::fd::OwnedFd;
-use std::sync::OnceLock;
 
 use millpond_proto::{ErrorKind, FileVersion};
 use parking_lot::Mutex;
@@ -11,6 +10,7 @@ use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
 use crate::local::failure::failure;
+use crate::local::followed_dir::FollowedDir;
 use crate::local::inode;
 use crate::local::join;
 use crate::metadata::Metadata;
@@ -20,19 +20,17 @@ use crate::write::Space;
 #[derive(Debug)]
 pub(super) struct Root {
     uri: String,
-    fd: OwnedFd,
+    dir: FollowedDir,
     /// Directories with a warning about hidden names; bounded.
     warned: Mutex<HashSet<String>>,
     /// Versions that this process created last, which can be trusted at once; bounded.
     trusted: Mutex<VecDeque<FileVersion>>,
-    longest_file: OnceLock<u64>,
 }
 
 impl Root {
     /// Opens the directory at `path`.
     pub(super) fn open(uri: String, path: &str) -> Result<Self, UfsError> {
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let fd = rustix::fs::open(path, flags, Mode::empty()).map_err(|errno| {
+        let dir = FollowedDir::open(path).map_err(|errno| {
             let error = failure(errno, UfsOp::Open, uri.clone());
             match errno {
                 Errno::NOENT => error.with_hint("create the directory, or check the path"),
@@ -41,10 +39,9 @@ impl Root {
         })?;
         Ok(Self {
             uri,
-            fd,
+            dir,
             warned: Mutex::default(),
             trusted: Mutex::default(),
-            longest_file: OnceLock::new(),
         })
     }
 
@@ -70,10 +67,10 @@ impl Root {
         // BENEATH excludes magic links only at present, so openat2(2) advises to exclude them
         // explicitly.
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-        let mut tries = 0;
+        let (root, mut tries) = (self.dir.current(), 0);
         loop {
             let flags = flags | OFlags::CLOEXEC;
-            match rustix::fs::openat2(&self.fd, at, flags, Mode::empty(), resolve) {
+            match rustix::fs::openat2(&root.fd, at, flags, Mode::empty(), resolve) {
                 Ok(fd) => return Ok(fd),
                 // A rename raced with the resolution of a `..`, and the kernel could not tell
                 // whether the path stays below the root.
@@ -111,7 +108,7 @@ impl Root {
 
     /// Returns the size and free space of the file system with the root.
     pub(super) fn space(&self) -> Result<Space, UfsError> {
-        let stat = rustix::fs::fstatvfs(&self.fd)
+        let stat = rustix::fs::fstatvfs(&self.dir.current().fd)
             .map_err(|errno| failure(errno, UfsOp::Stat, self.uri.clone()))?;
         Ok(Space {
             bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
@@ -124,9 +121,10 @@ impl Root {
 
     /// Returns the most bytes that a file can have in this file system.
     pub(super) fn max_file_size(&self) -> u64 {
-        *self.longest_file.get_or_init(|| {
+        let root = self.dir.last();
+        *root.longest_file.get_or_init(|| {
             let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-            match rustix::fs::openat(&self.fd, ".", flags, Mode::RUSR) {
+            match rustix::fs::openat(&root.fd, ".", flags, Mode::RUSR) {
                 Ok(file) => max_offset(&file),
                 // The file system has no files without names, or this process may not write here.
                 Err(_) => MAX_FILE_SIZE,
@@ -136,7 +134,7 @@ impl Root {
 
     /// Reports whether the file system is mounted read-write.
     pub(super) fn is_writable(&self) -> bool {
-        let flags = rustix::fs::fstatvfs(&self.fd).map(|stat| stat.f_flag);
+        let flags = rustix::fs::fstatvfs(&self.dir.last().fd).map(|stat| stat.f_flag);
         !flags.is_ok_and(|flags| flags.contains(StatVfsMountFlags::RDONLY))
     }
 

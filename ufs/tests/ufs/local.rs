@@ -209,6 +209,23 @@ async fn a_root_that_is_missing_or_no_directory_is_refused() {
 }
 
 #[tokio::test]
+async fn a_directory_that_takes_the_name_of_the_root_is_followed() {
+    let dir = tempfile::tempdir().unwrap();
+    let [root, old] = ["root", "old"].map(|name| dir.path().join(name));
+    std::fs::create_dir(&root).unwrap();
+    let ufs = mount(&root).await;
+    std::fs::rename(&root, &old).unwrap();
+    std::fs::create_dir(&root).unwrap();
+    std::fs::write(root.join("new"), "x").unwrap();
+    let end = Instant::now() + Duration::from_secs(20);
+    while list(&*ufs, "").await.unwrap() != ["new"] {
+        assert!(Instant::now() < end, "the old directory stays");
+    }
+    put(&*ufs, "written", &Attributes::default()).await;
+    assert!(root.join("written").exists() && !old.join("written").exists());
+}
+
+#[tokio::test]
 async fn a_file_that_changes_during_a_read_is_stale() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");

@@ -5,12 +5,14 @@ use std::io::{ErrorKind, Read, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::support::mount_fixture::{MILLPOND, MountFixture, millpond, succeeds, wait_for};
+use super::support::supervised::SupervisedMount;
 
 #[test]
 fn the_helper_mounts_with_the_options_of_fstab() {
@@ -258,4 +260,21 @@ fn stats_of_a_path_on_no_mount_is_an_error() {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(stderr.contains("not on a Millpond mount"), "{stderr}");
+}
+
+#[test]
+fn a_mount_over_its_own_directory_does_not_become_its_own_store() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let below = File::open(fixture.dir()).unwrap();
+    let uri = format!("file://{}", fixture.dir().display());
+    let mount = SupervisedMount::start(&fixture, &uri, &[]);
+    // The store opens its path again every 0.1 s.
+    let end = Instant::now() + Duration::from_millis(400);
+    while Instant::now() < end {
+        fs::write(mount.dir().join("file"), "bytes").unwrap();
+    }
+    let stored = rustix::fs::statat(&below, "file", rustix::fs::AtFlags::empty());
+    assert_eq!(stored.unwrap().st_size, 5);
 }
