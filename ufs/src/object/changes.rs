@@ -183,11 +183,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
             _ => return Err(exists()),
         }
         let extra = self.new_headers(EntryKind::Directory, attributes);
-        let (data, absent) = (Bytes::new(), self.if_absent());
-        let put = self
-            .writer()
-            .put_object(UfsOp::CreateDir, &below, data, &extra, &absent);
-        put.await.map(drop)
+        self.put_new_marker(UfsOp::CreateDir, &below, &extra).await
     }
 
     /// Removes an empty directory. Its parent stays, depending on [`DirectoryMode`].
@@ -274,13 +270,38 @@ impl<B: ObjectBackend> ObjectTree<B> {
     /// Creates a directory marker, unless it exists.
     async fn put_marker(&self, op: UfsOp, marker: &str) -> Result<(), UfsError> {
         let extra = self.new_headers(EntryKind::Directory, &Attributes::default());
-        let (data, absent) = (Bytes::new(), self.if_absent());
-        let put = self.writer().put_object(op, marker, data, &extra, &absent);
-        match put.await {
-            Ok(_) => Ok(()),
+        match self.put_new_marker(op, marker, &extra).await {
             Err(error) if error.refusal() == Some(Refusal::Exists) => Ok(()),
-            Err(error) => Err(error),
+            put => put,
         }
+    }
+
+    /// Creates a directory marker. Is refused as `Exists` if there is one, as far as the store checks that.
+    async fn put_new_marker(
+        &self,
+        op: UfsOp,
+        marker: &str,
+        extra: &ExtraHeaders,
+    ) -> Result<(), UfsError> {
+        let writer = self.writer();
+        let put = writer
+            .put_object(op, marker, Bytes::new(), extra, &self.if_absent())
+            .await;
+        let Err(error) = put else {
+            return Ok(());
+        };
+        if error.refusal() != Some(Refusal::Exists) || !self.backend.keeps_empty_prefixes() {
+            return Err(error);
+        }
+        // Such a store also refuses the condition for a prefix that has keys, or has had some.
+        let page = self.first_names(marker, 2).await?;
+        if page.has_marker || page.objects.iter().any(|object| object.key == marker) {
+            return Err(error);
+        }
+        let put = writer
+            .put_object(op, marker, Bytes::new(), extra, &Condition::Any)
+            .await;
+        put.map(drop)
     }
 
     /// Returns the condition that no object exists, if the store can check it.

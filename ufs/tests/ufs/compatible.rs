@@ -65,6 +65,31 @@ async fn seaweedfs_is_recognized_by_its_responses() {
 }
 
 #[tokio::test]
+async fn seaweedfs_gets_a_marker_although_it_refuses_the_condition_for_an_empty_prefix() {
+    let (sender, mut markers) = tokio::sync::mpsc::unbounded_channel();
+    let app = axum::Router::new().fallback(async move |request: axum::extract::Request| {
+        let head = Response::builder().header("server", "SeaweedFS 30GB 4.18");
+        let (head, body) = match request.method().as_str() {
+            "PUT" if request.headers().contains_key("if-none-match") => (
+                head.status(412),
+                "<Error><Code>PreconditionFailed</Code></Error>",
+            ),
+            "PUT" => {
+                sender.send(request.uri().path().to_owned()).unwrap();
+                (head.header("etag", "\"1\""), "")
+            }
+            "HEAD" => (head.status(404), ""),
+            _ => (head, "<ListBucketResult></ListBucketResult>"),
+        };
+        head.body(body.to_owned()).unwrap()
+    });
+    let server = Loopback::serve(app).await;
+    let ufs = mount_anonymously("s3://lake", &server.endpoint).await;
+    ufs.create_dir("dir", &Attributes::default()).await.unwrap();
+    assert_eq!(markers.try_recv().unwrap(), "/lake/dir/");
+}
+
+#[tokio::test]
 async fn directory_buckets_are_refused_with_the_reason() {
     let uri = "s3://lake--usw2-az1--x-s3";
     let options = text_map(&[("credentials", "anonymous")]);
