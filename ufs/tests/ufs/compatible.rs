@@ -66,7 +66,7 @@ async fn seaweedfs_is_recognized_by_its_responses() {
 
 #[tokio::test]
 async fn seaweedfs_gets_a_marker_although_it_refuses_the_condition_for_an_empty_prefix() {
-    let (sender, mut markers) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut markers) = tokio::sync::mpsc::channel(4);
     let app = axum::Router::new().fallback(async move |request: axum::extract::Request| {
         let head = Response::builder().header("server", "SeaweedFS 30GB 4.18");
         let (head, body) = match request.method().as_str() {
@@ -75,7 +75,7 @@ async fn seaweedfs_gets_a_marker_although_it_refuses_the_condition_for_an_empty_
                 "<Error><Code>PreconditionFailed</Code></Error>",
             ),
             "PUT" => {
-                sender.send(request.uri().path().to_owned()).unwrap();
+                sender.try_send(request.uri().path().to_owned()).unwrap();
                 (head.header("etag", "\"1\""), "")
             }
             "HEAD" => (head.status(404), ""),
