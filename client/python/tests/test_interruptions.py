@@ -1,5 +1,6 @@
 """A file is replaced only by one that its writer has finished."""
 
+import _thread
 import asyncio
 import contextlib
 import gc
@@ -14,6 +15,7 @@ from pathlib import Path
 
 import millpond
 import pytest
+from processes import wait_until
 from scripts import MIB, run_python, write_script
 
 
@@ -107,6 +109,13 @@ def test_a_file_that_compiled_code_drops_after_an_exception_is_not_stored(file: 
     with pytest.raises(SystemExit):
         pickle.dump([bytes(2 * MIB), Unpicklable()], millpond.open(file, "wb"))
     assert stored(file) == b"old"
+
+
+def test_a_thread_of_a_compiled_library_can_close_a_file(file: str) -> None:
+    opened = millpond.open(file, "wb")
+    opened.write(b"new")
+    _thread.start_new_thread(opened.close, ())
+    wait_until(lambda: stored(file) == b"new")
 
 
 def test_a_file_can_be_saved_in_the_handler_of_an_exception(file: str) -> None:

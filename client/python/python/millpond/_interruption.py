@@ -36,10 +36,13 @@ class Watch:
         # An exception keeps the variables of the functions that it has ended, until it is dropped.
         if any(_drops_exception(frame) for frame in stack):
             return "an exception"
+        # Other threads outlive the program, and those of compiled libraries have no frames of their own.
+        if threading.get_ident() != threading.main_thread().ident:
+            return None
         if threading.main_thread().is_alive():
             # Without a program below it, a finalizer runs because `sys.exit` has ended all functions.
             return "SystemExit" if stack[-1].f_code.co_name in ("close", "__del__") else None
-        if threading.current_thread() is not threading.main_thread() or hasattr(sys, "ps1") or not self._program:
+        if hasattr(sys, "ps1") or not self._program:
             return None
         has_returned = next(_instructions_backwards(self._program), "").startswith("RETURN_")
         return None if has_returned else "the exception that ended the program"
