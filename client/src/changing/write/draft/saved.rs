@@ -159,7 +159,7 @@ impl Drop for StateGuard<'_> {
 }
 
 impl Draft {
-    /// Returns the number by which [`ResumedDraft`](](super::ResumedDraft) names this draft in the next process; `None`
+    /// Returns the number by which [`ResumedDraft`](super::ResumedDraft) names this draft in the next process; `None`
     /// if drafts are not saved.
     pub fn number(&self) -> Option<u64> {
         self.number.get().copied()
