@@ -232,6 +232,18 @@ impl ObjectBackend for Arc<MemoryStore> {
         Ok(self.page_after(prefix, token.as_deref(), max))
     }
 
+    async fn flat_page(&self, prefix: &str, _: Option<String>) -> Result<RawPage, UfsError> {
+        let all = self.objects.read();
+        let below = all
+            .by_key
+            .range(prefix.to_owned()..)
+            .take_while(|(key, _)| key.starts_with(prefix));
+        Ok(RawPage {
+            objects: below.map(|(key, object)| object.meta(key)).collect(),
+            ..RawPage::default()
+        })
+    }
+
     async fn head(&self, key: &str) -> Result<HeadResult, UfsError> {
         let object = self.object(key).map(|object| object.meta(key));
         Ok(object.map_or(HeadResult::Nothing, HeadResult::Object))

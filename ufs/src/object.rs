@@ -17,6 +17,7 @@ mod exact_length;
 mod failure;
 mod gcs;
 mod headers;
+mod hidden_keys;
 mod key_probe;
 mod listing_xml;
 mod lookup;
@@ -353,6 +354,9 @@ impl<B: ObjectBackend> ObjectTree<B> {
             {
                 return Err(inner.not_found(UfsOp::List, &state.dir));
             }
+            inner
+                .find_folder_blobs(&state.below, &mut page.entries)
+                .await?;
             let entries = inner.add_attributes(&state.below, page.entries).await?;
             Ok(Some((entries, state)))
         })

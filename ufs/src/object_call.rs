@@ -117,6 +117,11 @@ pub enum ObjectCall {
     ListVersions(VersionQuery),
     /// Removes the version or delete marker with this id for good.
     RemoveVersion(String),
+    /// Copies the keys in and below a directory that listings hide, to the directory at this path:
+    /// [`ObjectAnswer::Count`].
+    CopyHidden(String),
+    /// Removes the keys in and below a directory that listings hide.
+    RemoveHidden,
 }
 
 /// The result of an [`ObjectCall`].
@@ -132,6 +137,8 @@ pub enum ObjectAnswer {
     Versioning(Versioning),
     /// A page of versions.
     Versions(VersionPage),
+    /// The number of objects that were changed.
+    Count(u64),
 }
 
 impl ObjectCall {
@@ -144,7 +151,8 @@ impl ObjectCall {
             Self::SetTags(..) => UfsOp::SetAttributes,
             Self::PutMarker(_) => UfsOp::CreateDir,
             Self::ListVersions(_) => UfsOp::List,
-            Self::RemoveMarker | Self::RemoveVersion(_) => UfsOp::Remove,
+            Self::RemoveMarker | Self::RemoveVersion(_) | Self::RemoveHidden => UfsOp::Remove,
+            Self::CopyHidden(_) => UfsOp::Copy,
         }
     }
 }
@@ -211,6 +219,7 @@ pub(crate) async fn answer_for_plain_files<U: Ufs + ?Sized>(
         ObjectCall::DescribeMarker | ObjectCall::PutMarker(_) | ObjectCall::RemoveMarker => {
             "directory markers"
         }
+        ObjectCall::CopyHidden(_) | ObjectCall::RemoveHidden => "hidden keys",
         _ => "versions",
     };
     Err(not_kept(call.op(), ufs.object_uri(path), missing))

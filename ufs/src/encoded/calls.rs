@@ -230,9 +230,15 @@ impl Ufs for EncodedUfs {
         {
             return Err(self.error(ErrorKind::Unsupported, UfsOp::List, path, NO_SEARCH));
         }
+        let stored_call = match call {
+            ObjectCall::CopyHidden(to) => {
+                &ObjectCall::CopyHidden(self.stored_path(call.op(), to)?.into())
+            }
+            call => call,
+        };
         let answer = self
             .inner
-            .object_call(&self.stored_path(call.op(), path)?, call)
+            .object_call(&self.stored_path(call.op(), path)?, stored_call)
             .await?;
         Ok(match (call, answer) {
             (ObjectCall::Describe(id), ObjectAnswer::Info(mut info)) => {

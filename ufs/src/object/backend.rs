@@ -39,6 +39,14 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
         max: usize,
     ) -> Result<RawPage, UfsError>;
 
+    /// Lists a page of all objects whose keys begin with `prefix`, whatever follows it.
+    async fn flat_page(&self, prefix: &str, token: Option<String>) -> Result<RawPage, UfsError>;
+
+    /// Reports whether an empty object may stand for a directory, which only [`head`](Self::head) tells.
+    fn has_folder_blobs(&self) -> bool {
+        false
+    }
+
     /// Looks up the object at `key`.
     async fn head(&self, key: &str) -> Result<HeadResult, UfsError>;
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use crate::checksum::StoreChecksum;
 use crate::layer::RequestLimiter;
 use crate::object::credentials::KeyError;
-use crate::object::listing_xml::{ListedNames, filter_listing};
+use crate::object::listing_xml::{ListedNames, filter_listing, take_objects};
 use crate::object::refusal_text::RefusalText;
 
 /// Creates HTTP clients that record calls.
@@ -47,9 +47,18 @@ impl HttpConnector for LoggingConnector {
 #[derive(Debug)]
 pub(crate) struct CallLog {
     started: Instant,
-    /// Prefix of the listing, if the call is one.
-    listing: Option<String>,
+    /// The kind of listing, if the call is one.
+    listing: Option<Listing>,
     state: Mutex<CallState>,
+}
+
+/// A kind of listing.
+#[derive(Debug)]
+enum Listing {
+    /// The names in one directory that begin with this prefix.
+    Names(String),
+    /// All keys below a directory.
+    Flat,
 }
 
 /// The results that a [`CallLog`] has recorded so far.
@@ -88,7 +97,12 @@ impl CallLog {
 
     /// Begins the log of a listing of all keys that begin with `prefix`.
     pub(crate) fn for_listing(prefix: &str) -> Arc<Self> {
-        Self::start(Some(prefix.to_owned()))
+        Self::start(Some(Listing::Names(prefix.to_owned())))
+    }
+
+    /// Begins the log of a listing without a delimiter.
+    pub(crate) fn for_flat_listing() -> Arc<Self> {
+        Self::start(Some(Listing::Flat))
     }
 
     /// Returns the time since the call began.
@@ -100,7 +114,7 @@ impl CallLog {
         self.state.lock().clone()
     }
 
-    fn start(listing: Option<String>) -> Arc<Self> {
+    fn start(listing: Option<Listing>) -> Arc<Self> {
         Arc::new(Self {
             started: Instant::now(),
             listing,
@@ -194,8 +208,11 @@ impl LoggingClient {
             let text = RefusalText::from_response(&parts.headers, &body);
             log.set_refused(status.as_u16(), text);
         }
-        if is_listing && let Some(prefix) = &log.listing {
-            let (filtered, listed) = filter_listing(body, prefix);
+        if is_listing && let Some(listing) = &log.listing {
+            let (filtered, listed) = match listing {
+                Listing::Names(prefix) => filter_listing(body, prefix),
+                Listing::Flat => take_objects(body),
+            };
             body = filtered;
             log.state.lock().listed = Some(listed);
         }

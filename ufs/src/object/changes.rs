@@ -186,7 +186,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
         self.put_new_marker(UfsOp::CreateDir, &below, &extra).await
     }
 
-    /// Removes an empty directory. Its parent stays, depending on [`DirectoryMode`].
+    /// Removes a directory that lists as empty, with the keys that it hides. Its parent stays, depending on [`DirectoryMode`].
     pub(super) async fn remove_dir(&self, path: &str) -> Result<(), UfsError> {
         let refused =
             |refusal, cause: &str| Err(self.refused(refusal, UfsOp::RemoveDir, path, cause));
@@ -195,18 +195,21 @@ impl<B: ObjectBackend> ObjectTree<B> {
         }
         let key = self.writable_key(UfsOp::RemoveDir, path).await?;
         let below = format!("{key}/");
-        let (page, parent_marker) = futures::join!(
+        let (page, has_namesake, parent_marker) = futures::join!(
             self.first_names(&below, 2),
+            self.has_namesake(&key, &below),
             self.marker_to_keep_parent(path)
         );
-        let page = page?;
+        let (page, has_namesake) = (page?, has_namesake?);
         let object = if page.has_keys() {
-            let only_marker = page.prefixes.is_empty()
-                && page.hidden == 0
-                && page.next.is_none()
-                && page.objects.iter().all(|object| object.key == below);
-            if !only_marker {
+            let shows_none =
+                page.prefixes.is_empty() && page.objects.iter().all(|object| object.key == below);
+            let only_marker = page.hidden == 0 && page.next.is_none();
+            if !shows_none || !(only_marker || self.remove_if_all_hidden(&below).await?) {
                 return refused(Refusal::NotEmpty, "it is not empty");
+            }
+            if has_namesake {
+                self.writer().delete(UfsOp::RemoveDir, &key).await?;
             }
             below
         } else if self.is_stored_directory(&below).await? {

@@ -396,7 +396,11 @@ impl fmt::Debug for SignedClient {
 
 /// Percent-encodes a key for a URL and for the header that names a copy's source.
 pub(super) fn encode_key(key: &str) -> String {
-    utf8_percent_encode(key, &PATH).to_string()
+    // A URL would resolve such components, and so name another object.
+    match key.split('/').any(|name| matches!(name, "." | "..")) {
+        true => utf8_percent_encode(key, &STRICT).to_string(),
+        false => utf8_percent_encode(key, &PATH).to_string(),
+    }
 }
 
 /// Characters that signatures of version 4 require to be encoded.

@@ -6,6 +6,8 @@
 
 use bytes::Bytes;
 
+use super::backend::ObjectMeta;
+use super::client::etag_version;
 use super::xml;
 use crate::name;
 
@@ -18,6 +20,45 @@ pub(crate) struct ListedNames {
     pub(crate) prefixes: Vec<String>,
     /// Number of elements that were removed.
     pub(crate) hidden: u64,
+    /// All objects of a flat listing.
+    pub(crate) objects: Vec<ObjectMeta>,
+}
+
+/// Removes all objects from `body`, a listing without a delimiter. Returns the rest, and the objects.
+pub(crate) fn take_objects(body: Bytes) -> (Bytes, ListedNames) {
+    let mut listed = ListedNames::default();
+    let Ok(text) = std::str::from_utf8(&body) else {
+        return (body, listed);
+    };
+    let (mut kept, mut copied) = (String::new(), 0);
+    for element in xml::elements(text, &["Contents", "Blob"]) {
+        kept.push_str(&text[copied..element.span.start]);
+        copied = element.span.end;
+        // The first tag is that of S3 and GCS, the second that of Azure.
+        let field = |tags: [&'static str; 2]| {
+            tags.into_iter()
+                .find_map(|tag| xml::text(element.content, tag))
+        };
+        let size = field(["Size", "Content-Length"]).and_then(|size| size.parse().ok());
+        if let (Some(key), Some(size), false) =
+            (field(["Key", "Name"]), size, is_directory(element.content))
+        {
+            let version = field(["ETag", "Etag"]).map(|etag| etag_version(&etag));
+            listed.objects.push(ObjectMeta {
+                key,
+                size,
+                version,
+                mtime: None,
+            });
+        }
+    }
+    kept.push_str(&text[copied..]);
+    (kept.into(), listed)
+}
+
+/// Reports whether a listed blob is a directory of an Azure account with a hierarchical namespace.
+fn is_directory(blob: &str) -> bool {
+    xml::text(blob, "ResourceType").is_some_and(|kind| kind == "directory")
 }
 
 /// Removes the elements from `body` that no file can stand for. Returns the rest, and the names in
@@ -40,9 +81,7 @@ pub(crate) fn filter_listing(body: Bytes, prefix: &str) -> (Bytes, ListedNames) 
         let Some(name) = xml::text(element.content, name_tag) else {
             continue;
         };
-        // In an Azure account with a hierarchical namespace, a blob may stand for a directory.
-        let is_directory = element.tag == "Blob"
-            && xml::text(element.content, "ResourceType").is_some_and(|kind| kind == "directory");
+        let is_directory = element.tag == "Blob" && is_directory(element.content);
         if is_shown(&name, prefix, is_prefix) {
             match is_prefix {
                 true => listed.prefixes.push(name),

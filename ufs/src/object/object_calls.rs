@@ -53,6 +53,10 @@ impl<B: ObjectBackend> ObjectTree<B> {
                 let tagging = self.tagging(op, id.as_deref())?;
                 tagging.set_tags(&key()?, id.as_deref(), tags).await?;
             }
+            ObjectCall::CopyHidden(to) => {
+                return self.copy_hidden(path, to).await.map(ObjectAnswer::Count);
+            }
+            ObjectCall::RemoveHidden => self.remove_hidden(path).await?,
             ObjectCall::PutMarker(headers) => self.put_marker_with(op, path, headers).await?,
             ObjectCall::RemoveMarker => self.writer().delete(op, &(key()? + "/")).await?,
             ObjectCall::RemoveVersion(id) => self.versions(op)?.remove_version(&key()?, id).await?,

@@ -107,7 +107,7 @@ impl EntryPager {
 }
 
 /// Returns the entry's key without the prefix, by which listings are sorted.
-fn sort_key(entry: &UfsEntry) -> String {
+pub(super) fn sort_key(entry: &UfsEntry) -> String {
     match entry.metadata.is_directory() {
         true => format!("{}/", entry.name),
         false => entry.name.clone(),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use futures::FutureExt;
 use millpond_proto::FileVersion;
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::{GetOptions, ObjectStore};
 
 use crate::error::{UfsError, UfsOp};
@@ -82,6 +82,24 @@ impl<S> StoreBackend<S> {
     }
 }
 
+impl<S: PaginatedListStore> StoreBackend<S> {
+    /// Requests a page of the keys that begin with `prefix`. `log` gets their exact names.
+    async fn list(
+        &self,
+        prefix: &str,
+        mut options: PaginatedListOptions,
+        log: &Arc<CallLog>,
+    ) -> Result<PaginatedListResult, UfsError> {
+        options.extensions.insert(Arc::clone(log));
+        let BucketReader {
+            store, failures, ..
+        } = &*self.bucket;
+        let page = store.list_paginated(Some(prefix).filter(|prefix| !prefix.is_empty()), options);
+        page.await
+            .map_err(|error| failures.explain(UfsOp::List, self.bucket.uri_of(prefix), log, &error))
+    }
+}
+
 #[async_trait]
 impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
     fn uri_of(&self, key: &str) -> String {
@@ -108,6 +126,25 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
         }
     }
 
+    fn has_folder_blobs(&self) -> bool {
+        self.service == StoreService::Azure
+    }
+
+    async fn flat_page(&self, prefix: &str, token: Option<String>) -> Result<RawPage, UfsError> {
+        let log = CallLog::for_flat_listing();
+        let options = PaginatedListOptions {
+            page_token: token,
+            ..PaginatedListOptions::default()
+        };
+        let next = self.list(prefix, options, &log).await?.page_token;
+        let objects = log.state().listed.unwrap_or_default().objects;
+        Ok(RawPage {
+            objects,
+            next,
+            ..RawPage::default()
+        })
+    }
+
     async fn page(
         &self,
         prefix: &str,
@@ -115,25 +152,13 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
         max: usize,
     ) -> Result<RawPage, UfsError> {
         let log = CallLog::for_listing(prefix);
-        let mut options = PaginatedListOptions {
+        let options = PaginatedListOptions {
             delimiter: Some("/".into()),
             max_keys: Some(max),
             page_token: token,
             ..PaginatedListOptions::default()
         };
-        options.extensions.insert(Arc::clone(&log));
-        let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
-        let BucketReader {
-            store, failures, ..
-        } = &*self.bucket;
-        let page = store
-            .list_paginated(prefix, options)
-            .await
-            .map_err(|error| {
-                let uri = self.uri_of(prefix.unwrap_or_default());
-                failures.explain(UfsOp::List, uri, &log, &error)
-            })?;
-
+        let page = self.list(prefix, options, &log).await?;
         let state = log.state();
         if state.is_seaweed {
             self.is_seaweed.store(true, Ordering::Relaxed);
@@ -149,7 +174,7 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
         raw.objects = page.result.objects.into_iter().map(to_meta).collect();
         if self.service == StoreService::Azure {
             // Azure's client drops directory markers.
-            let marker = prefix.unwrap_or_default().len();
+            let marker = prefix.len();
             listed.keys.retain(|key| key.len() > marker);
         }
         // The client removes white space from names. Those in the same document are complete.

@@ -44,6 +44,29 @@ async fn real_directories_are_listed_created_and_removed() {
 }
 
 #[tokio::test]
+async fn a_folder_blob_is_a_directory_and_is_removed_as_one() {
+    let (account, ufs) = mount().await;
+    let folder = Blob {
+        is_folder: true,
+        ..blob("")
+    };
+    account.put("dir/folder", folder);
+    account.put("dir/empty", blob(""));
+    let entries = ufs.list("dir").try_concat().await.unwrap();
+    let kinds = entries
+        .iter()
+        .map(|entry| (&*entry.name, entry.metadata.is_directory()));
+    assert_eq!(
+        kinds.collect::<Vec<_>>(),
+        [("empty", false), ("folder", true)]
+    );
+    assert!(ufs.stat("dir/folder").await.unwrap().is_directory());
+    assert!(names(&*ufs, "dir/folder").await.unwrap().is_empty());
+    ufs.remove_dir("dir/folder").await.unwrap();
+    assert_eq!(names(&*ufs, "dir").await.unwrap(), ["empty"]);
+}
+
+#[tokio::test]
 async fn a_file_of_the_data_lake_is_replaced_although_it_accepts_no_blocks() {
     let (account, ufs) = mount().await;
     let of_lake = Blob {

@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use aws_lc_rs::digest::{Digest, SHA256, digest};
+use aws_lc_rs::hmac;
 use bytes::Bytes;
 use object_store::aws::AwsAuthorizer;
 use object_store::client::HttpRequest;
+use reqwest::Url;
+use reqwest::header::{AUTHORIZATION, HeaderValue};
 
 use super::keys::S3KeySource;
 use super::missing_features::{MissingFeature, MissingFeatures};
@@ -95,8 +98,48 @@ impl AwsSigner {
         AwsAuthorizer::new(&credential, "s3", &self.region)
             .with_sign_payload(covers_body)
             .with_request_payer(self.request_payer)
-            .try_authorize(request, hash.as_ref().map(Digest::as_ref))
+            .try_authorize(request, hash.as_ref().map(Digest::as_ref))?;
+        if request.uri().path().contains("%2F")
+            && let Some(signed) = with_plain_slashes(request, &credential.secret_key)
+        {
+            request.headers_mut().insert(AUTHORIZATION, signed);
+        }
+        Ok(())
     }
+}
+
+/// Returns the `Authorization` header of the signed `request`, for its path with plain slashes in
+/// the place of encoded ones. Stores sign that path, but `AwsAuthorizer` would resolve `.` and `..`
+/// in it.
+fn with_plain_slashes(request: &HttpRequest, secret: &str) -> Option<HeaderValue> {
+    let header = |name: &str| std::str::from_utf8(request.headers().get(name)?.as_bytes()).ok();
+    let (start, _) = header("authorization")?.rsplit_once("Signature=")?;
+    let field = |name: &str| start.split_once(name)?.1.split(',').next();
+    let (_, scope) = field("Credential=")?.split_once('/')?;
+    let names = field("SignedHeaders=")?;
+    let url = Url::parse(&request.uri().to_string()).ok()?;
+    let mut query: Vec<_> = url.query().unwrap_or("").split('&').collect();
+    query.sort_unstable();
+    let path = url.path().replace("%2F", "/");
+    let mut canonical = format!("{}\n{path}\n{}\n", request.method(), query.join("&"));
+    for name in names.split(';') {
+        let value = header(name).or((name == "host").then(|| url.authority()))?;
+        let words: Vec<_> = value.split_ascii_whitespace().collect();
+        canonical.extend([name, ":", &words.join(" "), "\n"]);
+    }
+    canonical.extend(["\n", names, "\n", header("x-amz-content-sha256")?]);
+    let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
+    let text = format!(
+        "AWS4-HMAC-SHA256\n{}\n{scope}\n{hash}",
+        header("x-amz-date")?
+    );
+    let sign = |key: Vec<u8>, part: &str| {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
+        hmac::sign(&key, part.as_bytes()).as_ref().to_vec()
+    };
+    let first = format!("AWS4{secret}").into_bytes();
+    let signature = hex::encode(scope.split('/').chain([&*text]).fold(first, sign));
+    format!("{start}Signature={signature}").parse().ok()
 }
 
 /// Returns the body of `request`, unless it is so short that the signer may hash it on this thread.

@@ -44,6 +44,8 @@ pub(crate) struct Blob {
     pub(crate) md5: Option<String>,
     /// `true` if the blob was written through the Data Lake endpoint, so that it accepts no blocks.
     pub(crate) is_of_lake: bool,
+    /// `true` if the blob stands for a directory, as in accounts without a hierarchical namespace.
+    pub(crate) is_folder: bool,
     pub(crate) e_tag: String,
 }
 
@@ -160,6 +162,9 @@ impl Stored {
         let blob = self.blobs.get(call.key).ok_or((404, "BlobNotFound"))?;
         let mut head = head.header("etag", &blob.e_tag);
         head = head.header("x-ms-resource-type", "file");
+        if blob.is_folder {
+            head = head.header("x-ms-meta-hdi_isfolder", "true");
+        }
         if let Some(md5) = &blob.md5 {
             head = head.header("x-ms-blob-content-md5", md5);
         }
