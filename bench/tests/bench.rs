@@ -11,6 +11,7 @@ mod bench {
     mod accelerators;
     mod check;
     mod checkpoint;
+    mod cluster_agreement;
     mod cluster_changes;
     mod cluster_commands;
     mod cluster_faults;

@@ -3,9 +3,12 @@
 //! This module has no rule for how long an answer stays valid. Each request names the largest age that its mount
 //! accepts, and each answer says how old it is.
 
+mod absences;
 mod change_broadcast;
 mod coalesce;
+mod leases;
 mod listings;
+mod pending;
 mod recent_changes;
 
 use std::fmt;
@@ -15,8 +18,9 @@ use std::time::{Duration, Instant};
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 
+use millpond_proto::lease::RENEWAL;
 use millpond_proto::wire::query::{
-    MaxAge, PathAttr, StatAnswer, WatchAnswer, WatchPosition, encode_page,
+    LeaseAnswer, MaxAge, PathAttr, StatAnswer, WatchAnswer, WatchPosition, encode_page,
 };
 use millpond_proto::{ErrorKind, FileVersion, PathChange};
 use millpond_ufs::info_cache::InfoCache;
@@ -24,10 +28,14 @@ use millpond_ufs::{Ufs, UfsError};
 
 use crate::metrics::{AnswerSource, NodeMetrics};
 
+use self::absences::Absences;
 use self::change_broadcast::ChangeBroadcast;
 use self::coalesce::RequestCoalescer;
+pub(crate) use self::leases::LeaseHolder;
+use self::leases::Leases;
 pub(crate) use self::listings::PageError;
 use self::listings::{PageAnswer, PagedListings};
+use self::pending::PendingChanges;
 use self::recent_changes::RecentChanges;
 
 /// Memory that an entry takes beside its texts, in bytes.
@@ -48,7 +56,7 @@ pub(crate) struct ResolvedPath {
 ///
 /// - An answer is never older than its request accepts.
 /// - Simultaneous requests for the same path cause one request to the store.
-/// - After a change, no earlier answer about its path is returned.
+/// - After a change, no earlier answer about its path is returned. While it is pending, each request asks the store.
 /// - Errors are not cached.
 pub struct NodeMetadata {
     /// Attributes by path in the namespace.
@@ -59,6 +67,9 @@ pub struct NodeMetadata {
     /// Headers of objects, which gateways ask for.
     pub(crate) infos: InfoCache,
     changes: ChangeBroadcast,
+    leases: Leases,
+    pending: parking_lot::RwLock<PendingChanges>,
+    absences: parking_lot::Mutex<Absences>,
     recent: parking_lot::Mutex<RecentChanges>,
     metrics: Arc<NodeMetrics>,
 }
@@ -91,6 +102,9 @@ impl NodeMetadata {
             listings: PagedListings::new(capacity / 2),
             infos: InfoCache::new(capacity / 2),
             changes: ChangeBroadcast::new(),
+            leases: Leases::default(),
+            pending: parking_lot::RwLock::default(),
+            absences: parking_lot::Mutex::default(),
             recent: parking_lot::Mutex::default(),
             metrics,
         })
@@ -107,6 +121,10 @@ impl NodeMetadata {
             return Ok(stat.answer());
         }
         let seq = self.changes.seq();
+        if self.is_pending(|change| change.concerns(&at.path)) {
+            self.metrics.count_stat(AnswerSource::Ufs);
+            return Ok(self.stat_ufs(&at, seq).await?.answer());
+        }
         // With the number of changes in the key, a request after a change never joins one from before it.
         let key = (at.path.clone(), seq);
         let request = self.running_stats.join(key, || {
@@ -146,7 +164,7 @@ impl NodeMetadata {
             found,
         };
         let concerned = |change: &PathChange| change.concerns(&at.path);
-        if !self.changes.changed_since(seq, concerned) {
+        if !self.is_pending(concerned) && !self.changes.changed_since(seq, concerned) {
             self.attrs.insert(at.path.as_str().into(), stat.clone());
             // A change between the check above and the insertion has invalidated nothing yet, since the entry was not
             // there.
@@ -172,7 +190,7 @@ impl NodeMetadata {
                 let seq = self.changes.seq();
                 let is_outdated = |path: &str, since: u64| {
                     let concerned = |change: &PathChange| change.concerns_listing(path);
-                    self.changes.changed_since(since, concerned)
+                    self.is_pending(concerned) || self.changes.changed_since(since, concerned)
                 };
                 self.listings.open(&at, oldest, seq, is_outdated)?
             }
@@ -193,6 +211,9 @@ impl NodeMetadata {
     /// Caches the attributes of `path` from a listing that is `age` old, unless the path has changed lately.
     pub(crate) fn remember(&self, path: &str, attr: PathAttr, age: Duration) {
         let now = Instant::now();
+        if self.is_pending(|change| change.concerns(path)) {
+            return;
+        }
         // Held during the insert: a change that is recorded later also forgets the attributes later.
         let mut recent = self.recent.lock();
         if let Some(requested_at) = now.checked_sub(age)
@@ -212,10 +233,99 @@ impl NodeMetadata {
         }
     }
 
-    /// Does the same as [`forget`](Self::forget) for a change that a client has announced.
-    pub(crate) fn forget_announced(&self, change: &PathChange, origin: u64, publish: bool) {
+    /// Does the same as [`forget`](Self::forget) for changes that a client has announced. With `publish`, returns when
+    /// no client of this node has their old state any more.
+    pub(crate) async fn forget_announced(
+        &self,
+        changes: &[PathChange],
+        origin: u64,
+        publish: bool,
+    ) {
+        for change in changes {
+            self.forget_change_of(change, origin, publish);
+        }
+        if publish {
+            let seq = self.changes.position().seq;
+            self.leases
+                .wait_for_confirmation(changes, seq, origin)
+                .await;
+        }
+    }
+
+    /// Forgets a change that the client `origin` has made, or is making.
+    fn forget_change_of(&self, change: &PathChange, origin: u64, publish: bool) {
         self.recent.lock().record(change, Instant::now());
         self.forget(change, origin, publish);
+    }
+
+    /// Makes `changes` of the client `origin` pending, each as a part of the call with its number. Returns when no client
+    /// of this node caches their paths any more.
+    pub(crate) async fn begin_changes(&self, changes: Vec<(u64, PathChange)>, origin: u64) {
+        if changes.is_empty() {
+            return;
+        }
+        let changes = changes.into_iter().map(|(number, change)| {
+            self.pending
+                .write()
+                .begin(origin, number, &change, Instant::now());
+            change
+        });
+        self.forget_announced(&changes.collect::<Vec<_>>(), origin, true)
+            .await;
+    }
+
+    /// Ends the pending changes of the call `number` of the client `origin`.
+    pub(crate) fn end_changes(&self, origin: u64, number: u64) {
+        let mut pending = self.pending.write();
+        for change in pending.end(origin, number) {
+            // With the table locked: whoever finds the change gone from it must find it in the log.
+            self.forget_change_of(&change, origin, true);
+        }
+    }
+
+    /// Ends the pending changes whose writers have died.
+    pub(crate) fn end_expired_changes(&self) {
+        let expired = self.pending.read().expired(Instant::now());
+        for (origin, number) in expired {
+            self.end_changes(origin, number);
+        }
+    }
+
+    /// Reports whether a pending change fulfils `concerned`.
+    pub(crate) fn is_pending(&self, concerned: impl Fn(&PathChange) -> bool) -> bool {
+        self.pending.read().any(concerned)
+    }
+
+    /// Records that this node runs and can be reached. After an absence, the node and its clients forget everything.
+    pub(crate) fn record_presence(&self) {
+        if self.absences.lock().record_presence(Instant::now()) {
+            tracing::info!("this node stood still or was cut off, so it forgets its metadata");
+            self.forget(&PathChange::everything(), 0, true);
+        }
+    }
+
+    /// Reports whether writers may be going on without this node, so that it must not answer for metadata.
+    pub(crate) fn may_miss_changes(&self) -> bool {
+        self.absences.lock().may_miss_changes(Instant::now())
+    }
+
+    /// Does the same as [`watch`](Self::watch), and grants `holder` a lease.
+    pub(crate) async fn renew_lease(
+        &self,
+        holder: LeaseHolder,
+        seen: Option<WatchPosition>,
+    ) -> LeaseAnswer {
+        let (origin, present) = (holder.origin, self.changes.position());
+        // A client that is new here forgets everything before it uses the lease.
+        let confirmed = seen
+            .filter(|seen| seen.log == present.log)
+            .unwrap_or(present);
+        // Before the answer is made, so that each change is either in it or waits for this client.
+        self.leases.renew(holder, confirmed.seq);
+        let news = self.watch(seen, origin, RENEWAL).await;
+        let among = seen.and(news.changes.as_deref());
+        let pending = self.pending.read().of_others(origin, among);
+        LeaseAnswer { news, pending }
     }
 
     /// Removes everything that `change` concerns from the cache. With `publish`, also reports the change to all clients

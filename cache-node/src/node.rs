@@ -1,6 +1,7 @@
 //! Runs a node: creates its parts, connects them, and shuts them down in order.
 
 mod disk_dirs;
+mod presence;
 mod startup;
 
 use std::net::SocketAddr;
@@ -21,7 +22,7 @@ use millpond_net::quic;
 use millpond_net::tcp::{Encryption, TcpIdentity};
 use millpond_net::tls::TlsIdentity;
 use millpond_process::{AdminServer, Readiness, shared_registry};
-use millpond_proto::{MetadataOptions, NodeId, NodeStats, PathChange};
+use millpond_proto::{ClusterView, MetadataOptions, NodeId, NodeStats, PathChange};
 use millpond_ufs::remote::CallServer;
 use millpond_ufs::trial::try_out;
 use millpond_ufs::{UfsContext, UfsMetrics};
@@ -183,6 +184,7 @@ pub fn run(
 
         let tasks = TaskTracker::new();
         let applier = ViewApplier {
+            me: member,
             view,
             ufs,
             metadata: Arc::clone(&metadata),
@@ -233,7 +235,10 @@ pub fn run(
             }
         });
         tasks.close();
-        let outcome = agent.stay_joined(grant.as_ref(), &host, &end).await;
+        let outcome = tokio::select! {
+            outcome = agent.stay_joined(grant.as_ref(), &host, &end) => outcome,
+            never = presence::report(&host.service, &watch, &peers) => match never {},
+        };
 
         readiness.set_not_ready("shutting down");
         end.cancel();
@@ -318,6 +323,7 @@ async fn shutdown_admin(admin: Option<AdminServer>) {
 
 /// Applies each new cluster view to the parts of the node.
 struct ViewApplier {
+    me: NodeId,
     view: Arc<CurrentView>,
     ufs: Arc<UfsTable>,
     metadata: Arc<NodeMetadata>,
@@ -347,7 +353,7 @@ impl ViewApplier {
     }
 
     /// Makes `routing` the view in use. Closes the stores and connections that it no longer needs, and forgets all
-    /// metadata if its mounts differ.
+    /// metadata if its mounts differ, or the node enters service.
     fn apply(&self, routing: &Routing) {
         let view = Arc::clone(&routing.view);
         let epoch = i64::try_from(view.epoch.0).unwrap_or(i64::MAX);
@@ -355,7 +361,11 @@ impl ViewApplier {
         self.ufs.retain(&view.mounts);
         self.peers.retain(|node| answers_requests(&view, node));
         // A path may belong to another store after a change of the mount table.
-        let mounts_changed = self.view.load().view().mounts != view.mounts;
+        let before = self.view.load();
+        let mounts_changed = before.view().mounts != view.mounts;
+        // Writers tell only the nodes that are in service.
+        let serves = |view: &ClusterView| view.member(self.me).is_some_and(|me| me.state.serves());
+        let enters_service = serves(&view) && !serves(before.view());
         let ring = Arc::clone(&routing.ring);
         if self.view.advance(Arc::clone(&view), ring, Instant::now()) {
             let mounts = view.mounts.iter().len();
@@ -365,7 +375,7 @@ impl ViewApplier {
                 mounts,
                 "view in use"
             );
-            if mounts_changed {
+            if mounts_changed || enters_service {
                 // Only after the new view is in use: requests that follow the old one would fill the caches again.
                 self.metadata.forget(&PathChange::everything(), 0, false);
             }

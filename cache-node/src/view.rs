@@ -120,7 +120,8 @@ impl CurrentView {
     /// Replaces the placement if `view` is newer than the present one. Reports whether it was.
     pub fn advance(&self, view: Arc<ClusterView>, ring: Arc<Ring>, now: Instant) -> bool {
         self.0.send_if_modified(|present| {
-            let newer = view.version > present.view().version;
+            // Coordinators that have lost changes may use a version again.
+            let newer = view.version >= present.view().version && view != *present.view();
             if newer {
                 *present = Arc::new(present.next(view, ring, now));
             }
@@ -268,7 +269,8 @@ mod tests {
             CurrentView::new(view, ring)
         };
         assert!(!advance(&current, view(4, &[])));
-        assert!(!advance(&current, view(5, &[])));
+        assert!(!advance(&current, view(5, &[(1, ACTIVE)])));
+        assert!(advance(&current, view(5, &[])), "a version is used again");
         assert!(advance(&current, view(6, &[(1, ACTIVE), (2, ACTIVE)])));
         assert_eq!(current.load().epoch(), Epoch(6));
     }

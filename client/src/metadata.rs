@@ -7,14 +7,16 @@
 //! | `owner` | the same questions to the cache node that owns a path |
 //! | `object_info` | headers and user metadata of objects |
 //! | `name_search` | look-ups of new names, many of which one request answers |
-//! | `own_changes`, `change_batches` | changes of this client: forgotten here, and reported to the nodes in batches |
-//! | `remote_changes` | changes of other clients, as a node reports them |
+//! | `own_changes`, `change_batches`, `node_notices` | changes of this client: forgotten here, and reported to the nodes in batches |
+//! | `remote_changes`, `change_feed` | changes of other clients: received with a lease, and passed on to followers |
 
 pub(crate) mod cache;
 pub(crate) mod change_batches;
+pub(crate) mod change_feed;
 pub(crate) mod listing;
 pub(crate) mod lookup;
 pub(crate) mod name_search;
+pub(crate) mod node_notices;
 pub(crate) mod object_info;
 pub(crate) mod own_changes;
 pub(crate) mod owner;
@@ -29,10 +31,12 @@ use crate::flights::SharedCalls;
 use crate::shareable::shareable;
 use cache::MetadataCache;
 use change_batches::ChangeBatches;
+use change_feed::ChangeFeed;
 use listing::{ListingObserver, Listings};
 use lookup::{LookupKey, LookupOutcome};
 use name_search::GroupKey;
-use remote_changes::ChangeFeed;
+use node_notices::SilentNodes;
+use remote_changes::Lease;
 
 /// Metadata of one client: its cache, and its questions and changes in flight.
 #[derive(Debug)]
@@ -49,6 +53,8 @@ pub(crate) struct MetadataService {
     pub(crate) feed: ChangeFeed,
     /// Changes that wait to be reported to the nodes.
     batches: ChangeBatches,
+    silent_nodes: SilentNodes,
+    pub(crate) lease: Lease,
     /// Identifies this client's own changes at the nodes, which do not report them back.
     origin: u64,
 }
@@ -61,6 +67,8 @@ shareable!(MetadataService {
     groups,
     feed,
     batches,
+    silent_nodes,
+    lease,
     origin
 });
 
@@ -80,6 +88,8 @@ impl MetadataService {
             groups: SharedCalls::new(),
             feed: ChangeFeed::new(),
             batches: ChangeBatches::default(),
+            silent_nodes: SilentNodes::default(),
+            lease: Lease::new(),
             origin: rand::random(),
             cluster,
         })

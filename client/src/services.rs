@@ -66,7 +66,8 @@ impl Services {
         let limit = cluster.config.deadline.min(LAST_SENDS);
         self.changing.drafts.shut_down(limit).await;
         if let Some(peers) = &cluster.peers {
-            cluster.report_last_usage().await;
+            let flushed = tokio::time::timeout(LAST_NOTICES, self.metadata.flush_batches());
+            let _ = tokio::join!(flushed, cluster.report_last_usage());
             peers.stop_watching().await;
         }
         if let Some(disk) = disk {
@@ -82,6 +83,9 @@ impl Services {
         }
     }
 }
+
+/// Longest time for telling the nodes that the last changes have ended.
+const LAST_NOTICES: Duration = Duration::from_millis(100);
 
 /// Longest time for sending closed files when the client ends.
 // systemd and Kubernetes kill a process 30 s after they told it to stop.

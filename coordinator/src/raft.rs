@@ -33,7 +33,7 @@ use std::io::Cursor;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use millpond_proto::wire::pb::ConsensusKind;
@@ -114,6 +114,8 @@ pub struct Consensus {
     membership_change: tokio::sync::Mutex<()>,
     /// `true` if this coordinator began with an empty log, and has not entered its group yet.
     entering: AtomicBool,
+    /// `true` if this process has founded the cluster.
+    has_founded: AtomicBool,
 }
 
 impl std::fmt::Debug for Consensus {
@@ -173,6 +175,7 @@ impl Consensus {
             published,
             locks,
             proposals: Semaphore::new(MAX_PROPOSALS),
+            has_founded: AtomicBool::new(false),
             membership_change: tokio::sync::Mutex::default(),
             entering: AtomicBool::new(entering.unwrap_or(false)),
         })
@@ -261,6 +264,16 @@ impl Consensus {
         };
         let confirmed = tokio::time::timeout(PROPOSAL_DEADLINE, confirmed).await;
         confirmed.map_err(|_| CommitError::Timeout)?
+    }
+
+    /// Records that this process has founded the cluster.
+    pub fn note_founding(&self) {
+        self.has_founded.store(true, Ordering::Relaxed);
+    }
+
+    /// Reports whether this process has founded the cluster. Only then can its log not come from a backup.
+    pub fn has_founded_cluster(&self) -> bool {
+        self.has_founded.load(Ordering::Relaxed)
     }
 
     /// Subscribes to the state. The receiver keeps only the latest value, so a slow reader skips some.

@@ -17,6 +17,7 @@
 //! | `nodes` | joins and heartbeats of cache nodes |
 //! | `rights` | permissions of callers |
 //! | `tokens` | tokens: created, listed, revoked |
+//! | `history` | views and mount numbers after changes were lost |
 //! | `validation` | checks and converts requests |
 //! | `watch` | the stream of cluster views |
 //! | `work` | the exchange with the nodes that run jobs |
@@ -33,6 +34,7 @@ mod failure;
 mod forwarding;
 mod group_admin;
 mod group_service;
+mod history;
 mod job_orders;
 mod keys;
 mod locks;

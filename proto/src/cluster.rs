@@ -14,7 +14,8 @@ use crate::mount::MountTable;
 pub struct ClusterView {
     /// The cluster that the view describes.
     pub cluster: ClusterId,
-    /// Number of the view; grows with every change of any other field.
+    /// Number of the view; grows with every change of any other field. Its upper bits name the
+    /// [history](Self::history).
     pub version: u64,
     /// Number of the placement; grows with every change of membership or weight.
     pub epoch: Epoch,
@@ -39,7 +40,22 @@ pub struct Revocation {
     pub before: u64,
 }
 
+/// Bits of a version below its history. Versions stay below 2^53, which JavaScript can count to.
+const HISTORY_SHIFT: u32 = 20;
+
 impl ClusterView {
+    /// Returns the number of the history that the view belongs to: 0 until the coordinators have lost changes, and then the
+    /// time at which they found that out, in seconds since 1970.
+    // Part of the version, so that every release takes the views of a new history for later ones.
+    pub const fn history(&self) -> u64 {
+        self.version >> HISTORY_SHIFT
+    }
+
+    /// Returns the version with which `history` begins.
+    pub const fn first_version(history: u64) -> u64 {
+        history << HISTORY_SHIFT
+    }
+
     /// Returns the member with this id.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         // Each request looks up the address of its node here, in clusters of up to thousands of nodes.

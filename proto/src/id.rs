@@ -142,7 +142,7 @@ impl FromStr for NodeId {
     }
 }
 
-/// The number of a mount. The coordinator assigns numbers from 1 and never reuses one, so a mount that is removed and
+/// The number of a mount. The coordinator assigns growing numbers and never reuses one, so a mount that is removed and
 /// added again gets a new one. A standalone client has a single mount with number 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -45,6 +45,7 @@ pub mod error;
 pub mod hedge;
 pub mod id;
 pub mod job;
+pub mod lease;
 pub mod lock;
 pub mod metadata;
 pub mod mount;

@@ -361,35 +361,29 @@ fn two_mounts_see_each_others_changes_though_they_believe_for_ever() {
     cut.set_len(3).unwrap();
     drop(cut);
     fs::rename(a.at("d/moved"), a.at("d/there")).unwrap();
-    seen("a new file", || b.text("d/new").as_deref() == Some("made"));
+    assert_eq!(b.text("d/new").as_deref(), Some("made"));
     let anew = "written anew, and longer";
-    seen("new content", || {
-        b.text("d/replaced").as_deref() == Some(anew)
-    });
+    assert_eq!(b.text("d/replaced").as_deref(), Some(anew));
     assert_eq!(
         b.at("d/replaced").metadata().unwrap().len(),
         anew.len() as u64
     );
-    seen("a shorter file", || {
-        b.text("d/cut").as_deref() == Some("cut")
-    });
-    seen("no old name", || !b.at("d/moved").exists());
-    seen("a new name", || {
-        b.text("d/there").as_deref() == Some("moved, old")
-    });
+    assert_eq!(b.text("d/cut").as_deref(), Some("cut"));
+    assert!(!b.at("d/moved").exists());
+    assert_eq!(b.text("d/there").as_deref(), Some("moved, old"));
     let listed = ["cut", "kept", "new", "replaced", "swapped", "there"];
-    seen("a listing", || b.names("d") == listed);
+    assert_eq!(b.names("d"), listed);
     let mut old = [0; 13];
     open.read_exact_at(&mut old, 0).unwrap();
     assert_eq!(&old, b"replaced, old", "an open file keeps its version");
     assert_eq!(mapped.bytes(), b"replaced, old", "and so does a mapping");
     fs::remove_file(a.at("d/new")).unwrap();
-    seen("no removed file", || !b.at("d/new").exists());
+    assert!(!b.at("d/new").exists());
 
     // Attributes.
     fs::set_permissions(a.at("d/kept"), fs::Permissions::from_mode(0o600)).unwrap();
     let mode = |side: &Side| side.at("d/kept").metadata().unwrap().permissions().mode() & 0o777;
-    seen("a mode", || mode(&b) == 0o600);
+    assert_eq!(mode(&b), 0o600);
     let colour = "user.colour";
     setxattr(a.at("d/kept"), colour, b"red", XattrFlags::empty()).unwrap();
     let xattr = |side: &Side| {
@@ -397,36 +391,26 @@ fn two_mounts_see_each_others_changes_though_they_believe_for_ever() {
         let len = getxattr(side.at("d/kept"), colour, &mut value[..]).ok()?;
         Some(value[..len].to_vec())
     };
-    seen("an attribute", || xattr(&b).as_deref() == Some(b"red"));
+    assert_eq!(xattr(&b).unwrap(), b"red");
 
     // Directories, and changes in the other direction.
     fs::create_dir(a.at("d/sub")).unwrap();
     fs::write(a.at("d/sub/f"), "in it").unwrap();
-    seen("a directory", || b.names("d/sub") == ["f"]);
+    assert_eq!(b.names("d/sub"), ["f"]);
     assert_eq!(b.text("d/sub/f").unwrap(), "in it");
     fs::rename(a.at("d/sub"), a.at("d/dir")).unwrap();
-    seen("a moved directory", || {
-        b.text("d/dir/f").as_deref() == Some("in it")
-    });
-    seen("no old directory", || {
-        !b.at("d/sub").exists() && !b.at("d/sub/f").exists()
-    });
-    seen("room for another one", || {
-        fs::create_dir(b.at("d/sub")).is_ok()
-    });
-    seen("it from the other side", || a.at("d/sub").is_dir());
+    assert_eq!(b.text("d/dir/f").as_deref(), Some("in it"));
+    assert!(!b.at("d/sub").exists() && !b.at("d/sub/f").exists());
+    assert!(fs::create_dir(b.at("d/sub")).is_ok());
+    assert!(a.at("d/sub").is_dir());
     fs::remove_file(a.at("d/dir/f")).unwrap();
     fs::remove_dir(a.at("d/dir")).unwrap();
-    seen("room for a file in its place", || {
-        fs::write(b.at("d/dir"), "a file").is_ok()
-    });
-    seen("that file", || a.text("d/dir").as_deref() == Some("a file"));
+    assert!(fs::write(b.at("d/dir"), "a file").is_ok());
+    assert_eq!(a.text("d/dir").as_deref(), Some("a file"));
     fs::remove_file(b.at("d/swapped")).unwrap();
     fs::create_dir(b.at("d/swapped")).unwrap();
-    seen("a directory in place of a file", || {
-        a.at("d/swapped").is_dir()
-    });
-    seen("the same names", || a.names("d") == b.names("d"));
+    assert!(a.at("d/swapped").is_dir());
+    assert_eq!(a.names("d"), b.names("d"));
     drop((a, b));
     end(world);
 }

@@ -64,6 +64,14 @@ impl ChangeBroadcast {
         }
     }
 
+    /// Returns the position of the latest change that clients are told.
+    pub(super) fn position(&self) -> WatchPosition {
+        WatchPosition {
+            log: self.id,
+            seq: *self.latest.borrow(),
+        }
+    }
+
     /// Records a change without telling clients.
     pub(super) fn record(&self, change: PathChange) {
         self.all.lock().push(change);

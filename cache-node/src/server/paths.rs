@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
@@ -16,7 +17,7 @@ use millpond_proto::{ErrorKind, PathChange};
 
 use super::access::check_path_access;
 use super::{NodeService, RequestRefusal, send_answer};
-use crate::metadata::ResolvedPath;
+use crate::metadata::{LeaseHolder, ResolvedPath};
 
 /// Time before a watching client's deadline at which it gets an answer.
 const WATCH_MARGIN: Duration = Duration::from_secs(5);
@@ -33,7 +34,10 @@ impl NodeService {
         reply: Reply,
     ) -> Result<(), NetError> {
         let answer = match request.query {
-            Some(query) => self.run_query(caller, query, reply.deadline()).await,
+            Some(query) => {
+                self.run_query(caller, query, reply.deadline(), reply.connection_closed())
+                    .await
+            }
             None => {
                 let message = "the request does not name a path";
                 Err(RequestRefusal::new(ErrorKind::Invalid, message))
@@ -43,13 +47,22 @@ impl NodeService {
     }
 
     /// Carries out `query` and returns its encoded answer. A query for changes waits for them until shortly before
-    /// `deadline`.
+    /// `deadline`. `gone` is cancelled when the caller's connection ends.
     async fn run_query(
         &self,
         caller: &PeerIdentity,
         query: PathQuery,
         deadline: Instant,
+        gone: CancellationToken,
     ) -> Result<Vec<u8>, RequestRefusal> {
+        let needs_all_changes = matches!(
+            query,
+            PathQuery::Stat { .. } | PathQuery::List { .. } | PathQuery::Lease { .. }
+        );
+        if needs_all_changes && self.metadata.may_miss_changes() {
+            let message = "this node stood still or is cut off, and may have missed changes";
+            return Err(RequestRefusal::new(ErrorKind::Busy, message));
+        }
         match query {
             PathQuery::Stat { at, oldest } => {
                 let resolved = self.resolve(caller, &at).await?;
@@ -77,9 +90,9 @@ impl NodeService {
                 for change in &changes {
                     check_path_access(caller, &change.path)?;
                 }
-                for change in &changes {
-                    self.metadata.forget_announced(change, origin, publish);
-                }
+                self.metadata
+                    .forget_announced(&changes, origin, publish)
+                    .await;
                 encode_answer(&())
             }
             PathQuery::Store { .. } | PathQuery::Manage(_) | PathQuery::Batch(_) => {
@@ -91,10 +104,37 @@ impl NodeService {
                 // Even an answer without changes has to arrive before the client gives up.
                 let patience = left.saturating_sub(WATCH_MARGIN).min(MAX_WATCH);
                 let mut news = self.metadata.watch(seen, origin, patience).await;
-                if let Some(changes) = &mut news.changes {
-                    changes.retain(|change| may_hear_of(caller, change));
-                }
+                keep_audible(caller, news.changes.iter_mut());
                 encode_answer(&news)
+            }
+            PathQuery::Pending {
+                begun,
+                ended,
+                origin,
+            } => {
+                for (_, change) in &begun {
+                    check_path_access(caller, &change.path)?;
+                }
+                for number in ended {
+                    self.metadata.end_changes(origin, number);
+                }
+                self.metadata.begin_changes(begun, origin).await;
+                encode_answer(&())
+            }
+            PathQuery::Lease { seen, origin } => {
+                let client = caller.clone();
+                let hears_of = Box::new(move |change: &PathChange| may_hear_of(&client, change));
+                let holder = LeaseHolder {
+                    origin,
+                    gone,
+                    hears_of,
+                };
+                let mut answer = self.metadata.renew_lease(holder, seen).await;
+                keep_audible(
+                    caller,
+                    answer.news.changes.iter_mut().chain([&mut answer.pending]),
+                );
+                encode_answer(&answer)
             }
         }
     }
@@ -125,6 +165,11 @@ fn may_hear_of(caller: &PeerIdentity, change: &PathChange) -> bool {
         || mounts
             .into_iter()
             .any(|mount| change.concerns(mount.as_str()))
+}
+
+/// Removes the changes from `lists` that the caller may not be told about.
+fn keep_audible<'a>(caller: &PeerIdentity, lists: impl Iterator<Item = &'a mut Vec<PathChange>>) {
+    lists.for_each(|changes| changes.retain(|change| may_hear_of(caller, change)));
 }
 
 /// Encodes an answer.

@@ -1,5 +1,6 @@
 //! Carries out calls on stores for clients that have no credentials for them, or want the cached headers of an object.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -111,7 +112,11 @@ impl NodeService {
         let fetch = async {
             ObjectInfo::try_from(ufs.object_call(below, &ObjectCall::Describe(None)).await?)
         };
-        match self.metadata.infos.get_or_fetch(&path, stamp, fetch).await {
+        let info = match self.metadata.is_pending(|change| change.concerns(&path)) {
+            true => fetch.await.map(Arc::new),
+            false => self.metadata.infos.get_or_fetch(&path, stamp, fetch).await,
+        };
+        match info {
             Ok(info) => RemoteAnswer::Object(ObjectAnswer::Info(Box::new((*info).clone()))),
             Err(error) => RemoteAnswer::Failed((&error).into()),
         }

@@ -1,6 +1,7 @@
 //! Answers the kernel's requests: from memory on the thread that received them, or by a task that owns
 //! the reply. Each call, or small family of calls, has its own file.
 
+mod attempt;
 mod changes;
 mod close;
 mod create;
@@ -29,11 +30,11 @@ mod read_unopened;
 mod readdir;
 mod readlink;
 mod rename;
-mod resent;
 mod setattr;
 mod setid_bits;
 mod setlk;
 mod statfs;
+mod store_outage;
 mod symlink;
 mod target_entry;
 mod unlink;

@@ -7,6 +7,7 @@ use millpond_client::{Attr, FileKind, saved_time};
 use millpond_proto::SpecialFile;
 use serde::{Deserialize, Serialize};
 
+use crate::directory_times::DirectoryTimes;
 use crate::options::MountOptions;
 
 /// Owner, mode and time for files whose store records none. Converts [`Attr`] into [`FileAttr`].
@@ -18,6 +19,7 @@ pub(crate) struct AttrDefaults {
     dir_mode: u32,
     /// Time of files that have none: when the mount was made.
     epoch: SystemTime,
+    pub(crate) directory_times: DirectoryTimes,
 }
 
 impl AttrDefaults {
@@ -29,6 +31,7 @@ impl AttrDefaults {
             file_mode: options.file_mode & !options.umask & PERMISSIONS,
             dir_mode: options.dir_mode & !options.umask & PERMISSIONS,
             epoch: now,
+            directory_times: DirectoryTimes::new(),
         }
     }
 
@@ -42,7 +45,7 @@ impl AttrDefaults {
             _ => self.file_mode,
         });
         let time = attr.mtime.unwrap_or(self.epoch);
-        FileAttr {
+        let mut shown = FileAttr {
             ino: INodeNo(ino),
             size: attr.size,
             // `st_blocks` counts units of 512 bytes, whatever the block size is.
@@ -61,7 +64,9 @@ impl AttrDefaults {
             rdev: device_number(attr.kind),
             blksize: BLOCK_SIZE,
             flags: 0,
-        }
+        };
+        self.directory_times.apply(&mut shown, attr);
+        shown
     }
 
     /// Returns the attributes of an entry of the control directory.

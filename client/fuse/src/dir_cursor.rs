@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use fuser::FileAttr;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use millpond_client::{ClientError, DirEntry, FileSystem, ListingPage};
+use millpond_client::{ChangeMark, ClientError, DirEntry, FileSystem, ListingPage};
 use millpond_proto::FileId;
 
 use crate::attr::AttrDefaults;
@@ -73,6 +73,8 @@ pub(crate) struct DirCursor {
     fs: FileSystem,
     attr_defaults: AttrDefaults,
     path: String,
+    /// A moment before the entries in `window` were listed.
+    mark: ChangeMark,
     /// The listing in progress; `None` before its start and after its end.
     pages: Option<PageStream>,
     /// Number of the first entry in `window`.
@@ -104,6 +106,7 @@ impl DirCursor {
     /// Makes a cursor before the first entry of `path`. Lists nothing yet.
     pub(crate) fn new(fs: FileSystem, attr_defaults: AttrDefaults, path: String) -> Self {
         Self {
+            mark: fs.change_mark(),
             fs,
             attr_defaults,
             path,
@@ -131,6 +134,11 @@ impl DirCursor {
     /// Returns entry `number` if it is in the window.
     pub(crate) fn item(&self, number: usize) -> Option<&CursorEntry> {
         self.window.get(number.checked_sub(self.base)?)
+    }
+
+    /// Reports whether an entry has changed since the window was listed.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.fs.has_listing_changed_since(self.mark, &self.path)
     }
 
     /// Forgets the listing: the next [`seek`](Self::seek) starts a new one.
@@ -172,6 +180,7 @@ impl DirCursor {
 
     /// Drops the stream and the window. The anchors stay.
     fn restart(&mut self) {
+        self.mark = self.fs.change_mark();
         self.pages = None;
         self.base = 0;
         self.window.clear();

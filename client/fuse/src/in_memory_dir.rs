@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
-use millpond_client::{ClientError, Directory, FileSystem};
+use millpond_client::{ChangeMark, ClientError, Directory, FileSystem};
 use parking_lot::Mutex;
 
 use crate::kernel_listings::{KernelListings, ListingCaching};
@@ -19,6 +19,8 @@ pub(crate) const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 pub(crate) struct InMemoryDir {
     ino: u64,
     listing: Mutex<Arc<Directory>>,
+    /// The path of the listing, and a moment before it was taken.
+    origin: Mutex<(String, ChangeMark)>,
     /// True if the kernel may cache what this handle reads. Such a handle is counted in
     /// [`KernelListings`].
     caches: bool,
@@ -27,12 +29,13 @@ pub(crate) struct InMemoryDir {
 }
 
 impl InMemoryDir {
-    /// Opens the directory `ino` with `listing`. Also returns whether the kernel may cache it;
+    /// Opens the directory `ino` with `listing` from `origin`. Also returns whether the kernel may cache it;
     /// never if `may_cache` is false.
     pub(crate) fn open(
         kernel: &KernelListings<Directory>,
         ino: u64,
         listing: Arc<Directory>,
+        origin: (String, ChangeMark),
         may_cache: bool,
     ) -> (Self, ListingCaching) {
         let caching = if may_cache && listing.valid(Instant::now()) >= 2 * EXPIRY_MARGIN {
@@ -43,6 +46,7 @@ impl InMemoryDir {
         let whole = Self {
             ino,
             listing: Mutex::new(listing),
+            origin: Mutex::new(origin),
             caches: caching != ListingCaching::No,
             unconfirmed: AtomicBool::new(caching == ListingCaching::Fill),
         };
@@ -73,6 +77,7 @@ impl InMemoryDir {
     ) -> Result<(Arc<Directory>, bool), ClientError> {
         // Called only to confirm that the kernel has dropped earlier listings.
         let _ = self.listing(kernel);
+        let mark = fs.change_mark();
         let mut fresh = fs.list_cached(path);
         let at_hand = fresh.is_some();
         if !at_hand {
@@ -88,8 +93,15 @@ impl InMemoryDir {
             && (!self.caches || kernel.replace(self.ino, &listing, &fresh))
         {
             *listing = fresh;
+            *self.origin.lock() = (path.to_owned(), mark);
         }
         Ok((Arc::clone(&listing), at_hand))
+    }
+
+    /// Reports whether an entry has changed since the listing was taken.
+    pub(crate) fn is_outdated(&self, fs: &FileSystem) -> bool {
+        let (path, mark) = &*self.origin.lock();
+        fs.has_listing_changed_since(*mark, path)
     }
 
     /// Counts the close of the handle.

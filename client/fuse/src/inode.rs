@@ -96,8 +96,11 @@ struct Inode {
     generation: u32,
     /// The version whose attributes the kernel got last, if known.
     attr_version: Option<FileId>,
-    /// Attributes of that version, if the inode is bound to it.
+    /// Attributes of that version, if the inode is bound to it. Of a directory, the last ones that
+    /// the kernel got.
     version_attr: Option<CompactAttr>,
+    /// True if this process has read the version that the inode is bound to.
+    was_read: bool,
     /// The open handles. `None` if the file was never opened.
     opens: Option<Box<InodeOpens>>,
     /// The end of the version that was last read to its end.
@@ -277,7 +280,7 @@ impl InodeTable {
     fn may_switch(&self, ino: u64) -> bool {
         let may_switch = |inode: &Inode| {
             let is_open = inode.opens.as_ref().is_some_and(|opens| !opens.is_closed());
-            let bound = inode.version_attr;
+            let bound = inode.bound_attr();
             // Every file continues an empty one, whose end need not be known.
             let has_end = bound.is_some_and(|attr| attr.size() == 0 || inode.end.is_some());
             inode.kind == FileType::RegularFile && (is_open || has_end)
@@ -297,15 +300,41 @@ impl InodeTable {
     }
 
     /// Keeps the attributes of the version that `ino` is bound to. The inode has them until it
-    /// switches to a later version, whatever its name holds by then. Does nothing if inodes are
-    /// bound to names.
+    /// switches to a later version, whatever its name holds by then. Also keeps those of a
+    /// directory. Does nothing for files whose inodes are bound to names.
     pub(crate) fn keep_attr(&mut self, ino: u64, attr: &FileAttr) {
-        if self.binding == InodeBinding::Version
+        let is_dir = attr.kind == FileType::Directory;
+        if (is_dir || self.binding == InodeBinding::Version)
             && let Some(inode) = self.inodes.get_mut(&ino)
-            && inode.attr_version.is_some()
+            && (is_dir || inode.attr_version.is_some())
         {
             inode.version_attr = Some(CompactAttr::new(attr));
         }
+    }
+
+    /// Reports whether `ino` is a directory.
+    pub(crate) fn is_directory(&self, ino: u64) -> bool {
+        self.inodes
+            .get(&ino)
+            .is_some_and(|inode| inode.kind == FileType::Directory)
+    }
+
+    /// Returns the last attributes that the kernel got for `ino`, if it is a directory.
+    pub(crate) fn last_directory_attr(&self, ino: u64) -> Option<FileAttr> {
+        let kind = FileType::Directory;
+        let inode = self.inodes.get(&ino).filter(|inode| inode.kind == kind)?;
+        Some(FileAttr {
+            kind,
+            ..inode.version_attr?.expand(ino)
+        })
+    }
+
+    /// Counts a look-up of `name` in `parent` if it has an inode, and returns its number and type.
+    pub(crate) fn lookup_again(&mut self, parent: u64, name: &str) -> Option<(u64, FileType)> {
+        let ino = self.find(parent, name).ok()?;
+        let inode = self.inodes.get_mut(&ino)?;
+        inode.lookups += 1;
+        Some((ino, inode.kind))
     }
 
     /// Returns the number that distinguishes `ino` from earlier inodes with the same number.
@@ -318,7 +347,7 @@ impl InodeTable {
     /// name, or its version is unknown.
     pub(crate) fn bound_version(&self, ino: u64) -> Option<(FileId, FileAttr)> {
         let inode = self.inodes.get(&ino)?;
-        Some((inode.attr_version?, inode.version_attr?.expand(ino)))
+        Some((inode.attr_version?, inode.bound_attr()?.expand(ino)))
     }
 
     /// Returns the parent of an inode and its name there.
@@ -662,6 +691,7 @@ impl Inode {
             generation,
             attr_version: None,
             version_attr: None,
+            was_read: false,
             opens: None,
             end: None,
             record: None,
@@ -672,13 +702,19 @@ impl Inode {
     /// Returns the version that is open or bound.
     fn pinned_version(&self) -> Option<FileId> {
         let open = self.opens.as_ref().and_then(|opens| opens.open_version());
-        open.or_else(|| self.version_attr.and(self.attr_version))
+        open.or_else(|| self.bound_attr().and(self.attr_version))
     }
 
     /// Returns the attributes of the version that is open or bound.
     fn pinned_attr(&self, ino: u64) -> Option<FileAttr> {
         let open = self.opens.as_ref().and_then(|opens| opens.pinned_attr());
-        open.or_else(|| Some(self.version_attr?.expand(ino)))
+        open.or_else(|| Some(self.bound_attr()?.expand(ino)))
+    }
+
+    /// Returns the attributes of the version that the inode is bound to.
+    fn bound_attr(&self) -> Option<CompactAttr> {
+        self.version_attr
+            .filter(|_| self.kind != FileType::Directory)
     }
 
     /// Reports whether this is the attached inode of `name` in `parent`.

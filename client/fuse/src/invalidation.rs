@@ -4,50 +4,156 @@
 //! in flight hold these locks. So a thread that serves no request sends the invalidation, with none
 //! of our locks held. Only attributes can be dropped from any thread.
 
-use std::ffi::{OsStr, OsString};
+use std::collections::HashSet;
+use std::ffi::OsStr;
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use fuser::{INodeNo, Notifier};
-use millpond_client::Directory;
+use millpond_client::{Changes, Directory};
 use millpond_proto::PathChange;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use crate::in_memory_dir::EXPIRY_MARGIN;
 use crate::inode::AffectedPath;
 use crate::mount_state::MountState;
 
-/// Applies the changes that the client hears of to the kernel's caches, until the mount has
-/// `ended`.
-pub(crate) async fn follow_changes(mount: Arc<MountState>, mut ended: watch::Receiver<bool>) {
-    let mut changes = mount.fs.changes();
+/// Longest wait for the kernel to expire names that would otherwise show an old state.
+// It needs the lock of their directory. A call on this host may hold that while it waits for the
+// very host that waits here.
+const NAME_PATIENCE: Duration = Duration::from_millis(500);
+
+/// Applies `changes` to the kernel's caches and confirms them, until the mount has `ended`.
+pub(crate) async fn follow_changes(
+    mount: Arc<MountState>,
+    mut changes: Changes,
+    mut ended: watch::Receiver<bool>,
+) {
     loop {
-        let change = tokio::select! {
+        let first = tokio::select! {
             // The channel also closes when the session is gone.
             _ = ended.wait_for(|ended| *ended) => return,
             change = changes.next() => change,
         };
-        let Some(change) = change else {
+        let Some(first) = first else {
             return;
         };
-        let directory = mount.inodes.lock().directory_at(&change.path);
-        let directory = directory.map(|ino| (ino, change.path.clone()));
-        let in_thread = Arc::clone(&mount);
-        // One change at a time: a burst of changes is many small calls to the kernel.
-        let dropped = mount.spawn_blocking(move || apply_change(&in_thread, &change));
-        if dropped.await.is_err() {
-            return;
-        }
-        if let Some((ino, path)) = directory {
-            expire_if_removed(&mount, ino, path);
-        }
+        let mut batch = HashSet::from([first]);
+        batch.extend(std::iter::from_fn(|| changes.try_next()));
+        apply_changes(&mount, batch).await;
+        changes.confirm();
     }
 }
 
+/// Has the kernel check everything again: after a takeover, because changes that were announced
+/// while no process served the mount have not reached it.
+pub(crate) fn invalidate_everything(mount: &Arc<MountState>) {
+    let task = Arc::clone(mount);
+    mount.spawn_service(async move {
+        apply_changes(&task, HashSet::from([PathChange::everything()])).await;
+    });
+}
+
+/// Invalidates everything that the kernel may have cached of what `changes` concern.
+///
+/// Most paths need only their attributes dropped, which takes no lock: the kernel asks for them
+/// before each use, and looks the name up again if they are another file's. Pages belong to a
+/// version, and are dropped when another one is opened.
+async fn apply_changes(mount: &Arc<MountState>, changes: HashSet<PathChange>) {
+    let task = Arc::clone(mount);
+    let dropped = mount.spawn_blocking(move || {
+        let affected = changes
+            .iter()
+            .flat_map(|change| find_affected(&task, change));
+        drop_attributes_of(&task, affected.collect())
+    });
+    let Some(by_name) = dropped.await.ok().filter(|by_name| !by_name.is_empty()) else {
+        return;
+    };
+    let names = (by_name.iter()).filter_map(|path| Some((path.entry.clone()?, !path.is_dir)));
+    if timeout(NAME_PATIENCE, expire_names(mount, names.collect()))
+        .await
+        .is_err()
+    {
+        // The kernel has made those inodes by now that it did not know.
+        let task = Arc::clone(mount);
+        let _ = mount
+            .spawn_blocking(move || drop_attributes_of(&task, by_name))
+            .await;
+    }
+}
+
+/// Returns what the kernel may have cached of `change`, and updates the times of its directories.
+fn find_affected(mount: &Arc<MountState>, change: &PathChange) -> Vec<AffectedPath> {
+    let inodes = mount.inodes.lock();
+    let (mut affected, numbers) = (inodes.affected_by(change), inodes.numbers_at(&change.path));
+    let directory = inodes.directory_at(&change.path);
+    drop(inodes);
+    let times = &mount.attr_defaults.directory_times;
+    if let Some((parent, ino)) = numbers {
+        parent
+            .into_iter()
+            .for_each(|parent| times.note_entry_change(parent));
+        if !change.recursive {
+            times.note_set_time(ino);
+        }
+    }
+    if change.recursive {
+        let directories = affected.iter().filter(|path| path.is_dir);
+        directories
+            .filter_map(|path| path.ino)
+            .for_each(|ino| times.note_possible_change(ino));
+    }
+    if let Some(ino) = directory {
+        // The kernel refuses to create a file under this name without asking for attributes.
+        affected[0].needs_new_lookup = true;
+        expire_if_removed(mount, ino, change.path.clone());
+    }
+    affected
+}
+
+/// Has the kernel drop the attributes of the `affected` paths, and the listings that have them.
+/// Returns those whose names have to expire too.
+fn drop_attributes_of(mount: &MountState, mut affected: Vec<AffectedPath>) -> Vec<AffectedPath> {
+    let Some(notifier) = mount.notifier.get().filter(|_| !affected.is_empty()) else {
+        return Vec::new();
+    };
+    let mut directories = HashSet::new();
+    affected.retain(|path| {
+        directories.extend(path.entry.as_ref().map(|(parent, _)| *parent));
+        let Some(ino) = path.ino else {
+            return mount.kernel_caches_absence();
+        };
+        directories.extend(path.is_dir.then_some(ino));
+        // The kernel does not know an inode yet while it handles the answer to its look-up.
+        let is_known = notifier
+            .for_attributes()
+            .inval_inode(INodeNo(ino), -1, 0)
+            .is_ok();
+        !is_known || path.needs_new_lookup
+    });
+    // An inode that the kernel does not know has nothing cached.
+    let drop_all = |to: &Notifier, offset| {
+        (directories.iter()).for_each(|ino| drop(to.inval_inode(INodeNo(*ino), offset, 0)));
+        Ok(())
+    };
+    // The kernel caches listings only on read-only mounts.
+    let sent = match mount.read_only {
+        true => notifier.send(|to| drop_all(to, 0)),
+        false => drop_all(notifier.for_attributes(), -1),
+    };
+    if let Err(error) = sent {
+        tracing::debug!(%error, "the kernel did not drop changed listings");
+    }
+    affected
+}
+
 /// Has the kernel forget the name of the directory `ino` if there is no directory at `path` any
-/// more. Otherwise nobody on this host could make something new with that name.
+/// more. This is for kernels that cannot expire names: nobody on their host could make something new
+/// with that name.
 fn expire_if_removed(mount: &Arc<MountState>, ino: u64, path: String) {
     let task = Arc::clone(mount);
     mount.spawn(async move {
@@ -58,91 +164,46 @@ fn expire_if_removed(mount: &Arc<MountState>, ino: u64, path: String) {
     });
 }
 
-/// Invalidates everything that the kernel may have cached of what `change` concerns.
-fn apply_change(mount: &MountState, change: &PathChange) {
-    let Some(notifier) = mount.notifier.get() else {
-        return;
-    };
-    // The table is unlocked before the kernel is called. The kernel waits for look-ups in flight,
-    // and these need the table.
-    let affected = mount.inodes.lock().affected_by(change);
-    if affected.is_empty() {
-        return;
-    }
-    let sent = notifier.send(|notifier| {
-        let mut sent = Ok(());
-        for path in &affected {
-            // All are tried, whichever fails.
-            sent = invalidate_path(notifier, path).and(sent);
-        }
-        sent
-    });
-    if let Err(error) = sent {
-        tracing::debug!(%error, path = change.path, "the kernel did not drop a changed path from its cache");
-    }
-}
-
-/// Has the kernel drop all names and attributes: after a takeover, because changes that were
-/// announced while no process served the mount have not reached it.
-pub(crate) fn drop_all_names(mount: &Arc<MountState>) {
-    let task = Arc::clone(mount);
-    let everything = PathChange {
-        path: "/".to_owned(),
-        recursive: true,
-    };
-    mount.spawn_blocking(move || apply_change(&task, &everything));
-}
-
-/// Invalidates what the kernel has cached for one path.
-///
-/// - Of a directory: its attributes and its listing, but not its name. That would cut off the
-///   programs whose working directory is in it.
-/// - Of a file: its name and its attributes. Its pages belong to a version, and are dropped when
-///   another version is opened.
-fn invalidate_path(notifier: &Notifier, affected: &AffectedPath) -> io::Result<()> {
-    if let Some((parent, name)) = &affected.entry {
-        // The listing of the parent directory contains the name.
-        ignore_unknown(notifier.inval_inode(INodeNo(*parent), 0, 0))?;
-        if !affected.is_dir {
-            let name = OsStr::new(&**name);
-            ignore_unknown(notifier.inval_entry(INodeNo(*parent), name))?;
-        }
-    }
-    match affected.ino {
-        Some(ino) if affected.is_dir => ignore_unknown(notifier.inval_inode(INodeNo(ino), 0, 0)),
-        // Offset -1 stands for "attributes only".
-        Some(ino) => ignore_unknown(notifier.inval_inode(INodeNo(ino), -1, 0)),
-        None => Ok(()),
-    }
-}
-
-/// Turns ENOENT into success: the kernel has not cached that inode or name.
-fn ignore_unknown(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
-        result => result,
-    }
-}
-
 /// Has the kernel look up the name of `ino` again before it uses it. Called when the name was found
 /// to hold something other than this inode. The returned handle ends when the kernel has done it.
 pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) -> Option<JoinHandle<()>> {
     let entry = {
         let inodes = mount.inodes.lock();
         let entry = inodes.name_of(ino);
-        entry.map(|(parent, name)| (parent, OsString::from(name)))
+        entry.map(|(parent, name)| (parent, Box::from(name)))
     };
-    let (parent, name) = entry?;
+    Some(expire_names(mount, vec![(entry?, true)]))
+}
+
+/// The inode of a directory, and a name in it.
+type Name = (u64, Box<str>);
+
+/// Has the kernel look up `names` again before it uses them. A kernel that cannot do that drops
+/// those that come with `true`. The returned handle ends when it has.
+fn expire_names(mount: &Arc<MountState>, names: Vec<(Name, bool)>) -> JoinHandle<()> {
     let task = Arc::clone(mount);
-    // The kernel needs the lock of the directory, which look-ups in flight hold.
-    let notify = move || {
-        if let Some(notifier) = task.notifier.get()
-            && let Err(error) = notifier.send(|to| to.inval_entry(INodeNo(parent), &name))
-        {
-            tracing::debug!(%error, ?name, "the kernel did not drop a name");
+    let expire_all = move |to: &Notifier| {
+        for ((parent, name), may_drop) in &names {
+            let (parent, name) = (INodeNo(*parent), OsStr::new(&**name));
+            // Before Linux 6.2 a name can only be dropped, which unmounts what is mounted on it. Any
+            // other error means that the kernel does not know the name.
+            let expired = to.expire_entry(parent, name);
+            if *may_drop && expired.is_err_and(|error| error.kind() == io::ErrorKind::Unsupported) {
+                let _ = to.inval_entry(parent, name);
+            }
         }
+        Ok(())
     };
-    Some(mount.spawn_blocking(notify))
+    // The kernel needs the lock of the directory, which look-ups in flight hold.
+    mount.spawn_blocking(move || {
+        if let Some(Err(error)) = task
+            .notifier
+            .get()
+            .map(|notifier| notifier.send(expire_all))
+        {
+            tracing::debug!(%error, "the kernel did not drop names");
+        }
+    })
 }
 
 /// Has the kernel drop the pages and attributes of `ino`. The returned handle ends when it has.

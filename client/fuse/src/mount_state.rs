@@ -21,6 +21,7 @@ use crate::caller;
 use crate::control::Control;
 use crate::dir_cursor::DirCursor;
 use crate::errno::{errno_of, errno_of_refusal};
+use crate::failed_lookups::FailedLookups;
 use crate::failed_reads::FailedReads;
 use crate::handle_cache::HandleCache;
 use crate::handles::Handles;
@@ -64,6 +65,8 @@ pub(crate) struct MountState {
     pub(crate) handle_cache: HandleCache,
     /// Cached targets of symbolic links.
     pub(crate) link_targets: LinkTargets,
+    /// Errors of look-ups, for the requests that follow them.
+    pub(crate) failed_lookups: FailedLookups,
     /// Recent read failures, for requests that repeat them.
     pub(crate) failed_reads: FailedReads,
     /// Open directories.
@@ -146,7 +149,7 @@ impl FuseFile {
 pub(crate) enum FuseDir {
     /// Streams the listing from the store. The lock is held while a page is awaited. That costs
     /// nothing, because the kernel sends the requests of one directory handle one after the other.
-    Stream(tokio::sync::Mutex<DirCursor>),
+    Stream(Box<tokio::sync::Mutex<DirCursor>>),
     /// Reads a listing that is in memory.
     InMemory(InMemoryDir),
 }
@@ -204,6 +207,7 @@ impl MountState {
             handle_cache: HandleCache::new(),
             link_targets: LinkTargets::default(),
             failed_reads,
+            failed_lookups: FailedLookups::default(),
             dirs: Handles::new(used_numbers + 1),
             kernel_listings: KernelListings::new(),
             control: Control::new(dir.to_owned(), options.clone(), used_numbers),
@@ -232,6 +236,18 @@ impl MountState {
             Some(_) => Duration::ZERO,
             None => valid.min(MAX_KERNEL_TTL),
         }
+    }
+
+    /// Reports whether the kernel may cache that a name does not exist. It drops such an entry only
+    /// with the lock of the directory, which a call holds while it waits for other hosts. And before
+    /// Linux 6.5 it keeps the entry after EEXIST.
+    pub(crate) fn kernel_caches_absence(&self) -> bool {
+        self.read_only && self.fs.config().coordinators.is_empty()
+    }
+
+    /// Records that an entry has come or gone in the directory `ino`.
+    pub(crate) fn note_entry_change(&self, ino: u64) {
+        self.attr_defaults.directory_times.note_entry_change(ino);
     }
 
     /// Runs a request that may have to wait. Polls it once on this thread, so that an answer from
@@ -294,10 +310,10 @@ impl MountState {
     }
 
     /// Runs `work`, which may block, on a thread for blocking work.
-    pub(crate) fn spawn_blocking(
+    pub(crate) fn spawn_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce() + Send + 'static,
-    ) -> tokio::task::JoinHandle<()> {
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> tokio::task::JoinHandle<T> {
         self.tasks.spawn_blocking_on(work, &self.runtime)
     }
 

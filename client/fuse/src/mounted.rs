@@ -144,7 +144,11 @@ impl MountedFs {
     ) -> Self {
         let SessionThread { thread, ended } = session;
         mount.spawn_service(sweep_periodically(Arc::clone(&mount), ended.clone()));
-        let following = invalidation::follow_changes(Arc::clone(&mount), ended.clone());
+        let following = invalidation::follow_changes(
+            Arc::clone(&mount),
+            mount.fs.changes_to_confirm(),
+            ended.clone(),
+        );
         mount.spawn_service(following);
         if mount.locks.is_some() {
             mount.spawn_service(watch_lost_locks(Arc::clone(&mount), ended.clone()));

@@ -16,7 +16,7 @@
 //! | `handover`, `gate` | the steps of an old process that makes room |
 //! | `request_buffer` | keeps a kill from failing the request that is being received |
 //!
-//! Inodes are saved by `inode::saved`, and drafts by the client. `adapter::resent` completes
+//! Inodes are saved by `inode::saved`, and drafts by the client. `adapter::attempt` completes
 //! changes that the dead process had begun.
 //!
 //! # Invariants

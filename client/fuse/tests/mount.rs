@@ -16,6 +16,8 @@ mod mount {
     mod exported;
     mod fio;
     mod fsx;
+    mod hidden_keys;
+    mod inner_mounts;
     mod lifecycle;
     mod listing;
     mod metadata;

@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! - A refused change has changed nothing.
-//! - After a call that succeeded, or whose outcome is unknown, no cache keeps the old state.
+//! - After a call that has reached the store, no cache keeps the old state.
 //! - A call that may have taken place is repeated only if the repetition has the same outcome.
 
 mod attributes;
@@ -31,7 +31,7 @@ pub(crate) mod validation;
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, PathChange, Refusal};
+use millpond_proto::PathChange;
 use millpond_ufs::UfsError;
 pub use remove_all::Removal;
 
@@ -40,7 +40,7 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 
 impl ChangeService {
-    /// Makes one change by `call`, within the client's deadline. Announces `changes` if it took place or may have.
+    /// Makes `changes` by `call`, within the client's deadline.
     async fn make_change<T>(
         self: &Arc<Self>,
         action: &'static str,
@@ -48,45 +48,28 @@ impl ChangeService {
         changes: &[PathChange],
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
-        // This is the one place that makes changes of names known. After a failure that leaves the outcome open, the
-        // caches forget the old state as well.
-        let limit = self.cluster.config.deadline;
-        let result = match tokio::time::timeout(limit, call).await {
-            Ok(result) => result.map_err(ClientError::from),
-            Err(_) => Err(self.cluster.timeout_error(action, &target.path)),
+        let limited = async {
+            match tokio::time::timeout(self.cluster.config.deadline, call).await {
+                Ok(result) => result.map_err(ClientError::from),
+                Err(_) => Err(self.cluster.timeout_error(action, &target.path)),
+            }
         };
-        self.announce_outcome(changes, result).await
+        self.make_long_change(changes, limited).await
     }
 
-    /// Announces `changes` if the call with this `result` took place or may have, and returns the result.
-    // Called directly for calls in which the store itself moves data. They take as long as the store needs, so the
-    // client's deadline does not apply.
-    async fn announce_outcome<T>(
+    /// Makes `changes` by `call`, in which the store moves data. That takes as long as the store needs.
+    async fn make_long_change<T>(
         self: &Arc<Self>,
         changes: &[PathChange],
-        result: Result<T, ClientError>,
+        call: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
-        match &result {
-            Ok(_) => self.metadata.announce(changes, None).await,
-            Err(error) if may_have_happened(error) => self.metadata.announce(changes, None).await,
-            // The nodes may still know the path as absent, and would tell that to the caller's next step.
-            Err(error) if error.refusal() == Some(Refusal::Exists) => {
-                self.metadata.announce(changes, None).await
-            }
-            // The store refused the change, so the cached state that allowed it is outdated.
-            Err(_) => self.metadata.forget_here(changes),
+        let result = self.metadata.change(changes, Box::pin(call)).await;
+        if result.is_err() {
+            // The cached listing that allowed the change may be outdated.
+            self.metadata.forget_here(changes);
         }
         result
     }
-}
-
-/// Reports whether the failed change may have taken place.
-fn may_have_happened(error: &ClientError) -> bool {
-    error.refusal().is_none()
-        && matches!(
-            error.kind(),
-            ErrorKind::Timeout | ErrorKind::Unavailable | ErrorKind::Internal
-        )
 }
 
 /// Returns the changes to announce when an entry appears or disappears at `target`. The first one is the entry itself.

@@ -1,12 +1,14 @@
 //! Makes changes of files known, here and at other clients.
 
+use std::time::Instant;
+
 use futures::future::BoxFuture;
 use millpond_proto::PathChange;
 
 use super::FileSystem;
 use crate::error::ClientError;
-use crate::metadata::owner::Refreshed;
-use crate::metadata::remote_changes::Changes;
+use crate::metadata::change_feed::{ChangeMark, Changes};
+use crate::metadata::node_notices::Refreshed;
 
 impl FileSystem {
     /// Forgets `path`, and everything below it if `recursive`: here, at the nodes, and at all clients. The next look-up
@@ -47,9 +49,35 @@ impl FileSystem {
         self.services.metadata.feed.follow()
     }
 
-    /// Reports whether a node tells this client of other clients' changes at present. While none does, changes are
-    /// seen as the metadata mode of the mount allows.
+    /// Like [`changes`](Self::changes), for a follower that caches metadata itself. The writer of each change waits until
+    /// the follower [confirms](Changes::confirm) it. If that takes seconds, this client caches nothing meanwhile.
+    pub fn changes_to_confirm(&self) -> Changes {
+        self.services.metadata.feed.follow_and_confirm()
+    }
+
+    /// Returns the present moment, to ask later whether an answer was overtaken by a change.
+    pub fn change_mark(&self) -> ChangeMark {
+        self.services.metadata.change_mark()
+    }
+
+    /// Reports whether [`changes`](Self::changes) has had a change since `mark` that concerns a path. `path` is called
+    /// only if there was any change; its `None` counts as concerned.
+    pub fn has_changed_since(
+        &self,
+        mark: ChangeMark,
+        path: impl FnOnce() -> Option<String>,
+    ) -> bool {
+        self.services.metadata.has_changed_since(mark, path)
+    }
+
+    /// Reports whether this client or another one has changed an entry of the directory `path` since `mark`.
+    pub fn has_listing_changed_since(&self, mark: ChangeMark, path: &str) -> bool {
+        self.services.metadata.has_listing_changed_since(mark, path)
+    }
+
+    /// Reports whether a node tells this client of other clients' changes at present. While none does, a client of a
+    /// cluster caches no metadata.
     pub fn hears_changes(&self) -> bool {
-        self.services.metadata.feed.is_following()
+        self.services.metadata.lease.holds(Instant::now())
     }
 }

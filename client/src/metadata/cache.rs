@@ -5,6 +5,7 @@
 mod create_bursts;
 mod directory;
 mod name_group;
+mod pending;
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub(crate) use directory::{remaining, weight_of};
 
 use create_bursts::CreateBursts;
 use name_group::NameGroup;
+use pending::PendingChanges;
 
 /// Bytes that an entry takes besides its strings.
 const ENTRY_OVERHEAD: usize = 640;
@@ -92,7 +94,7 @@ pub(crate) struct LookupContext {
 /// - If both an attribute and a directory answer for a path, the later one counts.
 /// - Where many files are being created, groups of names answer for the absent names that neither of them knows.
 /// - An entry is valid for one generation of the mount table.
-/// - An answer is not cached if its path changed after the question was asked.
+/// - An answer is not cached if its path changed after the question was asked, or while a change of it is pending.
 /// - Errors are never cached, nor are directories that were not listed completely.
 pub(crate) struct MetadataCache {
     /// Attributes by path (the root's under `""`), and directories by their path with a trailing `/`.
@@ -104,6 +106,7 @@ pub(crate) struct MetadataCache {
     /// The number of the last change.
     // Most look-ups see here, without the lock, that nothing changed.
     seq: AtomicU64,
+    pub(crate) pending: PendingChanges,
     /// Absent names in directories where many files are being created.
     pub(crate) bursts: CreateBursts,
     /// Headers of objects. Only gateways fill this, with up to as many bytes again.
@@ -146,6 +149,7 @@ impl MetadataCache {
             default,
             changes: Mutex::new(ChangeLog::new(REMEMBERED_CHANGES)),
             seq: AtomicU64::new(0),
+            pending: PendingChanges::default(),
             bursts: CreateBursts::default(),
             infos: InfoCache::new(capacity),
         }
@@ -312,7 +316,7 @@ impl MetadataCache {
         });
     }
 
-    /// Calls `mark` for the names in the directory `path` that changed after change `seq`, and returns the number of the
+    /// Calls `mark` for the names in the directory `path` that changed after change `seq` or are being changed, and returns the number of the
     /// last change. `None` means that all of the directory may be outdated, or `mark` returned `false`.
     fn mark_changes_since(
         &self,
@@ -320,18 +324,20 @@ impl MetadataCache {
         path: &str,
         mut mark: impl FnMut(&str) -> bool,
     ) -> Option<u64> {
+        let mut spoils = |change: &PathChange| {
+            let name = change.path.rsplit('/').next().unwrap_or_default();
+            let is_in_it = change::parent(&change.path) == Some(path);
+            change.concerns(path) || (is_in_it && !mark(name))
+        };
+        if self.pending.any(&mut spoils) {
+            return None;
+        }
         if self.seq() == seq {
             return Some(seq);
         }
         let changes = self.changes.lock();
-        for change in changes.since(seq)? {
-            let name = change.path.rsplit('/').next().unwrap_or_default();
-            let is_in_it = change::parent(&change.path) == Some(path);
-            if change.concerns(path) || (is_in_it && !mark(name)) {
-                return None;
-            }
-        }
-        Some(changes.seq())
+        let is_spoilt = changes.since(seq)?.any(spoils);
+        (!is_spoilt).then(|| changes.seq())
     }
 
     /// Inserts `what` as the answer to the question `asked`, unless a change since then fulfils `concerned`.
@@ -342,29 +348,44 @@ impl MetadataCache {
         asked: LookupContext,
         concerned: impl Fn(&PathChange) -> bool,
     ) {
-        if self.seq() != asked.seq && self.changed_since(asked.seq, &concerned) {
+        if self.changed_since(asked.seq, &concerned) {
             return;
         }
         self.entries
             .insert(Arc::from(key), CacheEntry { what, asked });
         // A change between the check and the insertion found no entry to remove.
-        if self.seq() != asked.seq && self.changed_since(asked.seq, &concerned) {
+        if self.changed_since(asked.seq, &concerned) {
             self.entries.invalidate(key);
         }
     }
 
-    /// Reports whether any change after number `seq` fulfils `concerned`. If there were too many to remember, it counts
-    /// as if one did.
+    /// Reports whether a pending change, or one after number `seq`, fulfils `concerned`. If there were too many to
+    /// remember, it counts as if one did.
     pub(crate) fn changed_since(&self, seq: u64, concerned: impl Fn(&PathChange) -> bool) -> bool {
-        match self.changes.lock().since(seq) {
-            Some(mut news) => news.any(concerned),
-            None => true,
-        }
+        // In this order, since a change is logged before it stops being pending.
+        self.pending.any(&concerned)
+            || (self.seq() != seq
+                && self
+                    .changes
+                    .lock()
+                    .since(seq)
+                    .is_none_or(|mut news| news.any(concerned)))
+    }
+
+    /// Returns the number of changes after number `seq` that concern `path`; `None` if there were too many to remember.
+    pub(crate) fn count_changes(&self, seq: u64, path: &str) -> Option<usize> {
+        Some(
+            self.changes
+                .lock()
+                .since(seq)?
+                .filter(|change| change.concerns(path))
+                .count(),
+        )
     }
 
     /// Reports whether a listing of the directory `path` may be outdated, if it began when `seq` was the last change.
     pub(crate) fn is_listing_outdated(&self, path: &str, seq: u64) -> bool {
-        self.seq() != seq && self.changed_since(seq, |change| change.concerns_listing(path))
+        self.changed_since(seq, |change| change.concerns_listing(path))
     }
 
     /// Returns `attr`, which comes from a listing, with the attributes that it lacks and the cache has for the same

@@ -1,5 +1,5 @@
-//! Reports this client's changes to the nodes in batches. Changes that come while a batch is in flight go into the next
-//! one, with a single message to each node.
+//! Begins and ends this client's changes at the nodes in batches. Those that come while a batch is in flight go into the
+//! next one, with a single message to each node.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,14 +8,9 @@ use std::time::Duration;
 use millpond_proto::PathChange;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::metadata::MetadataService;
-
-/// Longest time that a call waits for the nodes to confirm its change. Slower nodes still get the message.
-// A node that hangs must not block writers. The clients that it would have informed see the change as the mount's
-// metadata mode allows.
-const TELL_WITHIN: Duration = Duration::from_secs(2);
 
 /// Time after which the next batch starts although the last one is not confirmed: a node may hang.
 const NEXT_AFTER: Duration = Duration::from_millis(20);
@@ -30,6 +25,9 @@ const FEW: usize = 2;
 /// Most bytes of paths in one message, unless a single change has more.
 const LONGEST: usize = 4 << 10;
 
+/// Most ended calls in one message.
+const MOST_ENDED: usize = 128;
+
 /// The changes that wait for the next batch.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeBatches(Mutex<BatchState>);
@@ -37,7 +35,9 @@ pub(crate) struct ChangeBatches(Mutex<BatchState>);
 /// The queue of changes, and the latest batches.
 #[derive(Debug, Default)]
 struct BatchState {
-    waiting: VecDeque<PendingChanges>,
+    waiting: VecDeque<Beginning>,
+    /// The numbers of the calls that have ended since the last batch.
+    ended: Vec<u64>,
     /// Number of batches so far.
     count: u64,
     /// Start of the last batch, if it is still in flight.
@@ -48,16 +48,28 @@ struct BatchState {
 
 /// The changes of one call, and the channel that ends its wait.
 #[derive(Debug)]
-struct PendingChanges {
+struct Beginning {
+    number: u64,
     changes: Vec<PathChange>,
-    announced: oneshot::Sender<()>,
+    confirmed: oneshot::Sender<Option<Confirmation>>,
+}
+
+/// Says that all nodes of a view keep a change pending.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Confirmation {
+    /// The version of the view.
+    pub(crate) view: u64,
+    /// The time at which the nodes were asked.
+    pub(crate) asked: Instant,
 }
 
 impl BatchState {
     /// Begins the next batch. Returns its number, and when to send it; `None` if no change waits, or the last batch may
     /// still end soon.
     fn begin(&mut self, now: Instant) -> Option<(u64, Instant)> {
-        if self.waiting.is_empty() || self.begun.is_some_and(|begun| now < begun + NEXT_AFTER) {
+        if (self.waiting.is_empty() && self.ended.is_empty())
+            || self.begun.is_some_and(|begun| now < begun + NEXT_AFTER)
+        {
             return None;
         }
         self.count += 1;
@@ -71,7 +83,7 @@ impl BatchState {
     }
 
     /// Takes the changes for a batch that is sent at `now`, as many as fit into one message.
-    fn take(&mut self, now: Instant) -> Vec<PendingChanges> {
+    fn take(&mut self, now: Instant) -> Vec<Beginning> {
         let mut room = LONGEST;
         let mut batch = Vec::new();
         while let Some(first) = self.waiting.front() {
@@ -82,27 +94,56 @@ impl BatchState {
             room = room.saturating_sub(len);
             batch.extend(self.waiting.pop_front());
         }
-        self.last = Some((now, batch.len()));
+        if !batch.is_empty() {
+            self.last = Some((now, batch.len()));
+        }
         batch
     }
 }
 
 impl MetadataService {
-    /// Reports `changes` to all nodes, and waits a limited time for their confirmation.
-    pub(crate) async fn announce_in_batch(self: &Arc<Self>, changes: &[PathChange]) {
-        let (announced, mut is_announced) = oneshot::channel();
-        self.batches.0.lock().waiting.push_back(PendingChanges {
-            changes: changes.to_vec(),
-            announced,
+    /// Makes `changes` of the call `number` pending at all nodes, and waits until they have confirmed them or count as
+    /// silent. Returns `None` unless all have confirmed them.
+    pub(crate) async fn begin_at_nodes(
+        self: &Arc<Self>,
+        number: u64,
+        changes: &[PathChange],
+    ) -> Option<Confirmation> {
+        if self.cluster.snapshot().has_no_nodes() {
+            return None;
+        }
+        let (confirmed, mut is_confirmed) = oneshot::channel();
+        let changes = changes.to_vec();
+        self.batches.0.lock().waiting.push_back(Beginning {
+            number,
+            changes,
+            confirmed,
         });
-        let late = Instant::now() + TELL_WITHIN;
         loop {
             self.start_batch();
-            let next = Instant::now() + NEXT_AFTER;
-            // The change is already made, so the call succeeds either way.
-            if timeout_at(next, &mut is_announced).await.is_ok() || next >= late {
-                return;
+            if let Ok(confirmation) = timeout(NEXT_AFTER, &mut is_confirmed).await {
+                return confirmation.ok().flatten();
             }
+            if self.cluster.tasks.is_cancelled() {
+                return None;
+            }
+        }
+    }
+
+    /// Tells the nodes in the background that the call `number` has ended.
+    pub(crate) fn end_at_nodes(self: &Arc<Self>, number: u64) {
+        self.batches.0.lock().ended.push(number);
+        self.start_batch();
+    }
+
+    /// Waits until the nodes know of all calls that have ended. Otherwise nobody caches their paths for some seconds.
+    pub(crate) async fn flush_batches(&self) {
+        let is_busy = || {
+            let state = self.batches.0.lock();
+            state.begun.is_some() || !state.ended.is_empty()
+        };
+        while is_busy() {
+            sleep(Duration::from_millis(1)).await;
         }
     }
 
@@ -116,23 +157,25 @@ impl MetadataService {
             if at > Instant::now() {
                 sleep_until(at).await;
             }
-            let batch = service.batches.0.lock().take(Instant::now());
-            let changes: Vec<PathChange> = batch
-                .iter()
-                .flat_map(|waiting| waiting.changes.iter().cloned())
-                .collect();
-            let refreshed = service.forget_at_nodes(&changes).await;
-            if !refreshed.silent.is_empty() {
-                tracing::warn!(
-                    path = changes.first().map(|change| &*change.path),
-                    changes = changes.len(),
-                    nodes = ?refreshed.silent,
-                    "nodes did not confirm a change; their answers may be outdated for as long as the mount's metadata mode allows"
-                );
-            }
-            for waiting in batch {
+            let asked = Instant::now();
+            let (batch, ended) = {
+                let mut state = service.batches.0.lock();
+                let count = state.ended.len().min(MOST_ENDED);
+                (state.take(asked), state.ended.drain(..count).collect())
+            };
+            let begun = batch.iter().flat_map(|call| {
+                call.changes
+                    .iter()
+                    .map(|change| (call.number, change.clone()))
+            });
+            let view = service
+                .update_pending_at_nodes(begun.collect(), ended)
+                .await;
+            for call in batch {
                 // The caller may have stopped waiting.
-                let _ = waiting.announced.send(());
+                let _ = call
+                    .confirmed
+                    .send(view.map(|view| Confirmation { view, asked }));
             }
             {
                 let mut state = service.batches.0.lock();
@@ -150,14 +193,15 @@ impl MetadataService {
 mod tests {
     use super::*;
 
-    fn waiting(path: &str) -> PendingChanges {
+    fn waiting(path: &str) -> Beginning {
         let change = PathChange {
             path: path.to_owned(),
             recursive: false,
         };
-        PendingChanges {
+        Beginning {
+            number: 1,
             changes: vec![change],
-            announced: oneshot::channel().0,
+            confirmed: oneshot::channel().0,
         }
     }
 

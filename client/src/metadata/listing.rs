@@ -141,6 +141,7 @@ fn cached_pages(directory: Arc<Directory>) -> Pages {
 /// Returns the pages of a directory that is not cached: first the names that exist because of mounts, then the entries
 /// of the store.
 async fn read_directory(service: Arc<MetadataService>, path: String) -> Result<Pages, ClientError> {
+    service.wait_for_first_lease().await;
     let snapshot = service.cluster.snapshot();
     let place = MountedPath::of(&snapshot.view().mounts, &path);
     let fixed = place.is_fixed_directory();
@@ -212,6 +213,8 @@ async fn mount_entries(
     (!entries.is_empty()).then(|| ListingPage {
         entries: entries.into(),
         asked_at,
-        trust: service.cache.default_trust(),
+        trust: service
+            .lookup_context(&service.cluster.snapshot(), None)
+            .trust,
     })
 }

@@ -55,6 +55,9 @@ impl MetadataService {
     pub(crate) fn cached(&self, path: &str) -> Option<CachedAnswer> {
         let generation = self.cluster.snapshot().generation;
         let now = Instant::now();
+        if !self.may_cache(now) {
+            return None;
+        }
         let in_listing = || {
             let (dir, name) = (change::parent(path)?, path.rsplit('/').next()?);
             self.listings.find(self, dir, name, generation, now)
@@ -69,8 +72,10 @@ impl MetadataService {
 
     /// Returns the cached listing of the directory at the normalized `path`.
     pub(crate) fn cached_directory(&self, path: &str) -> Option<Arc<Directory>> {
-        let generation = self.cluster.snapshot().generation;
-        self.cache.directory(path, generation, Instant::now())
+        let (generation, now) = (self.cluster.snapshot().generation, Instant::now());
+        self.cache
+            .directory(path, generation, now)
+            .filter(|_| self.may_cache(now))
     }
 
     /// Returns the attributes of the normalized `path`, as old as its mount allows.
@@ -94,6 +99,7 @@ impl MetadataService {
         }
         self.cluster.metrics.count_metadata(CacheOutcome::Miss);
         let deadline = tokio::time::Instant::now() + self.cluster.config.deadline;
+        self.wait_for_first_lease().await;
         if let Some(known) = self.find_absence(path).await {
             return Ok(known);
         }
@@ -103,7 +109,13 @@ impl MetadataService {
         if matches!(known, PathState::Absent) {
             self.note_absence(path);
         }
-        let valid = remaining(asked.at, validity(asked.trust, &known), Instant::now());
+        let valid = match self
+            .cache
+            .changed_since(asked.seq, |change| change.concerns(path))
+        {
+            true => Duration::ZERO,
+            false => remaining(asked.at, validity(asked.trust, &known), Instant::now()),
+        };
         Ok(CachedAnswer { known, valid })
     }
 
@@ -114,12 +126,26 @@ impl MetadataService {
         snapshot: &Snapshot,
         mount: Option<MountId>,
     ) -> LookupContext {
-        let default = self.cache.default_trust();
+        let (seq, at) = (self.cache.seq(), Instant::now());
         LookupContext {
             generation: snapshot.generation,
-            seq: self.cache.seq(),
-            at: Instant::now(),
-            trust: mount.map_or(default, |mount| snapshot.trust(mount, default)),
+            seq,
+            at,
+            trust: self.trust_at(snapshot, mount, at),
+        }
+    }
+
+    /// Returns how long answers of the store behind `mount` are believed at `now`: not at all if this client may miss
+    /// changes.
+    fn trust_at(&self, snapshot: &Snapshot, mount: Option<MountId>, now: Instant) -> MetadataTrust {
+        let default = self.cache.default_trust();
+        let trust = mount.map_or(default, |mount| snapshot.trust(mount, default));
+        match self.may_cache(now) {
+            true => trust,
+            false => MetadataTrust {
+                mode: MetadataMode::Strict,
+                ..trust
+            },
         }
     }
 
@@ -133,11 +159,27 @@ impl MetadataService {
         }
     }
 
+    /// Reports whether somebody is changing `path` right now.
+    pub(crate) fn is_pending(&self, path: &str) -> bool {
+        self.cache.pending.any(|change| change.concerns(path))
+    }
+
+    /// Returns how long answers about `path` are believed if the store is asked now.
+    pub(crate) fn present_trust(&self, path: &str) -> MetadataTrust {
+        let snapshot = self.cluster.snapshot();
+        let mount = snapshot
+            .view()
+            .mounts
+            .resolve(path)
+            .map(|(mount, _)| mount.id);
+        self.trust_at(&snapshot, mount, Instant::now())
+    }
+
     /// Returns the cached answer about `path` together with the context in which the store was asked.
     fn cached_outcome(&self, path: &str) -> Option<(PathState, LookupContext)> {
         let CachedAnswer { known, valid } = self.cached(path)?;
         let mut asked = self.lookup_context(&self.cluster.snapshot(), None);
-        asked.trust = self.trust_of(path);
+        asked.trust = self.present_trust(path);
         let span = validity(asked.trust, &known);
         asked.at = asked.at.checked_sub(span.saturating_sub(valid))?;
         Some((known, asked))
@@ -146,10 +188,10 @@ impl MetadataService {
     /// Asks the store for `path`, once for all concurrent callers, and caches the answer. Unless `fresh`, an answer that
     /// was cached meanwhile is enough.
     async fn ask_and_cache(self: &Arc<Self>, path: &str, fresh: bool) -> LookupOutcome {
-        // In mode `strict` every call asks the store itself.
+        // In mode `strict`, and while the path is being changed, every call asks for itself.
         let snapshot = self.cluster.snapshot();
         let seq = self.cache.seq();
-        if self.trust_of(path).mode == MetadataMode::Strict {
+        if self.present_trust(path).mode == MetadataMode::Strict || self.is_pending(path) {
             // A caller that joins an earlier question could get an answer that is older than its own call.
             let asking = self.ask_with_retries(&snapshot, path);
             return match timeout(self.cluster.config.deadline, asking).await {
@@ -236,7 +278,7 @@ impl MetadataService {
                 Err(error) => Err(error),
             }
         };
-        let (found, at) = match self.owner_query(snapshot, mount, &below, asked.trust) {
+        let (found, at) = match self.owner_query(snapshot, mount, &below) {
             Some(question) => self.hedged(self.ask_owner(&question), direct).await?,
             None => direct.await?,
         };

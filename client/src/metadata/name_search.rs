@@ -36,7 +36,7 @@ impl MetadataService {
     /// Records that the store has nothing at the normalized `path`.
     pub(crate) fn note_absence(&self, path: &str) {
         if let Some((dir, _)) = split(path)
-            && !self.trust_of(path).absence().is_zero()
+            && !self.present_trust(path).absence().is_zero()
         {
             self.cache.bursts.count_absence(dir, Instant::now());
         }
@@ -48,7 +48,7 @@ impl MetadataService {
         let Some((dir, name)) = split(path) else {
             return;
         };
-        let believed = self.trust_of(path).absence();
+        let believed = self.present_trust(path).absence();
         if believed.is_zero() {
             return;
         }

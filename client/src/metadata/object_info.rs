@@ -2,7 +2,7 @@
 //! version, and only if a client wants them.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use millpond_net::block_client::VerifiedData;
@@ -49,11 +49,14 @@ impl MetadataService {
                     .await??,
             )
         };
-        Ok(self
-            .cache
-            .infos
-            .get_or_fetch(path, stamp, Box::pin(fetch))
-            .await?)
+        let fetch = Box::pin(fetch);
+        // Headers can change while the stamp stays.
+        Ok(
+            match self.may_cache(Instant::now()) && !self.is_pending(path) {
+                true => self.cache.infos.get_or_fetch(path, stamp, fetch).await?,
+                false => Arc::new(fetch.await?),
+            },
+        )
     }
 
     /// Asks the node that owns the path, and returns the store's answer; `None` if the node fails, or is of an earlier
@@ -64,8 +67,7 @@ impl MetadataService {
         stamp: ObjectStamp,
     ) -> Option<Result<ObjectAnswer, UfsError>> {
         let (mount, snapshot) = (target.mount, self.cluster.snapshot());
-        let trust = snapshot.trust(mount, self.cache.default_trust());
-        let question = self.owner_query(&snapshot, mount, &target.below, trust)?;
+        let question = self.owner_query(&snapshot, mount, &target.below)?;
         let call = encode(&RemoteCall::DescribeCached {
             path: target.below.clone(),
             stamp,

@@ -1,10 +1,16 @@
 //! Makes this client's changes known: to its own cache, to the nodes and to other clients.
+//!
+//! Followers of this client's own [`FileSystem::changes`](crate::FileSystem::changes) are not told. The kernel of a mount
+//! takes a change over when its call is answered.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
 use millpond_proto::change::is_below;
+use millpond_proto::lease::{LEASE, PENDING, WRITER_PATIENCE};
 use millpond_proto::{MetadataMode, PathChange};
+use tokio::time::{sleep, timeout};
 
 use crate::attr::Attr;
 use crate::cluster::namespace;
@@ -12,12 +18,12 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{LookupContext, PathState};
-use crate::metadata::owner::Refreshed;
+use crate::metadata::node_notices::Refreshed;
 
 impl MetadataService {
     /// Forgets `path`, and everything below it if `recursive`: here, at the nodes, and at all clients.
     pub(crate) async fn refresh(
-        &self,
+        self: &Arc<Self>,
         path: &str,
         recursive: bool,
     ) -> Result<Refreshed, ClientError> {
@@ -27,32 +33,47 @@ impl MetadataService {
         };
         let refreshed = self.forget_at_nodes(std::slice::from_ref(&change)).await;
         self.publish(change);
+        // The kernel of a mount may wait for the very call that refreshes.
+        let _ = timeout(LEASE, self.feed.wait_for_followers()).await;
         Ok(refreshed)
     }
 
-    /// Announces `changes` that this client has just made in the store: its cache and the nodes forget the old state,
-    /// and the nodes tell other clients. Must be called before the change is reported to the caller. `known` is a path
-    /// that this client wrote, with its new attributes, which are cached.
-    ///
-    /// Followers of this client's own [`FileSystem::changes`](crate::FileSystem::changes) are not told, since they made
-    /// the change.
-    // The kernel of this mount takes the change over when the call is answered. Notifying it as well would cause a
-    // storm of invalidations.
-    pub(crate) async fn announce(
+    /// Runs `call`, which makes `changes` in the store. No client of the cluster caches their paths meanwhile, or has their
+    /// old state afterwards, whatever the outcome.
+    pub(crate) async fn change<T>(
         self: &Arc<Self>,
         changes: &[PathChange],
-        known: Option<(&str, Arc<Attr>)>,
-    ) {
-        // The cache forgets now as well: a node that hangs must not hide the change from this client's own readers.
-        self.forget_own_changes(changes);
-        if self.cluster.peers.is_some() && !self.cluster.snapshot().has_no_nodes() {
-            self.announce_in_batch(changes).await;
-            // Nodes may have sent outdated answers meanwhile.
-            self.forget_own_changes(changes);
+        call: impl Future<Output = T>,
+    ) -> T {
+        let own = OwnChange::begin(self, changes);
+        if self.cluster.peers.is_none() {
+            return call.await;
         }
-        if let Some((path, attr)) = known {
-            self.cache_attr(path, attr);
+        let mut confirmed = self.begin_at_nodes(own.number, changes).await;
+        let mut call = pin!(call);
+        let outcome = loop {
+            let renewal = async {
+                sleep(PENDING / 3).await;
+                self.begin_at_nodes(own.number, changes).await
+            };
+            tokio::select! {
+                biased;
+                outcome = &mut call => break outcome,
+                renewed = renewal => confirmed = renewed,
+            }
+        };
+        let view = self.cluster.snapshot().view().version;
+        let has_held = confirmed
+            .is_some_and(|it| it.view == view && it.asked.elapsed() + WRITER_PATIENCE < PENDING);
+        if !has_held {
+            Box::pin(self.forget_at_nodes(changes)).await;
         }
+        outcome
+    }
+
+    /// Announces `changes` that the store has already. When this returns, no client of the cluster has their old state.
+    pub(crate) async fn announce(self: &Arc<Self>, changes: &[PathChange]) {
+        self.change(changes, std::future::ready(())).await;
     }
 
     /// Forgets the paths of `changes` in the local cache, but not the other names in their directories.
@@ -69,10 +90,14 @@ impl MetadataService {
         }
     }
 
-    /// Caches `attr` as the present attributes of `path`.
-    pub(crate) fn cache_attr(&self, path: &str, attr: Arc<Attr>) {
+    /// Caches `attr`, with which this client has written `path`. `begun` is the number of the last change
+    /// before the store was called. Caches nothing if there was another change of the path, which may be the later one.
+    pub(crate) fn cache_written(&self, path: &str, attr: Arc<Attr>, begun: u64) {
         let asked = self.lookup_context(&self.cluster.snapshot(), attr.mount);
-        self.cache.put(path, PathState::Present(attr), asked);
+        // The change itself was logged at its beginning and at its end.
+        if self.cache.count_changes(begun, path) == Some(2) {
+            self.cache.put(path, PathState::Present(attr), asked);
+        }
     }
 
     /// Caches the directory `target` as empty. It did not exist at the time `at`, when `seq` was the last known change,
@@ -85,6 +110,42 @@ impl MetadataService {
         if asked.trust.mode == MetadataMode::Ttl && !self.cache.changed_since(seq, is_filled) {
             let asked = LookupContext { at, ..asked };
             self.cache.put_directory(&target.path, Vec::new(), asked);
+        }
+    }
+}
+
+/// A change of this client, which is pending until this is dropped.
+struct OwnChange<'a> {
+    service: &'a Arc<MetadataService>,
+    number: u64,
+    changes: &'a [PathChange],
+}
+
+impl<'a> OwnChange<'a> {
+    fn begin(service: &'a Arc<MetadataService>, changes: &'a [PathChange]) -> Self {
+        let number = rand::random();
+        service
+            .cache
+            .pending
+            .update(|pending| drop(pending.own.insert(number, changes.to_vec())));
+        service.forget_own_changes(changes);
+        Self {
+            service,
+            number,
+            changes,
+        }
+    }
+}
+
+impl Drop for OwnChange<'_> {
+    fn drop(&mut self) {
+        self.service.forget_own_changes(self.changes);
+        self.service
+            .cache
+            .pending
+            .update(|pending| drop(pending.own.remove(&self.number)));
+        if self.service.cluster.peers.is_some() {
+            self.service.end_at_nodes(self.number);
         }
     }
 }

@@ -10,7 +10,7 @@ use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::wire::query::{
     self, ListAnswer, MAX_ANSWER_LEN, MaxAge, PathInMount, PathQuery, StatAnswer,
 };
-use millpond_proto::{BlockId, FileId, MetadataMode, MetadataTrust, MountId, NodeId, PathChange};
+use millpond_proto::{BlockId, FileId, MetadataMode, MountId};
 use millpond_ufs::{Metadata, UfsEntry};
 use serde::de::DeserializeOwned;
 
@@ -21,21 +21,6 @@ use crate::metrics::Fallback;
 
 /// Time after which the store is asked as well, although the owner responds.
 const PATIENCE: Duration = Duration::from_secs(2);
-
-/// Longest wait for a node to confirm a change.
-const NOTE_WITHIN: Duration = Duration::from_secs(5);
-
-/// Longest time that a reader that found its file changed waits for the nodes to confirm that.
-const HINT_WITHIN: Duration = Duration::from_secs(1);
-
-/// The nodes that confirmed a change, and those that did not.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Refreshed {
-    /// Nodes that forgot the old state, and told the clients that watch them.
-    pub told: Vec<NodeId>,
-    /// Nodes that did not answer. They may keep giving old answers for as long as the mount's metadata mode allows.
-    pub silent: Vec<NodeId>,
-}
 
 /// A question about a path, and the nodes to ask.
 // The question names the oldest answer that will do. So clients with different rules can share a node, and the node
@@ -58,9 +43,10 @@ impl MetadataService {
         snapshot: &Snapshot,
         mount: MountId,
         below: &str,
-        trust: MetadataTrust,
     ) -> Option<OwnerQuery> {
         let peers = self.cluster.peers.as_ref()?;
+        // Also without a lease: the nodes hear of every change, even if this client does not.
+        let trust = snapshot.trust(mount, self.cache.default_trust());
         if trust.mode == MetadataMode::Strict || snapshot.has_no_nodes() {
             return None;
         }
@@ -169,84 +155,6 @@ impl MetadataService {
         .boxed()
     }
 
-    /// Makes all nodes forget what `changes` concern, and tell their clients. All changes go in one message, which
-    /// holds a few KiB.
-    pub(crate) async fn forget_at_nodes(&self, changes: &[PathChange]) -> Refreshed {
-        // The batch before may have hung for a moment, and left no changes for this one.
-        if changes.is_empty() {
-            return Refreshed::default();
-        }
-        let snapshot = self.cluster.snapshot();
-        let nodes: Vec<PeerAddr> = snapshot
-            .view()
-            .serving()
-            .filter_map(|member| snapshot.peer(member.id))
-            .collect();
-        let mut refreshed = Refreshed::default();
-        // First all nodes forget, then all tell their clients: a client asks again at once, and may ask any node.
-        for publish in [false, true] {
-            refreshed = self
-                .send_forget(&nodes, changes, publish, NOTE_WITHIN)
-                .await;
-        }
-        refreshed
-    }
-
-    /// Makes the owners of a file forget it, and tell their clients, since a reader found it changed.
-    pub(crate) async fn forget_at_owners(&self, change: &PathChange, mount: MountId, below: &str) {
-        // Other clients may still read the old version. They learn of the change from the nodes, before they come
-        // across it themselves.
-        let snapshot = self.cluster.snapshot();
-        let trust = snapshot.trust(mount, self.cache.default_trust());
-        if let Some(question) = self.owner_query(&snapshot, mount, below, trust) {
-            let changes = std::slice::from_ref(change);
-            self.send_forget(&question.peers, changes, true, HINT_WITHIN)
-                .await;
-        }
-    }
-
-    /// Makes `nodes` forget what `changes` concern. With `publish` they also tell their clients. Returns which nodes
-    /// confirmed it in time.
-    async fn send_forget(
-        &self,
-        nodes: &[PeerAddr],
-        changes: &[PathChange],
-        publish: bool,
-        within: Duration,
-    ) -> Refreshed {
-        let deadline = Instant::now() + within;
-        let tell = |peer: &PeerAddr| {
-            let peer = peer.clone();
-            let query = PathQuery::Forget {
-                changes: changes.to_vec(),
-                origin: self.origin,
-                publish,
-            };
-            async move {
-                let told = self
-                    .ask_node::<()>(&peer, NodeOp::Forget, query, deadline)
-                    .await;
-                if let Err(error) = &told {
-                    tracing::debug!(
-                        node = %peer.id,
-                        error = error as &dyn std::error::Error,
-                        "a node did not confirm a change"
-                    );
-                }
-                (peer.id, told.is_ok())
-            }
-        };
-        let answers = futures::future::join_all(nodes.iter().map(tell)).await;
-        let mut refreshed = Refreshed::default();
-        for (node, told) in answers {
-            match told {
-                true => refreshed.told.push(node),
-                false => refreshed.silent.push(node),
-            }
-        }
-        refreshed
-    }
-
     /// Sends `query` to `peer`, and decodes the answer.
     pub(crate) async fn ask_node<T: DeserializeOwned>(
         &self,
@@ -288,7 +196,7 @@ impl MetadataService {
             },
             Err(error) => ClientError::from(error),
         };
-        if op != NodeOp::Watch {
+        if matches!(op, NodeOp::Stat | NodeOp::List) {
             self.cluster
                 .metrics
                 .count_fallback(Fallback::from(error.kind()));

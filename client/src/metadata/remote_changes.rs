@@ -1,213 +1,205 @@
-//! Changes that other clients made: received from a node, and passed on to followers.
+//! Receives the changes of other clients from a node, together with the [lease](millpond_proto::lease) under which this
+//! client caches metadata.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use millpond_net::block_client::PeerAddr;
+use millpond_proto::PathChange;
 use millpond_proto::backoff::{Backoff, jittered};
+use millpond_proto::lease::LEASE;
 use millpond_proto::wire::frame::NodeOp;
-use millpond_proto::wire::query::{PathQuery, WatchAnswer, WatchPosition};
-use millpond_proto::{ChangeLog, PathChange};
-use parking_lot::Mutex;
-use rand::seq::IndexedRandom as _;
-use tokio::sync::broadcast;
-use tokio::time::sleep;
+use millpond_proto::wire::query::{LeaseAnswer, PathQuery, WatchPosition};
+use rand::seq::IteratorRandom as _;
+use tokio::time::{sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
-use crate::error::ClientError;
 use crate::metadata::MetadataService;
 
-/// Most changes that a follower may lag behind. After that, everything counts as changed for it.
-const BEHIND: usize = 1024;
+/// First pause after a node has granted no lease.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
 
-/// Longest time that a node may hold a request for changes. It answers earlier.
-// One long request to one node takes the place of a connection to each. A gap in the numbers, or another node's log,
-// makes everything count as changed.
-const NEWS_WITHIN: Duration = Duration::from_secs(40);
+/// Longest pause after that.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// First pause after a node failed to report changes.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// Pause between two looks at the view while no node is in service.
+const PAUSE_WITHOUT_NODES: Duration = Duration::from_millis(100);
 
-/// Longest pause after a node failed to report changes, and the pause while no node is in service.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// Longest time that the first look-ups of a client wait for its first lease, so that their answers can be cached.
+const FIRST_LEASE_PATIENCE: Duration = Duration::from_millis(500);
 
-/// The changes that a client learns of, from [`FileSystem::changes`](crate::FileSystem::changes) on. The client's cache
-/// forgets them before they appear here.
+/// The time until which this client is sure to be told of every change.
 #[derive(Debug)]
-pub struct Changes(broadcast::Receiver<PathChange>);
-
-impl Changes {
-    /// Returns the next change; `None` when the client ends. A follower that is too far behind gets
-    /// [`PathChange::everything`].
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn next(&mut self) -> Option<PathChange> {
-        match self.0.recv().await {
-            Ok(change) => Some(change),
-            Err(broadcast::error::RecvError::Lagged(_)) => Some(PathChange::everything()),
-            Err(broadcast::error::RecvError::Closed) => None,
-        }
-    }
+pub(crate) struct Lease {
+    start: Instant,
+    /// The end of the lease, in microseconds after `start`; 0 without one.
+    end_us: AtomicU64,
+    /// Cancelled when nobody waits for the first lease any more.
+    settled: CancellationToken,
 }
 
-/// Passes changes on to the followers of this client.
-#[derive(Debug)]
-pub(crate) struct ChangeFeed {
-    changes: broadcast::Sender<PathChange>,
-    /// True if a node reports changes to this client at present.
-    following: AtomicBool,
-    /// Recent changes of other clients.
-    heard: Mutex<ChangeLog>,
-}
-
-impl ChangeFeed {
-    /// Returns a feed without followers.
+impl Lease {
+    /// Returns the state of a client that has not asked for a lease yet.
     pub(crate) fn new() -> Self {
         Self {
-            changes: broadcast::Sender::new(BEHIND),
-            following: AtomicBool::new(false),
-            heard: Mutex::new(ChangeLog::new(BEHIND)),
+            start: Instant::now(),
+            end_us: AtomicU64::new(0),
+            settled: CancellationToken::new(),
         }
     }
 
-    /// Adds a follower, which gets all changes from now on.
-    pub(crate) fn follow(&self) -> Changes {
-        Changes(self.changes.subscribe())
+    /// Reports whether the lease holds at `now`.
+    pub(crate) fn holds(&self, now: Instant) -> bool {
+        self.micros(now) < self.end_us.load(Ordering::Acquire)
     }
 
-    /// Returns the number of changes that other clients have made known so far.
-    pub(crate) fn change_count(&self) -> u64 {
-        self.heard.lock().seq()
+    /// Lets the lease hold until `end`; `None` ends it.
+    fn set_end(&self, end: Option<Instant>) {
+        self.end_us
+            .store(end.map_or(0, |end| self.micros(end)), Ordering::Release);
+        self.settled.cancel();
     }
 
-    /// Reports whether another client changed `path` after change number `heard`.
-    pub(crate) fn has_changed_since(&self, path: &str, heard: u64) -> bool {
-        let log = self.heard.lock();
-        let news = log.since(heard);
-        news.is_none_or(|mut news| news.any(|change| change.concerns(path)))
-    }
-
-    /// Reports whether a node reports changes to this client at present.
-    pub(crate) fn is_following(&self) -> bool {
-        self.following.load(Ordering::Acquire)
+    fn micros(&self, at: Instant) -> u64 {
+        at.saturating_duration_since(self.start).as_micros() as u64
     }
 }
 
 impl MetadataService {
-    /// Forgets everything that `change` concerns, and passes it on to the followers.
-    pub(crate) fn publish(&self, change: PathChange) {
-        self.feed.heard.lock().push(change.clone());
-        // Followers may look up the path at once, so the cache forgets it before they hear of the change.
-        self.cache.forget(change.clone());
-        // It is no error if there is no follower.
-        let _ = self.feed.changes.send(change);
+    /// Reports whether cached metadata may be used at `now`: without a cluster, or under a lease.
+    pub(crate) fn may_cache(&self, now: Instant) -> bool {
+        self.cluster.peers.is_none() || self.lease.holds(now)
+    }
+
+    /// Waits a moment for the first lease, if the client has just started.
+    pub(crate) async fn wait_for_first_lease(&self) {
+        if !self.may_cache(Instant::now()) {
+            let _ = timeout(FIRST_LEASE_PATIENCE, self.lease.settled.cancelled()).await;
+            self.lease.settled.cancel();
+        }
     }
 }
 
-/// Receives the changes that one node reports, and goes over to another node when it fails. Ends with the client.
+/// Keeps a lease from one node, and goes over to another node when that fails. Ends with the client.
+// One request to one node takes the place of a connection to each.
 pub(crate) async fn follow(service: Weak<MetadataService>) {
-    let mut state = NodeFollower::new();
-    loop {
-        let Some(service) = service.upgrade() else {
-            return;
+    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+    let mut held: Option<HeldLease> = None;
+    while let Some(service) = service.upgrade() {
+        let had_lease = held.is_some();
+        let Some(node) = choose_node(&service, held.as_ref()) else {
+            give_up_lease(&service, held.take().is_some()).await;
+            drop(service);
+            sleep(PAUSE_WITHOUT_NODES).await;
+            continue;
         };
-        let pause = match state.receive_changes(&service).await {
-            Ok(()) => continue,
-            Err(pause) => pause,
-        };
+        held = renew(&service, node, held).await;
+        if held.is_some() {
+            backoff.succeed();
+            continue;
+        }
+        give_up_lease(&service, had_lease).await;
         drop(service);
-        sleep(pause).await;
+        sleep(jittered(backoff.fail(), rand::random())).await;
     }
 }
 
-/// The node that is asked for changes, and the position in its log.
-struct NodeFollower {
-    node: Option<PeerAddr>,
-    /// The position up to which the changes are applied; `None` before the first report.
-    seen: Option<WatchPosition>,
-    /// The pauses after failures in a row.
-    backoff: Backoff,
+/// A lease as its follower knows it.
+struct HeldLease {
+    node: PeerAddr,
+    /// The position in the node's log up to which the changes are applied.
+    seen: WatchPosition,
+    end: Instant,
 }
 
-impl NodeFollower {
-    /// Returns a follower that has no node yet.
-    const fn new() -> Self {
-        Self {
-            node: None,
-            seen: None,
-            backoff: Backoff::new(FIRST_PAUSE, LONGEST_PAUSE),
+/// Returns the node to ask: that of the `held` lease, else any. `None` if it is not in service, since writers do not tell
+/// it of their changes then.
+fn choose_node(service: &MetadataService, held: Option<&HeldLease>) -> Option<PeerAddr> {
+    let snapshot = service.cluster.snapshot();
+    let id = match held {
+        Some(held) => {
+            snapshot
+                .view()
+                .member(held.node.id)
+                .filter(|node| node.state.serves())?
+                .id
         }
-    }
+        None => {
+            let client = &service.cluster.peers.as_ref()?.client;
+            let serving = || snapshot.view().serving().map(|node| node.id);
+            let answering = serving()
+                .filter(|node| !client.is_down(*node))
+                .choose(&mut rand::rng());
+            answering.or_else(|| serving().choose(&mut rand::rng()))?
+        }
+    };
+    snapshot.peer(id)
+}
 
-    /// Waits until a node reports changes, removes what they concern from the cache, and passes them on to followers.
-    /// If the node failed or none is in service, returns the pause before the next attempt as an error.
-    async fn receive_changes(&mut self, service: &Arc<MetadataService>) -> Result<(), Duration> {
-        let Some(node) = self.choose_node(service) else {
-            return Err(LONGEST_PAUSE);
-        };
-        let query = PathQuery::Watch {
-            seen: self.seen,
-            origin: service.origin,
-        };
-        let deadline = Instant::now() + NEWS_WITHIN;
-        let answer = service
-            .ask_node::<WatchAnswer>(&node, NodeOp::Watch, query, deadline)
-            .await;
-        match answer {
-            Ok(news) => {
-                self.backoff.succeed();
-                self.apply(service, news);
-                service.feed.following.store(true, Ordering::Release);
-                Ok(())
+/// Confirms the changes so far to `node`, applies those that it reports next, and returns the new lease. Returns `None` if
+/// that is not done before the `held` one ends.
+async fn renew(
+    service: &Arc<MetadataService>,
+    node: PeerAddr,
+    held: Option<HeldLease>,
+) -> Option<HeldLease> {
+    let deadline = held
+        .as_ref()
+        .map_or_else(|| Instant::now() + LEASE, |held| held.end);
+    timeout_at(deadline.into(), service.feed.wait_for_followers())
+        .await
+        .ok()?;
+    let seen = held.map(|held| held.seen);
+    let query = PathQuery::Lease {
+        seen,
+        origin: service.origin,
+    };
+    let end = Instant::now() + LEASE;
+    let news = service
+        .ask_node::<LeaseAnswer>(&node, NodeOp::Watch, query, deadline)
+        .await;
+    let news = news.inspect_err(|error| {
+        tracing::debug!(node = %node.id, error = error as &dyn std::error::Error, "this node grants no lease");
+    });
+    let LeaseAnswer { news, pending } = news.ok().filter(|_| Instant::now() < deadline)?;
+    let pending: HashSet<_> = pending.into_iter().collect();
+    let cache = &service.cache;
+    cache
+        .pending
+        .update(|all| all.others.extend(pending.iter().cloned()));
+    let changes = seen.and(news.changes);
+    match (seen, &changes) {
+        // Calls that began without a lease must not cache what they have found.
+        (None, _) => cache.forget(PathChange::everything()),
+        (Some(_), Some(changes)) => changes
+            .iter()
+            .for_each(|change| service.publish(change.clone())),
+        (Some(_), None) => service.publish(PathChange::everything()),
+    }
+    cache.pending.update(|all| match changes {
+        Some(changes) => {
+            for ended in changes.iter().filter(|change| !pending.contains(change)) {
+                all.others.remove(ended);
             }
-            Err(error) => {
-                service.feed.following.store(false, Ordering::Release);
-                Err(self.record_failure(&node, &error))
-            }
         }
-    }
+        None => all.others = pending,
+    });
+    service.lease.set_end(Some(end));
+    Some(HeldLease {
+        node,
+        seen: news.seen,
+        end,
+    })
+}
 
-    /// Returns the node to ask: the same one as before while it is in service.
-    fn choose_node(&mut self, service: &MetadataService) -> Option<PeerAddr> {
-        let snapshot = service.cluster.snapshot();
-        let serving: Vec<PeerAddr> = snapshot
-            .view()
-            .serving()
-            .filter_map(|member| snapshot.peer(member.id))
-            .collect();
-        let stays = self
-            .node
-            .as_ref()
-            .is_some_and(|node| serving.contains(node));
-        if !stays {
-            self.node = serving.choose(&mut rand::rng()).cloned();
-        }
-        self.node.clone()
-    }
-
-    /// Applies the changes that a node reported.
-    fn apply(&mut self, service: &MetadataService, news: WatchAnswer) {
-        // If the log is another one, it belongs to another node, or to the same one after a restart. What changed in
-        // between is unknown, so the cache is emptied. That costs look-ups, and never an outdated answer. Before the
-        // first report nothing was cached.
-        let gap = self.seen.is_some_and(|seen| seen.log != news.seen.log);
-        self.seen = Some(news.seen);
-        match news.changes {
-            Some(changes) if !gap => changes.into_iter().for_each(|c| service.publish(c)),
-            Some(_) | None => service.publish(PathChange::everything()),
-        }
-    }
-
-    /// Records a failure of `node`, and returns the pause before the next attempt.
-    fn record_failure(&mut self, node: &PeerAddr, error: &ClientError) -> Duration {
-        tracing::debug!(
-            node = %node.id,
-            error = error as &dyn std::error::Error,
-            "this node does not report changes, trying another"
-        );
-        // Any other node reports the same changes.
-        self.node = None;
-        jittered(self.backoff.fail(), rand::random())
+/// Ends the lease. If the client `had_lease`, it and its followers forget everything.
+async fn give_up_lease(service: &MetadataService, had_lease: bool) {
+    service.lease.set_end(None);
+    if had_lease {
+        service.publish(PathChange::everything());
+        // A kernel with millions of names takes longer for this than the next lease would hold.
+        service.feed.wait_for_followers().await;
     }
 }

@@ -9,8 +9,10 @@ use millpond_proto::{ErrorKind, FileVersion, MountId};
 use millpond_ufs::ufs::{ByteStream, EntryStream};
 use millpond_ufs::{Metadata, Ufs, UfsContext, UfsError, UfsOp};
 
-use super::node::{client_with, mounts};
 use super::*;
+use crate::cluster::ClusterService;
+use crate::cluster::snapshot::Snapshot;
+use crate::metrics::ClientMetrics;
 
 /// Fails the next calls with `kind`, as many as `failing` says, and passes the others to `inner`.
 #[derive(Debug)]
@@ -88,11 +90,12 @@ async fn flaky(uri: &str, kind: ErrorKind) -> (FileSystem, Arc<Flaky>) {
         metadata_ttl: Duration::from_secs(3600),
         ..small()
     };
-    let fs = client_with(mounts(&[("/", uri)]), config).await;
-    let store = fs.services.cluster.snapshot().store(MountId(1)).unwrap();
+    let snapshot = Snapshot::standalone(uri, options, config.block_size);
     let ufs: Arc<dyn Ufs> = Arc::<Flaky>::clone(&flaky);
-    store.preset(ufs);
-    (fs, flaky)
+    snapshot.store(MountId(0)).unwrap().preset(ufs);
+    let metrics = ClientMetrics::new(&mut Registry::default());
+    let cluster = ClusterService::new(config, metrics, UfsContext::detached(), None, snapshot);
+    (FileSystem::start(cluster).await.unwrap(), flaky)
 }
 
 #[tokio::test]

@@ -16,7 +16,9 @@ use millpond_net::metrics::BlockServerMetrics;
 use millpond_net::tcp;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::checksum::page_checksums;
+use millpond_proto::lease::RENEWAL;
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
+use millpond_proto::wire::query::{self, LeaseAnswer, PathQuery, WatchAnswer, WatchPosition};
 use millpond_proto::{
     BlockId, ClusterId, ClusterView, Epoch, ErrorKind, Member, MemberState, Mount, MountId,
     MountPath, MountTable, NodeId,
@@ -81,11 +83,27 @@ impl BlockService for Shared {
                 }
                 reply.fail(ErrorKind::NotFound, "not held here").await
             }
+            // A lease without changes.
+            NodeOp::Watch => {
+                if matches!(request.query, Some(PathQuery::Lease { seen: Some(_), .. })) {
+                    tokio::time::sleep(RENEWAL).await;
+                }
+                let news = WatchAnswer {
+                    seen: WatchPosition { log: 1, seq: 0 },
+                    changes: Some(Vec::new()),
+                };
+                let answer = query::encode(&LeaseAnswer {
+                    news,
+                    pending: Vec::new(),
+                })
+                .unwrap();
+                let sums = page_checksums(&answer);
+                reply.send(Tier::Memory, answer.into(), &sums).await
+            }
             NodeOp::Stats
             | NodeOp::Stat
             | NodeOp::List
             | NodeOp::Forget
-            | NodeOp::Watch
             | NodeOp::Local
             | NodeOp::Put
             | NodeOp::Manage

@@ -453,14 +453,7 @@ async fn changes_through_one_client_are_seen_by_the_others() {
     written.unwrap();
     writer.close().await.unwrap();
     assert_eq!(listed_names(one, "/data/d").await, ["file", "new"]);
-    for attempt in 0.. {
-        let seen = listed_names(other, "/data/d").await;
-        if seen == ["file", "new"] {
-            break;
-        }
-        assert!(attempt < 1000, "{seen:?}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    assert_eq!(listed_names(other, "/data/d").await, ["file", "new"]);
     assert_eq!(listed_names(other, "/data/d/new").await, ["moved"]);
     assert!(other.stat(from).await.is_err());
 }

@@ -184,6 +184,7 @@ async fn record_missing_identity(
             block_size,
         };
         consensus.propose(bootstrap).await?.result?;
+        consensus.note_founding();
         tracing::info!(%cluster, %block_size, "new cluster");
     }
     let known = {

@@ -12,7 +12,7 @@ use super::audit::CommandOrigin;
 use super::jobs::JobOp;
 
 /// Latest format of commands and snapshots that this release reads and writes.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 
 /// Environment variable that makes a debug build behave like the next release: its format is one higher, and
 /// `UpdateMount` needs that format. A test upgrades a running group with it (`bench/tests/bench/upgrade.rs`). Release
@@ -96,6 +96,17 @@ pub enum ClusterOp {
         cluster: ClusterId,
         /// The size of every block. It can never change.
         block_size: BlockSize,
+    },
+    /// Begins a new [history](millpond_proto::ClusterView::history), after changes were lost. Its views are later than all
+    /// lost ones, and its mounts get other numbers.
+    NewHistory {
+        /// The present time, in milliseconds since 1970.
+        now_ms: u64,
+    },
+    /// Makes the next mount's number one that no lost change can have given out.
+    SkipMountNumbers {
+        /// The present time, in milliseconds since 1970.
+        now_ms: u64,
     },
     /// Records the certificate of the cluster's authority, without its key. Only the first one has an effect. Releases
     /// that kept the key in a file wrote it.
@@ -238,6 +249,7 @@ impl ClusterOp {
             Self::Batch(all) => all.iter().map(Self::first_format).max().unwrap_or(1),
             // The upgrade test takes this command for one that the next release adds.
             Self::UpdateMount(_) if simulates_next_release() => FORMAT + 1,
+            Self::NewHistory { .. } | Self::SkipMountNumbers { .. } => 4,
             Self::Job(_) => 3,
             Self::DiskSecret(_) => 2,
             Self::CreateToken(token) if token.role == TokenRole::S3 => 2,

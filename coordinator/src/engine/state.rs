@@ -18,7 +18,7 @@ use super::tokens::TokenTable;
 /// The state on which the coordinators of a cluster agree.
 ///
 /// - Ids of nodes and mounts are never reused.
-/// - `version` grows by one with every change of the view. `epoch` grows by one with every change of the set of serving
+/// - `version` grows by one with every change of the view, and leaps with a new history. `epoch` grows by one with every change of the set of serving
 ///   nodes, or of the address, weight or zone of one.
 /// - No two members have the same data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,6 +149,17 @@ impl ClusterState {
                     });
                     effects.push(Effect::Settings);
                 }
+                Ok(CommandAnswer::Done)
+            }
+            ClusterOp::NewHistory { now_ms } => {
+                self.version = self.version.max(ClusterView::first_version(now_ms / 1000));
+                self.next_mount = self.next_mount.max(*now_ms);
+                effects.push(Effect::Settings);
+                Ok(CommandAnswer::Done)
+            }
+            ClusterOp::SkipMountNumbers { now_ms } => {
+                self.next_mount = self.next_mount.max(*now_ms);
+                effects.push(Effect::OutsideView);
                 Ok(CommandAnswer::Done)
             }
             ClusterOp::Authority { ca_pem } => {

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::SystemTime;
 
+use millpond_proto::clock::unix_ms;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt as _};
 use openraft::{BasicNode, CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Vote};
 
 use super::db::LogDatabase;
 use super::log::LogStore;
 use super::{ConsensusError, IMPLICIT_ID, MEMBER, open_db};
+use crate::engine::ClusterOp;
 use crate::secret::Sealer;
 
 /// Removes all other coordinators from the group in the log in `dir`, whose process must not be running. Changes that
@@ -34,7 +37,7 @@ pub async fn recover(
     recovered?.ok_or_else(empty)
 }
 
-/// Appends a membership that has only this coordinator. openraft uses the last membership in a log from the next start
+/// Appends a membership that has only this coordinator, and the start of a new history. openraft uses the last membership in a log from the next start
 /// on, whether it was committed or not. Returns the coordinator's id, or `None` for an empty log.
 async fn append_sole_member(db: &LogDatabase, addr: &str) -> Result<Option<u64>, ConsensusError> {
     let id = db.read_value(MEMBER).await.map_err(ConsensusError::start)?;
@@ -49,16 +52,26 @@ async fn append_sole_member(db: &LogDatabase, addr: &str) -> Result<Option<u64>,
     let term = vote.map_or(0, |vote| vote.leader_id.term) + 1;
     let nodes = BTreeMap::from([(id, BasicNode::new(addr))]);
     let alone = Membership::new(vec![[id].into()], nodes);
-    let entry = Entry {
-        log_id: LogId::new(CommittedLeaderId::new(term, id), last.index + 1),
-        payload: EntryPayload::Membership(alone),
+    let history = ClusterOp::NewHistory {
+        now_ms: unix_ms(SystemTime::now()),
     };
+    let payloads = [
+        EntryPayload::Membership(alone),
+        EntryPayload::Normal(history.into()),
+    ];
+    let entries = payloads
+        .into_iter()
+        .zip(last.index + 1..)
+        .map(|(payload, index)| Entry {
+            log_id: LogId::new(CommittedLeaderId::new(term, id), index),
+            payload,
+        });
     // Not a committed vote: the coordinator stands for election at its next start.
     let voted = log.save_vote(&Vote::new(term, id)).await;
     voted.map_err(ConsensusError::start)?;
     // After the vote: the stored term must never be below that of the last log entry, not even after a crash in
     // between.
-    let appended = log.blocking_append([entry]).await;
+    let appended = log.blocking_append(entries).await;
     appended.map_err(ConsensusError::start)?;
     Ok(Some(id))
 }

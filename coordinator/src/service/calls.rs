@@ -163,6 +163,7 @@ impl Control for ControlService {
     ) -> Result<Response<watch::ViewStream>, Status> {
         let call = async {
             self.authorize(&request, Right::WatchView)?;
+            self.overtake_watcher(request.get_ref()).await?;
             let permit = Arc::clone(&self.watchers).try_acquire_owned();
             let permit = permit.map_err(|_| {
                 let message = format!("there are {MAX_WATCHERS} watchers, which is the limit");

@@ -40,6 +40,7 @@ impl ControlService {
         if dry_run {
             return Ok(response(&mount, tried));
         }
+        self.skip_lost_mount_numbers().await?;
         let what = format!("{} mounted at {}", new.ufs, new.path);
         let mount = self
             .propose_mount_change(audited(ClusterOp::AddMount(new), by, what))

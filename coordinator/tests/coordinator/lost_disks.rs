@@ -1,8 +1,9 @@
 //! Tests of coordinators that lose their data directories.
 
+use std::path::Path;
 use std::process::Stdio;
 
-use millpond_net::control::CoordinatorInfo;
+use millpond_net::control::{CoordinatorInfo, ViewWatch, WatchConfig};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::common::PATIENCE;
@@ -69,4 +70,58 @@ async fn a_coordinator_that_lost_its_disk_enters_again_and_no_change_is_lost() {
     group_where(&client, "three voters again", whole).await;
     let status = fresh_status(&client).await;
     assert!(status.view.mounts.at(&path).is_some());
+    assert_ne!(status.view.history(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_restored_backup_running_processes_follow_and_no_mount_number_returns() {
+    let mut group = Group::start(1).await;
+    let client = group.client();
+    let copy = |from: &Path, to: &Path| {
+        let _ = std::fs::remove_dir_all(to);
+        assert!(
+            std::process::Command::new("cp")
+                .arg("-a")
+                .args([from, to])
+                .status()
+                .unwrap()
+                .success()
+        );
+    };
+    add_mount(&client, "/first").await;
+    group.kill(0).await;
+    copy(&group.path("0"), &group.path("backup"));
+    group.restart(0).await;
+    for path in ["/lost", "/lost-too", "/lost-as-well"] {
+        add_mount(&client, path).await;
+    }
+    let lost = fresh_status(&client).await.view;
+    group.kill(0).await;
+    copy(&group.path("backup"), &group.path("0"));
+    group.restart(0).await;
+
+    // No process with the lost view has called yet.
+    let path = add_mount(&client, "/new").await;
+    let number = fresh_status(&client)
+        .await
+        .view
+        .mounts
+        .at(&path)
+        .unwrap()
+        .id;
+    assert!(lost.mounts.by_id(number).is_none());
+
+    let config = WatchConfig {
+        initial: Some(lost.clone()),
+        ..WatchConfig::default()
+    };
+    let watch = ViewWatch::start(client.clone(), config).await.unwrap();
+    let view = &watch.wait_for_view(PATIENCE).await.unwrap().view;
+    let paths: Vec<_> = view
+        .mounts
+        .iter()
+        .map(|mount| mount.path.as_str())
+        .collect();
+    assert_eq!(paths, ["/first", "/new"]);
+    assert!(view.history() > lost.history());
 }

@@ -318,6 +318,13 @@ impl BlockClient {
         state.is_some_and(|s| s.is_down())
     }
 
+    /// Lets the next request try `node`, although it is paused after a failure.
+    pub fn end_pause(&self, node: NodeId) {
+        if let Some(state) = self.shared.known_peer(node) {
+            state.end_pause();
+        }
+    }
+
     /// Closes the connections to all nodes for which `keep` returns false, and forgets their failures.
     pub fn retain(&self, mut keep: impl FnMut(NodeId) -> bool) {
         let mut gone = Vec::new();

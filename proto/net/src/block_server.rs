@@ -264,8 +264,9 @@ async fn accept<S: BlockService>(endpoint: QuicEndpoint, shared: Arc<ServerState
         };
         let span = info_span!("connection", peer = %incoming.remote_address());
         let (in_task, endpoint) = (Arc::clone(&shared), endpoint.clone());
+        let closed_ports = endpoint.closed_ports.listen();
         let serving = async move {
-            connection::run(incoming, &in_task).await;
+            connection::run(incoming, closed_ports, &in_task).await;
             drop(permit);
         };
         (shared.tasks).spawn(async move { endpoint.run(serving.instrument(span)).await });

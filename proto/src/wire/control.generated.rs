@@ -600,7 +600,7 @@ pub struct CertifyResponse {
     #[prost(string, tag = "3")]
     pub ca_pem: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
     /// True if the watcher can apply changes to its last view; others get whole views.
     #[prost(bool, tag = "1")]
@@ -608,6 +608,11 @@ pub struct WatchRequest {
     /// The store credentials that the watcher wants. Its role and token limit them.
     #[prost(enumeration = "Credentials", tag = "2")]
     pub credentials: i32,
+    /// The cluster and the version of the view that the watcher has; empty and 0 without one.
+    #[prost(bytes = "vec", tag = "3")]
+    pub cluster_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AddMountRequest {

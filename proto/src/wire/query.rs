@@ -45,7 +45,7 @@ pub enum PathQuery {
         page: u32,
     },
     /// Tells the node to drop what it has cached of some paths, and to notify everybody who watches. The answer is
-    /// empty.
+    /// empty, and comes when the holders of [leases](crate::lease) have confirmed the changes.
     Forget {
         /// The changed paths.
         changes: Vec<PathChange>,
@@ -54,8 +54,8 @@ pub enum PathQuery {
         /// True to notify those who watch. If false, the node only drops its cached answers.
         publish: bool,
     },
-    /// Waits for changes. Answered with a [`WatchAnswer`] as soon as there is a change, or with an empty one after a
-    /// while.
+    /// Waits for changes, without a lease, as clients of earlier releases do. Answered with a [`WatchAnswer`] as soon as
+    /// there is a change, or with an empty one after a while.
     Watch {
         /// The last position that the client has seen. `None` asks for the present position, which the node returns at
         /// once.
@@ -75,6 +75,23 @@ pub enum PathQuery {
     Manage(CacheCall),
     /// Asks for small files.
     Batch(Vec<WantedFile>),
+    /// Like [`Watch`](Self::Watch), but answered with a [`LeaseAnswer`], which grants a [lease](crate::lease).
+    Lease {
+        /// The position up to which the client has forgotten what changed. `None` if it has nothing cached.
+        seen: Option<WatchPosition>,
+        /// Id of the client.
+        origin: u64,
+    },
+    /// Begins and ends [pending](crate::lease) changes. The answer is empty, and comes when the holders of leases have
+    /// confirmed those that begin.
+    Pending {
+        /// The changes that begin, each with the number of its call. A change that is pending already stays so for longer.
+        begun: Vec<(u64, PathChange)>,
+        /// The numbers of the calls that have ended.
+        ended: Vec<u64>,
+        /// Id of the client that makes the changes.
+        origin: u64,
+    },
 }
 
 /// A path in the store behind a mount.
@@ -161,6 +178,15 @@ pub struct ListAnswer {
     /// Names and their attributes, in the order of the listing.
     // The last field, so that nodes can keep a page encoded and put a fresh head in front of it.
     pub entries: Vec<(String, PathAttr)>,
+}
+
+/// The answer to [`PathQuery::Lease`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseAnswer {
+    /// The changes that have begun or ended.
+    pub news: WatchAnswer,
+    /// The changes in `news` that are pending now. All pending ones if the client has named no position, or has missed changes.
+    pub pending: Vec<PathChange>,
 }
 
 /// The answer to [`PathQuery::Watch`].

@@ -7,7 +7,7 @@ use std::time::Duration;
 use millpond_bench::control::history::{HistoryCall, HistoryOp, HistoryOutcome};
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
-/// The state of one mount's option.
+/// A value that is written and read.
 #[derive(Debug, Clone)]
 struct Register;
 
@@ -28,8 +28,29 @@ impl Model for Register {
     }
 }
 
-/// Checks `calls`. Returns the reason if no order explains them.
+/// Checks `calls`. If no order explains them, returns the reason, and the calls up to the first that does not fit.
 pub(crate) fn check(calls: &[HistoryCall]) -> Result<(), String> {
+    let Err(reason) = find_order(calls) else {
+        return Ok(());
+    };
+    let mut calls = calls.to_vec();
+    calls.sort_by_key(|call| call.return_ns);
+    let until = |end_ns: u64| -> Vec<_> {
+        let has_returned = |call: &HistoryCall| call.return_ns <= end_ns;
+        let counts = |call: &&HistoryCall| {
+            has_returned(call) || (call.op == HistoryOp::Write && call.call_ns <= end_ns)
+        };
+        calls.iter().filter(counts).cloned().collect()
+    };
+    let first = &calls[calls.partition_point(|call| find_order(&until(call.return_ns)).is_ok())];
+    let latest = until(first.return_ns).into_iter().rev();
+    let latest = latest.filter(|call| call.key == first.key).take(40);
+    Err(latest.fold(format!("{reason}: {first:?}"), |text, call| {
+        format!("{text}\n{call:?}")
+    }))
+}
+
+fn find_order(calls: &[HistoryCall]) -> Result<(), String> {
     let read: HashSet<_> = calls
         .iter()
         .filter(|call| call.op == HistoryOp::Read)

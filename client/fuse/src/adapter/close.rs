@@ -8,11 +8,10 @@ use millpond_client::{ClientError, Writer};
 
 use super::changes::run_change;
 use super::hard_links;
-use crate::caller::RequestNumber;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState};
 use crate::reply::ReplyEmpty;
-use crate::{invalidation, logs, takeover};
+use crate::{invalidation, logs};
 
 /// Uploads the file and then answers the `close`. Answers at once if the handle cannot write, or if
 /// the process neither opened the file nor wrote to it.
@@ -96,21 +95,8 @@ pub(super) fn release(mount: &MountState, fh: FileHandle, reply: ReplyEmpty) {
     reply.ok();
 }
 
-/// Drops the handle that an earlier process has opened for `request`, if it died before it could
-/// answer. The kernel does not know that handle, and would never release it.
-pub(super) fn release_unanswered(mount: &MountState, request: RequestNumber) {
-    let Some(fh) = (mount.saved.as_ref()).and_then(|saved| saved.take_unanswered(request)) else {
-        return;
-    };
-    let open = mount.files.get(fh);
-    if let Some(writer) = open.as_ref().and_then(|open| open.writer.as_ref()) {
-        takeover::hold_for_resent_requests(mount, vec![Writer::reopen(writer.draft())]);
-    }
-    remove_handle(mount, fh);
-}
-
 /// Removes the handle `fh` and takes it off the counts of its inode.
-fn remove_handle(mount: &MountState, fh: u64) {
+pub(super) fn remove_handle(mount: &MountState, fh: u64) {
     if let Some(open) = mount.files.remove(fh) {
         let ino = open.ino;
         // Passthrough is released first. Otherwise another version could be opened on the inode

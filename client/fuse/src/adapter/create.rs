@@ -8,12 +8,13 @@ use fuser::{Errno, INodeNo, OpenFlags, Owner};
 use millpond_client::{Attributes, Writer};
 use tracing::Instrument;
 
+use super::attempt::Attempt;
 use super::entry::KernelEntry;
-use super::{close, entry, open, setid_bits};
+use super::{entry, open, setid_bits};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState, log_failure};
 use crate::reply::ReplyCreate;
-use crate::{caller, session, takeover};
+use crate::{session, takeover};
 
 /// A request to make a file, or to open the one that exists.
 #[derive(Debug)]
@@ -60,16 +61,15 @@ const CHECK_TIME: Duration = Duration::from_millis(10);
 /// Answers a `create` with the new file and an open handle on it.
 pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: ReplyCreate) {
     let timer = mount.metrics.start(FuseOp::Open);
-    let (task, number) = (Arc::clone(mount), caller::request());
-    close::release_unanswered(mount, number);
+    let (task, attempt) = (Arc::clone(mount), Attempt::opening(mount));
     let request = async move {
         let (pid, flags) = (creation.pid, OpenFlags(creation.flags));
-        match create_file(&task, creation, number.is_resent()).await {
+        match create_file(&task, creation, attempt).await {
             Ok((entry, valid, mut opened)) => {
                 open::note_opener(&task, &mut opened, (flags, pid));
                 timer.finish(FuseOutcome::Miss);
                 let is_direct = open::choose_for_draft(&task, &opened, flags, None);
-                let fh = takeover::add_file(&task, opened, number, None);
+                let fh = takeover::add_file(&task, opened, attempt.0, None);
                 let flags = session::open_flags(false, true) | session::direct_flag(is_direct);
                 reply.created(&valid, &entry.attr, entry.generation, fh, flags);
             }
@@ -87,7 +87,7 @@ pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: Re
 async fn create_file(
     mount: &MountState,
     creation: CreateRequest,
-    is_resent: bool,
+    attempt: Attempt,
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
     let CreateRequest {
         parent,
@@ -99,11 +99,17 @@ async fn create_file(
     } = creation;
     let path = mount.inodes.lock().child_path(parent.0, &name);
     let path = path.ok_or(Errno::ESTALE)?;
-    // The draft is then that of the first attempt, and is exclusive already.
-    let is_made = is_resent && mount.fs.draft(&path).is_some();
-    let exclusive = flags & libc::O_EXCL != 0 && !is_made;
+    let mut exclusive = attempt.is_exclusive(mount, &path, flags);
+    if exclusive && mount.locks.is_some() {
+        // Programs that share lock files between hosts must know at once who has made one.
+        let made = mount.fs.make_file(&path, &attributes).await;
+        let made = attempt.made(mount, &path, made).await;
+        made.map_err(|error| log_failure("create", &error))?;
+        exclusive = false;
+    }
     let created = mount.fs.create(&path, attributes, exclusive).await;
     let writer = created.map_err(|error| log_failure("create", &error))?;
+    mount.note_entry_change(parent.0);
     // The kernel takes every file that `create` opens for a new one, and does not truncate it
     // itself.
     if flags & libc::O_TRUNC != 0 {

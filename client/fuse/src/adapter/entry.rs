@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use fuser::{Errno, FileAttr, Generation};
-use millpond_client::Attr;
+use fuser::{Errno, FileAttr, FileType, Generation};
+use millpond_client::{Attr, ChangeMark};
 use millpond_proto::FileId;
 
-use crate::attr::file_type;
+use crate::attr::{file_type, placeholder_attr};
 use crate::inode::{InodeLookup, InodeTable, ROOT, Replaced};
-use crate::metrics::{FuseOutcome, OpTimer};
+use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
@@ -86,24 +86,60 @@ pub(super) fn register_inode_lookup(
     Ok(entry)
 }
 
-/// Answers a request for an entry and counts it with `outcome`, or as an error. The entry comes
-/// with the time for which the client considers it valid.
-pub(super) fn reply_entry(
-    mount: &MountState,
-    entry: Result<(KernelEntry, Duration), Errno>,
-    outcome: FuseOutcome,
-    timer: OpTimer,
+/// The reply to a request for an entry.
+pub(super) struct EntryReply {
     reply: ReplyEntry,
-) {
-    match entry {
-        Ok((entry, valid)) => {
-            timer.finish(outcome);
-            reply.entry(&mount.kernel_ttl(valid), &entry.attr, entry.generation);
+    timer: OpTimer,
+    /// A moment before the client was asked.
+    mark: ChangeMark,
+}
+
+impl EntryReply {
+    /// Begins to answer a request of the kind `op`.
+    pub(super) fn new(mount: &MountState, op: FuseOp, reply: ReplyEntry) -> Self {
+        Self {
+            reply,
+            timer: mount.metrics.start(op),
+            mark: mount.fs.change_mark(),
         }
-        Err(errno) => {
-            timer.finish(FuseOutcome::Error);
-            reply.error(errno);
+    }
+
+    /// Sends a registered entry and counts it with `outcome`, or sends the error. The entry comes
+    /// with the time for which the client considers it valid.
+    pub(super) fn send(
+        self,
+        mount: &MountState,
+        entry: Result<(KernelEntry, Duration), Errno>,
+        outcome: FuseOutcome,
+    ) {
+        let (entry, mut valid) = match entry {
+            Ok(entry) => entry,
+            Err(errno) => return self.fail(errno),
+        };
+        // A later change finds the inode in the table, and invalidates it.
+        if mount
+            .fs
+            .has_changed_since(self.mark, || mount.inodes.lock().path(entry.attr.ino.0))
+        {
+            valid = Duration::ZERO;
         }
+        self.timer.finish(outcome);
+        self.reply
+            .entry(&mount.kernel_ttl(valid), &entry.attr, entry.generation);
+    }
+
+    /// Answers that the name does not exist, which the kernel may cache for `valid`.
+    pub(super) fn send_absence(self, valid: Duration) {
+        self.timer.finish(FuseOutcome::NotFound);
+        // Inode 0 stands for absence.
+        let absent = placeholder_attr(0, FileType::RegularFile);
+        self.reply.entry(&valid, &absent, Generation(0));
+    }
+
+    /// Answers with `errno`.
+    pub(super) fn fail(self, errno: Errno) {
+        self.timer.finish(FuseOutcome::Error);
+        self.reply.error(errno);
     }
 }
 
@@ -171,7 +207,13 @@ pub(super) fn kernel_attr(mount: &MountState, ino: u64, attr: &Attr) -> Result<F
     let mut inodes = mount.inodes.lock();
     inodes.update_attr(ino, attr.file_id, &fresh);
     match inodes.note_attributes(ino, kind, attr.file_id) {
-        Ok(pinned_attr) => Ok(pinned_attr.unwrap_or(fresh)),
+        Ok(Some(pinned_attr)) => Ok(pinned_attr),
+        Ok(None) => {
+            if attr.is_dir() {
+                inodes.keep_attr(ino, &fresh);
+            }
+            Ok(fresh)
+        }
         // After ESTALE the kernel looks the name up again and continues with what it finds.
         Err(Replaced) => Err(Errno::ESTALE),
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use fuser::{Errno, FileAttr, INodeNo};
 use tracing::Instrument;
 
-use super::{entry, version_switch};
+use super::{entry, store_outage, version_switch};
+use crate::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{MountState, log_failure};
+use crate::mount_state::MountState;
 use crate::reply::ReplyAttr;
 
 /// Longest time that `fstat` of an open file waits for its store. After that it returns the
@@ -22,16 +23,20 @@ const STORE_WAIT: Duration = Duration::from_secs(1);
 ///   that continues it. Otherwise it has those from when it was opened.
 pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
     let timer = mount.metrics.start(FuseOp::Getattr);
+    if let Some(errno) = mount.failed_lookups.take(ino.0, caller::current()) {
+        timer.finish(FuseOutcome::Error);
+        return reply.error(errno);
+    }
     let (known, is_written) = open_attributes(mount, ino.0);
-    let path = match &known {
-        Some(_) => mount.inodes.lock().current_path(ino.0),
-        None => match mount.path(ino) {
-            Ok(path) => Some(path),
-            Err(errno) => {
-                timer.finish(FuseOutcome::Error);
-                return reply.error(errno);
-            }
-        },
+    let (known, path) = {
+        let inodes = mount.inodes.lock();
+        match known {
+            Some(_) => (
+                known.filter(|_| is_written || inodes.is_in_use(ino.0)),
+                inodes.current_path(ino.0),
+            ),
+            None => (None, inodes.path(ino.0)),
+        }
     };
     let path = match (path, known) {
         (Some(path), _) if !is_written => path,
@@ -97,13 +102,32 @@ pub(super) fn open_attributes(mount: &MountState, ino: u64) -> (Option<FileAttr>
 
 /// Returns the current attributes of `path`, and how long they are valid.
 async fn stored_attributes(
-    mount: &MountState,
+    mount: &Arc<MountState>,
     ino: u64,
     path: &str,
 ) -> Result<(FileAttr, Duration), Errno> {
-    let found = mount.fs.look_up(path).await;
-    let found = found.map_err(|error| log_failure("getattr", &error))?;
-    let attr = found.attr.ok_or(Errno::ENOENT)?;
+    let found = match store_outage::look_up(mount, ino, path, "getattr").await {
+        Ok(found) => found,
+        Err(errno) => {
+            let last = mount.inodes.lock().last_directory_attr(ino);
+            let last = last.filter(|_| store_outage::is_outage(errno));
+            return Ok((last.ok_or(errno)?, store_outage::RETRY_AFTER));
+        }
+    };
+    // After ESTALE the kernel looks the name up again, and so can create a file there. A removed
+    // working directory has no name to look up.
+    let gone = || match mount.inodes.lock().is_directory(ino) {
+        true => Errno::ENOENT,
+        false => Errno::ESTALE,
+    };
+    let attr = found.attr.ok_or_else(gone)?;
+    if let Some(version) = attr.file_id {
+        version_switch::switch_or_detach(mount, ino, version).await;
+    }
+    let bound = mount.inodes.lock().bound_version(ino);
+    if bound.is_some_and(|(version, _)| attr.file_id != Some(version)) {
+        return Err(Errno::ESTALE);
+    }
     Ok((entry::kernel_attr(mount, ino, &attr)?, found.valid))
 }
 

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use fuser::INodeNo;
 use millpond_client::ClientError;
 
+use super::attempt::Attempt;
 use super::new_entry::make_entry;
-use super::{hard_links, open_readers, resent};
+use super::{hard_links, open_readers};
+use crate::control;
 use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
-use crate::{caller, control};
 
 /// Makes another name for the file `ino`.
 pub(super) fn link(
@@ -20,7 +21,7 @@ pub(super) fn link(
     reply: ReplyEntry,
 ) {
     let from = linkable_path(mount, ino);
-    let is_resent = caller::request().is_resent();
+    let attempt = Attempt::current();
     make_entry(
         mount,
         parent,
@@ -33,7 +34,7 @@ pub(super) fn link(
             })?;
             open_readers::attach_draft(&mount, ino.0).await;
             let made = mount.fs.hard_link(&from, &target.path).await;
-            let attr = resent::made_or_found(&mount, &target.path, is_resent, made).await?;
+            let attr = attempt.made(&mount, &target.path, made).await?;
             mount.inodes.lock().link(ino.0, target.parent, &target.name);
             // The link count has changed, and the cached metadata of every name contains it.
             hard_links::forget_names(&mount, ino.0);

@@ -4,20 +4,20 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, FileType, Generation, INodeNo};
-use millpond_client::{ClientError, LookupAnswer};
+use fuser::{Errno, INodeNo};
+use millpond_client::LookupAnswer;
 use millpond_proto::FileId;
 
-use super::entry::{self, KernelEntry, Registered};
-use super::version_switch;
-use crate::attr::placeholder_attr;
-use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
+use super::entry::{self, EntryReply, KernelEntry, Registered};
+use super::{store_outage, version_switch};
+use crate::caller;
+use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyEntry;
 
 /// Answers a look-up of `name` in the directory `parent`.
 pub(super) fn lookup(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-    let timer = mount.metrics.start(FuseOp::Lookup);
+    let reply = EntryReply::new(mount, FuseOp::Lookup, reply);
     let path = name.to_str().ok_or(Errno::ENOENT).and_then(|name| {
         let inodes = mount.inodes.lock();
         let path = inodes.child_path(parent.0, name).ok_or(Errno::ESTALE)?;
@@ -30,35 +30,21 @@ pub(super) fn lookup(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, rep
     });
     let (name, path) = match path {
         Ok(path) => path,
-        Err(errno) => {
-            timer.finish(FuseOutcome::Error);
-            return reply.error(errno);
-        }
+        Err(errno) => return reply.fail(errno),
     };
     if let Some(found) = mount.fs.look_up_cached(&path) {
-        return reply_found(
-            mount,
-            parent.0,
-            name,
-            Ok(found),
-            reply,
-            timer,
-            FuseOutcome::Hit,
-        );
+        return reply_found(mount, parent.0, name, found, reply, FuseOutcome::Hit);
     }
-    let name = name.to_owned();
-    let task = Arc::clone(mount);
+    let (task, name, tid) = (Arc::clone(mount), name.to_owned(), caller::current());
     mount.run(async move {
-        let found = task.fs.look_up(&path).await;
-        reply_found(
-            &task,
-            parent.0,
-            &name,
-            found,
-            reply,
-            timer,
-            FuseOutcome::Miss,
-        );
+        let ino = task.inodes.lock().peek(parent.0, &name);
+        match store_outage::look_up(&task, ino, &path, "lookup").await {
+            Ok(found) => reply_found(&task, parent.0, &name, found, reply, FuseOutcome::Miss),
+            Err(errno) => {
+                let entry = store_outage::known_entry(&task, parent.0, &name, (errno, tid));
+                reply.send(&task, entry.ok_or(errno), FuseOutcome::Error);
+            }
+        }
     });
 }
 
@@ -68,42 +54,28 @@ fn reply_found(
     mount: &Arc<MountState>,
     parent: u64,
     name: &str,
-    found: Result<LookupAnswer, ClientError>,
-    reply: ReplyEntry,
-    timer: OpTimer,
+    LookupAnswer { attr, valid }: LookupAnswer,
+    reply: EntryReply,
     outcome: FuseOutcome,
 ) {
-    let (attr, valid) = match found {
-        Ok(LookupAnswer {
-            attr: Some(attr),
-            valid,
-        }) => (attr, valid),
-        Ok(LookupAnswer { attr: None, valid }) => {
-            timer.finish(FuseOutcome::NotFound);
-            // With inode 0 the kernel caches that the name does not exist.
-            let valid = mount.kernel_ttl(valid).min(MAX_NEGATIVE_TTL);
-            let absent = placeholder_attr(0, FileType::RegularFile);
-            return reply.entry(&valid, &absent, Generation(0));
-        }
-        Err(error) => {
-            timer.finish(FuseOutcome::Error);
-            return reply.error(log_failure("lookup", &error));
-        }
+    let Some(attr) = attr else {
+        return reply.send_absence(match mount.kernel_caches_absence() {
+            true => valid.min(MAX_NEGATIVE_TTL),
+            false => Duration::ZERO,
+        });
     };
     match entry::register_or_conflict(mount, parent, name, &attr) {
-        Ok(Registered::Entry(entry)) => {
-            entry::reply_entry(mount, Ok((entry, valid)), outcome, timer, reply);
-        }
+        Ok(Registered::Entry(entry)) => reply.send(mount, Ok((entry, valid)), outcome),
         Ok(Registered::Conflict { ino, version }) => {
             let (task, name) = (Arc::clone(mount), name.to_owned());
             // To compare the versions, data may have to be read from the store. The session's
             // thread must not wait for that.
             mount.spawn(async move {
                 let entry = switch_and_register(&task, parent, &name, (ino, version)).await;
-                entry::reply_entry(&task, entry, FuseOutcome::Miss, timer, reply);
+                reply.send(&task, entry, FuseOutcome::Miss);
             });
         }
-        Err(errno) => entry::reply_entry(mount, Err(errno), outcome, timer, reply),
+        Err(errno) => reply.fail(errno),
     }
 }
 

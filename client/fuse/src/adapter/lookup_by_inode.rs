@@ -7,7 +7,7 @@ use std::time::Duration;
 use fuser::{Errno, INodeNo};
 use millpond_proto::ErrorKind;
 
-use super::entry::{self, KernelEntry};
+use super::entry::{self, EntryReply, KernelEntry};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyEntry;
@@ -20,12 +20,12 @@ pub(super) fn is_dots(name: &str) -> bool {
 /// Answers with the inode `ino` itself, or for `..` with its parent. ESTALE if the inode is not
 /// remembered or has lost its name.
 pub(super) fn lookup(mount: &Arc<MountState>, ino: INodeNo, name: &str, reply: ReplyEntry) {
-    let timer = mount.metrics.start(FuseOp::Lookup);
+    let reply = EntryReply::new(mount, FuseOp::Lookup, reply);
     let wants_parent = name == "..";
     let task = Arc::clone(mount);
     mount.run(async move {
         let entry = find_inode(&task, ino.0, wants_parent).await;
-        entry::reply_entry(&task, entry, FuseOutcome::Miss, timer, reply);
+        reply.send(&task, entry, FuseOutcome::Miss);
     });
 }
 

@@ -10,10 +10,12 @@ use fuser::{Errno, INodeNo, Owner};
 use millpond_client::{Attr, Attributes, ClientError};
 use tracing::Instrument;
 
+use super::attempt::Attempt;
+use super::entry::EntryReply;
 use super::target_entry::TargetEntry;
-use super::{entry, read_only, resent};
+use super::{entry, read_only};
 use crate::caller;
-use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
+use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyEntry;
 
@@ -41,28 +43,22 @@ pub(super) fn make_entry<F>(
     if mount.read_only {
         return read_only::refuse(mount, |errno| reply.error(errno));
     }
-    let timer = mount.metrics.start(FuseOp::Write);
+    let reply = EntryReply::new(mount, FuseOp::Write, reply);
     let target = match TargetEntry::new(mount, parent, name) {
         Ok(target) => target,
-        Err(errno) => {
-            timer.finish(FuseOutcome::Error);
-            return reply.error(errno);
-        }
+        Err(errno) => return reply.fail(errno),
     };
     let (task, tid) = (Arc::clone(mount), caller::current());
-    let is_resent = caller::request().is_resent();
+    let attempt = Attempt::current();
     let request = async move {
         let work = async {
             let made = call(Arc::clone(&task), target.clone()).await;
-            resent::made_or_found(&task, &target.path, is_resent, made).await
+            attempt.made(&task, &target.path, made).await
         };
         let answer = |made| match made {
-            Some(Ok(attr)) => reply_created(&task, &target, &attr, reply, timer),
-            Some(Err(error)) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(log_failure(op, &error));
-            }
-            None => reply.error(Errno::EINTR),
+            Some(Ok(attr)) => reply_created(&task, &target, &attr, reply),
+            Some(Err(error)) => reply.fail(log_failure(op, &error)),
+            None => reply.fail(Errno::EINTR),
         };
         caller::answer_when_done(tid, work, answer).await;
     };
@@ -70,18 +66,13 @@ pub(super) fn make_entry<F>(
 }
 
 /// Answers with the entry that was made.
-fn reply_created(
-    mount: &MountState,
-    target: &TargetEntry,
-    attr: &Attr,
-    reply: ReplyEntry,
-    timer: OpTimer,
-) {
+fn reply_created(mount: &MountState, target: &TargetEntry, attr: &Attr, reply: EntryReply) {
+    mount.note_entry_change(target.parent);
     let cached = mount.fs.look_up_cached(&target.path);
     let valid = cached.map(|found| found.valid).unwrap_or_default();
     let entry = entry::register_lookup(mount, target.parent, &target.name, attr);
     let entry = entry.map(|entry| (entry, valid));
-    entry::reply_entry(mount, entry, FuseOutcome::Miss, timer, reply);
+    reply.send(mount, entry, FuseOutcome::Miss);
 }
 
 /// The bits of a mode that are not the file type.

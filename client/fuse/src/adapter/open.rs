@@ -7,9 +7,10 @@ use fuser::{Errno, FileAttr, INodeNo, OpenAccMode, OpenFlags};
 use millpond_client::{Draft, Writer};
 use tracing::Instrument;
 
+use super::attempt::Attempt;
 use super::read_unopened::NO_HANDLE;
-use super::{close, read_only, version_switch};
-use crate::caller::{self, RequestNumber};
+use super::{read_only, version_switch};
+use crate::caller::RequestNumber;
 use crate::inode::{CacheAdvice, Replaced};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState, log_failure};
@@ -39,8 +40,7 @@ pub(super) fn open(
         return open_without_handle(mount, ino.0, (flags, pid), reply);
     }
     let timer = mount.metrics.start(FuseOp::Open);
-    let (task, number) = (Arc::clone(mount), caller::request());
-    close::release_unanswered(mount, number);
+    let (task, Attempt(number)) = (Arc::clone(mount), Attempt::opening(mount));
     let request = async move {
         let opened = match writes {
             true => open_for_writing(&task, ino).await,
@@ -218,7 +218,13 @@ async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
 /// Opens an existing file for writing. The kernel truncates it with its next request if that is
 /// wanted.
 async fn open_for_writing(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseFile, Errno> {
-    let writer = open_writer(mount, ino).await?;
+    // Another host has removed the file. After ESTALE the kernel looks the name up again, and
+    // creates the file if the program has asked for that.
+    let stale_if_gone = |errno| match errno {
+        Errno::ENOENT => Errno::ESTALE,
+        other => other,
+    };
+    let writer = open_writer(mount, ino).await.map_err(stale_if_gone)?;
     let draft = Arc::clone(writer.draft());
     if let Some(version) = draft.version() {
         version_switch::switch_or_detach(mount, ino.0, version).await;

@@ -18,20 +18,26 @@ pub(super) fn opendir(mount: &MountState, ino: INodeNo, reply: ReplyOpen) {
     let timer = mount.metrics.start(FuseOp::Opendir);
     match mount.path(ino) {
         Ok(path) => {
+            let mark = mount.fs.change_mark();
             let whole = mount.fs.list_cached(&path);
             let (dir, caching) = match whole {
                 Some(listing) => {
                     // On a writable mount new files must show at the next rewind, and with cluster
                     // locks also those of others. So the kernel caches no listing.
                     let may_cache = mount.read_only && mount.locks.is_none();
-                    let (whole, caching) =
-                        InMemoryDir::open(&mount.kernel_listings, ino.0, listing, may_cache);
+                    let (whole, caching) = InMemoryDir::open(
+                        &mount.kernel_listings,
+                        ino.0,
+                        listing,
+                        (path, mark),
+                        may_cache,
+                    );
                     (FuseDir::InMemory(whole), caching)
                 }
                 None => {
                     let cursor =
                         DirCursor::new(mount.fs.clone(), mount.attr_defaults.clone(), path);
-                    let cursor = tokio::sync::Mutex::new(cursor);
+                    let cursor = Box::new(tokio::sync::Mutex::new(cursor));
                     (FuseDir::Stream(cursor), ListingCaching::No)
                 }
             };
@@ -54,7 +60,9 @@ pub(super) fn inherit(mount: &MountState, ino: INodeNo, fh: FileHandle) -> Optio
         .filter(|_| mount.dirs.is_inherited(fh.0))?;
     let path = mount.path(ino).ok()?;
     let cursor = DirCursor::new(mount.fs.clone(), mount.attr_defaults.clone(), path);
-    let cursor = tokio::sync::Mutex::new(cursor.inheriting(saved.take_dir_position(fh)));
+    let cursor = Box::new(tokio::sync::Mutex::new(
+        cursor.inheriting(saved.take_dir_position(fh)),
+    ));
     Some(mount.dirs.insert_at(fh.0, FuseDir::Stream(cursor)))
 }
 

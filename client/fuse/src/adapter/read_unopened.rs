@@ -143,7 +143,8 @@ async fn open_version(
     size: u32,
 ) -> Result<Arc<ClientFile>, Errno> {
     let (path, version) = {
-        let inodes = mount.inodes.lock();
+        let mut inodes = mount.inodes.lock();
+        inodes.note_use(ino);
         (inodes.path(ino), inodes.bound_version(ino))
     };
     let (Some(path), Some((version, _))) = (path, version) else {

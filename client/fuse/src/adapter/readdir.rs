@@ -44,7 +44,7 @@ pub(super) fn readdir<L: DirReply>(
         && offset > 0
     {
         let listing = whole.listing(&mount.kernel_listings);
-        let reply = fill_from_listing(mount, (ino.0, fh), offset, &listing, reply);
+        let reply = fill_from_listing(mount, (ino.0, fh), offset, (whole, &listing), reply);
         timer.finish(FuseOutcome::Hit);
         return reply.send();
     }
@@ -113,7 +113,7 @@ async fn read_from_start<L: DirReply>(
         // inode known.
         let listing = whole.listing(&mount.kernel_listings);
         return Ok((
-            fill_from_listing(mount, (ino.0, fh), 0, &listing, reply),
+            fill_from_listing(mount, (ino.0, fh), 0, (whole, &listing), reply),
             true,
         ));
     };
@@ -122,7 +122,7 @@ async fn read_from_start<L: DirReply>(
         .await
     {
         Ok((listing, at_hand)) => {
-            let reply = fill_from_listing(mount, (ino.0, fh), 0, &listing, reply);
+            let reply = fill_from_listing(mount, (ino.0, fh), 0, (whole, &listing), reply);
             Ok((reply, at_hand))
         }
         Err(error) => Err((reply, error)),
@@ -146,7 +146,7 @@ fn fill_from_cursor<L: DirReply>(
     let items = (first..).map_while(|number| Some((number, cursor.item(number)?)));
     let now = Instant::now();
     let shown = items.map(|(number, item)| (number, item.listed(now)));
-    fill_entries(mount, dir, offset, shown, reply)
+    fill_entries(mount, dir, offset, shown, || cursor.is_outdated(), reply)
 }
 
 /// Fills the reply from a listing in memory.
@@ -154,7 +154,7 @@ fn fill_from_listing<L: DirReply>(
     mount: &MountState,
     dir: (u64, FileHandle),
     offset: u64,
-    listing: &Directory,
+    (whole, listing): (&InMemoryDir, &Directory),
     reply: L,
 ) -> L {
     let first = entry_number(offset);
@@ -170,18 +170,29 @@ fn fill_from_listing<L: DirReply>(
         };
         (number, shown)
     });
-    fill_entries(mount, dir, offset, shown, reply)
+    fill_entries(
+        mount,
+        dir,
+        offset,
+        shown,
+        || whole.is_outdated(&mount.fs),
+        reply,
+    )
 }
 
-/// Adds `.`, `..` and the numbered entries to the reply, as many as fit.
+/// Adds `.`, `..` and the numbered entries to the reply, as many as fit. The kernel may not cache
+/// their attributes if the listing `is_outdated`.
 fn fill_entries<'a, L: DirReply>(
     mount: &MountState,
     (ino, fh): (u64, FileHandle),
     offset: u64,
     mut entries: impl Iterator<Item = (usize, ListedEntry<'a>)>,
+    is_outdated: impl FnOnce() -> bool,
     mut reply: L,
 ) -> L {
     let mut inodes = mount.inodes.lock();
+    // With the table locked: a later change finds the inodes there, and invalidates them.
+    let is_outdated = is_outdated();
     let parent = inodes.parent(ino).unwrap_or(ROOT);
     for (at, name, ino) in [(0, ".", ino), (1, "..", parent)] {
         if offset <= at && reply.add_dot(ino, at + 1, name) {
@@ -189,7 +200,10 @@ fn fill_entries<'a, L: DirReply>(
         }
     }
     let mut names = Vec::new();
-    for (number, shown) in entries.by_ref() {
+    for (number, mut shown) in entries.by_ref() {
+        if is_outdated {
+            shown.valid = Duration::ZERO;
+        }
         if mount.saved.is_some() {
             names.push((number, shown.name));
         }
@@ -298,6 +312,12 @@ impl DirReply for ReplyDirectoryPlus {
             return true;
         };
         let ino = lookup.ino;
+        if item.attr.kind == FileType::Directory
+            && mount.attr_defaults.directory_times.has_time(ino)
+        {
+            // The listing has the store's time.
+            valid = Duration::ZERO;
+        }
         let fresh = FileAttr {
             ino: INodeNo(ino),
             ..item.attr

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use fuser::{Errno, INodeNo, RenameFlags};
 use millpond_client::RenameMode;
 
+use super::attempt::Attempt;
 use super::changes::change_names;
+use super::open_readers;
 use super::target_entry::TargetEntry;
-use super::{open_readers, resent};
-use crate::caller;
 use crate::mount_state::MountState;
 use crate::reply::ReplyEmpty;
 
@@ -21,17 +21,11 @@ pub(super) fn rename(
     flags: RenameFlags,
     reply: ReplyEmpty,
 ) {
-    let is_resent = caller::request().is_resent();
+    let attempt = Attempt::current();
     let mode = if flags.is_empty() {
-        Ok(RenameMode::Replace)
-    } else if flags == RenameFlags::RENAME_NOREPLACE && is_resent {
-        // The kernel has found the name free. A file there is the copy that the first attempt made.
         Ok(RenameMode::Replace)
     } else if flags == RenameFlags::RENAME_NOREPLACE {
         Ok(RenameMode::NoReplace)
-    } else if flags == RenameFlags::RENAME_EXCHANGE && is_resent {
-        // Nothing tells whether the first attempt took place, and a second one would undo it.
-        Err(Errno::EIO)
     } else if flags == RenameFlags::RENAME_EXCHANGE {
         Ok(RenameMode::Exchange)
     } else {
@@ -40,7 +34,11 @@ pub(super) fn rename(
     };
     let names = mode.and_then(|mode| {
         let from = TargetEntry::new(mount, parent, name)?;
-        Ok((from, TargetEntry::new(mount, new_parent, new_name)?, mode))
+        Ok((
+            from,
+            TargetEntry::new(mount, new_parent, new_name)?,
+            attempt.rename_mode(mode)?,
+        ))
     });
     change_names(
         mount,
@@ -48,7 +46,7 @@ pub(super) fn rename(
         "rename",
         names,
         move |mount, (from, to, mode)| async move {
-            if is_resent && resent::complete_rename(&mount, &from, &to).await? {
+            if attempt.has_renamed(&mount, &from, &to).await? {
                 return Ok(());
             }
             open_readers::attach_drafts_below(&mount, from.ino(&mount)).await;
@@ -60,6 +58,8 @@ pub(super) fn rename(
                 RenameMode::NoReplace => {}
             }
             mount.fs.rename(&from.path, &to.path, mode).await?;
+            mount.note_entry_change(from.parent);
+            mount.note_entry_change(to.parent);
             let mut inodes = mount.inodes.lock();
             let concerned = [(from.parent, &from.name), (to.parent, &to.name)];
             // Looked up before the table changes, because the names lead to other inodes after

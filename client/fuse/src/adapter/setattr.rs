@@ -131,6 +131,9 @@ async fn change_attributes(
         open_readers::attach_draft(mount, ino.0).await;
         let set = mount.fs.set_attributes(&path, &wanted.attributes).await;
         let attr = set.map_err(failed)?;
+        if attr.is_dir() && wanted.attributes.mtime.is_some() {
+            mount.attr_defaults.directory_times.note_set_time(ino.0);
+        }
         let fresh = mount.attr_defaults.file_attr(ino.0, &attr);
         mount.inodes.lock().update_open_attr(ino.0, &fresh);
     }

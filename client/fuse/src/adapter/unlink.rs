@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use fuser::INodeNo;
 
+use super::attempt::Attempt;
 use super::changes::change_names;
+use super::open_readers;
 use super::target_entry::TargetEntry;
-use super::{open_readers, resent};
-use crate::caller;
 use crate::mount_state::MountState;
 use crate::reply::ReplyEmpty;
 
 /// Removes a file. Programs that have it open can read it to its end.
 pub(super) fn unlink(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-    let is_resent = caller::request().is_resent();
+    let attempt = Attempt::current();
     change_names(
         mount,
         reply,
@@ -23,7 +23,7 @@ pub(super) fn unlink(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, rep
         move |mount, target| async move {
             open_readers::keep_content(&mount, target.ino(&mount)).await;
             let removed = mount.fs.unlink(&target.path).await;
-            resent::removed_or_gone(&mount, &target.path, is_resent, removed).await?;
+            attempt.removed(&mount, &target.path, removed).await?;
             forget_name(&mount, &target);
             Ok(())
         },
@@ -32,7 +32,7 @@ pub(super) fn unlink(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, rep
 
 /// Removes an empty directory.
 pub(super) fn rmdir(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-    let is_resent = caller::request().is_resent();
+    let attempt = Attempt::current();
     change_names(
         mount,
         reply,
@@ -40,7 +40,7 @@ pub(super) fn rmdir(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, repl
         TargetEntry::new(mount, parent, name),
         move |mount, target| async move {
             let removed = mount.fs.rmdir(&target.path).await;
-            resent::removed_or_gone(&mount, &target.path, is_resent, removed).await?;
+            attempt.removed(&mount, &target.path, removed).await?;
             forget_name(&mount, &target);
             Ok(())
         },
@@ -50,6 +50,7 @@ pub(super) fn rmdir(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, repl
 /// Removes the name from the inode table. Has the client forget the metadata of the file's other
 /// names, whose link count has changed.
 fn forget_name(mount: &MountState, target: &TargetEntry) {
+    mount.note_entry_change(target.parent);
     let others = {
         let mut inodes = mount.inodes.lock();
         let ino = inodes.peek(target.parent, &target.name);

@@ -8,6 +8,7 @@ use fuser::{Errno, FileHandle, OpenFlags, WriteFlags};
 use millpond_client::{ClientError, Writer};
 use tracing::Instrument;
 
+use super::attempt::Attempt;
 use super::open::confirm_open;
 use super::{fsync, setid_bits};
 use crate::metrics::{FuseOp, FuseOutcome};
@@ -41,13 +42,9 @@ pub(super) fn write(
     let (write_flags, flags) = how;
     // Writes from the page cache have a fixed position, even if the file was opened with
     // `O_APPEND`.
-    let appends = flags.0 & libc::O_APPEND != 0
-        && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
-        && !is_repeated_append(&open, offset, data);
-    if caller::request().is_resent() {
-        // An earlier process may have filled pages while the write was on its way.
-        open.group.has_filled_pages.store(true, Ordering::SeqCst);
-    }
+    let appends =
+        flags.0 & libc::O_APPEND != 0 && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+    let appends = Attempt::current().begin_write(&open, (offset, data.len()), appends);
     let written = data.len() as u32;
     let clears_setid_bits = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
         && (open.writer.as_ref())
@@ -149,15 +146,6 @@ fn acknowledge(
         };
         caller::answer_when_done(tid, work, answer).await;
     });
-}
-
-/// Reports whether an earlier process may have appended `data` at `offset`, or a part of it, before
-/// it died. It is then written to the same place again, and not behind it.
-fn is_repeated_append(open: &FuseFile, offset: u64, data: &[u8]) -> bool {
-    // The kernel lets nobody else write to the file while an append is unanswered.
-    let ends_within =
-        |writer: &Writer| (offset..=offset + data.len() as u64).contains(&writer.size());
-    caller::request().is_resent() && open.writer.as_ref().is_some_and(ends_within)
 }
 
 /// Writes `data` to the staging directory on this thread, without a copy. Reports whether that was

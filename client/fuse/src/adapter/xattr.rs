@@ -11,6 +11,7 @@ use fuser::{Errno, INodeNo};
 use millpond_client::AttributeChange;
 use millpond_proto::Refusal;
 
+use super::attempt::Attempt;
 use super::{hard_links, read_only};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
@@ -184,11 +185,7 @@ pub(super) fn change_xattr(
     if !is_storable(name) || control::is_control(ino) {
         return reply.error(Errno::EOPNOTSUPP);
     }
-    // The first attempt may have made the change, after which the condition no longer holds.
-    let mode = match caller::request().is_resent() {
-        true => XattrMode::Set,
-        false => mode,
-    };
+    let mode = Attempt::current().xattr_mode(mode);
     let timer = mount.metrics.start(FuseOp::Write);
     let (name, value) = (name.to_owned(), value.map(Bytes::copy_from_slice));
     let (task, tid) = (Arc::clone(mount), caller::current());

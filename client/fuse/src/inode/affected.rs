@@ -4,8 +4,9 @@ use std::collections::HashMap;
 
 use fuser::FileType;
 use millpond_proto::PathChange;
+use millpond_proto::change::is_below;
 
-use super::{InodeTable, ROOT};
+use super::{Inode, InodeTable, ROOT};
 
 /// A changed path, and the parts of it that the kernel may have cached.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +17,9 @@ pub(crate) struct AffectedPath {
     pub(crate) ino: Option<u64>,
     /// True if the inode is a directory.
     pub(crate) is_dir: bool,
+    /// True if the kernel would show the old state under the name although it has dropped the
+    /// attributes: it does not ask for those of links, and gets old ones for files in use.
+    pub(crate) needs_new_lookup: bool,
 }
 
 impl InodeTable {
@@ -47,16 +51,46 @@ impl InodeTable {
         affected.ino.filter(|ino| affected.is_dir && *ino != ROOT)
     }
 
+    /// Returns the numbers that the directory of `path` and `path` itself have, or would get if the
+    /// kernel looked them up. `None` unless `path` is in the mount.
+    pub(crate) fn numbers_at(&self, path: &str) -> Option<(Option<u64>, u64)> {
+        let names = self.names_in(path)?;
+        Some(names.fold((None, ROOT), |(_, parent), name| {
+            (Some(parent), self.peek(parent, name))
+        }))
+    }
+
+    /// Reports whether a program may have the file `ino` open.
+    // The kernel opens bound inodes without a request, so all count that have been read.
+    pub(crate) fn is_in_use(&self, ino: u64) -> bool {
+        self.inodes.get(&ino).is_some_and(Inode::is_in_use)
+    }
+
+    /// Records that the bound inode `ino` is being read.
+    pub(crate) fn note_use(&mut self, ino: u64) {
+        if let Some(inode) = self.inodes.get_mut_unnoted(ino) {
+            inode.was_read = true;
+        }
+    }
+
+    /// Returns the names that lead from the root of the mount to `path`; `None` if it is elsewhere.
+    fn names_in<'a>(&self, path: &'a str) -> Option<impl Iterator<Item = &'a str> + use<'a>> {
+        let is_inside = path == &*self.root || is_below(path, &self.root);
+        let below = path.strip_prefix(&*self.root).filter(|_| is_inside)?;
+        Some(below.split('/').filter(|name| !name.is_empty()))
+    }
+
     /// Returns what the kernel may have cached for `path` itself.
     fn cached_at(&self, path: &str) -> Option<AffectedPath> {
         let mut affected = self.cached_inode(ROOT)?;
-        for name in path.split('/').filter(|name| !name.is_empty()) {
+        for name in self.names_in(path)? {
             let parent = affected.ino?;
             let ino = self.peek(parent, name);
             affected = self.cached_inode(ino).unwrap_or_else(|| AffectedPath {
                 entry: Some((parent, name.into())),
                 ino: None,
                 is_dir: false,
+                needs_new_lookup: false,
             });
         }
         Some(affected)
@@ -69,7 +103,16 @@ impl InodeTable {
             entry: (ino != ROOT).then(|| (inode.parent, inode.name.clone())),
             ino: Some(ino),
             is_dir: inode.kind == FileType::Directory,
+            needs_new_lookup: inode.kind == FileType::Symlink || inode.is_in_use(),
         })
+    }
+}
+
+impl Inode {
+    fn is_in_use(&self) -> bool {
+        let is_bound = self.bound_attr().is_some();
+        (is_bound && (self.was_read || self.end.is_some()))
+            || self.opens.as_ref().is_some_and(|opens| !opens.is_closed())
     }
 }
 
@@ -124,8 +167,26 @@ mod tests {
                 entry: Some((dir, "none".into())),
                 ino: None,
                 is_dir: false,
+                needs_new_lookup: false,
             }]
         );
         assert_eq!(table.affected_by(&change("/x/y", false)), []);
+    }
+
+    #[test]
+    fn a_mount_of_a_subtree_is_affected_by_the_paths_below_its_root() {
+        let mut table = InodeTable::new(InodeBinding::Name).with_root("/runs");
+        let file = table
+            .lookup(ROOT, "f", FileType::RegularFile, None)
+            .unwrap()
+            .ino;
+        let inodes = |path| -> Vec<_> {
+            let affected = table.affected_by(&change(path, false));
+            affected.iter().map(|affected| affected.ino).collect()
+        };
+        assert_eq!(inodes("/runs/f"), [Some(file)]);
+        assert_eq!(inodes("/runs"), [Some(ROOT)]);
+        assert_eq!([inodes("/f"), inodes("/runs2/f"), inodes("/")], [[]; 3]);
+        assert_eq!(table.numbers_at("/runs/f"), Some((Some(ROOT), file)));
     }
 }

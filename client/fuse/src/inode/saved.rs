@@ -217,7 +217,7 @@ impl Inode {
             kind: self.kind,
             detached: self.detached,
             generation: self.generation,
-            bound: self.attr_version.zip(self.version_attr),
+            bound: self.attr_version.zip(self.bound_attr()),
             end: self.end,
             draft: opens.and_then(|opens| opens.group().draft()?.number()),
             previous: previous.map(|(version, attr)| (version, CompactAttr::new(&attr))),

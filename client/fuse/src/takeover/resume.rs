@@ -132,20 +132,15 @@ async fn serve(
 
     restore(&mount).await?;
     mount.gate.open();
-    if !mount.fs.config().coordinators.is_empty() {
-        invalidation::drop_all_names(&mount);
-    }
     let (inodes, open_files) = (mount.inodes.lock().len(), mount.files.len());
     mount.metrics.inodes.set(inodes as i64);
     mount.metrics.open_files.set(open_files as i64);
     tracing::info!(mount = %dir.display(), inodes, open_files, "took the mount over");
-    Ok(MountedFs::start_services(
-        dir,
-        mount,
-        session,
-        Some(own),
-        kept,
-    ))
+    let mounted = MountedFs::start_services(dir, Arc::clone(&mount), session, Some(own), kept);
+    if !mount.fs.config().coordinators.is_empty() {
+        invalidation::invalidate_everything(&mount);
+    }
+    Ok(mounted)
 }
 
 /// Rebuilds the inodes, drafts and handles of `mount` from its records.

@@ -26,7 +26,7 @@ entries = [["nobody", "nogroup"], ["daemon", "daemon"]]
 "#;
 
 /// The cases that each reason covers. `*` matches anything.
-const REASONS: [(&str, &[&str]); 6] = [
+const REASONS: [(&str, &[&str]); 5] = [
     ("closing", &["ftruncate::unchanged_ctime_failed"]),
     (
         "special-files",
@@ -56,16 +56,6 @@ const REASONS: [(&str, &[&str]); 6] = [
         ],
     ),
     ("long-paths", &["*::enametoolong_path"]),
-    (
-        "directory-times",
-        &[
-            "mkdir::changed_time_fields_success",
-            "open::changed_time_fields_success",
-            "rmdir::changed_time_parent_success",
-            "symlink::changed_parent_time_success",
-            "unlink::update_mtime_ctime_success_folder::*",
-        ],
-    ),
     ("directory-links", &["rename::updates_link_parent"]),
 ];
 

@@ -82,6 +82,7 @@ impl ChangeService {
             path: target.path.clone(),
             recursive: false,
         }];
+        let begun = self.metadata.cache.seq();
         let call = target.ufs.set_attributes(&target.below, change);
         let metadata = self
             .make_change("changing the attributes of", target, &changes, call)
@@ -93,7 +94,8 @@ impl ChangeService {
             &target.below,
         ));
         if !target.is_fixed {
-            self.metadata.cache_attr(&target.path, Arc::clone(&attr));
+            self.metadata
+                .cache_written(&target.path, Arc::clone(&attr), begun);
         }
         self.rebase_draft(target, &attr).await;
         Ok((*attr).clone())

@@ -27,17 +27,18 @@ impl ChangeService {
         check_name(&target).await?;
         self.check_no_draft(ACTION, to)?;
         let held = self.lock_drafts(from).await?;
-        let copied = source
-            .ufs
-            .copy(&source.below, &target.below, &Condition::Any)
-            .await;
+        let begun = self.metadata.cache.seq();
+        let copy = async {
+            Ok(source
+                .ufs
+                .copy(&source.below, &target.below, &Condition::Any)
+                .await?)
+        };
+        let metadata = self.make_long_change(&entry_changes(&target), copy).await?;
         drop(held);
-        let copied = copied.map_err(ClientError::from);
-        let metadata = self
-            .announce_outcome(&entry_changes(&target), copied)
-            .await?;
         let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
-        self.metadata.cache_attr(to, Arc::new(attr.clone()));
+        self.metadata
+            .cache_written(to, Arc::new(attr.clone()), begun);
         Ok(attr)
     }
 }

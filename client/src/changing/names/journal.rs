@@ -163,7 +163,7 @@ impl ChangeService {
             recursive: true,
         };
         self.metadata
-            .announce(&[tree(&entry.from), tree(&entry.to)], None)
+            .announce(&[tree(&entry.from), tree(&entry.to)])
             .await;
         Ok(true)
     }

@@ -46,6 +46,7 @@ impl ChangeService {
         let (target, parent) = self.new_target("make", path).await?;
         self.check_no_draft("make", path)?;
         let attributes = inherit(&parent, attributes, false);
+        let begun = self.metadata.cache.seq();
         let none = bytes::Bytes::new();
         let call = target
             .ufs
@@ -54,7 +55,8 @@ impl ChangeService {
             .make_change("making", &target, &entry_changes(&target), call)
             .await?;
         let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
-        self.metadata.cache_attr(path, Arc::new(attr.clone()));
+        self.metadata
+            .cache_written(path, Arc::new(attr.clone()), begun);
         Ok(attr)
     }
 

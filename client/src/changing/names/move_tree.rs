@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
 
 use super::remove::{ignore_missing, may_have_happened};
@@ -78,18 +79,22 @@ impl ChangeService {
             if replaced.is_some() {
                 moving.remove_empty_top().await?;
             }
-            moving.copy(&members, &mut copied, false).await
+            moving.copy(&members, &mut copied, false).await?;
+            moving.copy_hidden().await
         };
-        if let Err(error) = copying.await {
-            // If that fails as well, the note remains, and the next mount continues the rename.
-            if moving.remove_copies(&copied, top_is_new).await
-                && moving.restore_top(replaced).await.is_ok()
-            {
-                note.end().await;
+        let has_hidden = match copying.await {
+            Ok(has_hidden) => has_hidden,
+            Err(error) => {
+                // If that fails as well, the note remains, and the next mount continues the rename.
+                if moving.remove_copies(&copied, top_is_new).await
+                    && moving.restore_top(replaced).await.is_ok()
+                {
+                    note.end().await;
+                }
+                return Err(error.into());
             }
-            return Err(error.into());
-        }
-        moving.finish(copied).await?;
+        };
+        moving.finish(copied, has_hidden).await?;
         note.end().await;
         Ok(())
     }
@@ -110,7 +115,7 @@ pub(super) async fn resume(source: &Target, target: &Target) -> Result<(), Clien
     }
     let mut copied = Members::new();
     moving.copy(&members, &mut copied, true).await?;
-    moving.finish(copied).await
+    moving.finish(copied, moving.copy_hidden().await?).await
 }
 
 /// Lists everything below `dir`; `None` if there are more than `limit` entries.
@@ -206,6 +211,15 @@ impl TreeMove {
         }
     }
 
+    /// Copies the keys that listings hide, and reports whether there are any.
+    async fn copy_hidden(&self) -> Result<bool, UfsError> {
+        let call = ObjectCall::CopyHidden(self.to.clone());
+        match self.ufs.object_call(&self.from, &call).await {
+            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(false),
+            answer => Ok(answer? != ObjectAnswer::Count(0)),
+        }
+    }
+
     /// Copies the file or link `path`. If the outcome of an attempt is unknown, a file of the same size at the new path
     /// counts as the copy, since the new directory was empty. With `may_be_there`, it always does.
     async fn copy_one(
@@ -273,6 +287,13 @@ impl TreeMove {
 
     /// Removes the copies, and with `top_is_new` also the new directory. Returns whether everything is gone.
     async fn remove_copies(&self, copied: &Members, top_is_new: bool) -> bool {
+        if top_is_new {
+            // What remains of them makes the removal of its directory fail.
+            let _ = self
+                .ufs
+                .object_call(&self.to, &ObjectCall::RemoveHidden)
+                .await;
+        }
         if self.remove_members(&self.to, copied).await.is_err() {
             return false;
         }
@@ -286,8 +307,13 @@ impl TreeMove {
     }
 
     /// Removes the old directory. `copied` are its members that have copies; files that were added meanwhile are copied
-    /// first.
-    async fn finish(&self, mut copied: Members) -> Result<(), ClientError> {
+    /// first. `has_hidden` says whether it has keys that listings hide, which have copies too.
+    async fn finish(&self, mut copied: Members, has_hidden: bool) -> Result<(), ClientError> {
+        if has_hidden {
+            self.ufs
+                .object_call(&self.from, &ObjectCall::RemoveHidden)
+                .await?;
+        }
         for _ in 0..ROUNDS {
             let now = match list_tree(&*self.ufs, &self.from, u64::MAX).await {
                 Ok(now) => now.unwrap_or_default(),

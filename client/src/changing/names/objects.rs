@@ -75,7 +75,7 @@ impl ChangeService {
                 path: path.to_owned(),
                 recursive: false,
             };
-            self.metadata.announce(&[change], None).await;
+            self.metadata.announce(&[change]).await;
         }
     }
 }

@@ -43,6 +43,7 @@ impl ChangeService {
         }
         let removal = TreeRemoval {
             ufs: &*target.ufs,
+            has_keys: !target.abilities.atomic_rename,
             top: &target.below,
             path,
             permits: Semaphore::new(at_once.max(1)),
@@ -50,15 +51,17 @@ impl ChangeService {
             dirs: Mutex::default(),
             failed: AtomicBool::new(false),
         };
-        removal.remove_files().await;
-        removal.remove_dirs().await;
         let mut changes = entry_changes(&target);
         changes.push(PathChange {
             path: path.to_owned(),
             recursive: true,
         });
+        let removing = async {
+            removal.remove_files().await;
+            removal.remove_dirs().await;
+        };
+        self.metadata.change(&changes, Box::pin(removing)).await;
         self.marked.remove(path);
-        self.metadata.announce(&changes, None).await;
         self.keep_empty_parent(&target).await;
         Ok(())
     }
@@ -67,6 +70,8 @@ impl ChangeService {
 /// A directory that is being removed.
 struct TreeRemoval<'a, F> {
     ufs: &'a dyn Ufs,
+    /// True in an object store.
+    has_keys: bool,
     /// Its path in the store.
     top: &'a str,
     path: &'a str,
@@ -164,7 +169,14 @@ impl<F: Fn(Removal) + Send + Sync> TreeRemoval<'_, F> {
     /// that was reported.
     async fn remove_dir(&self, dir: String) {
         let _permit = self.permits.acquire().await;
-        let removed = ignore_missing(self.ufs.remove_dir(&dir).await);
+        let removed = match self.ufs.remove_dir(&dir).await {
+            // The directory has gone with its last file, and has hidden an object of its name.
+            Err(error) if self.has_keys && error.refusal() == Some(Refusal::NotADirectory) => {
+                self.ufs.remove_member(&dir).await
+            }
+            removed => removed,
+        };
+        let removed = ignore_missing(removed);
         let is_not_empty = |error: &UfsError| error.refusal() == Some(Refusal::NotEmpty);
         let is_explained =
             self.failed.load(Ordering::Relaxed) && removed.as_ref().is_err_and(is_not_empty);

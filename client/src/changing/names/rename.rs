@@ -72,7 +72,7 @@ impl ChangeService {
         let source = self.existing_target(ACTION, from).await?;
         let target = self.existing_target(ACTION, to).await?;
         let changes = rename_changes(&source, &target, true);
-        self.metadata.announce(&changes, None).await;
+        self.metadata.announce(&changes).await;
         let is_moved = |there: Arc<Draft>| moved.is_some_and(|moved| Arc::ptr_eq(moved, &there));
         if !self.drafts.get(to).is_some_and(is_moved) {
             self.drafts.mark_removed(to);
@@ -140,9 +140,10 @@ impl ChangeService {
         }
         let changes = rename_changes(source, target, is_dir);
         if is_dir {
-            let result = self.move_tree(source, target).await;
+            let result = self
+                .make_long_change(&changes, self.move_tree(source, target))
+                .await;
             self.marked.remove(&source.path);
-            self.metadata.announce(&changes, None).await;
             result?;
             self.marked.insert(&target.path);
         } else {
@@ -150,9 +151,8 @@ impl ChangeService {
                 RenameMode::NoReplace => Condition::Absent,
                 RenameMode::Replace | RenameMode::Exchange => Condition::Any,
             };
-            let moved = move_file(source, target, &before, &condition).await;
-            self.announce_outcome(&changes, moved.map_err(ClientError::from))
-                .await?;
+            let moving = async { Ok(move_file(source, target, &before, &condition).await?) };
+            self.make_long_change(&changes, moving).await?;
         }
         self.keep_empty_parent(source).await;
         Ok(())

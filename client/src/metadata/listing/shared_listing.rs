@@ -173,7 +173,8 @@ impl Listings {
         let listing = self.under_way.lock().get(dir).and_then(Weak::upgrade)?;
         let asked = listing.asked();
         let valid = remaining(asked.at, asked.trust.presence(), now);
-        let holds = asked.generation == generation && asked.seq == service.cache.seq();
+        let holds =
+            asked.generation == generation && !service.cache.changed_since(asked.seq, |_| true);
         if !holds || valid.is_zero() {
             return None;
         }

@@ -289,11 +289,10 @@ async fn open_stream(
 ) -> Result<ListingStream, ClientError> {
     let snapshot = service.cluster.snapshot();
     let ufs = service.cluster.open_store(&snapshot, target.mount).await?;
-    let trust = snapshot.trust(target.mount, service.cache.default_trust());
     // A listing that continues may have begun at the store, whose order the owner's copy need not share.
     let question = match direct || !matches!(skip, Skip::Nothing) {
         true => None,
-        false => service.owner_query(&snapshot, target.mount, &target.below, trust),
+        false => service.owner_query(&snapshot, target.mount, &target.below),
     };
     Ok(match question {
         Some(question) => ListingStream {

@@ -59,6 +59,13 @@ impl PeerBreaker {
         }
     }
 
+    /// Ends a pause, so that the next attempt is admitted.
+    pub(super) const fn end_pause(&mut self, now: Instant) {
+        if let CircuitState::Open { until } = &mut self.state {
+            *until = now;
+        }
+    }
+
     /// Returns the number of failures since the last success.
     pub(super) const fn failures(&self) -> u32 {
         self.backoff.failures()

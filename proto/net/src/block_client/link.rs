@@ -54,6 +54,11 @@ impl PeerState {
         self.link.lock().breaker.pause(StdInstant::now()).is_some()
     }
 
+    /// Ends the pause after a failure.
+    pub(super) fn end_pause(&self) {
+        self.link.lock().breaker.end_pause(StdInstant::now());
+    }
+
     /// Returns the address at the other end of the QUIC connection, if there is one.
     pub(super) fn connected_address(&self) -> Option<SocketAddr> {
         Some(self.link.lock().connection.as_ref()?.remote_address())

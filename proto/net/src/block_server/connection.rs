@@ -13,12 +13,14 @@ use millpond_proto::{BlockSize, ErrorKind};
 use quinn::{Connection, Incoming, VarInt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::offer::DataOffer;
 use super::reply::{Reply, ReplyContext};
 use super::{BlockService, ServerState};
 use crate::metrics::RejectReason;
+use crate::quic::closed_ports::ClosedPortListener;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf, SendOutcome};
 use crate::tcp::may_be_clear;
 use crate::tls::{self, PeerIdentity};
@@ -26,8 +28,12 @@ use crate::tls::{self, PeerIdentity};
 /// Longest time for a handshake.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Accepts a connection and serves its streams until it closes or the server stops.
-pub(super) async fn run<S: BlockService>(incoming: Incoming, shared: &Arc<ServerState<S>>) {
+/// Accepts a connection and serves its streams until it closes, the caller's process has ended, or the server stops.
+pub(super) async fn run<S: BlockService>(
+    incoming: Incoming,
+    closed_ports: ClosedPortListener,
+    shared: &Arc<ServerState<S>>,
+) {
     let connection = match accept(incoming).await {
         Ok(connection) => connection,
         Err(why) => {
@@ -47,9 +53,13 @@ pub(super) async fn run<S: BlockService>(incoming: Incoming, shared: &Arc<Server
     };
     shared.metrics.connections.inc();
     let own = Arc::new(Semaphore::new(shared.limits.requests_per_connection));
+    let closed = Arc::new(CancellationToken::new());
+    let _on_return = closed.drop_guard_ref();
+    let mut killed = std::pin::pin!(closed_ports.wait_for(connection.remote_address()));
     loop {
         let stream = tokio::select! {
             () = shared.stop.cancelled() => break,
+            () = &mut killed => break connection.close(VarInt::from_u32(0), b"port closed"),
             stream = connection.accept_bi() => stream,
         };
         match stream {
@@ -57,6 +67,7 @@ pub(super) async fn run<S: BlockService>(incoming: Incoming, shared: &Arc<Server
                 let stream = RequestStream {
                     shared: Arc::clone(shared),
                     caller: Arc::clone(&caller),
+                    closed: Arc::clone(&closed),
                     permit: Arc::clone(&own).try_acquire_owned().ok(),
                 };
                 let (send, recv) = (SendHalf::Quic(send), ReceiveHalf::Quic(recv));
@@ -84,6 +95,9 @@ async fn accept(incoming: Incoming) -> Result<Connection, String> {
 pub(super) struct RequestStream<S> {
     pub(super) shared: Arc<ServerState<S>>,
     pub(super) caller: Arc<PeerIdentity>,
+    /// Cancelled when the connection has ended.
+    // Cloning a token takes a lock, and cloning an `Arc` does not.
+    pub(super) closed: Arc<CancellationToken>,
     /// The request's share of the connection's limit; `None` if the limit is reached.
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
@@ -158,6 +172,7 @@ impl<S: BlockService> RequestStream<S> {
             offset: request.map_or(0, |request| request.offset),
             epoch: self.shared.service.epoch(),
             owners: 0,
+            closed: Arc::clone(&self.closed),
             deadline: arrived + wait,
             slow_reader_timeout: limits.slow_reader_timeout,
             longest_wait: limits.longest_wait,
@@ -173,7 +188,10 @@ impl<S: BlockService> RequestStream<S> {
         let slow_reader_timeout = self.shared.limits.slow_reader_timeout;
         metrics.in_flight.inc();
         // Behind megabytes of read-ahead, the answer to a probe would come so late that the node seems frozen.
-        if matches!(request.op, NodeOp::Probe | NodeOp::Stat | NodeOp::List) {
+        if matches!(
+            request.op,
+            NodeOp::Probe | NodeOp::Stat | NodeOp::List | NodeOp::Forget | NodeOp::Watch
+        ) {
             send.hurry();
         }
         let mut taken = std::pin::pin!(send.outcome());

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use quinn::VarInt;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::memory::{ReservedMemory, ResponseMemory};
 use crate::NetError;
@@ -45,6 +46,8 @@ pub(super) struct ReplyContext {
     pub(super) epoch: Epoch,
     /// Number of owners that serve the block, see [`ResponseHead::owners`].
     pub(super) owners: u8,
+    /// Cancelled when the caller's connection has ended.
+    pub(super) closed: Arc<CancellationToken>,
     /// The time at which the request was read.
     pub(super) arrived: Instant,
     /// The service's account of the request. The busy time is added when the head is sent.
@@ -88,6 +91,11 @@ impl Reply {
     /// needs a connection without encryption.
     pub const fn takes_files(&self) -> bool {
         self.stream.send.is_clear()
+    }
+
+    /// Returns a token that is cancelled when the caller's connection has ended.
+    pub fn connection_closed(&self) -> CancellationToken {
+        CancellationToken::clone(&self.context.closed)
     }
 
     /// Returns the time at which the caller gives up.

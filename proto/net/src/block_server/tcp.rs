@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info_span};
 
 use super::connection::{HANDSHAKE_TIMEOUT, RequestStream};
@@ -94,6 +95,8 @@ async fn run<S: BlockService>(
     shared.metrics.connections.inc();
     // Always free, since requests follow each other here. Only QUIC connections carry many at a time.
     let own = Arc::new(Semaphore::new(1));
+    let closed = Arc::new(CancellationToken::new());
+    let _on_return = closed.drop_guard_ref();
     while let Some((send, mut recv)) = connection.exchange() {
         let next = tokio::select! {
             () = shared.stop.cancelled() => break,
@@ -105,6 +108,7 @@ async fn run<S: BlockService>(
         let stream = RequestStream {
             shared: Arc::clone(shared),
             caller: Arc::clone(&caller),
+            closed: Arc::clone(&closed),
             permit: Arc::clone(&own).try_acquire_owned().ok(),
         };
         stream

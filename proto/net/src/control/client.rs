@@ -15,10 +15,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use millpond_proto::ErrorKind;
 use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::credentials::CredentialScope;
 use millpond_proto::wire::{pb, status};
+use millpond_proto::{ClusterId, ErrorKind};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::service::interceptor::InterceptedService;
@@ -229,13 +229,19 @@ impl ControlClient {
     pub(super) async fn watch(
         &self,
         credentials: CredentialScope,
+        known: Option<(ClusterId, u64)>,
     ) -> Result<(String, Streaming<pb::View>), NetError> {
         let request = pb::WatchRequest {
             changes: true,
+            cluster_id: known
+                .map(|(cluster, _)| cluster.0.to_vec())
+                .unwrap_or_default(),
+            version: known.map_or(0, |(_, version)| version),
             credentials: pb::Credentials::from(credentials).into(),
         };
-        self.try_each("watch", |connection| async move {
-            control_stub(connection).watch(request).await
+        self.try_each("watch", |connection| {
+            let request = request.clone();
+            async move { control_stub(connection).watch(request).await }
         })
         .await
         .map_err(|failed| failed.into_error(self, "watch", Duration::ZERO))

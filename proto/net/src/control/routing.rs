@@ -25,13 +25,14 @@ impl Routing {
         }
     }
 
-    /// Returns the routing for the next view. The ring is built anew only if the epoch changed.
+    /// Returns the routing for the next view. The ring is built anew only if the nodes in service changed.
     #[must_use]
     pub fn advance(&self, view: ClusterView) -> Self {
         if view.cluster != self.view.cluster {
             return Self::first(view);
         }
-        let ring = if view.epoch == self.view.epoch {
+        // Coordinators that have lost changes use an epoch again.
+        let ring = if view.epoch == self.view.epoch && view.serving().eq(self.view.serving()) {
             Arc::clone(&self.ring)
         } else {
             Arc::new(Ring::new(view.epoch, &view.members))

@@ -242,7 +242,9 @@ impl ViewFollower {
     async fn run(mut self) {
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
         loop {
-            let why = match self.client.watch(self.credentials).await {
+            let known = (self.routing.borrow().as_ref())
+                .map(|known| (known.view.cluster, known.view.version));
+            let why = match self.client.watch(self.credentials, known).await {
                 Ok((addr, views)) => {
                     let (why, got_views) = self.follow(&addr, views).await;
                     // The pauses must also grow for a coordinator that accepts each call and then ends it at once.

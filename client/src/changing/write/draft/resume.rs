@@ -70,7 +70,7 @@ impl ChangeService {
                 remove_unfinished_copies(target).await;
             }
             if let Some(target) = target.as_ref().filter(|_| saved.is_unannounced) {
-                self.metadata.announce(&entry_changes(target), None).await;
+                self.metadata.announce(&entry_changes(target)).await;
             }
             let base = match &saved.base {
                 Some(base) => self.reading.reopen(base).await?,

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_proto::{ErrorKind, PathChange, Refusal};
+use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, Metadata, Upload};
 
 use crate::attr::Attr;
@@ -33,8 +33,6 @@ const UPLOADS: u32 = 4;
 
 /// Makes the draft the store's new version, if it has changes and a name. The caller must have locked it.
 pub(crate) async fn send_changes(draft: &Draft) -> Result<(), ClientError> {
-    // Another client may write the file while it is sent. Then this client's version may already be replaced, and
-    // must not be cached as the latest.
     let Some(path) = draft.path() else {
         return Ok(());
     };
@@ -46,28 +44,24 @@ pub(crate) async fn send_changes(draft: &Draft) -> Result<(), ClientError> {
         .cluster
         .writable_target("write", &path)
         .await?;
-    let known_changes = draft.service.metadata.feed.change_count();
-    draft.state().progress.begin();
-    let sent = match send_merged(draft, &target).await {
-        Ok(Some(metadata)) => adopt_version(draft, &target, metadata).await.map(Some),
-        Ok(None) => Ok(None),
-        Err(error) => Err(handle_failure(draft, path.clone(), error).await),
-    };
-    draft.state().progress.end();
-    if sent?.is_none() {
-        return Ok(());
+    let mut changes = entry_changes(&target);
+    if draft.state().base.is_some() {
+        changes.truncate(1);
     }
-    if draft
-        .service
-        .metadata
-        .feed
-        .has_changed_since(&path, known_changes)
-    {
-        // Another client's version may be newer than this one. The next look-up asks the store.
-        draft.service.metadata.forget_here(&[PathChange {
-            path,
-            recursive: false,
-        }]);
+    let sending = async {
+        match send_merged(draft, &target).await {
+            Ok(Some(metadata)) => adopt_version(draft, &target, metadata).await.map(Some),
+            Ok(None) => Ok(None),
+            Err(error) => Err(handle_failure(draft, path, error).await),
+        }
+    };
+    let metadata = &draft.service.metadata;
+    let begun = metadata.cache.seq();
+    draft.state().progress.begin();
+    let sent = metadata.change(&changes, Box::pin(sending)).await;
+    draft.state().progress.end();
+    if let Some(attr) = sent? {
+        metadata.cache_written(&target.path, attr, begun);
     }
     Ok(())
 }
@@ -377,12 +371,12 @@ async fn send_all(
     Ok(upload.complete(size, &condition).await?)
 }
 
-/// Makes the store's new version the base of the draft, caches it and announces it.
+/// Makes the store's new version the base of the draft, and returns its attributes.
 async fn adopt_version(
     draft: &Draft,
     target: &Target,
     metadata: Metadata,
-) -> Result<(), ClientError> {
+) -> Result<Arc<Attr>, ClientError> {
     // The version becomes the draft's base, so that open handles keep reading the same bytes without the staging
     // file.
     let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
@@ -391,21 +385,10 @@ async fn adopt_version(
     let version = Arc::new(draft.service.reading.handle(file, Arc::clone(&attr)));
     draft.state().progress = SendProgress::Stored(Arc::clone(&version));
     draft.note(NoteLine::Stored).await;
-    // The blocks are sent before other clients hear of the new version, and while this client still shows the
-    // draft.
+    // The blocks are sent while this client still shows the draft.
     cache_fill::fill_cache(draft, version.source()).await;
-    let is_new = draft.state().base.is_none();
     draft.mark_committed(version);
-    let mut changes = entry_changes(target);
-    if !is_new {
-        changes.truncate(1);
-    }
-    draft
-        .service
-        .metadata
-        .announce(&changes, Some((&target.path, attr)))
-        .await;
-    Ok(())
+    Ok(attr)
 }
 
 /// Reports whether a new upload of the whole file may succeed: the store has lost the parts, or wants others.

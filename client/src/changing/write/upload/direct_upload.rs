@@ -53,10 +53,8 @@ impl ChangeService {
     ) -> Result<Attr, S::Error> {
         // The bytes are already in one place, so staging them would only write them to disk once more.
         let target = self.target_to_send(path, condition).await?;
-        let sent = self
-            .send_to_store(&target, attributes, condition, source)
-            .await;
-        self.announce_sent(&target, sent).await
+        let sending = self.send_to_store(&target, attributes, condition, source);
+        self.replace_file(&target, sending).await
     }
 
     /// Returns the target for a file at `path`, if one can be sent there under `condition`.
@@ -97,21 +95,21 @@ impl ChangeService {
         }
     }
 
-    /// Announces that the file at `target` was replaced, or after an error may have been. Returns its attributes.
-    pub(crate) async fn announce_sent<E>(
+    /// Replaces the file at `target` by `send`, as a change that all clients know of. Returns its attributes.
+    pub(crate) async fn replace_file<E>(
         &self,
         target: &Target,
-        sent: Result<Metadata, E>,
+        send: impl Future<Output = Result<Metadata, E>>,
     ) -> Result<Attr, E> {
-        let attr = sent.map(|metadata| {
-            Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below)
-        });
-        let known = attr
-            .as_ref()
-            .ok()
-            .map(|attr| (&*target.path, Arc::new(attr.clone())));
-        self.metadata.announce(&entry_changes(target), known).await;
-        attr
+        let begun = self.metadata.cache.seq();
+        let metadata = self
+            .metadata
+            .change(&entry_changes(target), Box::pin(send))
+            .await?;
+        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
+        self.metadata
+            .cache_written(&target.path, Arc::new(attr.clone()), begun);
+        Ok(attr)
     }
 
     /// Sends a short file with one request.

@@ -190,19 +190,21 @@ impl PartUpload {
                 ..Attributes::default()
             };
             let joined = JoinedParts::new(&*target.ufs, parts);
-            let sent = match joined
-                .copy_in_store(&target, &attributes, condition)
-                .await
-                .transpose()
-            {
-                Some(copied) => copied.map_err(ClientError::from),
-                None => {
-                    self.service
-                        .send_to_store(&target, &attributes, condition, &joined)
-                        .await
+            let sending = async {
+                match joined
+                    .copy_in_store(&target, &attributes, condition)
+                    .await
+                    .transpose()
+                {
+                    Some(copied) => copied.map_err(ClientError::from),
+                    None => {
+                        self.service
+                            .send_to_store(&target, &attributes, condition, &joined)
+                            .await
+                    }
                 }
             };
-            let attr = self.service.announce_sent(&target, sent).await?;
+            let attr = self.service.replace_file(&target, sending).await?;
             if let Err(error) = self.abort().await {
                 tracing::warn!(path = target.path, %error, "the parts of a complete file are left; `millpond gc` removes them");
             }
@@ -221,13 +223,10 @@ impl PartUpload {
             let path = sibling(&self.target, UPLOADS_DIR).path;
             self.service
                 .metadata
-                .announce(
-                    &[PathChange {
-                        path,
-                        recursive: false,
-                    }],
-                    None,
-                )
+                .announce(&[PathChange {
+                    path,
+                    recursive: false,
+                }])
                 .await;
             Ok(())
         })

@@ -1,0 +1,58 @@
+//! Notices when this node may have missed changes, because it stood still or was cut off. Pure: time is an argument.
+
+use std::time::Instant;
+
+use millpond_proto::lease::{LONGEST_ABSENCE, QUARANTINE};
+
+/// The latest times at which this node was present in the cluster, and came back to it.
+#[derive(Debug, Default)]
+pub(super) struct Absences {
+    last_present: Option<Instant>,
+    last_return: Option<Instant>,
+}
+
+impl Absences {
+    /// Records that the node runs and can be reached. Returns true if it comes back from an absence.
+    pub(super) fn record_presence(&mut self, now: Instant) -> bool {
+        let returns = self.is_absent(now);
+        self.last_present = Some(now);
+        if returns {
+            self.last_return = Some(now);
+        }
+        returns
+    }
+
+    /// Reports whether writers may be going on without this node.
+    pub(super) fn may_miss_changes(&self, now: Instant) -> bool {
+        self.is_absent(now) || self.last_return.is_some_and(|at| now < at + QUARANTINE)
+    }
+
+    fn is_absent(&self, now: Instant) -> bool {
+        self.last_present
+            .is_some_and(|at| now > at + LONGEST_ABSENCE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_node_distrusts_itself_during_a_long_absence_and_for_a_while_after_it() {
+        let (mut absences, start) = (Absences::default(), Instant::now());
+        assert!(!absences.record_presence(start));
+        let short = start + LONGEST_ABSENCE;
+        assert!(!absences.may_miss_changes(short) && !absences.record_presence(short));
+        let long = short + LONGEST_ABSENCE + Duration::from_millis(1);
+        assert!(
+            absences.may_miss_changes(long),
+            "also before the timer has run"
+        );
+        assert!(absences.record_presence(long));
+        assert!(!absences.record_presence(long + QUARANTINE / 2));
+        assert!(absences.may_miss_changes(long + QUARANTINE / 2));
+        assert!(!absences.may_miss_changes(long + QUARANTINE));
+    }
+}

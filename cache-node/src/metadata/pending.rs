@@ -1,0 +1,95 @@
+//! The changes that writers are making right now. Pure: time is an argument.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Instant;
+
+use millpond_proto::PathChange;
+use millpond_proto::lease::PENDING;
+
+/// The [pending](millpond_proto::lease) changes, by the id of their client and the number of its call.
+#[derive(Debug, Default)]
+pub(super) struct PendingChanges(HashMap<(u64, u64), PendingCall>);
+
+#[derive(Debug)]
+struct PendingCall {
+    changes: Vec<PathChange>,
+    expires: Instant,
+}
+
+impl PendingChanges {
+    /// Makes `change` pending as a part of the call `number` of the client `origin`.
+    pub(super) fn begin(&mut self, origin: u64, number: u64, change: &PathChange, now: Instant) {
+        let expires = now + PENDING;
+        let call = self.0.entry((origin, number)).or_insert(PendingCall {
+            changes: Vec::new(),
+            expires,
+        });
+        call.expires = expires;
+        if !call.changes.contains(change) {
+            call.changes.push(change.clone());
+        }
+    }
+
+    /// Ends the call `number` of the client `origin`, and returns its changes.
+    pub(super) fn end(&mut self, origin: u64, number: u64) -> Vec<PathChange> {
+        self.0
+            .remove(&(origin, number))
+            .map_or_else(Vec::new, |call| call.changes)
+    }
+
+    /// Returns the client and the number of each call whose time is over at `now`.
+    pub(super) fn expired(&self, now: Instant) -> Vec<(u64, u64)> {
+        self.0
+            .iter()
+            .filter(|(_, call)| call.expires <= now)
+            .map(|(key, _)| *key)
+            .collect()
+    }
+
+    /// Reports whether a pending change fulfils `concerned`.
+    pub(super) fn any(&self, concerned: impl Fn(&PathChange) -> bool) -> bool {
+        self.0
+            .values()
+            .flat_map(|call| &call.changes)
+            .any(concerned)
+    }
+
+    /// Returns the pending changes of all clients but `origin`: those `among` the given ones, or all.
+    pub(super) fn of_others(&self, origin: u64, among: Option<&[PathChange]>) -> Vec<PathChange> {
+        let among: Option<HashSet<_>> = among.map(|among| among.iter().collect());
+        if among.as_ref().is_some_and(HashSet::is_empty) {
+            return Vec::new();
+        }
+        let others = self.0.iter().filter(|((client, _), _)| *client != origin);
+        let changes = others.flat_map(|(_, call)| &call.changes);
+        changes
+            .filter(|change| among.as_ref().is_none_or(|among| among.contains(change)))
+            .cloned()
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_pending_until_each_of_its_calls_has_ended_or_expired() {
+        let (mut pending, now) = (PendingChanges::default(), Instant::now());
+        let changes = [PathChange {
+            path: "/f".to_owned(),
+            recursive: false,
+        }];
+        for origin in [1, 2, 2] {
+            pending.begin(origin, 7, &changes[0], now);
+        }
+        assert_eq!(pending.end(1, 7), changes);
+        assert_eq!(pending.of_others(1, Some(&changes)), changes);
+        assert_eq!(pending.of_others(2, None), []);
+        pending.begin(2, 7, &changes[0], now + PENDING / 2);
+        assert_eq!(pending.expired(now + PENDING), []);
+        assert_eq!(pending.expired(now + PENDING * 2), [(2, 7)]);
+        assert_eq!(pending.end(2, 7), changes);
+        assert!(!pending.any(|_| true));
+    }
+}

@@ -1,0 +1,175 @@
+//! Makes calls safe to repeat. After a takeover the kernel sends the requests again that the dead
+//! process had not answered. It may have done all of their work, a part, or nothing.
+//!
+//! The kernel has checked that each change was possible, and has held the directory's lock ever
+//! since. So if the change is found to be made, the first attempt has made it, or another host has.
+//! The other modules of the adapter do not know whether a request is repeated.
+
+use std::sync::atomic::Ordering;
+
+use fuser::Errno;
+use millpond_client::{Attr, ClientError, RenameMode, Writer};
+use millpond_proto::{ErrorKind, Refusal};
+
+use super::close;
+use super::target_entry::TargetEntry;
+use super::xattr::XattrMode;
+use crate::caller::{self, RequestNumber};
+use crate::mount_state::{FuseFile, MountState};
+use crate::takeover;
+
+/// One attempt at a request: its first, or a repeated one.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Attempt(pub(super) RequestNumber);
+
+impl Attempt {
+    /// Returns the attempt that this thread serves.
+    pub(super) fn current() -> Self {
+        Self(caller::request())
+    }
+
+    /// Returns the attempt at a request that opens a file. Drops the handle of the attempt before:
+    /// the kernel does not know it, and would never release it.
+    pub(super) fn opening(mount: &MountState) -> Self {
+        let request = caller::request();
+        if let Some(fh) = mount
+            .saved
+            .as_ref()
+            .and_then(|saved| saved.take_unanswered(request))
+        {
+            let open = mount.files.get(fh);
+            if let Some(writer) = open.as_ref().and_then(|open| open.writer.as_ref()) {
+                takeover::hold_for_resent_requests(mount, vec![Writer::reopen(writer.draft())]);
+            }
+            close::remove_handle(mount, fh);
+        }
+        Self(request)
+    }
+
+    const fn is_repeated(self) -> bool {
+        self.0.is_resent()
+    }
+
+    /// Reports whether `create` with `flags` must make sure that there is no file at `path`. The
+    /// draft of the attempt before is exclusive already.
+    pub(super) fn is_exclusive(self, mount: &MountState, path: &str, flags: i32) -> bool {
+        flags & libc::O_EXCL != 0 && !(self.is_repeated() && mount.fs.draft(path).is_some())
+    }
+
+    /// Prepares a write of `len` bytes at `offset`. Reports whether it goes to the end of the file,
+    /// given whether the program `appends`: not if the attempt before may have put it there.
+    pub(super) fn begin_write(
+        self,
+        open: &FuseFile,
+        (offset, len): (u64, usize),
+        appends: bool,
+    ) -> bool {
+        if !self.is_repeated() {
+            return appends;
+        }
+        // The dead process may have filled pages while the write was on its way.
+        open.group.has_filled_pages.store(true, Ordering::SeqCst);
+        // The kernel lets nobody else write to the file while an append is unanswered.
+        let ends_within = |writer: &Writer| (offset..=offset + len as u64).contains(&writer.size());
+        appends && !open.writer.as_ref().is_some_and(ends_within)
+    }
+
+    /// Returns the mode for a change of an extended attribute. The attempt before may have made the
+    /// change, after which the `wanted` condition fails.
+    pub(super) const fn xattr_mode(self, wanted: XattrMode) -> XattrMode {
+        if self.is_repeated() {
+            XattrMode::Set
+        } else {
+            wanted
+        }
+    }
+
+    /// Returns the mode for a rename that the program has `wanted`.
+    pub(super) const fn rename_mode(self, wanted: RenameMode) -> Result<RenameMode, Errno> {
+        match wanted {
+            // The kernel has found the name free. A file there is the copy of the attempt before.
+            RenameMode::NoReplace if self.is_repeated() => Ok(RenameMode::Replace),
+            // Nothing tells whether that took place, and a second exchange would undo it.
+            RenameMode::Exchange if self.is_repeated() => Err(Errno::EIO),
+            wanted => Ok(wanted),
+        }
+    }
+
+    /// Returns the result of making the entry `path`. For a repeated attempt, an entry that exists
+    /// counts as made.
+    pub(super) async fn made(
+        self,
+        mount: &MountState,
+        path: &str,
+        made: Result<Attr, ClientError>,
+    ) -> Result<Attr, ClientError> {
+        match made {
+            Err(error) if self.is_repeated() && error.refusal() == Some(Refusal::Exists) => {
+                announce(mount, path).await;
+                mount.fs.stat(path).await
+            }
+            made => made,
+        }
+    }
+
+    /// Returns the result of removing the entry `path`. For a repeated attempt, an entry that is
+    /// gone counts as removed.
+    pub(super) async fn removed(
+        self,
+        mount: &MountState,
+        path: &str,
+        removed: Result<(), ClientError>,
+    ) -> Result<(), ClientError> {
+        match removed {
+            Err(error) if self.is_repeated() && error.kind() == ErrorKind::NotFound => {
+                announce(mount, path).await;
+                Ok(())
+            }
+            removed => removed,
+        }
+    }
+
+    /// Reports whether the attempt before has made a rename in the store, and does the rest of it.
+    pub(super) async fn has_renamed(
+        self,
+        mount: &MountState,
+        from: &TargetEntry,
+        to: &TargetEntry,
+    ) -> Result<bool, ClientError> {
+        if !self.is_repeated() {
+            return Ok(false);
+        }
+        let ino = from.ino(mount);
+        let (is_known, draft) = {
+            let inodes = mount.inodes.lock();
+            (inodes.parent(ino).is_some(), inodes.draft(ino))
+        };
+        // The table is changed last.
+        if !is_known {
+            return Ok(true);
+        }
+        announce(mount, &from.path).await;
+        if mount.fs.look_up(&from.path).await?.attr.is_some() {
+            return Ok(false);
+        }
+        announce(mount, &to.path).await;
+        if mount.fs.look_up(&to.path).await?.attr.is_none() {
+            return Ok(false);
+        }
+        let moved = draft.as_ref();
+        mount
+            .fs
+            .complete_rename(&from.path, &to.path, moved)
+            .await?;
+        let mut inodes = mount.inodes.lock();
+        inodes.rename(from.parent, &from.name, to.parent, &to.name);
+        Ok(true)
+    }
+}
+
+/// Has all clients forget what they know of `path`. The first attempt may not have told them.
+async fn announce(mount: &MountState, path: &str) {
+    if let Err(error) = mount.fs.refresh(path, false).await {
+        tracing::debug!(path, %error, "a change of an earlier process was not announced");
+    }
+}

@@ -1,0 +1,48 @@
+//! The changes that this client and others are making right now. Nothing that they concern is cached.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use millpond_proto::PathChange;
+use parking_lot::RwLock;
+
+/// The [pending](millpond_proto::lease) changes.
+#[derive(Debug, Default)]
+pub(crate) struct PendingChanges {
+    state: RwLock<PendingState>,
+    /// False while there are none, so that most look-ups take no lock.
+    has_any: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PendingState {
+    /// The changes of this client, by the numbers of their calls.
+    pub(crate) own: HashMap<u64, Vec<PathChange>>,
+    /// The changes of other clients.
+    pub(crate) others: HashSet<PathChange>,
+}
+
+impl PendingChanges {
+    /// Adds or removes changes. The cache must forget a change after it is added, and before it is removed.
+    pub(crate) fn update(&self, update: impl FnOnce(&mut PendingState)) {
+        let mut state = self.state.write();
+        update(&mut state);
+        self.has_any.store(
+            !state.own.is_empty() || !state.others.is_empty(),
+            Ordering::SeqCst,
+        );
+    }
+
+    /// Reports whether a pending change fulfils `concerned`.
+    pub(crate) fn any(&self, concerned: impl FnMut(&PathChange) -> bool) -> bool {
+        self.has_any.load(Ordering::SeqCst) && {
+            let state = self.state.read();
+            state
+                .own
+                .values()
+                .flatten()
+                .chain(&state.others)
+                .any(concerned)
+        }
+    }
+}
