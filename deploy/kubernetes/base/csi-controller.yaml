@@ -81,7 +81,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: driver
-          image: "millpond:0.1.0"
+          image: "millpond:0.3.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [millpond, csi, --controller, "--endpoint=unix:///csi/csi.sock", --state-dir=/tmp/csi]
