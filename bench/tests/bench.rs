@@ -9,6 +9,7 @@
 
 mod bench {
     mod accelerators;
+    mod addresses;
     mod check;
     mod checkpoint;
     mod cluster_agreement;

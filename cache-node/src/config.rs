@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
+use millpond_net::address::all_addresses;
 use millpond_net::block_client::Transport;
 use millpond_net::tcp::Encryption;
 use millpond_process::config::{ENV_PREFIX, load};
@@ -66,9 +67,10 @@ pub struct NodeArgs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<PathBuf>,
 
-    /// Address to serve blocks at; port 0 picks a free port [default: 0.0.0.0:7100]
+    /// Address to serve blocks at; port 0 picks a free port [default: [::]:7100]
     ///
-    /// The node answers QUIC over UDP, and TLS over TCP at the same port number.
+    /// The node answers QUIC over UDP, and TLS over TCP at the same port number. `[::]` includes IPv4. On a host
+    /// without IPv6 the default is 0.0.0.0:7100.
     #[arg(long, value_name = "IP:PORT")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
@@ -304,7 +306,7 @@ impl Default for NodeSettings {
             join: Vec::new(),
             token_file: None,
             data_dir: default_data_dir("cache-node"),
-            listen: SocketAddr::from(([0, 0, 0, 0], 7100)),
+            listen: all_addresses(7100),
             advertise: None,
             admin: "127.0.0.1:7101".to_owned(),
             s3_listen: None,

@@ -82,6 +82,16 @@ pub enum NodeError {
         /// Error of the last name look-up.
         source: io::Error,
     },
+    /// The node listens at IPv4 alone, and the coordinators have only addresses of IPv6.
+    #[error(
+        "this node listens at {listen}, which is IPv4 alone, but reaches the coordinators only over IPv6; use \
+         --listen [::]:{port}, or name its address of IPv4 with --advertise HOST:{port}",
+        port = .listen.port()
+    )]
+    OnlyIpv6 {
+        /// The address at which the node listens.
+        listen: SocketAddr,
+    },
     /// The network layer failed.
     #[error(transparent)]
     Net(#[from] NetError),
@@ -95,7 +105,9 @@ impl NodeError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::InUse { .. } => ErrorKind::Busy,
-            Self::OtherCluster { .. } | Self::Damaged { .. } => ErrorKind::Invalid,
+            Self::OtherCluster { .. } | Self::Damaged { .. } | Self::OnlyIpv6 { .. } => {
+                ErrorKind::Invalid
+            }
             Self::Io { source, .. } => io_kind(source),
             Self::NoAddress { source } => io_kind(source),
             Self::Listen { source, .. } | Self::Refused { source, .. } | Self::Net(source) => {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use millpond_net::address::all_addresses;
 use millpond_process::config::ENV_PREFIX;
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::{ConfigError, Size, admin_address, default_data_dir};
@@ -42,7 +43,9 @@ pub struct CoordinatorFlags {
     /// The default is /var/lib/millpond/coordinator for root, else ~/.local/share/millpond/coordinator.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Address for nodes, clients and commands (gRPC) [default: 0.0.0.0:7000]
+    /// Address for nodes, clients and commands (gRPC) [default: [::]:7000]
+    ///
+    /// `[::]` includes IPv4. On a host without IPv6 the default is 0.0.0.0:7000.
     #[arg(long, value_name = "IP:PORT")]
     pub listen: Option<String>,
     /// Address at which the other coordinators reach this one [default: the address of --listen]
@@ -169,7 +172,7 @@ impl Default for CoordinatorSettings {
     fn default() -> Self {
         Self {
             data_dir: default_data_dir("coordinator"),
-            listen: "0.0.0.0:7000".to_owned(),
+            listen: all_addresses(7000).to_string(),
             advertise: None,
             peers: Vec::new(),
             join: Vec::new(),
@@ -414,7 +417,7 @@ mod tests {
     #[test]
     fn the_defaults_are_valid_and_as_documented() {
         let config = CoordinatorSettings::default().validate().unwrap();
-        assert_eq!(config.listen.to_string(), "0.0.0.0:7000");
+        assert!(config.listen.ip().is_unspecified() && config.listen.port() == 7000);
         assert_eq!(config.admin.unwrap().to_string(), "127.0.0.1:7001");
         assert_eq!(config.block_size, None);
         assert!(!config.open_join);

@@ -17,11 +17,11 @@ use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use futures::future::BoxFuture;
+use millpond_net::address::{UnservedAddress, check_advertised, listen_tcp};
 use millpond_process::{AdminServer, ProcessError, Readiness, shared_registry};
 use millpond_proto::clock::unix_ms;
 use millpond_proto::{BlockSize, ClusterId, ErrorKind};
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -68,11 +68,12 @@ impl Coordinator {
             // Before everything else, so that a second process with this directory changes nothing.
             let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
             let secrets = read_secrets(&config, &data_dir)?;
-            let listener = bind(config.listen).await?;
-            let addr = listener.local_addr().map_err(|source| StartError::Listen {
+            let failed = |source| StartError::Listen {
                 addr: config.listen,
                 source,
-            })?;
+            };
+            let listener = listen_tcp(config.listen).map_err(failed)?;
+            let addr = listener.local_addr().map_err(failed)?;
             if config.open_join && !addr.ip().is_loopback() {
                 tracing::warn!(
                     %addr,
@@ -100,6 +101,9 @@ impl Coordinator {
             };
             // After the admin endpoint: `--admin` may name the loopback address with the port of `--listen`.
             let loopback = listen_on_loopback(addr).await;
+            if let Some(advertise) = &config.advertise {
+                check_advertised(advertise, addr).await?;
+            }
 
             let context =
                 open_context(&config, data_dir.path(), secrets, addr, (metrics, usage)).await?;
@@ -280,12 +284,6 @@ fn read_secrets(
     Ok((secret, old))
 }
 
-/// Binds the port for nodes, clients and the CLI.
-async fn bind(addr: SocketAddr) -> Result<TcpListener, StartError> {
-    let listener = TcpListener::bind(addr).await;
-    listener.map_err(|source| StartError::Listen { addr, source })
-}
-
 /// The reason why a coordinator cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -295,6 +293,9 @@ pub enum StartError {
     /// The group's secret cannot be used.
     #[error(transparent)]
     Secret(#[from] SecretError),
+    /// `--advertise` does not lead to this coordinator.
+    #[error(transparent)]
+    Advertise(#[from] UnservedAddress),
     /// The port cannot be bound.
     #[error(
         "cannot listen on {addr}: {source}; stop the process that uses the port, or choose another address \
@@ -339,6 +340,7 @@ impl StartError {
     /// Returns the kind of the error, which tells the caller whether to retry.
     pub fn kind(&self) -> ErrorKind {
         match self {
+            Self::Advertise(_) => ErrorKind::Invalid,
             Self::DataDir(source) => source.kind(),
             Self::Secret(source) => source.kind(),
             Self::Listen { source, .. } => match source.kind() {

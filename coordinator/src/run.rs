@@ -62,7 +62,7 @@ pub fn run(
         };
         let coordinator = match started {
             Ok(coordinator) => coordinator,
-            Err(error @ StartError::BlockSize { .. }) => {
+            Err(error @ (StartError::BlockSize { .. } | StartError::Advertise(_))) => {
                 // The wrong value is in the user's flags, although only the cluster's state shows it. Exit code 2, as
                 // for other wrong input.
                 return Err(UsageError::new(error.to_string()).into());

@@ -64,8 +64,7 @@ pub(super) async fn join_cluster(
         about.listen,
         &about.coordinators,
     )
-    .await
-    .map_err(|source| NodeError::NoAddress { source })?;
+    .await?;
     let member = data_dir.member();
     let request = JoinRequest {
         cluster: member.map(|m| m.cluster),
@@ -111,6 +110,7 @@ pub(super) const fn is_permanent(error: &NodeError) -> bool {
     matches!(
         error,
         NodeError::Refused { .. }
+            | NodeError::OnlyIpv6 { .. }
             | NodeError::OtherCluster { .. }
             | NodeError::Damaged { .. }
             | NodeError::Io { .. }

@@ -6,12 +6,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use millpond_net::address::check_advertised;
 use millpond_net::ca::ClusterCa;
 use millpond_net::control::{Routing, ViewWatch, WatchConfig};
 use millpond_net::tcp::{self, TcpEndpoint};
 use millpond_net::tls::PeerRole;
 use millpond_net::{NetError, quic};
-use millpond_process::{AdminServer, Readiness, SharedRegistry, Size};
+use millpond_process::{AdminServer, Readiness, SharedRegistry, Size, UsageError};
 use millpond_proto::{ClusterId, ErrorKind, NodeId};
 use millpond_store::{BlockStore, DiskConfig, DiskKey, ScrubConfig, StoreConfig};
 
@@ -63,6 +64,10 @@ pub(super) async fn open_local(
         let addr = config.listen;
         NetError::Bind { addr, source }
     })?;
+    if let Some(advertise) = &config.advertise {
+        let checked = check_advertised(advertise, listen).await;
+        checked.map_err(|error| UsageError::new(error.to_string()))?;
+    }
 
     let plan = MemoryPlan::new(config.memory);
     let disks = disk_dirs::prepare(config)?;

@@ -143,6 +143,8 @@ impl ConnectionAcceptor {
                     continue;
                 }
             };
+            // On a port for IPv4 and IPv6, an IPv4 caller has an address like `::ffff:127.0.0.1`.
+            let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
             let Ok(permit) = Arc::clone(&self.unidentified).acquire_owned().await else {
                 return;
             };
@@ -180,8 +182,7 @@ async fn identify_caller(
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if first != [TLS_HANDSHAKE] {
-        // On a port for IPv4 and IPv6, an IPv4 caller has an address like `::ffff:127.0.0.1`.
-        let is_own_host = addr.ip().to_canonical().is_loopback()
+        let is_own_host = addr.ip().is_loopback()
             && match locals {
                 TrustedLocals::All => true,
                 TrustedLocals::OwnUser => own_host::is_own_user(&stream).await,

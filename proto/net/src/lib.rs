@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`tls`] | [`TlsIdentity`](tls::TlsIdentity): a process's key and certificate; settings for mutual TLS 1.3 |
 //! | [`ca`] | [`ClusterCa`](ca::ClusterCa): the authority that signs certificates, used by the coordinator |
+//! | [`address`] | the addresses at which servers listen, and the choice among those of a name |
 //! | [`quic`] | QUIC endpoints with tuned settings |
 //! | [`tcp`] | the same protocol over TCP, for networks that treat UDP badly |
 //! | [`block_client`] | requests to cache nodes |
@@ -14,6 +15,7 @@
 //! | [`control`] | calls to the coordinators, and the cluster view |
 //! | [`metrics`] | counters of the block client and server |
 
+pub mod address;
 mod assembly;
 pub mod block_client;
 pub mod block_server;

@@ -31,6 +31,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::NetError;
+use crate::address::listen_tcp;
 use crate::quic::{self, KEEP_ALIVE};
 use crate::tls::{self, TlsIdentity};
 
@@ -127,14 +128,9 @@ impl TcpEndpoint {
         identity: &TlsIdentity,
         encryption: Encryption,
     ) -> Result<Self, NetError> {
-        let bound = || {
-            let listener = std::net::TcpListener::bind(addr)?;
-            listener.set_nonblocking(true)?;
-            TcpListener::from_std(listener)
-        };
         let config = server_settings(identity, encryption)?;
         Ok(Self {
-            listener: bound().map_err(|source| NetError::Bind { addr, source })?,
+            listener: listen_tcp(addr).map_err(|source| NetError::Bind { addr, source })?,
             identity: TcpIdentity {
                 config: Arc::new(ArcSwap::from_pointee(config)),
                 encryption,

@@ -39,7 +39,7 @@ exec sleep infinity
 const COMMAND: &str = "60";
 
 /// Time limit for a program to print its ready line.
-const READY: Duration = Duration::from_secs(60);
+pub(crate) const READY: Duration = Duration::from_secs(60);
 
 /// Processes with a network, a root directory and process ids of their own. Everything is removed when this is dropped.
 #[derive(Debug)]

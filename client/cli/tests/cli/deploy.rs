@@ -27,14 +27,20 @@ fn printed(command: &[&str], file: &str) -> String {
 #[test]
 fn the_coordinator_example_loads() {
     let settings = printed(&["dev-coordinator"], "coordinator.toml");
-    assert!(settings.contains("listen = \"0.0.0.0:7000\""), "{settings}");
+    assert!(
+        settings.contains("admin = \"127.0.0.1:7001\""),
+        "{settings}"
+    );
     assert!(settings.contains("block_size = \"4MiB\""), "{settings}");
 }
 
 #[test]
 fn the_cache_node_example_loads() {
     let settings = printed(&["dev-node"], "cache-node.toml");
-    assert!(settings.contains("listen = \"0.0.0.0:7100\""), "{settings}");
+    assert!(
+        settings.contains("admin = \"127.0.0.1:7101\""),
+        "{settings}"
+    );
     assert!(settings.contains("scrub_rate = \"16MiB\""), "{settings}");
 }
 

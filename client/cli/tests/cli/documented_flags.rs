@@ -35,7 +35,9 @@ fn row(flag: &clap::Arg) -> Option<String> {
     };
     let effect = format!("{summary}. {more}");
     let effect: Vec<_> = effect.split_whitespace().map(as_code).collect();
-    let cells = [&format!("`{name}`"), default, &effect.join(" ")];
+    // Markdown would take the stars of a pattern for emphasis.
+    let default = default.replace('*', "\\*");
+    let cells = [&format!("`{name}`"), &default, &effect.join(" ")];
     Some(format!(
         "| {} |\n",
         cells.map(|it| it.replace('|', "\\|")).join(" | ")
@@ -46,8 +48,9 @@ fn row(flag: &clap::Arg) -> Option<String> {
 fn the_page_about_configuration_lists_every_flag_of_a_mount() {
     let program = millpond::command_line();
     let flags = program.find_subcommand("mount").unwrap().get_arguments();
-    let flags =
-        flags.filter(|flag| !flag.is_hide_set() && !flag.get_id().as_str().starts_with("log_"));
+    let flags = flags.filter(|flag| !flag.is_hide_set());
+    // All commands have these two, so the page describes them in another section.
+    let flags = flags.filter(|flag| !matches!(flag.get_id().as_str(), "log_level" | "log_format"));
     let mut table = String::from("| flag | default | effect |\n|---|---|---|\n");
     table.extend(flags.filter_map(row));
 
@@ -60,6 +63,6 @@ fn the_page_about_configuration_lists_every_flag_of_a_mount() {
     }
     assert!(
         actual == table,
-        "run MILLPOND_TEST_WRITE=1 cargo test -p millpond --test cli documented_flags"
+        "run MILLPOND_TEST_WRITE=1 .ci/try cli documented_flags"
     );
 }

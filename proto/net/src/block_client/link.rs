@@ -3,6 +3,7 @@
 //! With [`Transport::Auto`], QUIC is tried first. If it is late, TCP is tried beside it within the same time limit, so a
 //! dead peer costs one wait.
 
+use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -231,32 +232,23 @@ impl PeerState {
         Ok(None)
     }
 
-    /// Connects over QUIC to the first of the peer's addresses that accepts.
+    /// Connects over QUIC to the first of the peer's addresses that answers.
     async fn dial_quic(&self, shared: &ClientState) -> Result<Connection, Arc<str>> {
-        let addrs: Vec<SocketAddr> = tokio::net::lookup_host(&self.addr)
-            .await
-            .map_err(|e| Arc::from(format!("cannot resolve the address: {e}")))?
-            .collect();
-        let mut last: Arc<str> = "the name has no address".into();
-        let (name, endpoint) = (self.node.to_string(), shared.endpoint.for_node(self.node));
-        for addr in addrs {
+        let (name, endpoint) = (&self.node.to_string(), shared.endpoint.for_node(self.node));
+        let connect = |addr| async move {
             let closed = endpoint.closed_ports.listen().wait_for(addr);
             let connecting = match shared.identity.load_full() {
-                Some(config) => endpoint.quinn.connect_with((*config).clone(), addr, &name),
-                None => endpoint.quinn.connect(addr, &name),
+                Some(config) => endpoint.quinn.connect_with((*config).clone(), addr, name),
+                None => endpoint.quinn.connect(addr, name),
             };
-            match connecting {
-                Ok(connecting) => tokio::select! {
-                    connected = connecting => match connected {
-                        Ok(connection) => return Ok(connection),
-                        Err(error) => last = error.to_string().into(),
-                    },
-                    () = closed => last = "nothing listens on that UDP port".into(),
-                },
-                Err(error) => last = error.to_string().into(),
+            let connecting = connecting.map_err(io::Error::other)?;
+            tokio::select! {
+                connected = connecting => connected.map_err(io::Error::other),
+                () = closed => Err(io::Error::other("nothing listens on that UDP port")),
             }
-        }
-        Err(last)
+        };
+        let connected = self.presence.address.connect(connect).await;
+        connected.map_err(|error| error.to_string().into())
     }
 
     /// Ends a connection attempt, and keeps its result for later requests.

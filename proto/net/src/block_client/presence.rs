@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use millpond_proto::NodeId;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::peer::PeerState;
 use super::{BlockClient, PeerAddr};
+use crate::address::ServerAddress;
 
 /// Longest time for which a stalled peer is waited for. After it, the coordinators call a node silent, too.
 pub const LONGEST_STALL: Duration = Duration::from_secs(3);
@@ -43,7 +43,7 @@ pub struct SignsOfLife(u64);
 /// The latest signs of one peer.
 #[derive(Debug)]
 pub(super) struct PeerPresence {
-    addr: String,
+    pub(super) address: ServerAddress,
     created: Instant,
     /// Number of heads and chunks of responses.
     received: AtomicU64,
@@ -62,7 +62,7 @@ struct Knocks {
 impl PeerPresence {
     pub(super) fn new(addr: &str) -> Arc<Self> {
         Arc::new(Self {
-            addr: addr.to_owned(),
+            address: ServerAddress::new(addr),
             created: Instant::now(),
             received: AtomicU64::new(0),
             delivers_until: AtomicU64::new(0),
@@ -98,7 +98,7 @@ impl PeerPresence {
                 *sent = if is_due { Some(now) } else { *sent };
                 is_due
             };
-            if is_due && let Ok(Ok(_)) = timeout(KNOCK_LIFE, TcpStream::connect(&self.addr)).await {
+            if is_due && let Ok(Ok(_)) = timeout(KNOCK_LIFE, self.address.connect_tcp()).await {
                 self.knocks.lock().accepted = Some(Instant::now());
             }
             sleep_until(now + KNOCK_INTERVAL).await;

@@ -249,15 +249,20 @@ impl PeerState {
             tls = Arc::new(tcp::ask_for_clear(&tls));
         }
         let name = ServerName::try_from(self.node().to_string()).map_err(|e| e.to_string())?;
-        let connecting = async {
+        let (tls, name) = (&tls, &name);
+        let connect = |addr| async move {
             let stream = match quic {
                 Some(quic) => connect_beside(quic).await?,
-                None => TcpStream::connect(self.addr()).await?,
+                None => TcpStream::connect(addr).await?,
             };
             configure_socket(&stream, shared.config.silence_timeout)?;
-            tcp::connect(stream, tls, name).await
+            tcp::connect(stream, Arc::clone(tls), name.clone()).await
         };
-        let connection = connecting.await.map_err(|error| error.to_string())?;
+        let connected = match quic {
+            Some(quic) => connect(quic.remote_address()).await,
+            None => self.presence.address.connect(connect).await,
+        };
+        let connection = connected.map_err(|error| error.to_string())?;
         let is_clear = connection.is_clear();
         debug!(node = %self.node(), addr = self.addr(), is_clear, "connected over TCP");
         if encryption == Encryption::Off && !is_clear {

@@ -77,7 +77,7 @@ fn ip(host: &str) -> Option<IpAddr> {
 }
 
 /// Removes the brackets around an IPv6 address.
-pub(super) fn without_brackets(host: &str) -> &str {
+fn without_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 

@@ -13,10 +13,11 @@ use tonic::service::Interceptor;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
-use super::addresses::{is_loopback, without_brackets};
+use super::addresses::is_loopback;
 use super::client::ControlConfig;
 use super::token::JoinToken;
 use crate::NetError;
+use crate::address::ServerAddress;
 use crate::tls::{self, PeerRole, TlsIdentity};
 
 /// The credentials that a process shows to coordinators.
@@ -118,10 +119,11 @@ impl ControlAccess {
         };
         let limit = config.connect_timeout;
         let connector = TlsConnector::from(Arc::new(tls));
-        let connect = tower::service_fn(move |uri: Uri| {
-            let connector = connector.clone();
+        let address = Arc::new(ServerAddress::new(addr));
+        let connect = tower::service_fn(move |_: Uri| {
+            let (address, connector) = (Arc::clone(&address), connector.clone());
             async move {
-                let dialled = tokio::time::timeout(limit, dial(uri, connector)).await;
+                let dialled = tokio::time::timeout(limit, dial(&address, connector)).await;
                 dialled.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
             }
         });
@@ -131,11 +133,10 @@ impl ControlAccess {
 
 /// Connects to a coordinator and completes the TLS handshake.
 async fn dial(
-    uri: Uri,
+    address: &ServerAddress,
     connector: TlsConnector,
 ) -> std::io::Result<TokioIo<tokio_rustls::client::TlsStream<TcpStream>>> {
-    let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(0));
-    let stream = TcpStream::connect((without_brackets(host), port)).await?;
+    let stream = address.connect_tcp().await?;
     stream.set_nodelay(true)?;
     // The certificates of all coordinators have the same name, whatever their addresses.
     let name = PeerRole::Coordinator.to_string();

@@ -1,0 +1,240 @@
+//! The addresses at which servers listen, and how a client chooses among those of a name.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use socket2::{Domain, Socket, Type};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::time::{sleep, timeout};
+
+/// Time for which one address is tried before the next is tried beside it: the shortest that RFC
+/// 8305 recommends.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
+
+/// Longest time for which a starting server waits for the addresses of its own name.
+const OWN_NAME_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Most connections that wait to be accepted. The kernel lowers it to `net.core.somaxconn`.
+const BACKLOG: i32 = 4096;
+
+/// Returns the address that stands for all addresses of this host: `[::]`, which includes those of
+/// IPv4, or `0.0.0.0` on a host without IPv6.
+pub fn all_addresses(port: u16) -> SocketAddr {
+    match UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)) {
+        Ok(_) => (Ipv6Addr::UNSPECIFIED, port).into(),
+        Err(_) => (Ipv4Addr::UNSPECIFIED, port).into(),
+    }
+}
+
+/// Listens for TCP at `addr`. Needs a tokio runtime.
+///
+/// # Errors
+/// Those of the system, such as a port that is taken.
+pub fn listen_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
+    if addr.is_ipv6() {
+        // The system's default (`net.ipv6.bindv6only`) may be to refuse IPv4 on such a socket.
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&addr.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// A server would give others an address at which it does not listen.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "--advertise {advertise} leads to no address at which this process listens ({listen}); name \
+     one of those, or use --listen {}",
+    all_addresses(listen.port())
+)]
+pub struct UnservedAddress {
+    advertise: String,
+    listen: SocketAddr,
+}
+
+/// Checks that `advertise`, a `host:port`, can lead to a server that is listening at `listen`.
+/// Another host or another port may be forwarded to it, and a name may be registered later, so
+/// these pass.
+///
+/// # Errors
+/// Fails for a wildcard, and if nothing listens at any of the addresses, which are all this host's.
+pub async fn check_advertised(advertise: &str, listen: SocketAddr) -> Result<(), UnservedAddress> {
+    let Ok(Ok(found)) = timeout(OWN_NAME_TIMEOUT, lookup_host(advertise)).await else {
+        return Ok(());
+    };
+    // Debian resolves a host's own name to 127.0.1.1, which is not what other hosts get.
+    let is_same_everywhere =
+        advertise.parse::<SocketAddr>().is_ok() || advertise.starts_with("localhost:");
+    let found: Vec<_> = found
+        .filter(|addr| is_same_everywhere || !addr.ip().is_loopback())
+        .collect();
+    // Binding succeeds only at an address of this host at which nobody listens.
+    let is_unserved = |addr: &SocketAddr| {
+        addr.ip().is_unspecified() || (addr.port() == listen.port() && listen_tcp(*addr).is_ok())
+    };
+    if found.is_empty() || !found.iter().all(is_unserved) {
+        return Ok(());
+    }
+    let advertise = advertise.to_owned();
+    Err(UnservedAddress { advertise, listen })
+}
+
+/// Returns the address from which this host sends packets to `target`. Sends none.
+///
+/// # Errors
+/// Fails if there is no route to it.
+pub fn source_address(target: SocketAddr) -> io::Result<IpAddr> {
+    let socket = Socket::new(Domain::for_address(target), Type::DGRAM, None)?;
+    socket.connect(&target.into())?;
+    Ok(UdpSocket::from(socket).local_addr()?.ip())
+}
+
+/// Returns the first connection that `connect` makes to one of `addrs`, and its address. Begins
+/// with the first, and adds the next whenever one fails or stays silent.
+///
+/// # Errors
+/// The error of the attempt that failed last.
+pub async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
+    addrs: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<(SocketAddr, T)> {
+    let (mut untried, mut attempts) = (addrs.into_iter(), FuturesUnordered::new());
+    let mut failure = None;
+    loop {
+        if let Some(addr) = untried.next() {
+            let attempt = connect(addr);
+            attempts.push(async move { Ok((addr, attempt.await?)) });
+        }
+        tokio::select! {
+            biased;
+            ended = attempts.next() => match ended {
+                Some(Ok(connected)) => return Ok(connected),
+                Some(Err(error)) => failure = Some(error),
+                None => break,
+            },
+            () = sleep(ATTEMPT_DELAY), if untried.len() > 0 => {}
+        }
+    }
+    Err(failure.unwrap_or_else(|| io::Error::other("the name has no address")))
+}
+
+/// The `host:port` of a server, which may have several addresses.
+#[derive(Debug)]
+pub(crate) struct ServerAddress {
+    name: String,
+    /// The address that answered last. It is tried first, so a silent one delays one connection.
+    answered: Mutex<Option<SocketAddr>>,
+}
+
+impl ServerAddress {
+    pub(crate) fn new(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            answered: Mutex::new(None),
+        }
+    }
+
+    /// Resolves the name, and returns the first connection that `connect` makes to an address.
+    pub(crate) async fn connect<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        connect: impl Fn(SocketAddr) -> F,
+    ) -> io::Result<T> {
+        let found = lookup_host(self.name.as_str()).await.map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot resolve the address: {error}"))
+        })?;
+        let addrs = in_order_of_trial(found.collect(), *self.answered.lock());
+        let (addr, connection) = connect_to_any(addrs, connect).await?;
+        *self.answered.lock() = Some(addr);
+        Ok(connection)
+    }
+
+    /// Opens a TCP connection to one of the addresses.
+    pub(crate) async fn connect_tcp(&self) -> io::Result<TcpStream> {
+        self.connect(TcpStream::connect).await
+    }
+}
+
+/// Puts the address that has `answered` first, and lets IPv4 and IPv6 take turns, because the
+/// addresses of one family often fail together.
+fn in_order_of_trial(addrs: Vec<SocketAddr>, answered: Option<SocketAddr>) -> Vec<SocketAddr> {
+    let mut counts = [0, 0];
+    let mut ranked: Vec<_> = (addrs.into_iter())
+        .map(|addr| {
+            let count = &mut counts[usize::from(addr.is_ipv6())];
+            *count += 1;
+            (*count, addr)
+        })
+        .collect();
+    ranked.sort_by_key(|(turn, addr)| (Some(*addr) != answered, *turn));
+    ranked.into_iter().map(|(_, addr)| addr).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    fn addrs(list: &str) -> Vec<SocketAddr> {
+        list.split(' ').map(|addr| addr.parse().unwrap()).collect()
+    }
+
+    /// Returns the port that is reached and the time for it. Port 1 is silent, 2 refuses, 3 answers
+    /// after a second, and others at once.
+    async fn reached(list: &str) -> (Option<u16>, Duration) {
+        let start = Instant::now();
+        let connect = |addr: SocketAddr| async move {
+            match addr.port() {
+                1 => std::future::pending().await,
+                2 => return Err(io::ErrorKind::ConnectionRefused.into()),
+                3 => sleep(Duration::from_secs(1)).await,
+                _ => {}
+            }
+            Ok(addr.port())
+        };
+        let connected = connect_to_any(addrs(list), connect).await;
+        (connected.ok().map(|(_, port)| port), start.elapsed())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_address_is_tried_when_one_fails_or_is_silent() {
+        let (at_once, second) = (Duration::ZERO, Duration::from_secs(1));
+        assert_eq!(reached("[::1]:4 [::1]:5").await, (Some(4), at_once));
+        assert_eq!(reached("[::1]:2 [::1]:5").await, (Some(5), at_once));
+        assert_eq!(reached("[::1]:1 [::1]:5").await, (Some(5), ATTEMPT_DELAY));
+        assert_eq!(reached("[::1]:3 [::1]:2").await, (Some(3), second));
+        assert_eq!(reached("[::1]:2 [::1]:2").await, (None, at_once));
+    }
+
+    #[test]
+    fn the_last_good_address_is_first_and_the_families_take_turns() {
+        let found = addrs("[::1]:1 [::2]:1 [::3]:1 10.0.0.1:1");
+        let fresh = in_order_of_trial(found.clone(), None);
+        assert_eq!(fresh, addrs("[::1]:1 10.0.0.1:1 [::2]:1 [::3]:1"));
+        assert_eq!(in_order_of_trial(found, Some(fresh[3]))[0], fresh[3]);
+    }
+
+    #[tokio::test]
+    async fn only_an_advertised_address_that_cannot_work_is_refused() {
+        let listener = listen_tcp(([127, 0, 0, 1], 0).into()).unwrap();
+        let listen = listener.local_addr().unwrap();
+        for (host, passes) in [
+            ("127.0.0.1", true),
+            ("localhost", true),
+            ("198.51.100.7", true),
+            ("127.0.0.2", false),
+            ("0.0.0.0", false),
+        ] {
+            let checked = check_advertised(&format!("{host}:{}", listen.port()), listen).await;
+            assert_eq!(checked.is_ok(), passes, "{host}");
+        }
+        check_advertised("127.0.0.2:9", listen).await.unwrap();
+    }
+}
