@@ -35,6 +35,6 @@ fn the_generated_code_matches_csi_proto() {
     }
     assert!(
         std::fs::read(&path).unwrap() == expected,
-        "csi.generated.rs is outdated: run MILLPOND_TEST_WRITE=1 cargo test -p millpond-csi --test generated"
+        "csi.generated.rs is outdated: run MILLPOND_TEST_WRITE=1 .ci/try generated"
     );
 }

@@ -45,6 +45,6 @@ fn compare(name: &str, expected: &[u8]) {
     }
     assert!(
         std::fs::read(&path).unwrap() == expected,
-        "{name} is outdated: run MILLPOND_TEST_WRITE=1 cargo test -p millpond-proto --test proto generated"
+        "{name} is outdated: run MILLPOND_TEST_WRITE=1 .ci/try proto generated"
     );
 }

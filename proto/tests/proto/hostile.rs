@@ -1,7 +1,7 @@
 //! Passes damaged messages and random bytes to every decoder of messages from peers. No decoder may panic, or reserve
 //! more memory than the received bytes justify, whatever lengths they announce.
 //!
-//! `PROPTEST_CASES=1000000 cargo test -p millpond-proto --test proto hostile` tries more messages.
+//! `PROPTEST_CASES=1000000 .ci/try proto hostile` tries more messages.
 
 #![allow(unsafe_code, reason = "a global allocator is unsafe to implement")]
 

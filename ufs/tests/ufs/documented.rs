@@ -50,6 +50,6 @@ fn the_page_about_configuration_lists_every_option() {
     }
     assert!(
         actual == expected,
-        "run MILLPOND_TEST_WRITE=1 cargo test -p millpond-ufs --test ufs documented"
+        "run MILLPOND_TEST_WRITE=1 .ci/try ufs documented"
     );
 }
