@@ -1,4 +1,7 @@
 //! The directory that a path names now, also if another one is mounted there or takes its name.
+//!
+//! Links in the path are resolved once, at the start. Whoever may write beside the directory could
+//! otherwise make any directory of the host the store.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _};
@@ -9,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
+use rustix::io::Errno;
 
 /// Time after which the path is opened again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -17,6 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A path, and the directory that it has named last.
 #[derive(Debug)]
 pub(super) struct FollowedDir {
+    /// The path without links.
     path: PathBuf,
     present: RwLock<Arc<OpenDir>>,
     /// Locked by the thread that opens the path again.
@@ -29,29 +34,54 @@ pub(super) struct OpenDir {
     pub(super) fd: OwnedFd,
     /// The most bytes that a file can have in its file system, once that is known.
     pub(super) longest_file: OnceLock<u64>,
-    /// The numbers of its device and inode.
-    id: (u64, u64),
+    /// The numbers of its mount, device and inode.
+    id: (Option<u64>, u64, u64),
 }
 
 #[derive(Debug)]
 struct Check {
     next: Instant,
-    /// The kernel's list of mounts; `None` without `/proc`.
-    mounts: Option<File>,
-    /// The mount points of Millpond in that list, as it writes them; `None` before it is read.
-    millpond_mounts: Option<Vec<String>>,
+    /// `None` without `/proc`. The first directory then stays.
+    mounts: Option<MountList>,
+    /// The mount of the present directory, followed by those that it is mounted on. Empty if the
+    /// kernel does not list it, as in a chroot.
+    stack: Vec<Mount>,
+    is_unmounted: bool,
+}
+
+/// The kernel's list of mounts.
+#[derive(Debug)]
+struct MountList {
+    file: File,
+    mounts: Vec<Mount>,
+}
+
+/// A line of `/proc/self/mountinfo` (proc(5)).
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Mount {
+    id: u64,
+    parent: u64,
+    device: String,
+    /// The mount point, with the kernel's escapes.
+    point: PathBuf,
+    is_millpond: bool,
 }
 
 impl FollowedDir {
     /// Opens the directory at `path`. Blocks the thread.
     pub(super) fn open(path: &str) -> rustix::io::Result<Self> {
+        let path = std::fs::canonicalize(path);
+        let path = path.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::INVAL))?;
+        let (dir, mounts) = (OpenDir::open(&path)?, MountList::open());
+        let stack = mounts.as_ref().map(|mounts| mounts.stack_of(&dir));
         Ok(Self {
-            path: path.into(),
-            present: RwLock::new(Arc::new(OpenDir::open(Path::new(path))?)),
+            path,
+            present: RwLock::new(Arc::new(dir)),
             check: Mutex::new(Check {
                 next: Instant::now() + CHECK_INTERVAL,
-                mounts: File::open("/proc/self/mountinfo").ok(),
-                millpond_mounts: None,
+                mounts,
+                stack: stack.unwrap_or_default(),
+                is_unmounted: false,
             }),
         })
     }
@@ -61,78 +91,126 @@ impl FollowedDir {
         Arc::clone(&self.present.read())
     }
 
-    /// Returns the directory that the path names, or the last one while it names none. Blocks the thread.
-    pub(super) fn current(&self) -> Arc<OpenDir> {
+    /// Returns the directory that the path names, or the last one while it names none. Returns
+    /// `None` while the file system of that is unmounted. Blocks the thread.
+    pub(super) fn current(&self) -> Option<Arc<OpenDir>> {
         // Callers wait for a check in progress, or they would write into the old directory meanwhile.
         let mut check = self.check.lock();
         if Instant::now() >= check.next {
-            let last = self.last();
-            let real_path = std::fs::read_link(format!("/proc/self/fd/{}", last.fd.as_raw_fd()));
-            // A store may be mounted over its own directory, which must not become its source.
-            if !check.is_in_millpond(&self.path)
-                && !real_path.is_ok_and(|path| check.is_in_millpond(&path))
-                && let Ok(dir) = OpenDir::open(&self.path)
-                && dir.id != last.id
-            {
+            if let Some(dir) = check.successor(&self.path, &self.last()) {
                 tracing::info!(path = %self.path.display(), "the path of a store names another directory, which is used from now on");
                 *self.present.write() = Arc::new(dir);
             }
             check.next = Instant::now() + CHECK_INTERVAL;
         }
-        drop(check);
-        self.last()
+        (!check.is_unmounted).then(|| self.last())
     }
 }
 
 impl OpenDir {
+    /// Opens `path`, unless any of its components is a link.
     fn open(path: &Path) -> rustix::io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let fd = rustix::fs::open(path, flags, Mode::empty())?;
+        let fd = rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?;
         let stat = rustix::fs::fstat(&fd)?;
+        // `statx` tells the mount only since Linux 5.8.
+        let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd()));
+        let mount = info.ok().and_then(|info| {
+            let number = info.lines().find_map(|line| line.strip_prefix("mnt_id:"));
+            number?.trim().parse().ok()
+        });
         Ok(Self {
             fd,
             longest_file: OnceLock::new(),
-            id: (stat.st_dev, stat.st_ino),
+            id: (mount, stat.st_dev, stat.st_ino),
         })
     }
 }
 
 impl Check {
-    /// Reports whether `path` lies in a mount of Millpond, or may do so. Asks no file system but `/proc`.
-    fn is_in_millpond(&mut self, path: &Path) -> bool {
-        let Some(mounts) = &mut self.mounts else {
-            return true;
-        };
-        let mut change = [PollFd::new(&*mounts, PollFlags::PRI)];
-        if poll(&mut change, Some(&Timespec::default())) != Ok(0) || self.millpond_mounts.is_none()
-        {
-            let mut list = Vec::new();
-            let read = mounts.rewind().and_then(|()| mounts.read_to_end(&mut list));
-            self.millpond_mounts = read
-                .ok()
-                .map(|_| millpond_mounts(&String::from_utf8_lossy(&list)));
+    /// Returns the directory that takes the place of `last` at `path`, if there is one.
+    fn successor(&mut self, path: &Path, last: &OpenDir) -> Option<OpenDir> {
+        let list = self.mounts.as_mut()?;
+        list.refresh()?;
+        // The open directory keeps the kernel from giving the number of its mount to another.
+        let gone = (self.stack.first()).filter(|own| list.get(own.id).is_none());
+        self.is_unmounted = gone.is_some();
+        // A store may be mounted over its own directory, which must not become its source.
+        if list.is_in_millpond(path) {
+            return None;
         }
-        let escape = |path: String, c: char| path.replace(c, &format!("\\{:03o}", u32::from(c)));
-        let path = PathBuf::from(
-            ['\\', ' ', '\t', '\n']
-                .into_iter()
-                .fold(path.display().to_string(), escape),
-        );
-        let points = self.millpond_mounts.as_ref();
-        points.is_none_or(|points| points.iter().any(|point| path.starts_with(point)))
+        let dir = OpenDir::open(path).ok().filter(|dir| dir.id != last.id)?;
+        let stack = list.stack_of(&dir);
+        // An unmount reveals the directory below the share. Files there would be hidden later.
+        let replaces = |gone: &Mount| {
+            let is_back =
+                |new: &Mount| new.point.starts_with(&gone.point) && !self.stack.contains(new);
+            stack.first().is_some_and(is_back)
+        };
+        // A mount that is newer than the list is left to the next check.
+        let is_listed = !stack.is_empty() || self.stack.is_empty();
+        if !is_listed || !gone.is_none_or(replaces) {
+            return None;
+        }
+        (self.stack, self.is_unmounted) = (stack, false);
+        Some(dir)
     }
 }
 
-/// Returns the mount points of Millpond in `list`, the text of `/proc/self/mountinfo` (proc(5)).
-fn millpond_mounts(list: &str) -> Vec<String> {
-    let point = |line: &str| {
+impl MountList {
+    fn open() -> Option<Self> {
+        let (file, mounts) = (File::open("/proc/self/mountinfo").ok()?, Vec::new());
+        let mut list = Self { file, mounts };
+        list.refresh().map(|()| list)
+    }
+
+    /// Reads the list again if it has changed. `None` if that fails.
+    fn refresh(&mut self) -> Option<()> {
+        let mut change = [PollFd::new(&self.file, PollFlags::PRI)];
+        if poll(&mut change, Some(&Timespec::default())) != Ok(0) || self.mounts.is_empty() {
+            let mut text = Vec::new();
+            self.mounts.clear();
+            self.file.rewind().ok()?;
+            self.file.read_to_end(&mut text).ok()?;
+            let text = String::from_utf8_lossy(&text);
+            self.mounts.extend(text.lines().filter_map(Mount::parse));
+        }
+        Some(())
+    }
+
+    fn get(&self, id: u64) -> Option<&Mount> {
+        self.mounts.iter().find(|mount| mount.id == id)
+    }
+
+    /// Returns the mount of `dir`, followed by those that it is mounted on.
+    fn stack_of(&self, dir: &OpenDir) -> Vec<Mount> {
+        let own = dir.id.0.and_then(|id| self.get(id));
+        let below = |mount: &&Mount| self.get(mount.parent).filter(|it| it.id != mount.id);
+        let stack = std::iter::successors(own, below).take(self.mounts.len());
+        stack.cloned().collect()
+    }
+
+    /// Reports whether `path` lies in a mount of Millpond. Asks no file system.
+    fn is_in_millpond(&self, path: &Path) -> bool {
+        let escape = |path: String, c: char| path.replace(c, &format!("\\{:03o}", u32::from(c)));
+        let escaped = ['\\', ' ', '\t', '\n'].into_iter();
+        let path = PathBuf::from(escaped.fold(path.display().to_string(), escape));
+        let mut mounts = self.mounts.iter();
+        mounts.any(|mount| mount.is_millpond && path.starts_with(&mount.point))
+    }
+}
+
+impl Mount {
+    fn parse(line: &str) -> Option<Self> {
         let (place, kind) = line.split_once(" - ")?;
-        let is_ours = kind.starts_with("fuse") && kind.split(' ').nth(1)?.starts_with("millpond");
-        place
-            .split(' ')
-            .nth(4)
-            .filter(|_| is_ours)
-            .map(str::to_owned)
-    };
-    list.lines().filter_map(point).collect()
+        let mut fields = place.split(' ');
+        Some(Self {
+            id: fields.next()?.parse().ok()?,
+            parent: fields.next()?.parse().ok()?,
+            device: fields.next()?.to_owned(),
+            point: fields.nth(1)?.into(),
+            is_millpond: kind.starts_with("fuse")
+                && kind.split(' ').nth(1)?.starts_with("millpond"),
+        })
+    }
 }

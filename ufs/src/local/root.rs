@@ -2,6 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use millpond_proto::{ErrorKind, FileVersion};
 use parking_lot::Mutex;
@@ -10,7 +11,7 @@ use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
 use crate::local::failure::failure;
-use crate::local::followed_dir::FollowedDir;
+use crate::local::followed_dir::{FollowedDir, OpenDir};
 use crate::local::inode;
 use crate::local::join;
 use crate::metadata::Metadata;
@@ -54,6 +55,16 @@ impl Root {
         join(&self.uri, path)
     }
 
+    /// Returns the root directory, for the call `op` on `path`.
+    fn current(&self, op: UfsOp, path: &str) -> Result<Arc<OpenDir>, UfsError> {
+        self.dir.current().ok_or_else(|| {
+            // With `Unavailable`, each call would be repeated until its deadline.
+            let cause = "the file system of the store's directory was unmounted";
+            UfsError::new(ErrorKind::Internal, op, self.uri_of(path), cause)
+                .with_hint("mount it again")
+        })
+    }
+
     /// Opens `path`, and nothing outside of the root.
     pub(super) fn open_below(
         &self,
@@ -67,7 +78,7 @@ impl Root {
         // BENEATH excludes magic links only at present, so openat2(2) advises to exclude them
         // explicitly.
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-        let (root, mut tries) = (self.dir.current(), 0);
+        let (root, mut tries) = (self.current(op, path)?, 0);
         loop {
             let flags = flags | OFlags::CLOEXEC;
             match rustix::fs::openat2(&root.fd, at, flags, Mode::empty(), resolve) {
@@ -108,7 +119,7 @@ impl Root {
 
     /// Returns the size and free space of the file system with the root.
     pub(super) fn space(&self) -> Result<Space, UfsError> {
-        let stat = rustix::fs::fstatvfs(&self.dir.current().fd)
+        let stat = rustix::fs::fstatvfs(&self.current(UfsOp::Stat, "")?.fd)
             .map_err(|errno| failure(errno, UfsOp::Stat, self.uri.clone()))?;
         Ok(Space {
             bytes: stat.f_blocks.saturating_mul(stat.f_frsize),

@@ -209,6 +209,26 @@ async fn a_root_that_is_missing_or_no_directory_is_refused() {
 }
 
 #[tokio::test]
+async fn a_link_is_followed_to_the_root_only_at_the_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let [link, team, old, other] = ["link", "team", "old", "other"].map(|it| dir.path().join(it));
+    for (dir, file) in [(&team, "shared"), (&other, "secret")] {
+        std::fs::create_dir_all(dir.join("sub")).unwrap();
+        std::fs::write(dir.join("sub").join(file), "x").unwrap();
+    }
+    symlink(&team, &link).unwrap();
+    let (linked, below) = (mount(&link).await, mount(&team.join("sub")).await);
+    std::fs::rename(&team, &old).unwrap();
+    symlink(&other, &team).unwrap();
+    // The store opens its path again every 0.1 s.
+    let end = Instant::now() + Duration::from_millis(400);
+    while Instant::now() < end {
+        assert_eq!(list(&*linked, "sub").await.unwrap(), ["shared"]);
+        assert_eq!(list(&*below, "").await.unwrap(), ["shared"]);
+    }
+}
+
+#[tokio::test]
 async fn a_directory_that_takes_the_name_of_the_root_is_followed() {
     let dir = tempfile::tempdir().unwrap();
     let [root, old] = ["root", "old"].map(|name| dir.path().join(name));

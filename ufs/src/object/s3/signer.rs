@@ -123,7 +123,7 @@ fn with_plain_slashes(request: &HttpRequest, secret: &str) -> Option<HeaderValue
     let path = url.path().replace("%2F", "/");
     let mut canonical = format!("{}\n{path}\n{}\n", request.method(), query.join("&"));
     for name in names.split(';') {
-        let value = header(name).or((name == "host").then(|| url.authority()))?;
+        let value = header(name).or_else(|| (name == "host").then(|| url.authority()))?;
         let words: Vec<_> = value.split_ascii_whitespace().collect();
         canonical.extend([name, ":", &words.join(" "), "\n"]);
     }
