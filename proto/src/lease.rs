@@ -15,15 +15,15 @@
 use std::time::Duration;
 
 /// Time for which a lease holds, from when the client asked for it.
-pub const LEASE: Duration = Duration::from_millis(2500);
+pub const LEASE: Duration = Duration::from_millis(1700);
 
 /// Longest time that a node holds a request for changes.
-// Two such times and a stall of 1.5 s fit into a lease.
-pub const RENEWAL: Duration = Duration::from_millis(500);
+// Two such times and a stall of 1.2 s fit into a lease.
+pub const RENEWAL: Duration = Duration::from_millis(250);
 
 /// Time for which a node waits for a client, from its last request. A mount needs the difference to [`LEASE`] to empty
 /// its kernel's caches.
-pub const NODE_PATIENCE: Duration = Duration::from_millis(2750);
+pub const NODE_PATIENCE: Duration = Duration::from_millis(1900);
 
 /// Time for which a writer waits for a node.
 pub const WRITER_PATIENCE: Duration = Duration::from_secs(3);

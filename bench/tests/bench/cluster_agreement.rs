@@ -79,6 +79,16 @@ enum WayIn {
 }
 
 impl WayIn {
+    fn all(mounts: &[MountProcess], gateways: &[ManagedProcess]) -> Vec<Self> {
+        let dirs = mounts.iter().map(|mount| mount.path().to_owned());
+        let addrs = gateways
+            .iter()
+            .map(|it| it.ready_field("listen").to_owned());
+        dirs.map(Self::Mount)
+            .chain(addrs.map(Self::Gateway))
+            .collect()
+    }
+
     /// Returns the length of the file `key`, by its content or by its attributes. The outer `None` is a failure.
     fn read(&self, key: &str, reads_content: bool) -> Option<Option<usize>> {
         let checked = |data: &[u8]| {
@@ -230,15 +240,7 @@ fn two_mounts_and_two_gateways_are_linearizable_while_nodes_are_paused_and_kille
     world.s3.put("lake", "d/", "");
     let mounts = [world.mount("a", &[]), world.mount("b", &[])];
     let gateways = [world.gateway("c"), world.gateway("d")];
-    let ways: Vec<_> = (mounts
-        .iter()
-        .map(|mount| WayIn::Mount(mount.path().to_owned())))
-    .chain(
-        gateways
-            .iter()
-            .map(|gateway| WayIn::Gateway(gateway.ready_field("listen").to_owned())),
-    )
-    .collect();
+    let ways = WayIn::all(&mounts, &gateways);
     let run = &Run {
         start: Instant::now(),
         writes: AtomicUsize::new(0),
@@ -293,6 +295,32 @@ fn two_mounts_and_two_gateways_are_linearizable_while_nodes_are_paused_and_kille
         calls.len()
     );
     linearizable::check(&calls).unwrap_or_else(|reason| panic!("{reason}"));
+}
+
+#[test]
+fn a_thousand_changes_are_seen_by_all_others_while_a_client_is_frozen() {
+    if !fuse_or_skip() {
+        return;
+    }
+    let world = World::start(ClusterSpec::with_nodes(2));
+    world.s3.put("lake", "d/", "");
+    let mounts = [world.mount("a", &[]), world.mount("b", &[])];
+    let gateways = [world.gateway("c"), world.gateway("d")];
+    let (ways, frozen) = (WayIn::all(&mounts, &gateways), world.gateway("e"));
+    let fifth = WayIn::Gateway(frozen.ready_field("listen").to_owned());
+    assert_eq!(fifth.read("d/f", true), Some(None));
+    frozen.freeze().unwrap();
+    let mut random = StdRng::seed_from_u64(1);
+    for step in 8..1008 {
+        let len = Some(step).filter(|_| random.random_ratio(4, 5) || step == 1007);
+        assert!(ways[random.random_range(0..4)].write("d/f", len), "{step}");
+        for (number, way) in ways.iter().enumerate() {
+            let reads_content = len.is_some() && random.random();
+            assert_eq!(way.read("d/f", reads_content), Some(len), "way {number}");
+        }
+    }
+    frozen.resume().unwrap();
+    assert_eq!(fifth.read("d/f", true), Some(Some(1007)));
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod names;
 mod opens;
 mod readers;
 mod saved;
+mod size_check;
 mod version_end;
 
 use std::collections::HashMap;
@@ -101,6 +102,8 @@ struct Inode {
     version_attr: Option<CompactAttr>,
     /// True if this process has read the version that the inode is bound to.
     was_read: bool,
+    /// Number of `getattr` requests after which the kernel surely has the size. See [`size_check`].
+    unconfirmed_getattrs: u8,
     /// The open handles. `None` if the file was never opened.
     opens: Option<Box<InodeOpens>>,
     /// The end of the version that was last read to its end.
@@ -692,6 +695,7 @@ impl Inode {
             attr_version: None,
             version_attr: None,
             was_read: false,
+            unconfirmed_getattrs: 0,
             opens: None,
             end: None,
             record: None,

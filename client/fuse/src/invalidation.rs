@@ -128,12 +128,12 @@ fn drop_attributes_of(mount: &MountState, mut affected: Vec<AffectedPath>) -> Ve
             return mount.kernel_caches_absence();
         };
         directories.extend(path.is_dir.then_some(ino));
+        let mut inodes = mount.inodes.lock();
+        let drop_them = || notifier.for_attributes().inval_inode(INodeNo(ino), -1, 0);
         // The kernel does not know an inode yet while it handles the answer to its look-up.
-        let is_known = notifier
-            .for_attributes()
-            .inval_inode(INodeNo(ino), -1, 0)
-            .is_ok();
-        !is_known || path.needs_new_lookup
+        let are_dropped = inodes.begin_invalidation(ino) && drop_them().is_ok();
+        // The file may have been opened since it was found.
+        !are_dropped || path.needs_new_lookup || inodes.is_in_use(ino)
     });
     // An inode that the kernel does not know has nothing cached.
     let drop_all = |to: &Notifier, offset| {
@@ -173,6 +173,18 @@ pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) -> Option<JoinHandl
         entry.map(|(parent, name)| (parent, Box::from(name)))
     };
     Some(expire_names(mount, vec![(entry?, true)]))
+}
+
+/// Expires the name of the file `ino`, which was just opened, if a client is changing it. The kernel
+/// gets the attributes of the open version from now on, and would show them for the name, too.
+/// Returns the wait for that.
+pub(crate) fn expire_if_changing(
+    mount: &Arc<MountState>,
+    ino: u64,
+) -> Option<impl Future<Output = ()> + use<>> {
+    let is_changing = (mount.fs).is_being_changed(|| mount.inodes.lock().current_path(ino));
+    let expired = is_changing.then(|| expire_name(mount, ino))??;
+    Some(async move { drop(timeout(NAME_PATIENCE, expired).await) })
 }
 
 /// The inode of a directory, and a name in it.

@@ -70,6 +70,12 @@ impl FileSystem {
         self.services.metadata.has_changed_since(mark, path)
     }
 
+    /// Reports whether another client is changing a path right now. `path` is called only if any is being changed.
+    pub fn is_being_changed(&self, path: impl FnOnce() -> Option<String>) -> bool {
+        let pending = &self.services.metadata.cache.pending;
+        pending.any(|_| true) && path().is_some_and(|path| pending.is_changed_by_others(&path))
+    }
+
     /// Reports whether this client or another one has changed an entry of the directory `path` since `mark`.
     pub fn has_listing_changed_since(&self, mark: ChangeMark, path: &str) -> bool {
         self.services.metadata.has_listing_changed_since(mark, path)

@@ -28,8 +28,10 @@ pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
         return reply.error(errno);
     }
     let (known, is_written) = open_attributes(mount, ino.0);
+    let may_cache;
     let (known, path) = {
-        let inodes = mount.inodes.lock();
+        let mut inodes = mount.inodes.lock();
+        may_cache = inodes.count_getattr(ino.0);
         match known {
             Some(_) => (
                 known.filter(|_| is_written || inodes.is_in_use(ino.0)),
@@ -43,7 +45,7 @@ pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
         (_, Some(attr)) => {
             timer.finish(FuseOutcome::Hit);
             // The kernel may not cache attributes that change with each write.
-            let valid = if is_written {
+            let valid = if is_written || !may_cache {
                 Duration::ZERO
             } else {
                 mount.open_attr_ttl
@@ -69,6 +71,7 @@ pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
                 } else {
                     FuseOutcome::Miss
                 });
+                let valid = if may_cache { valid } else { Duration::ZERO };
                 reply.attr(&task.kernel_ttl(valid), &attr);
             }
             Err(errno) => {

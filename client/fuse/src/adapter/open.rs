@@ -50,7 +50,14 @@ pub(super) fn open(
             Ok(mut opened) => {
                 note_opener(&task, &mut opened, (flags, pid));
                 timer.finish(FuseOutcome::Miss);
-                reply_opened(&task, opened, (flags, pid), number, reply);
+                let Some(expired) = invalidation::expire_if_changing(&task, ino.0) else {
+                    return reply_opened(&task, opened, (flags, pid), number, reply);
+                };
+                // The handle is counted, so it must reach the kernel even if the caller is killed.
+                Arc::clone(&task).spawn_to_end(async move {
+                    expired.await;
+                    reply_opened(&task, opened, (flags, pid), number, reply);
+                });
             }
             Err(errno) => {
                 timer.finish(FuseOutcome::Error);
@@ -288,7 +295,7 @@ pub(super) fn register_draft_open(
 
 /// Has the kernel drop the attributes of `ino` if they belong to another version than was opened.
 fn drop_stale_attributes(mount: &MountState, ino: INodeNo, opened: CacheAdvice) {
-    if opened.refresh_attributes {
+    if (mount.inodes.lock()).must_drop_attributes(ino.0, opened.refresh_attributes) {
         invalidation::drop_attributes(mount, ino.0);
     }
 }

@@ -109,7 +109,7 @@ impl InodeTable {
 }
 
 impl Inode {
-    fn is_in_use(&self) -> bool {
+    pub(super) fn is_in_use(&self) -> bool {
         let is_bound = self.bound_attr().is_some();
         (is_bound && (self.was_read || self.end.is_some()))
             || self.opens.as_ref().is_some_and(|opens| !opens.is_closed())

@@ -33,6 +33,12 @@ impl PendingChanges {
         );
     }
 
+    /// Reports whether a pending change of another client concerns `path`.
+    pub(crate) fn is_changed_by_others(&self, path: &str) -> bool {
+        let state = self.state.read();
+        state.others.iter().any(|change| change.concerns(path))
+    }
+
     /// Reports whether a pending change fulfils `concerned`.
     pub(crate) fn any(&self, concerned: impl FnMut(&PathChange) -> bool) -> bool {
         self.has_any.load(Ordering::SeqCst) && {
