@@ -166,9 +166,10 @@ services:
       - --admin=0.0.0.0:7201
       - --insecure-plaintext
     # Mounting needs root with SYS_ADMIN, and Docker's AppArmor profile forbids it. DAC_OVERRIDE lets root use the token
-    # and the state directory, which belong to the image's user.
+    # and the state directory, which belong to the image's user. With SYS_PTRACE the mount sees that a program of another
+    # user was killed, and keeps the stored file. For programs in other containers it also needs `pid: host`.
     user: "0:0"
-    cap_add: [SYS_ADMIN, DAC_OVERRIDE]
+    cap_add: [SYS_ADMIN, SYS_PTRACE, DAC_OVERRIDE]
     devices: [/dev/fuse]
     security_opt: ["no-new-privileges:true", "apparmor:unconfined"]
     volumes: [*scripts, "client-token:/run/client:ro", "mount:/var/lib/millpond", {type: tmpfs, target: /mnt}]

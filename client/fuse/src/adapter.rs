@@ -422,7 +422,7 @@ impl Adapter {
         }
         if self.mount.is_lost(fh) || lock_request::is_lost(&self.mount, ino, fh) {
             if let Some(draft) = self.mount.files.get(fh.0).and_then(|open| open.draft()) {
-                draft.note_failed_write();
+                draft.note_lost_lock();
             }
             return reply.error(Errno::EIO);
         }

@@ -132,16 +132,36 @@ pub(crate) fn program_name(tid: u32) -> [u8; 16] {
     name
 }
 
-/// Reports whether the process of the thread `pid` was killed by a signal and is exiting.
-pub(crate) fn was_killed(pid: u32) -> bool {
-    if pid == 0 || !proc_shows_our_pids() {
-        return false;
-    }
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+/// Reports whether the process of the thread `pid` was killed by a signal and is exiting. `None` if
+/// this process may not see that.
+pub(crate) fn was_killed(pid: u32) -> Option<bool> {
+    let stat = stat_after_name(pid)?;
     // The last field is `exit_code` (proc(5)), 0 while the thread lives.
-    let code = stat.trim_end().rsplit(' ').next();
-    code.and_then(|code| code.parse().ok())
-        .is_some_and(is_end_by_signal)
+    let code = stat.trim_end().rsplit(' ').next()?.parse().ok()?;
+    // It is also 0 for a reader without the right to trace, which this link needs as well.
+    let is_hidden = || {
+        let program = std::fs::read_link(format!("/proc/{pid}/exe"));
+        program.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+    };
+    (code != 0 || !is_hidden()).then(|| is_end_by_signal(code))
+}
+
+/// Reports whether the process `pid` exists and has not begun to exit.
+pub(crate) fn is_running(pid: u32) -> bool {
+    // `PF_EXITING` of include/linux/sched.h, in the field `flags`.
+    const EXITING: u32 = 4;
+    let flags = stat_after_name(pid).and_then(|stat| stat.split(' ').nth(6)?.parse::<u32>().ok());
+    flags.is_some_and(|flags| flags & EXITING == 0)
+}
+
+/// Returns the fields of `/proc/PID/stat` from the third on. `None` if the thread cannot be seen.
+fn stat_after_name(pid: u32) -> Option<String> {
+    if pid == 0 || !proc_shows_our_pids() {
+        return None;
+    }
+    let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    Some(stat.rsplit_once(") ")?.1.to_owned())
 }
 
 /// Reports whether the wait status `code` tells of a signal.

@@ -79,8 +79,8 @@ pub struct MountOptions {
     /// [`passthrough`](Self::passthrough) must be off. Default: `None`, the kernel keeps locks for
     /// this host.
     pub locks: Option<ClusterLocks>,
-    /// Sends the files of a program that is killed while it writes them, unless the mount is stopped
-    /// with it. Default: off, the store keeps its version of all files but logs.
+    /// Lets the file of a killed program replace the stored one, unless the mount is stopped with
+    /// the program. Default: off, the store keeps its version of a file that was being written anew.
     pub send_killed: bool,
     /// The names of files that are logs, however they are opened. Default: [`LogNames::DEFAULT`].
     pub log_names: LogNames,

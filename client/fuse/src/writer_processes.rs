@@ -99,7 +99,7 @@ impl WriterProcesses {
         WriterDeath {
             // The kernel does not tell for which handle it empties a file that is being opened.
             has_written: self.has_written() || size == 0,
-            shares_handle: self.processes().len() > 1,
+            shares_handle: self.processes().into_iter().any(caller::is_running),
         }
     }
 
@@ -128,6 +128,8 @@ pub(crate) struct KilledWriters {
     only_with_mount: bool,
     /// The thread that has waited last for the mount to be stopped.
     last_waiting: AtomicU32,
+    /// True once the log has said that a program cannot be seen.
+    has_warned: AtomicBool,
 }
 
 /// The longest time between the signals that stop a program and its mount, if both are stopped
@@ -139,13 +141,23 @@ impl KilledWriters {
         Self {
             only_with_mount,
             last_waiting: AtomicU32::new(0),
+            has_warned: AtomicBool::new(false),
         }
     }
 
     /// Reports whether the thread `pid` closes a file because its process was killed. `ending` is
     /// cancelled when the mount is stopped.
     pub(crate) async fn includes(&self, pid: u32, ending: &CancellationToken) -> bool {
-        let was_killed = caller::was_killed(pid);
+        let Some(was_killed) = caller::was_killed(pid) else {
+            if !self.only_with_mount && !self.has_warned.swap(true, Ordering::Relaxed) {
+                tracing::warn!(
+                    "this mount cannot see how a program ends, so the half of a file that a killed \
+                     program leaves replaces the stored one; give the mount CAP_SYS_PTRACE and the \
+                     PID namespace of its programs (--cap-add SYS_PTRACE --pid host)"
+                );
+            }
+            return false;
+        };
         if !was_killed || !self.only_with_mount {
             return was_killed;
         }

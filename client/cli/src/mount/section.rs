@@ -165,10 +165,10 @@ settings! {
     /// Without it, the file that is closed last replaces the others.
     #[arg(long)]
     if_match: bool => bool = false,
-    /// Send the files of a program that is killed while it writes them
+    /// Let the file of a program that is killed while it writes replace the stored one
     ///
-    /// Without it, the store keeps its version of each file that is no log, and the written data go to `unsent` in
-    /// --staging-dir.
+    /// Without it, the store keeps its version of a file that was being written anew, and the written data go to
+    /// `unsent` in --staging-dir.
     #[arg(long)]
     send_killed: bool => bool = false,
     /// Time between two uploads of a log that is open and changes; 0s for none [default: 30s]

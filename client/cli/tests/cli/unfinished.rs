@@ -1,4 +1,4 @@
-//! Files that their writers have not finished: the store keeps its version, unless they are logs.
+//! Files that their writers have not finished: they are stored, but do not replace a stored one.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -86,11 +86,6 @@ fn a_killed_program_leaves_the_stored_version_and_its_data_is_kept() {
         assert!(fs::read(&unsent.kept).unwrap() == data);
         fs::remove_file(&unsent.kept).unwrap();
     }
-    end(
-        start_writer(&fixture, r#"tee "$1""#, "d/new", b"half"),
-        Signal::SIGKILL,
-    );
-    assert!(!fixture.dir().join("d/new").exists());
     assert_eq!(fs::read_dir(fixture.store().join("d")).unwrap().count(), 20);
 
     fs::write(fixture.dir().join("d/07"), "whole").unwrap();
@@ -111,23 +106,155 @@ fn with_send_killed_the_file_of_a_killed_program_is_stored() {
 }
 
 #[test]
-fn a_program_that_shares_a_file_with_a_killed_one_goes_on() {
+fn new_files_and_changes_in_place_outlive_their_killed_writer() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let mount = SupervisedMount::start(&fixture, &fixture.uri(), &[]);
+    let long = millpond_s3_fixture::pattern(1, 0, 12 << 20);
+    let in_place = r#"dd of="$1" bs=4 seek=2499 conv=notrunc status=none"#;
+    for (command, name, data, len) in [
+        (r#"tee "$1""#, "short", &b"rows"[..], 4),
+        (r#"tee "$1""#, "long", &long, long.len()),
+        (in_place, "d/07", b"rows", 10_000),
+    ] {
+        end(start_writer(&fixture, command, name, data), Signal::SIGKILL);
+        // A killed program does not wait for a long upload.
+        wait_for(name, || {
+            stored(&fixture, name).is_some_and(|file| file.len() == len && file.ends_with(data))
+        });
+    }
+    mount.assert_nothing_staged();
+}
+
+#[test]
+fn a_replacement_is_stored_only_if_a_living_program_finishes_it() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let _mount = SupervisedMount::start(&fixture, &fixture.uri(), &["--metadata", "immutable"]);
+    let path = fixture.dir().join("d/07");
+    let first = start_writer(&fixture, r#"tee "$1""#, "d/07", b"half");
+    let second = r#"dd of="$1" bs=4 seek=1 conv=notrunc status=none"#;
+    let second = start_writer(&fixture, second, "d/07", b"more");
+    end(first, Signal::SIGKILL);
+    end(second, Signal::SIGKILL);
+    wait_for("the stored version", || {
+        fs::metadata(&path).is_ok_and(|file| file.len() == 10_000)
+    });
+    assert_unchanged(&fixture);
+
+    let own = File::create(&path).unwrap();
+    let other = r#"dd of="$1" bs=4 conv=notrunc status=none"#;
+    end(
+        start_writer(&fixture, other, "d/07", b"half"),
+        Signal::SIGKILL,
+    );
+    assert_eq!(stored(&fixture, "d/07").unwrap().len(), 10_000);
+    own.write_all_at(b" and more", 4).unwrap();
+    drop(own);
+    assert_eq!(stored(&fixture, "d/07").unwrap(), b"half and more");
+}
+
+#[test]
+fn fsync_through_a_descriptor_for_reading_sends_the_file() {
     let Some(fixture) = MountFixture::new() else {
         return;
     };
     let _mount = SupervisedMount::start(&fixture, &fixture.uri(), &[]);
-    let own = File::create(fixture.dir().join("shared")).unwrap();
-    let other = start_writer(
-        &fixture,
-        r#"dd of="$1" bs=4 conv=notrunc status=none"#,
-        "shared",
-        b"half",
+    let writer = start_writer(&fixture, r#"tee "$1""#, "d/07", b"synced");
+    assert_eq!(stored(&fixture, "d/07").unwrap().len(), 10_000);
+    let reader = File::open(fixture.dir().join("d/07")).unwrap();
+    reader.sync_all().unwrap();
+    assert_eq!(stored(&fixture, "d/07").unwrap(), b"synced");
+    end(writer, Signal::SIGKILL);
+}
+
+#[test]
+fn a_refused_size_changes_nothing_in_a_new_file_and_holds_back_a_replacement() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let _mount = SupervisedMount::start(&fixture, &fixture.uri(), &[]);
+    for (name, closed) in [("new", Ok(())), ("d/07", Err(nix::errno::Errno::EIO))] {
+        let file = File::create(fixture.dir().join(name)).unwrap();
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, 1 << 50).unwrap_err();
+        file.set_len(1 << 62).unwrap_err();
+        assert_eq!(nix::unistd::close(file), closed, "{name}");
+    }
+    assert_eq!(stored(&fixture, "new").unwrap(), b"");
+    assert_unchanged(&fixture);
+}
+
+#[test]
+fn a_held_back_half_gives_way_to_the_next_writer() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let mount = SupervisedMount::start(&fixture, &fixture.uri(), &["--staging-size", "6MiB"]);
+    let data = millpond_s3_fixture::pattern(1, 0, 4 << 20);
+    end(
+        start_writer(&fixture, r#"tee "$1""#, "d/07", &data),
+        Signal::SIGKILL,
     );
-    end(other, Signal::SIGKILL);
-    assert_eq!(stored(&fixture, "shared"), None);
-    own.write_all_at(b" and more", 4).unwrap();
-    own.sync_all().unwrap();
-    assert_eq!(stored(&fixture, "shared").unwrap(), b"half and more");
+    wait_for("the kept file", || mount.config().unsent.len() == 1);
+    let kept = mount.config().unsent.remove(0).kept;
+    fs::write(fixture.dir().join("fits"), &data[..3 << 19]).unwrap();
+    assert!(kept.exists());
+    fs::write(fixture.dir().join("d/07"), &data).unwrap();
+    assert!(stored(&fixture, "d/07").unwrap() == data && !kept.exists());
+    assert!(mount.log().contains("to make room"), "{}", mount.log());
+}
+
+#[test]
+fn a_log_may_grow_beyond_the_staging_size_after_it_was_sent() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let _mount = SupervisedMount::start(&fixture, &fixture.uri(), &["--staging-size", "10MiB"]);
+    let data = millpond_s3_fixture::pattern(1, 0, 35 << 20);
+    let path = fixture.dir().join("d/07");
+    let mut log = File::options().append(true).open(path).unwrap();
+    log.write_all(&data).unwrap();
+    nix::unistd::close(log).unwrap();
+    assert!(stored(&fixture, "d/07").unwrap() == [&[7; 10_000], &data[..]].concat());
+}
+
+#[test]
+fn a_mount_says_once_that_it_cannot_see_how_programs_end() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    if !nix::unistd::geteuid().is_root() {
+        return millpond_s3_fixture::skip("a PID namespace needs root");
+    }
+    let log = fixture.root().join("blind.log");
+    let mut unshare = Command::new("unshare");
+    unshare.args([
+        "--pid",
+        "--fork",
+        "--kill-child",
+        env!("CARGO_BIN_EXE_millpond"),
+    ]);
+    unshare.args(["mount", &fixture.uri()]).arg(fixture.dir());
+    unshare.arg("--state-dir").arg(fixture.root().join("state"));
+    unshare
+        .stdout(Stdio::null())
+        .stderr(File::create(&log).unwrap());
+    let mut mount = unshare.spawn().unwrap();
+    wait_for("the mount", || fixture.dir().join("d/07").exists());
+    let warnings = |name: &str| {
+        fs::write(fixture.dir().join(name), "whole").unwrap();
+        assert_eq!(stored(&fixture, name).unwrap(), b"whole");
+        fs::read_to_string(&log)
+            .unwrap()
+            .matches("CAP_SYS_PTRACE")
+            .count()
+    };
+    let counts = ["new", "d/07", "d/08"].map(warnings);
+    nix::mount::umount2(&fixture.dir(), MntFlags::MNT_DETACH).unwrap();
+    mount.wait().unwrap();
+    assert_eq!(counts, [0, 1, 1]);
 }
 
 /// The ways to write a log: a command, and the name of its file.
@@ -206,6 +333,12 @@ fn after_a_failed_write_the_store_keeps_its_version_also_after_a_takeover() {
         .arg(fixture.dir().join("d/07"));
     assert!(!shell.output().unwrap().status.success());
     assert_unchanged(&fixture);
+
+    let mut new = File::create(fixture.dir().join("new")).unwrap();
+    new.write_all(&vec![1; 4 << 20]).unwrap_err();
+    let written = new.metadata().unwrap().len();
+    nix::unistd::close(new).unwrap();
+    assert!(written > 0 && stored(&fixture, "new").unwrap().len() as u64 == written);
 }
 
 /// A file system of 32 MiB, until this is dropped.
@@ -217,7 +350,7 @@ impl SmallDisk {
             millpond_s3_fixture::skip("a small file system needs root");
             return None;
         }
-        fs::create_dir(&dir).unwrap();
+        fs::create_dir_all(&dir).unwrap();
         nix::mount::mount(
             Some("none"),
             &dir,
@@ -243,6 +376,29 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         let _ = nix::mount::umount2(&self.0, MntFlags::MNT_DETACH);
     }
+}
+
+#[test]
+fn calls_fail_while_the_share_of_a_local_store_is_unmounted() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let share = fixture.root().join("share");
+    let Some(disk) = SmallDisk::new(share.clone()) else {
+        return;
+    };
+    let _mount = SupervisedMount::start(&fixture, &format!("file://{}", share.display()), &[]);
+    let save = || {
+        let mut file = File::create(fixture.dir().join("f"))?;
+        file.write_all(b"saved").and_then(|()| file.sync_all())
+    };
+    save().unwrap();
+    drop(disk);
+    wait_for("a failure", || save().is_err());
+    assert_eq!(fs::read_dir(&share).unwrap().count(), 0);
+    let _disk = SmallDisk::new(share.clone());
+    wait_for("the share", || save().is_ok());
+    assert_eq!(fs::read(share.join("f")).unwrap(), b"saved");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle};
-use millpond_client::{ClientError, Writer};
+use millpond_client::{ClientError, Draft};
 
 use super::changes::run_change;
 use super::hard_links;
@@ -44,14 +44,17 @@ pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: Re
     });
 }
 
-/// Sees to the changes that were made through `open`, if the thread `pid` closes it because its
-/// process was killed. Returns `None` otherwise.
+/// Holds back the replacement that was written through `open`, if the thread `pid` closes it because
+/// its process was killed. Returns `None` if this is a close like any other.
 pub(super) async fn end_if_killed(
     mount: &Arc<MountState>,
     open: &FuseFile,
     pid: u32,
 ) -> Option<Result<(), ClientError>> {
-    let writer = open.writer.as_ref().filter(|writer| writer.is_changed())?;
+    let writer = open
+        .writer
+        .as_ref()
+        .filter(|writer| writer.is_replacement())?;
     if !mount.killed_writers.includes(pid, &mount.ending).await {
         return None;
     }
@@ -63,22 +66,16 @@ pub(super) async fn end_if_killed(
 pub(super) async fn update_inode(
     mount: &Arc<MountState>,
     ino: u64,
-    writer: &Writer,
+    draft: &Draft,
     call: impl Future<Output = Result<(), ClientError>>,
 ) -> Result<(), ClientError> {
     // A log may have been sent since the last call.
-    let had_changes = writer.is_changed() || writer.is_log();
+    let had_changes = draft.is_changed() || draft.is_log();
     let result = call.await;
-    if writer.is_given_up() {
-        // The kernel's pages have the draft's bytes, so the store's version needs another inode.
-        mount.inodes.lock().detach(ino);
-        if let Some(expired) = invalidation::expire_name(mount, ino) {
-            let _ = expired.await;
-        }
-    } else if had_changes && result.is_ok() {
+    if !detach_if_given_up(mount, ino, draft).await && had_changes && result.is_ok() {
         // An upload replaces the file under one name only.
         hard_links::link_again(mount, ino).await;
-        if writer.size() == 0 {
+        if draft.size() == 0 {
             // The store has given the file another time. After a write, the kernel requests it.
             invalidation::drop_attributes(mount, ino);
         }
@@ -86,11 +83,36 @@ pub(super) async fn update_inode(
     result
 }
 
+/// Takes the name from the inode `ino` if its draft was given up, and reports whether that is so.
+async fn detach_if_given_up(mount: &Arc<MountState>, ino: u64, draft: &Draft) -> bool {
+    if !draft.is_given_up() {
+        return false;
+    }
+    // The kernel's pages have the draft's bytes, so the store's version needs another inode.
+    mount.inodes.lock().detach(ino);
+    if let Some(expired) = invalidation::expire_name(mount, ino) {
+        let _ = expired.await;
+    }
+    true
+}
+
 /// Drops the handle. What was written after the last `close`, through a mapping, is uploaded in the
 /// background; if that fails, only the log tells.
-pub(super) fn release(mount: &MountState, fh: FileHandle, reply: ReplyEmpty) {
+pub(super) fn release(mount: &Arc<MountState>, fh: FileHandle, reply: ReplyEmpty) {
     let timer = mount.metrics.start(FuseOp::Release);
+    let orphan = mount.files.get(fh.0).and_then(|open| {
+        let writer = open.writer.as_ref().filter(|writer| writer.is_orphaned())?;
+        Some((open.ino, Arc::clone(writer.draft())))
+    });
     remove_handle(mount, fh.0);
+    // If no other handle can finish it, the kernel has to show the store's version again.
+    if let Some((ino, draft)) = orphan {
+        let task = Arc::clone(mount);
+        mount.spawn(async move {
+            draft.settle().await;
+            detach_if_given_up(&task, ino, &draft).await;
+        });
+    }
     timer.finish(FuseOutcome::Hit);
     reply.ok();
 }

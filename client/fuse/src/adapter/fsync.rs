@@ -32,19 +32,23 @@ pub(super) fn fsync(
     });
 }
 
-/// Uploads what was written through `open`, and has the store make the file or directory `ino`
-/// durable.
+/// Uploads what was written to the file `ino` through any handle, and has the store make the file
+/// or directory durable. `open` is the caller's handle.
 pub(super) async fn make_durable(
     mount: &Arc<MountState>,
     ino: u64,
     open: Option<&FuseFile>,
 ) -> Result<(), ClientError> {
+    let current_path = || mount.inodes.lock().current_path(ino);
     // The upload comes first, because a store can only make durable what it has received.
-    if let Some(writer) = open.and_then(|open| open.writer.as_ref()) {
-        close::update_inode(mount, ino, writer, writer.flush()).await?;
+    let draft = match open.and_then(|open| open.writer.as_ref()) {
+        Some(writer) => Some(Arc::clone(writer.draft())),
+        None => current_path().and_then(|path| mount.fs.draft(&path)),
+    };
+    if let Some(draft) = draft {
+        close::update_inode(mount, ino, &draft, draft.flush()).await?;
     }
-    let path = mount.inodes.lock().current_path(ino);
-    match path {
+    match current_path() {
         Some(path) => mount.fs.sync(&path).await,
         None => Ok(()),
     }

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use millpond_disk::wait_for_room;
 use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -36,8 +37,8 @@ use part_buffers::PartBuffers;
 /// The staging directory and the budgets of one client.
 ///
 /// All drafts together stay within the budgets. A draft that ends gives its share back.
-// Files that could not be sent count against the same limit. So they cannot grow unnoticed, and no program deletes a
-// user's bytes to make room.
+// Files that could not be sent count against the same limit. So they cannot grow unnoticed. Only those that nobody
+// has finished are deleted to make room.
 #[derive(Debug)]
 pub(crate) struct Staging {
     /// The notes beside the staging files; `None` if no directory is configured. The files then have no names, and lie
@@ -50,6 +51,7 @@ pub(crate) struct Staging {
     disk: ByteBudget,
     /// Disk space of files that could not be sent. It counts as staged.
     unsent: AtomicU64,
+    freeing: Mutex<()>,
     /// Memory for all short drafts.
     memory: ByteBudget,
     /// Memory for staging files, if no directory is writable.
@@ -89,6 +91,7 @@ impl Staging {
             boot: note::boot_id(),
             disk: ByteBudget::new(limit),
             unsent: AtomicU64::new(0),
+            freeing: Mutex::new(()),
             memory: ByteBudget::new(memory.drafts),
             memory_files: ByteBudget::new(memory.sending.max(LEAST_MEMORY_FILES).min(limit)),
             has_warned: AtomicBool::new(false),
@@ -141,6 +144,33 @@ impl Staging {
         self.disk.take_anyway(now);
         self.disk.give_back(before);
         now < before
+    }
+
+    /// Reports whether unsent files take less room than before: because their user has removed some, or else because
+    /// this deletes the oldest that nobody has finished. Blocks the thread.
+    pub(crate) fn free_unsent(&self) -> bool {
+        let before = self.unsent_bytes();
+        // Writers that lack room at the same time take turns, so that one removal may serve them all.
+        let _turn = self.freeing.lock();
+        if self.count_unsent() || self.unsent_bytes() < before {
+            return true;
+        }
+        let has_removed = (self.unsent()).is_some_and(|dir| dir.remove_oldest_unfinished());
+        self.count_unsent() || has_removed
+    }
+
+    /// Runs `write`. While it finds the disk full, first waits for caches to shrink, and then
+    /// [frees unsent files](Self::free_unsent). Blocks the thread.
+    pub(crate) fn with_disk_room<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let mut written = wait_for_room(&write);
+        let is_full = |error: &io::Error| {
+            use io::ErrorKind::{QuotaExceeded, StorageFull};
+            matches!(error.kind(), StorageFull | QuotaExceeded)
+        };
+        while written.as_ref().is_err_and(is_full) && self.free_unsent() {
+            written = write();
+        }
+        written
     }
 
     /// Returns the disk space of files that could not be sent, as last counted.

@@ -64,11 +64,6 @@ impl Writer {
         self.draft.make_log();
     }
 
-    /// Reports whether the file is a [log](Self::make_log).
-    pub fn is_log(&self) -> bool {
-        self.draft.state().life.is_log()
-    }
-
     /// Discards the changes that were not sent yet, for all handles. The store keeps its version.
     pub fn discard(self) {
         self.draft.discard();
@@ -83,8 +78,9 @@ impl Writer {
         })
     }
 
-    /// Sees to the changes of a program that was killed. They are sent if they are a log, stay in the draft if other
-    /// programs can repair them, and are otherwise moved to the [unsent files](crate::FileSystem::unsent).
+    /// Sends the changes of a program that was killed, unless they are a [replacement](Draft::is_replacement) and no
+    /// log. That stays in the draft if another program can finish it, and is otherwise moved to the
+    /// [unsent files](crate::FileSystem::unsent).
     ///
     /// # Errors
     /// The errors of [`flush`](Draft::flush).
@@ -100,8 +96,8 @@ impl Writer {
         self.draft.handle(Event::Close)
     }
 
-    /// Sends the changes that were not sent yet. The handle is closed even if that fails. After a failed write, the
-    /// changes are discarded.
+    /// Sends the changes that were not sent yet. The handle is closed even if that fails. After a failed write, a
+    /// [replacement](Draft::is_replacement) or a private file is discarded.
     ///
     /// # Errors
     /// The errors of [`flush`](Draft::flush).

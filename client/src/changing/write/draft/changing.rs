@@ -7,7 +7,6 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use millpond_disk::wait_for_room;
 use millpond_proto::Refusal;
 
 use crate::changing::ChangeService;
@@ -32,7 +31,8 @@ impl Draft {
     /// # Errors
     /// Refused: `TooLarge`; `NoSpace` if the staging directory is full. `Stale` if the rest of the file would have to
     /// be read from the store first, and was replaced there; errors of reading from the store and of the staging
-    /// directory. Nothing is written then, and the file is not sent any more, unless it is a log or is emptied.
+    /// directory. Nothing is written then. A [replacement](Self::is_replacement) or a private file is not sent
+    /// any more, unless it is emptied.
     pub async fn write(&self, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let _lock = self.lock().await;
         self.write_locked(offset, data).await
@@ -111,7 +111,10 @@ impl Draft {
             if file.held.set(after) {
                 break;
             }
-            if !changed_parts::make_room(self).await? && !self.was_unsent_removed().await? {
+            let has_more_room = self.free_unsent().await?
+                || changed_parts::make_room(self).await?
+                || (!copied && self.send_log_for_room().await?);
+            if !has_more_room {
                 tracing::warn!(
                     path = self.path(),
                     limit = self.service.staging.limit(),
@@ -155,11 +158,25 @@ impl Draft {
         }
     }
 
-    /// Counts the files that could not be sent. Reports whether their user has removed any since the last count.
-    async fn was_unsent_removed(&self) -> Result<bool, ClientError> {
+    /// Does the same as [`Staging::free_unsent`](crate::changing::write::Staging::free_unsent).
+    pub(super) async fn free_unsent(&self) -> Result<bool, ClientError> {
         let staging = Arc::clone(&self.service.staging);
-        self.blocking("look through", move || Ok(staging.count_unsent()))
+        if staging.unsent_bytes() == 0 {
+            return Ok(false);
+        }
+        self.blocking("look through", move || Ok(staging.free_unsent()))
             .await
+    }
+
+    /// Sends a log, so that its staged bytes can be dropped. Reports whether it has sent any.
+    // Once the store has the beginning of a file, its further parts cannot be sent by themselves.
+    async fn send_log_for_room(&self) -> Result<bool, ClientError> {
+        let has_written = || self.state().content.has_written();
+        if !self.is_log() || !has_written() {
+            return Ok(false);
+        }
+        Box::pin(self.handle_locked(Event::LogIsDue)).await?;
+        Ok(!has_written())
     }
 
     /// Cuts the file to `size`, or extends it with zeros.
@@ -375,12 +392,16 @@ impl Draft {
             }
             if is_last_chance {
                 file.held.set_beyond_budget(held);
-            } else if !file.held.set(held) {
-                return Err(io::ErrorKind::StorageFull.into());
+            } else {
+                while !file.held.set(held) {
+                    if !staging.free_unsent() {
+                        return Err(io::ErrorKind::StorageFull.into());
+                    }
+                }
             }
             file.resize(size)?;
-            wait_for_room(|| file.write(0, &bytes))?;
-            wait_for_room(|| file.append_to_note(first_line.clone()))?;
+            staging.with_disk_room(|| file.write(0, &bytes))?;
+            staging.with_disk_room(|| file.append_to_note(first_line.clone()))?;
             Ok(file)
         });
         let file = Arc::new(created.await?);

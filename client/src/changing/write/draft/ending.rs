@@ -12,7 +12,7 @@ use crate::changing::write::upload::commit;
 use crate::changing::write::upload::early_upload::UploadState;
 use crate::error::ClientError;
 
-use super::life::{Action, Change, Event, Flaw};
+use super::life::{Action, Change, Event, Flaw, WRITER_KILLED};
 use super::{Draft, DraftState, log_timer};
 
 /// Longest wait for a store to abort an upload. If it takes longer, `millpond gc` or the next mount removes its parts.
@@ -31,25 +31,53 @@ impl DraftState {
 
     /// Returns how the draft differs from the base version.
     fn difference(&self) -> Change {
-        match self.base.as_ref().map(|base| base.attr().size) {
-            _ if !self.content.is_changed() && self.change.is_empty() => Change::None,
-            _ if self.content.base() > 0 => Change::InPlace,
-            None if self.content.size() == 0 => Change::Empty,
-            None | Some(0) => Change::New,
-            Some(_) => Change::Replacement,
+        let has_stored_bytes = self.base.as_ref().is_some_and(|base| base.attr().size > 0);
+        if !self.content.is_changed() && self.change.is_empty() {
+            Change::None
+        } else if has_stored_bytes && self.content.base() == 0 {
+            Change::Replacement
+        } else {
+            Change::Addition
         }
     }
 }
 
 impl Draft {
-    /// Records that a write has failed before it reached the draft, which so must not be sent.
+    /// Records that a write has failed before it reached the draft. A replacement is then not sent.
     pub fn note_failed_write(&self) {
         self.state().raise(Event::Failed(Flaw::FailedWrite));
     }
 
-    /// Records that a change of the size has failed before it reached the draft. It is not sent before its next change.
+    /// Records that a change of the size has failed before it reached the draft. A replacement is then not
+    /// sent before its next change.
     pub fn note_failed_resize(&self) {
         self.state().raise(Event::Failed(Flaw::FailedResize));
+    }
+
+    /// Records that a write was refused because its lock is lost. The draft is then not sent.
+    pub fn note_lost_lock(&self) {
+        self.state().raise(Event::LockLost);
+    }
+
+    /// Reports whether all bytes of the store's version were cut off, and that is not sent yet.
+    pub fn is_replacement(&self) -> bool {
+        self.state().difference() == Change::Replacement
+    }
+
+    /// Reports whether the file is a [log](crate::Writer::make_log).
+    pub fn is_log(&self) -> bool {
+        self.state().life.is_log()
+    }
+
+    /// Reports whether a writer of this replacement was killed, and no other has gone on since.
+    pub fn is_orphaned(&self) -> bool {
+        self.state().life.is_orphaned()
+    }
+
+    /// Waits for what follows the drop of the last handle. Does nothing while there is a handle.
+    pub fn settle(&self) -> BoxFuture<'_, ()> {
+        // No program waits for the result. Bytes that could not be sent are kept.
+        Box::pin(async move { drop(self.handle(Event::Settle).await) })
     }
 
     /// Reports whether the draft has lost its name because it cannot be finished. Its path shows the store's version.
@@ -69,10 +97,8 @@ impl Draft {
         match action {
             Action::Settle => {
                 let draft = Arc::clone(self);
-                self.service.cluster.tasks.start(async move {
-                    // No program waits for the result. Bytes that could not be sent are kept.
-                    let _ = draft.handle(Event::Settle).await;
-                });
+                let settling = async move { draft.settle().await };
+                self.service.cluster.tasks.start(settling);
             }
             Action::Free => self.release_staged(),
             _ => {}
@@ -165,11 +191,10 @@ impl Draft {
         let staged = self.staged_file().await;
         // If this process dies from here on, the next one takes the file for one that a crash has left.
         self.stop_saving();
-        let why = Flaw::KilledWriter.to_string();
         let kept = match staged {
-            Ok(file) if self.is_recoverable() => {
-                rescue::keep_staged(self, &file, &why).await.map(Some)
-            }
+            Ok(file) if self.is_recoverable() => rescue::keep_staged(self, &file, WRITER_KILLED)
+                .await
+                .map(Some),
             Ok(_) => Ok(None),
             Err(error) => Err(error),
         };

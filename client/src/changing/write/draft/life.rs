@@ -1,11 +1,17 @@
 //! The life of a draft: decides at each event whether its store gets it. Pure.
 //!
-//! The rule is that a store gets only files that their writers have finished. Logs are the exception, because every
-//! beginning of a log is useful.
+//! A draft is sent as a local disk would keep it, with one exception: a file that is known to be
+//! unfinished does not replace a stored one. That is so for a [`Change::Replacement`] whose writer
+//! was killed, or has had a write fail.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+/// The reasons for which a file is kept that nobody has finished. They are in the descriptions of
+/// unsent files on users' disks.
+pub(crate) const WRITER_KILLED: &str = "its writer was killed";
+pub(crate) const NOT_CLOSED: &str = "it was not closed";
 
 /// The state that decides whether a draft is sent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,7 +41,7 @@ enum Stage {
     /// It is sent when it is synced or closed, or has lost its last handle.
     #[default]
     Sound,
-    /// One of its writers was killed. It is sent only if another one goes on.
+    /// It is a replacement, and one of its writers was killed. It is sent only if another goes on.
     Orphaned,
     /// It lacks a change that its writer wanted. It can be read and written, but not sent.
     Flawed(Flaw),
@@ -62,12 +68,8 @@ pub(crate) enum Flaw {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     None,
-    /// The store has no file, and the draft no bytes.
-    Empty,
-    /// The store has no bytes.
-    New,
-    /// Some of the store's bytes remain.
-    InPlace,
+    /// The store has no bytes, or some of them remain.
+    Addition,
     /// All of the store's bytes were cut off.
     Replacement,
 }
@@ -77,7 +79,7 @@ pub(crate) enum Change {
 pub struct WriterDeath {
     /// True if the file may have been changed through this handle.
     pub has_written: bool,
-    /// True if other programs write through the same handle.
+    /// True if a living program has opened the same handle, or written through it.
     pub shares_handle: bool,
 }
 
@@ -93,11 +95,13 @@ pub(crate) enum Event {
     Emptied,
     /// A change of the content has failed.
     Failed(Flaw),
+    /// A write was refused because its lock is lost. Other clients may have changed the file.
+    LockLost,
     /// A living program wants the store to have the file: it syncs, renames or unlocks it.
     Sync,
     /// A living program closes a handle.
     Close,
-    /// The interval of logs has passed.
+    /// The interval of logs has passed, or a log has no room for more.
     LogIsDue,
     /// A program gives up because of an error of its own.
     Aborted,
@@ -209,7 +213,9 @@ impl Life {
         };
         match event {
             Event::Wrote if flaw == Flaw::FailedResize => (Stage::Sound, Action::Nothing),
-            Event::Failed(Flaw::FailedWrite) => (Stage::Flawed(Flaw::FailedWrite), Action::Nothing),
+            Event::Failed(Flaw::FailedWrite) | Event::LockLost => {
+                (Stage::Flawed(Flaw::FailedWrite), Action::Nothing)
+            }
             Event::Sync => (self.stage, Action::Refuse(flaw)),
             Event::Close if change == Change::None => (Stage::Sound, Action::Refuse(flaw)),
             // The bytes are not kept. Their program knows of the failure, whose usual cause is a full disk.
@@ -233,10 +239,14 @@ impl Life {
         };
         match event {
             Event::Wrote => (continued, Action::Nothing),
-            // A log with a gap is still a log, unless it would take the place of a good file.
-            Event::Failed(_) if is_log && change != Change::Replacement => (stage, Action::Nothing),
-            Event::Failed(Flaw::FailedResize) if change == Change::None => (stage, Action::Nothing),
-            Event::Failed(flaw) => (Stage::Flawed(flaw), Action::Nothing),
+            // The writer of a private file wants all of it or nothing.
+            Event::Failed(flaw @ Flaw::FailedWrite) if self.is_private() => {
+                (Stage::Flawed(flaw), Action::Nothing)
+            }
+            Event::Failed(flaw) if change == Change::Replacement => {
+                (Stage::Flawed(flaw), Action::Nothing)
+            }
+            Event::LockLost => (Stage::Flawed(Flaw::FailedWrite), Action::Nothing),
             Event::Sync | Event::Close => (continued, Action::Send),
             Event::LeftOpen if !is_log => (left_open, Action::Nothing),
             Event::Staged if stage == (Stage::LeftOpen { is_reported: false }) => {
@@ -247,28 +257,17 @@ impl Life {
                 (continued, Action::Send)
             }
             Event::Aborted => (Stage::Removed, Action::Discard(None)),
-            Event::Killed(death) => self.on_death(death, change),
+            Event::Killed(_) if change == Change::Addition => (continued, Action::Send),
+            Event::Killed(death) if !self.outlives(death) => hold_back(),
+            Event::Killed(death) if death.has_written => (Stage::Orphaned, Action::Nothing),
             Event::ShutDown if is_log => (continued, Action::SendOrKeep),
             Event::ShutDown if self.handles > 0 => (left_open, Action::LeaveInStaging),
             Event::Settle | Event::ShutDown => match stage {
-                Stage::Orphaned => (Stage::GivenUp(Flaw::KilledWriter), Action::Keep),
+                Stage::Orphaned if change == Change::Replacement => hold_back(),
                 Stage::LeftOpen { .. } => (stage, Action::LeaveInStaging),
                 _ => (stage, Action::SendOrKeep),
             },
             _ => (stage, Action::Nothing),
-        }
-    }
-
-    /// Returns the next stage and the action for a changed draft that is no log, and whose program was killed.
-    fn on_death(&self, death: WriterDeath, change: Change) -> (Stage, Action) {
-        let has_others = self.outlives(death);
-        match change {
-            _ if has_others && !death.has_written => (self.stage, Action::Nothing),
-            // It is a lock file or a marker, which others may have open.
-            Change::Empty => (self.stage, Action::Send),
-            // Programs that share a file, such as a database, repair what one of them has left.
-            Change::New | Change::InPlace if has_others => (Stage::Orphaned, Action::Nothing),
-            _ => (Stage::GivenUp(Flaw::KilledWriter), Action::Keep),
         }
     }
 
@@ -305,6 +304,10 @@ impl Life {
 
     pub(crate) fn is_private(&self) -> bool {
         self.purpose == Purpose::Private
+    }
+
+    pub(crate) fn is_orphaned(&self) -> bool {
+        self.stage == Stage::Orphaned
     }
 
     pub(crate) const fn is_left_open(&self) -> bool {
@@ -344,11 +347,16 @@ const fn give_up(flaw: Flaw) -> (Stage, Action) {
     (Stage::GivenUp(flaw), Action::Discard(Some(flaw)))
 }
 
+/// Returns the stage and the action of a replacement that no living program can finish.
+const fn hold_back() -> (Stage, Action) {
+    (Stage::GivenUp(Flaw::KilledWriter), Action::Keep)
+}
+
 impl Crash {
     /// Returns why the next client keeps the file for its user; `None` if it sends the file.
     pub(crate) const fn reason_to_keep(self) -> Option<&'static str> {
         if !self.was_sending {
-            Some("it was not closed")
+            Some(NOT_CLOSED)
         } else if !self.had_power {
             Some(
                 "the machine stopped while it was being closed, and some bytes may not have reached the disk",
@@ -370,7 +378,7 @@ impl fmt::Display for Flaw {
         f.write_str(match self {
             Self::FailedWrite => "a write to it has failed",
             Self::FailedResize => "a change of its size has failed",
-            Self::KilledWriter => "its writer was killed",
+            Self::KilledWriter => WRITER_KILLED,
             Self::NameTaken => "another client has created it first",
         })
     }

@@ -4,8 +4,6 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use millpond_disk::wait_for_room;
-
 use crate::changing::write::recovery::note::{Begun, NoteLine, Whole};
 use crate::changing::write::staging::staged::{NotePhase, StagedFile};
 use crate::error::ClientError;
@@ -29,9 +27,10 @@ impl Draft {
         };
         let file = Arc::clone(file);
         self.blocking(action, move || {
-            wait_for_room(|| file.append_to_note(first.clone()))?;
-            wait_for_room(|| work(&file))?;
-            wait_for_room(|| file.append_to_note(line.clone()))
+            let staging = file.held.staging();
+            staging.with_disk_room(|| file.append_to_note(first.clone()))?;
+            staging.with_disk_room(|| work(&file))?;
+            staging.with_disk_room(|| file.append_to_note(line.clone()))
         })
         .await
     }

@@ -137,8 +137,10 @@ impl Draft {
         let staging = Arc::clone(&self.service.staging);
         let making = self.blocking("keep", move || StagedFile::for_copy(&staging));
         let copy = Arc::new(making.await?);
-        if !copy.held.set(file.size) {
-            return Err(self.refusal_error("keep", Refusal::NoSpace));
+        while !copy.held.set(file.size) {
+            if !self.free_unsent().await? {
+                return Err(self.refusal_error("keep", Refusal::NoSpace));
+            }
         }
         let mut at = 0;
         while at < file.size {

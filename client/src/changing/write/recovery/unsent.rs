@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::changing::ChangeService;
 use crate::changing::notes::make_private_dir;
+use crate::changing::write::draft::life::{NOT_CLOSED, WRITER_KILLED};
 
 /// Name of the directory of unsent files, within the staging directory.
 const DIR: &str = "unsent";
@@ -18,6 +19,7 @@ const ABOUT: &str = ".json";
 
 /// A file that was written through a mount and could not be sent, or was not closed when the mount ended. It remains
 /// until its user removes it, together with its description in the file of the same name with `.json` added.
+/// One that nobody has finished is also removed when a writer needs its room.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unsent {
     /// The path in the namespace to which it was written; empty if unknown.
@@ -73,6 +75,31 @@ impl UnsentDir {
         sizes.sum()
     }
 
+    /// Removes the oldest file that nobody has finished. Returns `false` if there is none.
+    pub(crate) fn remove_oldest_unfinished(&self) -> bool {
+        // A description names the path at which its file was made, and the directory may have moved since.
+        let kept_at = |unsent: Unsent| {
+            let kept = self.0.join(unsent.kept.file_name()?);
+            let since = fs::metadata(description_path(&kept)).and_then(|it| it.modified());
+            Some((since.ok()?, kept, unsent.path))
+        };
+        let all = self.list().into_iter();
+        let unfinished = all.filter(|unsent| [WRITER_KILLED, NOT_CLOSED].contains(&&*unsent.why));
+        let Some((_, kept, path)) = unfinished.filter_map(kept_at).min() else {
+            return false;
+        };
+        if fs::remove_file(&kept).is_err() {
+            return false;
+        }
+        let _ = fs::remove_file(description_path(&kept));
+        tracing::warn!(
+            path,
+            kept = %kept.display(),
+            "an unsent file that its writer had not finished was removed, to make room for one that is being written"
+        );
+        true
+    }
+
     /// Reads the descriptions of all files.
     fn list(&self) -> Vec<Unsent> {
         let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
@@ -119,6 +146,33 @@ fn name_of(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unfinished_files_are_removed_oldest_first_and_finished_ones_never() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = UnsentDir::in_dir(dir.path());
+        for (age, why) in [(3, "access denied"), (1, WRITER_KILLED), (2, NOT_CLOSED)] {
+            let (path, why) = (format!("/{age}"), why.to_owned());
+            let kept = dir.unused_path(&path).unwrap();
+            fs::write(&kept, "bytes").unwrap();
+            let about = description_path(&kept);
+            let unsent = Unsent {
+                path,
+                kept,
+                why,
+                missing: Vec::new(),
+            };
+            dir.write_description(&unsent).unwrap();
+            let since = std::time::SystemTime::now() - std::time::Duration::from_secs(age);
+            fs::File::open(about).unwrap().set_modified(since).unwrap();
+        }
+        for (removes, left) in [(true, &["/1", "/3"][..]), (true, &["/3"]), (false, &["/3"])] {
+            assert_eq!(dir.remove_oldest_unfinished(), removes);
+            let mut paths: Vec<_> = dir.list().into_iter().map(|it| it.path).collect();
+            paths.sort();
+            assert_eq!(paths, left);
+        }
+    }
 
     #[test]
     fn unsent_files_are_listed_until_their_user_removes_them() {

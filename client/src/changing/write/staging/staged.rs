@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use millpond_disk::wait_for_room;
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{FallocateFlags, MemfdFlags, SeekFrom, fallocate, memfd_create, seek};
@@ -130,7 +129,7 @@ impl StagedFile {
         let Some(notes) = staging.notes() else {
             return Self::unnamed(staging);
         };
-        let created = wait_for_room(|| {
+        let created = staging.with_disk_room(|| {
             let note = notes.create()?;
             let data = data_of(&note);
             match super::create_private(&data) {

@@ -38,9 +38,9 @@ struct Model {
     /// True if the store has bytes at the path.
     is_stored: bool,
     change: Change,
-    /// True if the draft lacks a write, since it was last emptied.
+    /// True if a replacement lacks a write, since it was last emptied.
     has_gap: bool,
-    /// True if a killed program has made some of the changes.
+    /// True if a killed program has changed a replacement, and no living one since.
     has_dead_bytes: bool,
     has_name: bool,
     /// True if the changes were dropped with an error or on request, or are kept for their user.
@@ -60,7 +60,7 @@ impl Model {
             change: if is_stored {
                 Change::None
             } else {
-                Change::Empty
+                Change::Addition
             },
             has_gap: false,
             has_dead_bytes: false,
@@ -147,22 +147,17 @@ impl Model {
     fn send(&mut self, is_asked: bool) {
         self.check(self.has_name, "a file without a name is sent");
         self.check(!self.has_gap, "a file with a gap is sent");
-        if !self.is_log && !matches!(self.change, Change::None | Change::Empty) {
-            let replaces = self.change == Change::Replacement;
-            self.check(
-                !(replaces && self.has_dead_bytes),
-                "a killed program replaces a file",
-            );
+        if !self.is_log && self.change == Change::Replacement {
             self.check(
                 is_asked || self.open_programs() == 0,
-                "an open file is sent unasked",
+                "an open file replaces another unasked",
             );
             self.check(
                 is_asked || !self.has_dead_bytes,
-                "nobody has finished the file",
+                "a killed program replaces a file",
             );
         }
-        self.is_stored |= self.change != Change::Empty;
+        self.is_stored = true;
         (self.change, self.has_dead_bytes) = (Change::None, false);
     }
 
@@ -186,12 +181,11 @@ impl Model {
             Step::Write(n) => {
                 self.programs[n] = Program::Open { has_written: true };
                 self.change = match self.change {
-                    Change::None if self.is_stored => Change::InPlace,
-                    Change::None | Change::Empty => Change::New,
+                    Change::None => Change::Addition,
                     change => change,
                 };
                 // A living program that changes the file further takes over what a killed one has left.
-                self.has_dead_bytes &= self.change == Change::Replacement;
+                self.has_dead_bytes = false;
                 self.raise(Event::Wrote, false);
             }
             Step::Empty(n) => {
@@ -199,14 +193,14 @@ impl Model {
                 self.change = if self.is_stored {
                     Change::Replacement
                 } else {
-                    Change::Empty
+                    Change::Addition
                 };
                 (self.has_gap, self.has_dead_bytes) = (false, false);
                 self.raise(Event::Emptied, false);
             }
             Step::FailWrite(n) => {
                 self.programs[n] = Program::Open { has_written: true };
-                self.has_gap |= !self.is_log || self.change == Change::Replacement;
+                self.has_gap |= self.change == Change::Replacement;
                 self.raise(Event::Failed(Flaw::FailedWrite), false);
             }
             Step::Sync(_) | Step::Rename | Step::Close(_) => {
@@ -228,7 +222,9 @@ impl Model {
             Step::Kill(n) => {
                 let has_written = self.programs[n] == Program::Open { has_written: true };
                 let is_alone = self.open_programs() == 1;
-                self.has_dead_bytes |= (has_written || is_alone) && self.change != Change::None;
+                self.has_dead_bytes |=
+                    (has_written || is_alone) && self.change == Change::Replacement;
+                let is_due = self.is_log || self.change == Change::Addition;
                 let shares_handle = false;
                 self.raise(
                     Event::Killed(WriterDeath {
@@ -239,8 +235,8 @@ impl Model {
                 );
                 let is_sent = self.change == Change::None;
                 self.check(
-                    !self.is_log || self.has_gap || !self.has_name || is_sent,
-                    "a log is not sent",
+                    !is_due || self.has_gap || !self.has_name || is_sent,
+                    "the bytes of a killed program are not sent",
                 );
                 self.end_program(n);
             }
@@ -304,7 +300,7 @@ impl Model {
 }
 
 #[test]
-fn only_finished_files_and_logs_are_sent_and_nothing_vanishes_unnoticed() {
+fn all_but_unfinished_replacements_are_sent_and_nothing_vanishes_unnoticed() {
     for (is_stored, is_log) in [(true, false), (false, false), (true, true), (false, true)] {
         let mut model = Model::new(is_stored, is_log);
         model.take(Step::Open(0));
@@ -325,6 +321,23 @@ fn a_failed_change_of_the_size_counts_until_the_next_change() {
     on(Event::Failed(Flaw::FailedResize));
     on(Event::Wrote);
     assert_eq!(on(Event::Close), Action::Discard(Some(Flaw::FailedWrite)));
+}
+
+#[test]
+fn an_addition_is_held_back_only_by_a_lost_lock_or_a_gap_in_a_private_file() {
+    let (gap, refused) = (Flaw::FailedWrite, Flaw::FailedResize);
+    for (purpose, event, action) in [
+        (Purpose::Shared, Event::Failed(gap), Action::Send),
+        (Purpose::Shared, Event::Failed(refused), Action::Send),
+        (Purpose::Private, Event::Failed(refused), Action::Send),
+        (Purpose::Private, Event::Failed(gap), Action::Refuse(gap)),
+        (Purpose::Shared, Event::LockLost, Action::Refuse(gap)),
+    ] {
+        let mut life = Life::new(purpose);
+        life.on(Event::Opened, Change::Addition);
+        life.on(event, Change::Addition);
+        assert_eq!(life.on(Event::Sync, Change::Addition), action, "{event:?}");
+    }
 }
 
 #[test]
