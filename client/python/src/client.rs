@@ -46,7 +46,7 @@ impl Client {
         Ok(Call::new(process, give_up, operation))
     }
 
-    /// Returns the call of a change from one URL to another. Both must be served by the same client.
+    /// Returns the call of a change that replaces the file at `to` by that at `from`. Both must be served by the same client.
     fn between<F>(
         &self,
         py: Python<'_>,
@@ -62,7 +62,8 @@ impl Client {
             if !from.client.is_same(&to.client) {
                 return Err(Failure::of_errno(libc::EXDEV, &from.url));
             }
-            operation(from, to).await
+            let earlier = process.saves.of_file(&to);
+            operation(from, to).await.map(|()| earlier.overtake())
         })
     }
 }
@@ -148,8 +149,9 @@ impl Client {
     // Only `bytes`: the upload may outlast an interrupted caller, who could then change any other buffer.
     fn write(&self, url: String, data: &Bound<'_, PyBytes>, exclusive: bool) -> PyResult<Call> {
         let source = Source::borrow(data.as_any())?;
+        let process = current_process(data.py())?;
         self.at(data.py(), url, GiveUp::Finish, move |at| {
-            writer::write_whole(at, source, exclusive)
+            writer::write_whole(process, at, source, exclusive)
         })
     }
 

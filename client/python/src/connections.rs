@@ -1,10 +1,11 @@
 //! The clients of one process: one for each cluster or store, and each set of options.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all};
+use futures::{FutureExt as _, TryFutureExt as _};
 use millpond_client::{ClientConfig, ClientError, FileSystem, SourceBytes};
 use millpond_proto::ErrorKind;
 use millpond_ufs::UfsUri;
@@ -13,6 +14,8 @@ use pyo3::prelude::*;
 
 use crate::call::{Call, GiveUp};
 use crate::fork::{current_process, started_process};
+use crate::identity;
+use crate::memory::SharedMemory;
 use crate::settings::Settings;
 use crate::url::{self, Url};
 
@@ -22,9 +25,15 @@ const DEFAULT_COORDINATOR: &str = "127.0.0.1:7000";
 /// A client, or the attempt to connect it. All callers that need it meanwhile share the attempt, and its error.
 type Connection = Shared<BoxFuture<'static, Result<FileSystem, ClientError>>>;
 
-/// The clients by the fingerprint of their settings, and by their coordinators or the URI of their store.
+/// The clients of a process.
 #[derive(Debug, Default)]
-pub(crate) struct Connections(Mutex<HashMap<(u64, String), Connection>>);
+pub(crate) struct Connections {
+    /// By the fingerprint of their settings, and by their coordinators or the URI of their store.
+    clients: Mutex<HashMap<(u64, String), Connection>>,
+    /// The options `state_dir` of the clients of clusters.
+    state_roots: Mutex<BTreeSet<PathBuf>>,
+    memory: SharedMemory,
+}
 
 impl Connections {
     /// Returns the client that serves `url`, and the path of `url` in its namespace.
@@ -59,7 +68,9 @@ impl Connections {
         settings: &Settings,
         coordinators: &str,
     ) -> Result<FileSystem, ClientError> {
-        let connect = || {
+        let connect = |config: ClientConfig| {
+            let mut roots = self.state_roots.lock();
+            roots.insert(config.state_dir.clone());
             let name = format!(
                 "{:016x}-{}",
                 settings.fingerprint,
@@ -68,13 +79,12 @@ impl Connections {
             let config = ClientConfig {
                 coordinators: url::coordinators(coordinators),
                 // A file name has at most 255 bytes.
-                state_dir: settings
-                    .config
+                state_dir: config
                     .state_dir
                     .join(&name[..name.floor_char_boundary(200)]),
-                ..settings.config.clone()
+                ..config
             };
-            async move { FileSystem::connect(config, &Mutex::default()).await }.boxed()
+            identity::connect(config, roots.iter().cloned().collect()).boxed()
         };
         self.get_or_connect(settings, coordinators, connect).await
     }
@@ -91,7 +101,7 @@ impl Connections {
         ends.extend((path != "/").then_some(path.len()));
         let root = |end: usize| format!("{store}{}/", &path[..end]);
         let is_open = |end: &usize| {
-            self.0
+            self.clients
                 .lock()
                 .contains_key(&(settings.fingerprint, root(*end)))
         };
@@ -114,10 +124,10 @@ impl Connections {
 
     /// Returns the client that has the store `uri` at its root.
     async fn store(&self, settings: &Arc<Settings>, uri: &str) -> Result<FileSystem, ClientError> {
-        let connect = || {
+        let connect = |config| {
             let (settings, uri) = (Arc::clone(settings), uri.to_owned());
             let connect = async move {
-                let (options, config) = (settings.store.clone(), settings.config.clone());
+                let options = settings.store.clone();
                 if settings.coordinator.is_some() {
                     tracing::warn!(
                         "the cluster has no mount of {uri}, so it is read without the cache nodes; add one with `millpond mounts add`"
@@ -136,20 +146,23 @@ impl Connections {
         &self,
         settings: &Settings,
         target: &str,
-        connect: impl FnOnce() -> BoxFuture<'static, Result<FileSystem, ClientError>>,
+        connect: impl FnOnce(ClientConfig) -> BoxFuture<'static, Result<FileSystem, ClientError>>,
     ) -> Result<FileSystem, ClientError> {
         // In a task, since the attempt would stand still when its last caller gives up.
         let start = || {
-            let attempt = tokio::runtime::Handle::current().spawn(connect());
+            let (mut config, memory) = (settings.config.clone(), self.memory.clone());
+            config.memory = memory.limit(settings.memory).unwrap_or(config.memory);
+            let attempt = connect(config).inspect_ok(move |client| memory.add(client.clone()));
+            let attempt = tokio::runtime::Handle::current().spawn(attempt);
             let attempt = attempt.map(|joined| joined.unwrap_or(Err(ClientError::ShutDown)));
             attempt.boxed().shared()
         };
         let key = (settings.fingerprint, target.to_owned());
-        let connection = self.0.lock().entry(key).or_insert_with(start).clone();
+        let connection = self.clients.lock().entry(key).or_insert_with(start).clone();
         let connected = connection.await;
         if connected.is_err() {
             let has_failed = |connection: &Connection| matches!(connection.peek(), Some(Err(_)));
-            self.0
+            self.clients
                 .lock()
                 .retain(|_, connection| !has_failed(connection));
         }
@@ -191,7 +204,7 @@ fn connected<'a>(connections: impl Iterator<Item = &'a Connection>) -> Vec<FileS
 pub(crate) fn stats() -> (u64, u64, u64) {
     let mut sum = SourceBytes::default();
     if let Some(process) = started_process() {
-        for client in connected(process.connections.0.lock().values()) {
+        for client in connected(process.connections.clients.lock().values()) {
             sum += client.sources();
         }
     }
@@ -206,8 +219,9 @@ pub(crate) fn disconnect(py: Python<'_>) -> PyResult<Option<Call>> {
     }
     let process = current_process(py)?;
     Ok(Some(Call::new(process, GiveUp::Finish, async move {
-        let connections = std::mem::take(&mut *process.connections.0.lock());
+        let connections = std::mem::take(&mut *process.connections.clients.lock());
         let clients = connected(connections.values());
+        process.connections.memory.clear();
         join_all(clients.iter().map(FileSystem::shutdown)).await;
         Ok(())
     })))

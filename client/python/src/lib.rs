@@ -9,10 +9,11 @@
 //! | `call`, `completions` | one operation; the news of finished ones, for asyncio |
 //! | `error`, `log` | exceptions; log lines for Python's `logging` |
 //! | `settings`, `url`, `connections` | from options and a URL to a client of the right cluster or store |
+//! | `identity`, `memory` | what the clients of a process share: a certificate for each cluster; the memory limit |
 //! | `location` | one path at such a client |
 //! | `client` | the operations on URLs |
 //! | `reader`, `writer`, `file_list` | open files; the files of a data set |
-//! | `on_drop` | a finalizer that knows whether an exception is being raised |
+//! | `saves` | which of two saves of one file stays |
 //! | `buffer`, `memory_view` | Python's memory in Rust; Rust's memory in Python |
 
 mod buffer;
@@ -23,12 +24,14 @@ mod connections;
 mod error;
 mod file_list;
 mod fork;
+mod identity;
 mod location;
 mod log;
+mod memory;
 mod memory_view;
-mod on_drop;
 mod process;
 mod reader;
+mod saves;
 mod settings;
 mod url;
 mod writer;
@@ -44,7 +47,7 @@ mod _native {
     use crate::{
         buffer::use_huge_pages, call::Call, client::Client, completions::Completions,
         connections::disconnect, connections::stats, file_list::FileList, location::Entry,
-        log::start_logging, on_drop::OnDrop, reader::Reader, settings::parse_size, writer::Writer,
+        log::start_logging, reader::Reader, settings::parse_size, writer::Writer,
     };
 
     #[pymodule_init]

@@ -12,6 +12,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
 use crate::connections::Connections;
+use crate::saves::OpenSaves;
 
 /// Most threads of the runtime. They are enough to fill a fast network, and every worker of a data loader has its own.
 const MAX_THREADS: usize = 16;
@@ -23,6 +24,7 @@ const LOADS_AT_ONCE: usize = 2;
 pub(crate) struct Process {
     pub(crate) runtime: Runtime,
     pub(crate) connections: Connections,
+    pub(crate) saves: OpenSaves,
     pub(crate) load_turns: Semaphore,
     /// Held for reading by each Python thread while it runs code of the client, and for writing during a fork.
     // The lock of the standard library: parking_lot would leave waiting threads in a table that the child uses too.
@@ -43,6 +45,7 @@ impl Process {
         Ok(Self {
             runtime,
             connections: Connections::default(),
+            saves: OpenSaves::default(),
             load_turns: Semaphore::new(LOADS_AT_ONCE),
             running: RwLock::new(()),
             is_inherited: AtomicBool::new(false),

@@ -20,6 +20,8 @@ pub(crate) struct Settings {
     pub(crate) coordinator: Option<String>,
     /// Its state directory holds one directory for each cluster.
     pub(crate) config: ClientConfig,
+    /// The option `memory`, if it is set.
+    pub(crate) memory: Option<u64>,
     /// Options of stores that are read without a cluster.
     pub(crate) store: BTreeMap<String, String>,
     /// Equal for settings that can share a connection to a cluster or store.
@@ -35,7 +37,7 @@ impl Settings {
         let coordinator = options.remove("coordinator");
         let mut hasher = DefaultHasher::new();
         (&options, &store).hash(&mut hasher);
-        let mut config = ClientConfig::default();
+        let (mut config, has_memory) = (ClientConfig::default(), options.contains_key("memory"));
         for (name, text) in options {
             let name = name.as_str();
             match name {
@@ -66,6 +68,7 @@ impl Settings {
         })?;
         Ok(Self {
             coordinator,
+            memory: has_memory.then_some(config.memory),
             config,
             store,
             fingerprint: hasher.finish(),

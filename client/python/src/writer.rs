@@ -13,6 +13,7 @@ use crate::call::{Call, GiveUp};
 use crate::error::{AtUrl as _, Failure};
 use crate::location::Location;
 use crate::process::{Process, ProcessBound};
+use crate::saves::{EarlierSaves, Save};
 
 /// Bytes of a long write or read that are handled at a time.
 const STEP: usize = 4 << 20;
@@ -24,16 +25,37 @@ pub(crate) struct Writer {
     process: &'static Process,
     url: Arc<str>,
     handle: ProcessBound<Unsent>,
+    /// True if the store had no such file when it was opened.
+    #[pyo3(get)]
+    is_new: bool,
 }
 
 /// Discards the written bytes when it is dropped. The client would send them, although they may be incomplete.
 #[derive(Debug)]
-struct Unsent(Option<millpond_client::Writer>);
+struct Unsent {
+    handle: Option<millpond_client::Writer>,
+    /// `None` for a log.
+    save: Option<Arc<Save>>,
+    /// The saves that this one overtakes when it is stored.
+    earlier: EarlierSaves,
+}
+
+impl Unsent {
+    /// Sends the file. After a failure its bytes are discarded, so that no later attempt replaces the file unnoticed.
+    async fn send(mut self) -> Result<(), ClientError> {
+        if let Some(handle) = &self.handle {
+            handle.flush().await?;
+        }
+        self.earlier.overtake();
+        self.handle = None;
+        Ok(())
+    }
+}
 
 impl Drop for Unsent {
     fn drop(&mut self) {
         // The bytes may be another handle's too.
-        if let Some(handle) = self.0.take().filter(|handle| !handle.is_shared()) {
+        if let Some(handle) = self.handle.take().filter(|handle| !handle.is_shared()) {
             handle.discard();
         }
     }
@@ -61,7 +83,16 @@ impl Writer {
             handle.make_log();
         }
         let draft = Arc::clone(handle.draft());
-        let handle = ProcessBound::new(process, Unsent(Some(handle)));
+        let is_new = draft.below().is_none();
+        let unsent = Unsent {
+            handle: Some(handle),
+            earlier: match mode {
+                'w' | 'x' => process.saves.of_file(&at),
+                _ => EarlierSaves::default(),
+            },
+            save: (!is_log).then(|| process.saves.add(at.client.clone(), Arc::clone(&draft))),
+        };
+        let handle = ProcessBound::new(process, unsent);
         if mode == 'w' && draft.size() > 0 {
             draft.truncate(0).await.at(&at.url)?;
         }
@@ -70,15 +101,20 @@ impl Writer {
             process,
             url,
             handle,
+            is_new,
         })
     }
 
     /// Returns the file's content, and its URL for errors.
     fn draft(&self) -> Result<(Arc<Draft>, Arc<str>), Failure> {
-        let handle = self.handle.get().and_then(|handle| handle.0.as_ref());
-        let why = "the file is closed, or was opened for writing by the parent of this process";
-        let handle = handle.ok_or_else(|| Failure::new(libc::EBADF, why, &self.url))?;
+        let handle = self.handle.get().and_then(|unsent| unsent.handle.as_ref());
+        let handle = handle.ok_or_else(|| self.closed())?;
         Ok((Arc::clone(handle.draft()), Arc::clone(&self.url)))
+    }
+
+    fn closed(&self) -> Failure {
+        let why = "the file is closed, or was opened for writing by the parent of this process";
+        Failure::new(libc::EBADF, why, &self.url)
     }
 }
 
@@ -94,6 +130,13 @@ impl Writer {
     #[getter]
     fn is_inherited(&self) -> bool {
         self.handle.is_inherited()
+    }
+
+    /// True if a save of this file that began later was stored meanwhile.
+    #[getter]
+    fn is_overtaken(&self) -> bool {
+        let save = self.handle.get().and_then(|unsent| unsent.save.as_ref());
+        save.is_some_and(|save| save.is_overtaken())
     }
 
     /// Writes `data` at `offset`, and returns its length.
@@ -140,27 +183,10 @@ impl Writer {
 
     /// Sends the file to its store.
     fn close(&mut self) -> PyResult<Call> {
-        let (_, url) = self.draft()?;
-        let mut unsent = self.handle.take().unwrap_or(Unsent(None));
-        Ok(Call::new(self.process, GiveUp::Finish, async move {
-            if let Some(handle) = &unsent.0 {
-                // After a failure `unsent` discards the bytes, so that no later attempt replaces the file unnoticed.
-                handle.flush().await.at(&url)?;
-            }
-            drop(unsent.0.take());
-            Ok(())
-        }))
-    }
-
-    /// Closes the file of a writer that was interrupted. Only a log is sent.
-    fn abort(&mut self) -> Call {
-        let handle = self.handle.take().and_then(|mut unsent| unsent.0.take());
-        Call::new(self.process, GiveUp::Finish, async move {
-            if let Some(handle) = handle {
-                handle.abort().await;
-            }
-            Ok(())
-        })
+        let unsent = self.handle.take().ok_or_else(|| self.closed())?;
+        let url = Arc::clone(&self.url);
+        let send = async move { unsent.send().await.at(&url) };
+        Ok(Call::new(self.process, GiveUp::Finish, send))
     }
 
     /// Closes the file without sending it. The store keeps the version that it has.
@@ -200,6 +226,7 @@ impl UploadSource for WholeFile {
 
 /// Replaces the file at `at` by `data`, without staging it. With `exclusive` the file must not exist.
 pub(crate) async fn write_whole(
+    process: &Process,
     mut at: Location,
     data: Source,
     exclusive: bool,
@@ -211,6 +238,24 @@ pub(crate) async fn write_whole(
         _ => {}
     }
     let (content, attributes) = (WholeFile(Bytes::from_owner(data)), Attributes::default());
+    let earlier = process.saves.of_file(&at);
+    // The client sends nothing directly to a file that is open for writing. A new draft takes the place of that one.
+    if !exclusive && at.client.draft(&at.path).is_some() {
+        let created = at.client.create_private(&at.path, attributes, false);
+        let handle = created.await.at(&at.url)?;
+        let draft = Arc::clone(handle.draft());
+        let unsent = Unsent {
+            handle: Some(handle),
+            save: None,
+            earlier,
+        };
+        draft.truncate(0).await.at(&at.url)?;
+        for (offset, step) in (0..).step_by(STEP).zip(content.0.chunks(STEP)) {
+            let step = content.0.slice_ref(step);
+            draft.write(offset, step).await.at(&at.url)?;
+        }
+        return unsent.send().await.at(&at.url);
+    }
     let condition = if exclusive {
         Condition::Absent
     } else {
@@ -221,5 +266,5 @@ pub(crate) async fn write_whole(
             .send_if(&at.path, &attributes, &condition, &content)
             .boxed()
     };
-    at.with_parents(send).await.map(drop)
+    at.with_parents(send).await.map(|_| earlier.overtake())
 }

@@ -67,3 +67,28 @@ def test_the_types_of_the_native_module_are_those_that_it_has() -> None:
                 assert [argument.arg for argument in node.args.args] == list(inspect.signature(value).parameters), name
 
     compare(ast.parse(Path(millpond.__file__).with_name("_native.pyi").read_text()).body, millpond._native)
+
+
+TYPED = """
+    import numpy, torch
+    import millpond
+
+    millpond.write("a", torch.ones(2))
+    millpond.write("a", numpy.ones(2))
+    millpond.readinto("a", torch.ones(2))
+    millpond.readinto("a", bytearray(2))
+    millpond.open("a", "rb").readinto(torch.ones(2))
+    millpond.configure(memory="1GiB", metadata="strict")
+
+    # With --strict, a line that is accepted would be an error.
+    millpond.write("a", "text")  # type: ignore[arg-type]
+    millpond.configure(memroy="1GiB")  # type: ignore[call-arg]
+    millpond.configure(metadata="stict")  # type: ignore[arg-type]
+    millpond.Options(lable="a")  # type: ignore[call-arg]
+"""
+
+
+@pytest.mark.long
+def test_mypy_accepts_tensors_and_refuses_misspelt_options(tmp_path: Path) -> None:
+    script = write_script(tmp_path, TYPED)
+    run_python("-m", "mypy", "--strict", "--config-file=", f"--cache-dir={tmp_path}/cache", script)

@@ -214,3 +214,73 @@ def test_wrong_keys_of_a_store_are_a_permission_error(cluster: Cluster) -> None:
     with pytest.raises(PermissionError) as failure:
         millpond.read("millpond+s3://data/lake/file", options=options)
     assert failure.value.errno == errno.EACCES
+
+
+LATER_CALLS = """
+    import multiprocessing, os, sys
+    import millpond
+
+    def read(url, **options):
+        return millpond.read(url, options=millpond.Options(**options))
+
+    if __name__ == "__main__":
+        url, token, state = sys.argv[1:]
+        by_name = url.replace("127.0.0.1", "localhost")
+        read(url, token_file=token)
+        read(url, token_file=token, label="phase=eval")
+        read(by_name, token_file=token, nodes_only=True)
+        read(url, token_file=token, state_dir=state)
+        with multiprocessing.get_context("spawn").Pool(1) as pool:
+            pool.apply(read, [by_name], {"token_file": token, "label": "worker"})
+        os.remove(token)
+        print(read(url, token_file=token, timeout=9))
+"""
+
+
+def test_a_program_needs_its_token_only_once(cluster: Cluster, url: str, tmp_path: Path) -> None:
+    millpond.write(file := f"{url}/file", b"found")
+    text = cluster.command("token", "create", "--role=client", "--uses=1")
+    (token := tmp_path / "token").write_text(text)
+    script = write_script(tmp_path, LATER_CALLS)
+    assert run_python(script, file, token, tmp_path / "state") == "b'found'\n"
+    # Another program has no part in that identity.
+    token.write_text(text)
+    run_python("-c", f"import millpond; millpond.read({file!r})", status=1, MILLPOND_TOKEN_FILE=str(token))
+
+
+@pytest.mark.long
+def test_the_identity_of_one_cluster_does_not_lead_there_from_another(
+    cluster: Cluster, own_cluster: Cluster, tmp_path: Path
+) -> None:
+    for number, each in enumerate((cluster, own_cluster)):
+        (token := tmp_path / str(number)).write_text(each.command("token", "create", "--role=client"))
+        assert millpond.exists(each.url, options=millpond.Options(token_file=token))
+    with pytest.raises(OSError, match=own_cluster.address):
+        millpond.exists(own_cluster.url, options=millpond.Options(token_file=tmp_path / "0"))
+
+
+MEMORY = """
+    import sys, time
+    import millpond
+
+    def bytes_in_memory(label):
+        before = millpond.stats().memory
+        with millpond.open(sys.argv[1], "rb", options=millpond.Options(label=label, local_socket=False)) as file:
+            while file.read(1 << 20):
+                pass
+        return millpond.stats().memory - before
+
+    millpond.configure(memory="32MiB")
+    labels = "abcdef"
+    list(map(bytes_in_memory, labels))
+    print(sum(map(bytes_in_memory, labels)))
+    # The only options that read get most of the memory.
+    deadline = time.monotonic() + 20
+    while bytes_in_memory("a") < 8 << 20:
+        assert time.monotonic() < deadline
+"""
+
+
+def test_all_options_share_one_memory_limit(url: str, tmp_path: Path) -> None:
+    millpond.write(f"{url}/file", noise(8 * MIB))
+    assert int(run_python(write_script(tmp_path, MEMORY), f"{url}/file")) <= 32 * MIB

@@ -3,10 +3,20 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
+
+    class _Tensor(Protocol):
+        def data_ptr(self) -> int: ...
+
+    class _Array(Protocol):
+        # The types of numpy declare the buffer protocol only from Python 3.12 on.
+        @property
+        def __array_interface__(self) -> dict[str, Any]: ...
+
+    AnyBuffer = Buffer | _Tensor | _Array
 
 
 def as_buffer(target: Any) -> Buffer:

@@ -1,10 +1,9 @@
 """Ends the clients of this process."""
 
 import atexit
-import logging
 
 from millpond import _native, _state_dir
-from millpond._file import open_writers
+from millpond._left_open import close_all
 
 
 def disconnect() -> None:
@@ -20,13 +19,23 @@ def disconnect() -> None:
         call.wait()
 
 
-@atexit.register
-def _finish() -> None:
-    """Closes the files that the program has left open, as the system does with local ones, and disconnects."""
-    for file in open_writers():
-        try:
-            file.close()
-        except OSError as error:
-            logging.getLogger("millpond").error("a file that was left open cannot be stored: %s", error)
-    disconnect()
-    _state_dir.release()
+class _Finish:
+    """Closes the files that the program has left open, as the system does with local ones, and disconnects.
+
+    `atexit` calls its functions from the last to the first, and then drops them. The work waits until then, because
+    functions that were registered before this package was imported may still write.
+    """
+
+    is_due = False
+
+    def __call__(self) -> None:
+        self.is_due = True
+
+    def __del__(self) -> None:
+        if self.is_due:
+            close_all()
+            disconnect()
+            _state_dir.release()
+
+
+atexit.register(_Finish())

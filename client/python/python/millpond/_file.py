@@ -1,15 +1,16 @@
-"""`open` for URLs: Python's buffered and text files, with all-or-nothing writes."""
+"""`open` for URLs: Python's buffered and text files, which the store gets when they are closed."""
 
 from __future__ import annotations
 
 import builtins
 import contextlib
 import io
-import weakref
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, TextIO, cast, overload
 
 from millpond import _native
 from millpond._buffers import as_buffer
+from millpond._left_open import track
 from millpond._options import Options, client_for, options_or_default
 from millpond._raw_files import RawReader, RawWriter
 from millpond._urls import AnyPath, as_url, local_path
@@ -18,13 +19,23 @@ if TYPE_CHECKING:
     from typing import IO
 
     from _typeshed import OpenBinaryMode, OpenTextMode
+    from typing_extensions import Self
+
+    from millpond._buffers import AnyBuffer
 
 # Two pages of a block: each read verifies whole pages, so a smaller buffer would verify most bytes twice.
 _READ_BUFFER = 128 << 10
 _WRITE_BUFFER = 1 << 20
 
 
-class FileReader(io.BufferedReader):
+class BinaryReader(io.BufferedReader):
+    """A buffered file that also reads into tensors."""
+
+    def readinto(self, buffer: AnyBuffer) -> int:
+        return super().readinto(as_buffer(buffer))
+
+
+class FileReader(BinaryReader):
     """A file that is open for reading. It keeps its version, also in a forked child."""
 
     raw: RawReader
@@ -45,18 +56,14 @@ class FileReader(io.BufferedReader):
         """The length of the file in bytes."""
         return self.raw.size
 
-    def readinto(self, buffer: Any) -> int:
-        return super().readinto(as_buffer(buffer))
 
-
-class _AllOrNothing:
-    """A file that is open for writing. An exception in its `with` block leaves the store as it was."""
+class _Writing:
+    """A file that is open for writing. A failure in its `with` block leaves the store as it was."""
 
     name: Any
     mode: Any
     closed: Any
     close: Any
-    flush: Any
 
     @property
     def _raw_writer(self) -> RawWriter:
@@ -66,16 +73,13 @@ class _AllOrNothing:
     def __repr__(self) -> str:
         return f"<millpond file {self.name!r} mode={self.mode!r}{' closed' if self.closed else ''}>"
 
-    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        if error_type is None or self.closed:
-            self.close()
-            return
-        try:
-            # The last lines of a log may tell of the exception, which must not be replaced by another.
-            with contextlib.suppress(OSError):
-                self.flush()
-        finally:
-            self._raw_writer.abort()
+    def __enter__(self) -> Self:
+        self._raw_writer.begin_block()
+        return self
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        self._raw_writer.end_block(error)
+        self.close()
 
     def discard(self) -> None:
         """Closes the file without storing it. The store keeps the version that it has."""
@@ -84,30 +88,19 @@ class _AllOrNothing:
     def commit(self) -> None:
         """Stores a file that was written in a transaction of fsspec."""
         self.close()
-        self._raw_writer.commit()
+        self._raw_writer.begin_commit().wait()
 
 
-class FileWriter(_AllOrNothing, io.BufferedWriter):
+class FileWriter(_Writing, io.BufferedWriter):
     """A binary file that is open for writing."""
 
 
-class FileUpdater(_AllOrNothing, io.BufferedRandom):
+class FileUpdater(_Writing, io.BufferedRandom):
     """A binary file that is open for reading and writing."""
 
 
-class TextWriter(_AllOrNothing, io.TextIOWrapper):
+class TextWriter(_Writing, io.TextIOWrapper):
     """A text file that is open for writing."""
-
-
-_writers: weakref.WeakSet[_AllOrNothing] = weakref.WeakSet()
-
-
-def open_writers() -> list[_AllOrNothing]:
-    """Returns the files that this process has opened for writing and not closed."""
-    # Text files first: they have bytes that their binary files have not got yet.
-    files = sorted(_writers, key=lambda file: not isinstance(file, TextWriter))
-    attached = (file for file in files if getattr(file, "buffer", file) is not None)
-    return [file for file in attached if not file.closed and not file._raw_writer.is_inherited]
 
 
 @overload
@@ -124,7 +117,7 @@ def open(
 @overload
 def open(
     path: AnyPath, mode: Literal["rb"], buffering: int = -1, *, options: Options | None = None
-) -> io.BufferedReader: ...
+) -> BinaryReader: ...
 @overload
 def open(path: AnyPath, mode: OpenBinaryMode, buffering: int = -1, *, options: Options | None = None) -> BinaryIO: ...
 @overload
@@ -151,7 +144,7 @@ def open(
     """Opens a file as Python's `open` does, in any of its modes.
 
     A reader keeps the version that it opened. A written file reaches its store at `close`, whole, and missing
-    directories are created. If an exception interrupts its writer, the store keeps the old file. Only a file in mode
+    directories are created. If its `with` block fails, the store keeps the old file. Only a file in mode
     `a` is a log, which is stored in any case, and also every 30 seconds.
 
     >>> with millpond.open(f"{url}/notes/a.txt", "w") as file:
@@ -168,7 +161,10 @@ def open(
     """
     url = as_url(path)
     if url is None:
-        return builtins.open(local_path(path), mode, buffering, encoding, errors, newline)
+        local = builtins.open(local_path(path), mode, buffering, encoding, errors, newline)  # noqa: SIM115
+        if type(local) is not io.BufferedReader:
+            return local
+        return BinaryReader(local.detach(), buffering if buffering > 1 else io.DEFAULT_BUFFER_SIZE)
     kinds = set(mode) & set("rwxa")
     if len(kinds) != 1 or len(set(mode)) != len(mode) or set(mode) - set("rwxabt+") or set("bt") <= set(mode):
         raise ValueError(f"invalid mode: {mode!r}")
@@ -182,7 +178,7 @@ def open(
     text: Any = (io.TextIOWrapper if isinstance(binary, FileReader) else TextWriter)(binary, encoding, errors, newline)
     text.mode = mode
     if isinstance(text, TextWriter):
-        _writers.add(text)
+        track(text, binary)
     return cast(TextIO, text)
 
 
@@ -198,8 +194,20 @@ def open_binary(
     writer = client.open_for_writing(url, kind, kind == "a" and not is_deferred).wait()
     raw = RawWriter(url, f"{kind}b{'+' * ('+' in mode)}", writer, is_deferred)
     file = FileUpdater(raw, _READ_BUFFER) if "+" in mode else FileWriter(raw, _WRITE_BUFFER)
-    _writers.add(file)
+    track(file, raw)
     return file
+
+
+@contextlib.contextmanager
+def all_or_nothing(path: AnyPath, options: Options | None = None) -> Iterator[BinaryIO]:
+    """Yields the file of a URL for one save. Any exception discards it, also an exit with status 0."""
+    file = cast(FileWriter, open(path, "wb", options=options))
+    with file:
+        try:
+            yield file
+        except BaseException as error:
+            file._raw_writer.give_up(error)
+            raise
 
 
 def _reopen(url: str, options: Options, position: int) -> BinaryIO:

@@ -1,6 +1,6 @@
 # The types of the Rust module. Its functions are described in client/python/src.
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Generic, TypeVar, final
 
 from typing_extensions import Buffer, Self
@@ -12,7 +12,6 @@ __all__ = [
     "Completions",
     "Entry",
     "FileList",
-    "OnDrop",
     "Reader",
     "Writer",
     "disconnect",
@@ -67,16 +66,15 @@ class Writer:
     def size(self) -> int: ...
     @property
     def is_inherited(self) -> bool: ...
+    @property
+    def is_new(self) -> bool: ...
+    @property
+    def is_overtaken(self) -> bool: ...
     def write(self, offset: int, data: Buffer) -> Call[int]: ...
     def read_into(self, offset: int, buffer: Buffer) -> Call[int]: ...
     def truncate(self, size: int) -> Call[object]: ...
     def close(self) -> Call[object]: ...
-    def abort(self) -> Call[object]: ...
     def discard(self) -> None: ...
-
-@final
-class OnDrop:
-    def __new__(cls, function: Callable[[bool], object]) -> Self: ...
 
 @final
 class FileList:

@@ -4,8 +4,8 @@ import dataclasses
 import functools
 import logging
 import os
-from collections.abc import Mapping
-from typing import Any, Literal
+from collections.abc import Callable, Mapping
+from typing import Any, Literal, ParamSpec
 
 from millpond import _native
 from millpond._state_dir import shared_state_dir
@@ -36,7 +36,7 @@ class Options:
     zone: str | None = None
     """Failure domain of this host. Nodes in it are asked first."""
     memory: int | str | None = None
-    """Memory of each process for read-ahead and for data that it has read; 256 MiB by default."""
+    """Memory of the whole process for read-ahead and data. The largest value of any call holds; 256 MiB without one."""
     timeout: float | str | None = None
     """Longest wait for a look-up, or for the next 8 MiB of a read; 30 s by default."""
     metadata: Literal["strict", "ttl", "immutable"] | None = None
@@ -94,6 +94,9 @@ class Options:
     def _client(self) -> _native.Client:
         _native.start_logging(logging.getLogger("millpond").getEffectiveLevel())
         texts = self._texts()
+        # The limit is that of the process, so it holds even if no call uses the options of `configure`.
+        if _default and _default.memory:
+            texts.setdefault("memory", str(_default.memory))
         if "state_dir" not in texts:
             texts["state_dir"] = shared_state_dir()
         return _native.Client(texts, self._store_texts())
@@ -106,8 +109,15 @@ def _variable(option: str) -> str:
 
 
 _default: Options | None = None
+P = ParamSpec("P")
 
 
+def _with_parameters_of(_: Callable[P, object]) -> Callable[[Callable[..., None]], Callable[P, None]]:
+    """Makes type checkers compare the arguments of a function with the parameters of another."""
+    return lambda function: function
+
+
+@_with_parameters_of(Options)
 def configure(**options: Any) -> None:
     """Sets the options of all later calls that get none, in this process and its forks. Takes those of `Options`.
 

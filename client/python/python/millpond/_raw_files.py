@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 import errno
-import functools
 import io
 import logging
 import operator
 import os
-import weakref
+import sys
+import threading
 from typing import TYPE_CHECKING
 
 from millpond import _native
 from millpond._buffers import as_buffer
-from millpond._interruption import Watch
+from millpond._interruption import error_of_ending_block, is_failure
+from millpond._urls import needs_mount
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
 
 # Stands for "to the end of the file".
 TO_THE_END = 2**64 - 1
+
+_OVERTAKEN = "a later save has replaced the file"
 
 
 class _RawFile(io.RawIOBase):
@@ -36,6 +39,9 @@ class _RawFile(io.RawIOBase):
     @property
     def size(self) -> int:
         raise NotImplementedError
+
+    def fileno(self) -> int:
+        raise needs_mount("a file descriptor, as for mmap, fsync or locks,", self.name)
 
     def seekable(self) -> bool:
         return True
@@ -94,32 +100,22 @@ class RawReader(_RawFile):
         self.__dict__.pop("_reader", None)
 
 
-def abort(writer: _native.Writer, url: str, mode: str, interruption: str) -> _native.Call[object]:
-    """Closes a file whose writer was interrupted. Its `close` succeeds, so the log has to tell."""
-    if "a" not in mode:
-        logging.getLogger("millpond").warning("%s is not stored: its writer was interrupted by %s", url, interruption)
-    return writer.abort()
-
-
-def _end_dropped(writer: _native.Writer, url: str, mode: str, is_raising: bool) -> None:
-    """Closes a file that its program has dropped."""
-    (abort(writer, url, mode, "an exception") if is_raising else writer.close()).wait()
-
-
-_reachable: weakref.WeakSet[RawWriter] = weakref.WeakSet()
-
-
 class RawWriter(_RawFile):
-    """Writes a file, which its store gets at `close`, or with `is_deferred` at `commit`."""
+    """Writes a file, which its store gets at `close`, or with `is_deferred` at `commit`.
 
-    def __init__(self, url: str, mode: str, writer: _native.Writer, is_deferred: bool) -> None:
+    Only a file that is known to be unfinished is not stored. A log is stored in any case.
+    """
+
+    def __init__(self, url: str, mode: str, writer: _native.Writer, is_deferred: bool = False) -> None:
         super().__init__(url, mode)
         self._writer = writer
         self._is_deferred = is_deferred
+        self._is_log = "a" in mode and not is_deferred
         self._failure: BaseException | None = None
-        self._watch: Watch | None = Watch()
-        self._is_dropped = False
-        _reachable.add(self)
+        self.thread = threading.current_thread()
+        # A library may write a whole file at the end of a block that fails.
+        self._earlier_error = error_of_ending_block()
+        self._is_in_block = False
         if "a" in mode:
             self._position = writer.size
 
@@ -164,40 +160,71 @@ class RawWriter(_RawFile):
         self._writer.truncate(size).wait()
         return size
 
-    def close(self) -> None:
-        if self.closed:
-            return
-        super().close()
-        watch, self._watch = self._watch, None
-        if watch is None or self._is_deferred or self.is_inherited:
-            return
-        # The garbage collector clears weak references first. It may then close this file before its buffer is flushed.
-        if interruption := watch.interruption() if self in _reachable else "the garbage collector":
-            abort(self._writer, self.name, self.mode, interruption).wait()
-        elif self._is_dropped and not self._failure:
-            self._end = _native.OnDrop(functools.partial(_end_dropped, self._writer, self.name, self.mode))
-        else:
-            self.commit()
+    def begin_block(self) -> None:
+        """Records the start of the file's own `with` block."""
+        self._check_open()
+        self._is_in_block = True
+
+    def end_block(self, error: BaseException | None) -> None:
+        """Discards the file if the end of a `with` block by `error` leaves it unfinished."""
+        self._is_in_block, self._earlier_error = False, sys.exc_info()[1]
+        if error is not None and is_failure(error, self._writer.is_new):
+            self.give_up(error)
+        elif self._writer.is_overtaken:
+            self.give_up(_OVERTAKEN)
+
+    def leave_open(self, is_cut_off: bool = False, has_crashed: bool = False) -> None:
+        """Discards a file that the program will not close, if it is unfinished. `is_cut_off` is for daemon threads."""
+        # At the end of a program, a block may also stand in a generator or task that waits for more.
+        if self._is_in_block and (is_cut_off or not self._writer.is_new):
+            self.give_up("its with block never ended")
+        elif (is_cut_off or has_crashed) and not self._writer.is_new:
+            self.give_up("the program ended while it was being written")
+        elif self._writer.is_overtaken:
+            self.give_up(_OVERTAKEN)
 
     def _dealloc_warn(self, _: object) -> None:
         # The finalizers of buffered and text files call this before they close this one.
-        self._is_dropped = True
+        self.leave_open()
 
-    def commit(self) -> None:
-        """Sends the file to its store. If a write has failed, discards it and raises that error again."""
-        if self._failure:
-            self._writer.abort().wait()
-            raise self._failure
-        self._writer.close().wait()
+    def close(self) -> None:
+        if call := self.begin_close():
+            call.wait()
 
-    def abort(self) -> None:
-        """Closes the file after an exception. Only a log is sent."""
+    def begin_close(self) -> _native.Call[object] | None:
+        """Closes the file, and returns the call that stores it; None if it is not to be stored now."""
+        if (error := error_of_ending_block()) is not None and error is not self._earlier_error:
+            self.end_block(error)
+        self._earlier_error = None
+        if self.closed:
+            return None
         super().close()
-        self._watch = None
-        self._writer.abort().wait()
+        return None if self._is_deferred or self.is_inherited else self.begin_commit()
+
+    def begin_commit(self) -> _native.Call[object]:
+        """Returns the call that sends the file. Raises the error of a failed write again, and discards the file."""
+        failure = None if self._is_log else self._failure
+        if self._writer.is_overtaken:
+            failure = OSError(errno.ESTALE, _OVERTAKEN, self.name)
+        if failure:
+            # Finalizers may hide the exception.
+            self._warn(_OVERTAKEN if self._writer.is_overtaken else failure)
+            self.discard()
+            raise failure
+        return self._writer.close()
+
+    def give_up(self, why: str | BaseException) -> None:
+        """Discards an unfinished file, unless it is a log. No call fails for that, so a warning has to tell."""
+        if not (self.closed or self._is_log or self.is_inherited):
+            self._warn(why)
+            self.discard()
 
     def discard(self) -> None:
         """Closes the file without sending it."""
         super().close()
-        self._watch = None
         self._writer.discard()
+
+    def _warn(self, why: str | BaseException) -> None:
+        if isinstance(why, BaseException):
+            why = f"its writer was interrupted by {type(why).__name__}"
+        logging.getLogger("millpond").warning("%s is not stored: %s", self.name, why)

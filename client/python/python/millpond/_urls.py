@@ -1,5 +1,7 @@
 """Tells the URLs of Millpond from local paths."""
 
+import errno
+import io
 import os
 import re
 
@@ -26,6 +28,12 @@ def as_url(path: AnyPath) -> str | None:
 def starts_with_address(path: str) -> bool:
     """Reports whether the first name in `path` is HOST:PORT."""
     return _ADDRESS.match(path) is not None
+
+
+def needs_mount(what: str, url: str | None) -> OSError:
+    """Returns the error for something that works only with files that the kernel knows."""
+    why = f"{what} does not work with a URL; use a path in a mount (`millpond mount`)"
+    return io.UnsupportedOperation(errno.EOPNOTSUPP, why, url)
 
 
 def local_path(path: AnyPath) -> str:

@@ -7,7 +7,7 @@ import errno
 import mmap
 import os
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from millpond import _native
 from millpond._buffers import as_buffer
@@ -18,7 +18,7 @@ from millpond._raw_files import TO_THE_END
 from millpond._urls import AnyPath, as_url, local_path
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from millpond._buffers import AnyBuffer
 
 T = TypeVar("T")
 
@@ -43,7 +43,7 @@ def read(path: AnyPath, offset: int = 0, length: int | None = None, *, options: 
     return read_present_version(url, options, lambda reader: reader.read_range(offset, count))
 
 
-def readinto(path: AnyPath, buffer: Any, offset: int = 0, *, options: Options | None = None) -> int:
+def readinto(path: AnyPath, buffer: AnyBuffer, offset: int = 0, *, options: Options | None = None) -> int:
     """Fills `buffer` with the bytes of a file from `offset` on, and returns their number.
 
     `buffer` is a bytearray, a contiguous numpy array or CPU tensor, pinned or not, or any other writable buffer. Blocks
@@ -104,7 +104,7 @@ def read_many(paths: Iterable[AnyPath], *, progress: bool = False, options: Opti
     return contents
 
 
-def write(path: AnyPath, data: Buffer, *, options: Options | None = None) -> None:
+def write(path: AnyPath, data: AnyBuffer, *, options: Options | None = None) -> None:
     """Replaces the content of a file in one step, and creates missing directories.
 
     >>> millpond.write(f"{url}/runs/7/done", b"yes")

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from millpond import _native
 from millpond._asyncio import finished
-from millpond._interruption import Watch
-from millpond._raw_files import abort
+from millpond._left_open import track
+from millpond._raw_files import RawWriter
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer, Self
@@ -23,7 +23,15 @@ class AsyncFile:
         self.mode = mode
         self.loc = file.size if "a" in mode else 0
         self._file: _native.Reader | _native.Writer | None = file
-        self._watch = Watch() if isinstance(file, _native.Writer) else None
+        # It decides whether a written file is stored.
+        self._raw = RawWriter(url, mode, file) if isinstance(file, _native.Writer) else None
+        if self._raw:
+            track(self, self._raw)
+
+    def __del__(self) -> None:
+        if self._raw:
+            self._raw.leave_open()
+            self._raw.close()
 
     @classmethod
     async def open(cls, client: _native.Client, url: str, mode: str) -> AsyncFile:
@@ -37,17 +45,18 @@ class AsyncFile:
         return f"<millpond async file {self.path!r} mode={self.mode!r}{' closed' if self.closed else ''}>"
 
     async def __aenter__(self) -> Self:
+        if self._raw:
+            self._raw.begin_block()
         return self
 
-    async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        if error_type is not None and isinstance(self._file, _native.Writer):
-            file, self._file, self._watch = self._file, None, None
-            await finished(file.abort())
+    async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
+        if self._raw:
+            self._raw.end_block(error)
         await self.close()
 
     @property
     def closed(self) -> bool:
-        return self._file is None
+        return self._file is None or bool(self._raw and self._raw.closed)
 
     @property
     def size(self) -> int:
@@ -84,9 +93,9 @@ class AsyncFile:
         call = file.write(self.loc, data)
         try:
             count = await finished(call)
-        except BaseException:
+        except BaseException as error:
             # A file with a gap must never be stored.
-            self.discard()
+            self.give_up(error)
             raise
         self.loc += count
         return count
@@ -95,19 +104,22 @@ class AsyncFile:
         """Does nothing: the store gets the file at `close`."""
 
     async def close(self) -> None:
-        file, self._file = self._file, None
-        watch, self._watch = self._watch, None
-        if isinstance(file, _native.Writer):
-            interruption = watch.interruption() if watch else None
-            await finished(abort(file, self.path, self.mode, interruption) if interruption else file.close())
+        self._file = None
+        if self._raw and (call := self._raw.begin_close()):
+            await finished(call)
 
     def discard(self) -> None:
         """Closes the file without storing it."""
-        file, self._file = self._file, None
-        if isinstance(file, _native.Writer):
-            file.discard()
+        self._file = None
+        if self._raw:
+            self._raw.discard()
+
+    def give_up(self, error: BaseException) -> None:
+        """Discards a file that `error` has left unfinished, with a warning."""
+        if self._raw:
+            self._raw.give_up(error)
 
     def _open_file(self) -> _native.Reader | _native.Writer:
-        if self._file is None:
+        if self._file is None or self.closed:
             raise ValueError(f"I/O operation on closed file {self.path!r}")
         return self._file

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import datetime
 import errno
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from glob import has_magic
 from typing import Any, BinaryIO
 
@@ -191,6 +192,16 @@ class Operations(AsyncFileSystem):
         data = value if type(value) is bytes else memoryview(value).tobytes()
         await finished(self._client.write(self.unstrip_protocol(path), data, mode == "create"))
 
+    @contextlib.asynccontextmanager
+    async def _all_or_nothing(self, path: Any, mode: str) -> AsyncIterator[AsyncFile]:
+        """Yields the file for one copy. Any exception discards it, also a cancelled task."""
+        async with await self.open_async(path, mode) as file:
+            try:
+                yield file
+            except BaseException as error:
+                file.give_up(error)
+                raise
+
     async def _put_file(
         self, lpath: Any, rpath: Any, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **_: Any
     ) -> None:
@@ -203,7 +214,7 @@ class Operations(AsyncFileSystem):
                 await self._pipe_file(rpath, data, mode)
                 callback.relative_update(len(data))
                 return
-            async with await self.open_async(rpath, "xb" if mode == "create" else "wb") as target:
+            async with self._all_or_nothing(rpath, "xb" if mode == "create" else "wb") as target:
                 while data:
                     callback.relative_update(await target.write(data))
                     data = await asyncio.to_thread(source.read, _STEP)
@@ -218,7 +229,7 @@ class Operations(AsyncFileSystem):
         except OSError as error:
             if error.errno != errno.EXDEV:
                 raise
-            async with await self.open_async(path1) as source, await self.open_async(path2, "wb") as target:
+            async with await self.open_async(path1) as source, self._all_or_nothing(path2, "wb") as target:
                 while data := await source.read(_STEP):
                     await target.write(data)
 

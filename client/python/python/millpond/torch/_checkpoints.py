@@ -41,7 +41,7 @@ def load(path: AnyPath, map_location: Any = None, *, options: Options | None = N
 def replacing(path: AnyPath, options: Options | None) -> Iterator[BinaryIO]:
     """Yields a file that replaces `path` when the block ends without an exception. Creates missing directories."""
     if as_url(path) is not None:
-        with _file.open(path, "wb", options=options) as file:
+        with _file.all_or_nothing(path, options) as file:
             yield file
         return
     target = os.path.realpath(local_path(path))
