@@ -127,3 +127,116 @@ def test_a_training_script_gets_the_same_batches_from_a_url(url: str, tmp_path: 
     from_cache = run_python("-m", "millpond", script, url, "--start", start)
     assert len(from_cache.splitlines()) == 11
     assert from_cache == run_python(script, tmp_path, "--start", start)
+
+
+TABLES = """
+    import os, pathlib, sqlite3, sys
+    import numpy, pandas, polars, pyarrow.csv, pyarrow.dataset, pyarrow.parquet
+
+    def arrays(at):
+        values = numpy.arange(6.0).reshape(2, 3)
+        for name in ("a.txt", "a.txt.gz"):
+            numpy.savetxt(at(name), values)
+            yield numpy.loadtxt(at(name)).tolist(), numpy.genfromtxt(at(name)).tolist()
+        values.T.tofile(at("a.bin"))
+        yield numpy.fromfile(at("a.bin")).tolist(), numpy.fromfile(at("a.bin"), "f8", 9, offset=16).tolist()
+        with open(at("b.bin"), "wb") as file:
+            values.tofile(file), values.tofile(file)
+        with open(at("b.bin"), "rb") as file:
+            yield [numpy.fromfile(file, count=count).tolist() for count in (1, 2, -1, 1)]
+        values.tofile(at("c.txt"), sep=",")
+        numpy.savez_compressed(at("a.npz"), values=values)
+        yield numpy.fromfile(at("c.txt"), sep=",").tolist(), numpy.load(at("a.npz"))["values"].tolist()
+
+    def frames(at):
+        frame = pandas.DataFrame({"number": [1, 2, 3], "kind": ["a", "b", "a"]})
+        for name in ("csv", "json", "parquet", "feather", "pickle"):
+            getattr(frame, f"to_{name}")(at(f"pandas.{name}"))
+            yield getattr(pandas, f"read_{name}")(at(f"pandas.{name}")).to_dict()
+        frame.to_parquet(at("pandas"), partition_cols=["kind"])
+        yield pandas.read_parquet(at("pandas")).to_dict()
+        pyarrow.parquet.write_table(pyarrow.parquet.read_table(at("pandas")), at("arrow.parquet"))
+        yield pyarrow.dataset.dataset(at("arrow.parquet")).to_table().to_pydict()
+        yield pyarrow.parquet.ParquetFile(at("arrow.parquet")).metadata.num_rows
+        yield pandas.read_parquet([at("arrow.parquet")] * 2).to_dict()
+        pyarrow.csv.write_csv(pyarrow.csv.read_csv(at("pandas.csv")), at("arrow.csv"))
+        yield pandas.read_csv(at("arrow.csv")).to_dict()
+
+        frame = polars.from_pandas(frame)
+        for name in ("csv", "parquet", "ipc", "ndjson", "json", "avro", "ipc_stream"):
+            getattr(frame, f"write_{name}")(at(f"polars.{name}"))
+            yield getattr(polars, f"read_{name}")(at(f"polars.{name}")).rows()
+        for name in ("csv", "parquet", "ipc", "ndjson"):
+            getattr(frame.lazy(), f"sink_{name}")(path=at(f"sunk.{name}"))
+            yield getattr(polars, f"scan_{name}")([at(f"sunk.{name}"), at(f"polars.{name}")]).collect().rows()
+        frame.write_parquet(str(at("polars")), partition_by="kind")
+        yield polars.read_parquet(at("pandas")).rows(), polars.scan_parquet(at("polars")).collect().rows()
+        yield polars.read_parquet(at("pandas/**/*.parquet")).columns, polars.read_parquet_schema(at("sunk.parquet"))
+        paths = polars.scan_csv(at("sunk.csv"), include_file_paths="path").collect()["path"]
+        yield [os.path.samefile(path, at("sunk.csv")) for path in paths]
+
+    def facts(root):
+        for kind in (str, pathlib.Path):
+            os.mkdir(f"{root}/{kind.__name__}")
+            for lines in (arrays, frames):
+                yield from lines(lambda name: kind(f"{root}/{kind.__name__}/{name}"))
+
+    url, local = sys.argv[1:]
+    os.chdir(local)
+    for ours, theirs in zip(facts(url), facts(local), strict=True):
+        assert ours == theirs, (ours, theirs)
+    assert sorted(os.listdir()) == ["Path", "script.py", "str"]
+
+    numpy.save(f"{url}/a.npy", numpy.arange(3))
+    for line in (
+        lambda: numpy.load(f"{url}/a.npy", mmap_mode="r"),
+        lambda: numpy.memmap(f"{url}/a.npy", mode="r"),
+        lambda: numpy.memmap(f"{url}/a.npy", mode="w+", shape=3),
+        lambda: pandas.HDFStore(f"{url}/a.h5"),
+        lambda: polars.LazyFrame().sink_csv(f"{url}/a.npy", lazy=True),
+        lambda: polars.PartitionBy(url, key="kind"),
+        lambda: sqlite3.connect(f"{url}/a.db"),
+        lambda: os.symlink("a.npy", f"{url}/latest"),
+        lambda: os.open(f"{url}/a.npy", os.O_RDONLY),
+    ):
+        try:
+            sys.exit(f"no error: {line()}")
+        except OSError as error:
+            assert "millpond mount" in str(error) and url in str(error), error
+    assert numpy.load(f"{url}/a.npy").tolist() == [0, 1, 2]
+"""
+
+
+def test_arrays_and_tables_are_the_same_by_url_or_the_error_names_the_mount(url: str, tmp_path: Path) -> None:
+    pytest.importorskip("polars")
+    run_python("-m", "millpond", write_script(tmp_path, TABLES), url, tmp_path)
+
+
+IMAGES = """
+    import os, pathlib, sys
+    import torch, torchvision
+    from torchvision.io import decode_image, read_file, read_image, write_jpeg, write_png
+
+    def facts(root):
+        image = torch.arange(48, dtype=torch.uint8).view(3, 4, 4)
+        os.makedirs(f"{root}/images/a")
+        write_png(image, f"{root}/images/a/1.png")
+        write_jpeg(image, pathlib.Path(root, "images/a/2.jpg"))
+        torchvision.utils.save_image(image / 255, f"{root}/images/a/3.png")
+        for path in sorted(pathlib.Path(root, "images/a").iterdir()):
+            yield read_image(str(path)).tolist(), decode_image(path).tolist(), read_file(path).tolist()
+        yield [(picture.tobytes(), label) for picture, label in torchvision.datasets.ImageFolder(f"{root}/images")]
+        torch.jit.script(torch.nn.ReLU()).save(f"{root}/a.pt")
+        torch.jit.save(torch.jit.load(f"{root}/a.pt"), f"{root}/b.pt")
+        yield torch.jit.load(f"{root}/b.pt")(torch.tensor([-1, 1])).tolist()
+
+    url, local = sys.argv[1:]
+    assert list(facts(url)) == list(facts(local))
+    assert torch.jit.script(read_image)(f"{local}/images/a/1.png").shape == (3, 4, 4)
+"""
+
+
+@pytest.mark.long
+def test_torchvision_and_torchscript_do_the_same_by_url(url: str, tmp_path: Path) -> None:
+    pytest.importorskip("torchvision")
+    run_python("-m", "millpond", write_script(tmp_path, IMAGES), url, tmp_path)

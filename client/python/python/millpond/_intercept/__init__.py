@@ -10,8 +10,8 @@ def intercept() -> None:
     """Makes Python's own functions for files take URLs of Millpond, in this process and its forks.
 
     That covers `open`, `os`, `pathlib`, `glob` and `shutil`, and so libraries that read through them. It also covers
-    `torch.save`, safetensors, h5py, polars and webdataset. Local paths work as before. ``python -m millpond SCRIPT``
-    does this before the script starts, and also in spawned workers.
+    numpy, pandas, polars, PyTorch, torchvision, safetensors, transformers, h5py and webdataset. Local paths work as
+    before. ``python -m millpond SCRIPT`` does this before the script starts, and also in spawned workers.
 
     >>> import pathlib
     >>> millpond.intercept()

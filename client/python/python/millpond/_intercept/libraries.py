@@ -1,13 +1,13 @@
 """Adapts libraries that open files in C, C++ or Rust, or that have a table of URL schemes."""
 
 import functools
-from collections.abc import Callable
 from typing import IO, Any
 
 from millpond import _file, _names, _whole_files
-from millpond._file_lists import find_files
+from millpond._intercept import arrays, models, tables
 from millpond._intercept.import_hook import after_import
-from millpond._intercept.redirect import Redirect, url_of
+from millpond._intercept.local_copies import reading_copies, writing_copy
+from millpond._intercept.redirect import redirected, refusing, replace_everywhere, url_of
 from millpond._urls import AnyPath
 
 _SCHEMES = ("millpond", "millpond+s3", "millpond+gs", "millpond+az")
@@ -17,49 +17,68 @@ def install() -> None:
     after_import(
         {
             "torch": _adapt_torch,
-            "safetensors.torch": _adapt_safetensors,
+            "torchvision.io.image": _adapt_torchvision,
+            "safetensors": models.adapt_safetensors,
+            "safetensors.torch": models.adapt_safetensors_torch,
+            "tokenizers": models.adapt_tokenizers,
+            "transformers.tokenization_utils_base": models.adapt_pretrained_tokenizers,
+            "numpy": arrays.adapt_numpy,
+            "pandas.io.parquet": tables.adapt_pandas_parquet,
+            "pandas.io.pytables": tables.adapt_pandas_hdf,
+            "pyarrow.fs": tables.adapt_pyarrow,
+            "pyarrow.dataset": tables.adapt_pyarrow_dataset,
+            **dict.fromkeys(("pyarrow.csv", "pyarrow.json", "pyarrow.feather"), tables.adapt_pyarrow_format),
+            "polars": tables.adapt_polars,
             "h5py": _adapt_h5py,
-            "polars": _adapt_polars,
             "webdataset": _adapt_webdataset,
+            "sqlite3": _adapt_sqlite,
         }
     )
-
-
-def _redirect(module: Any, name: str, for_urls: Callable[..., Any], position: int, parameter: str) -> None:
-    """Replaces a function of `module` by one that pickle and `inspect` take for the original."""
-    redirect = Redirect(getattr(module, name), for_urls, {position: parameter})
-    setattr(module, name, functools.wraps(getattr(module, name))(lambda *given, **named: redirect(*given, **named)))
 
 
 def _adapt_torch(torch: Any) -> None:
     original_save, original_load = torch.save, torch.load
 
     def save(obj: object, f: AnyPath, *given: Any, **named: Any) -> None:
-        with _file.open(f, "wb") as file:
+        with _file.all_or_nothing(f) as file:
             original_save(obj, file, *given, **named)
 
     def load(f: AnyPath, *given: Any, **named: Any) -> Any:
         with _file.open(f, "rb") as file:
             return original_load(file, *given, **{**named, "mmap": False})
 
-    _redirect(torch, "save", save, 1, "f")
-    _redirect(torch, "load", load, 0, "f")
-    torch.serialization.save, torch.serialization.load = torch.save, torch.load
+    replace_everywhere(
+        {
+            torch.save: redirected(torch.save, save, {1: "f"}),
+            torch.load: redirected(torch.load, load, {0: "f"}),
+            torch.jit.save: writing_copy(torch.jit.save, 1, "f"),
+            torch.jit.load: reading_copies(torch.jit.load, {0: "f"}),
+        }
+    )
+    torch.from_file = refusing(torch.from_file, {0: "filename"})
+    torch.jit.RecursiveScriptModule.save = writing_copy(torch.jit.RecursiveScriptModule.save, 1, "f")
 
 
-def _adapt_safetensors(module: Any) -> None:
-    def save_file(tensors: Any, filename: AnyPath, metadata: Any = None) -> None:
-        from millpond.torch import save_safetensors
+def _adapt_torchvision(image: Any) -> None:
+    def read_file(path: AnyPath) -> Any:
+        import torch
 
-        save_safetensors(tensors, filename, metadata)
+        data = bytearray(_whole_files.read(path))
+        return torch.frombuffer(data, dtype=torch.uint8) if data else torch.empty(0, dtype=torch.uint8)
 
-    def load_file(filename: AnyPath, device: Any = "cpu", **_: object) -> Any:
-        from millpond.torch import load_safetensors
+    def write_file(filename: AnyPath, data: Any) -> None:
+        _whole_files.write(filename, data.contiguous())
 
-        return load_safetensors(filename, device)
+    replace_everywhere(
+        {
+            image.read_file: redirected(image.read_file, read_file, {0: "path"}),
+            image.write_file: redirected(image.write_file, write_file, {0: "filename"}),
+        }
+    )
 
-    _redirect(module, "save_file", save_file, 1, "filename")
-    _redirect(module, "load_file", load_file, 0, "filename")
+
+def _adapt_sqlite(sqlite3: Any) -> None:
+    replace_everywhere({sqlite3.connect: refusing(sqlite3.connect, {0: "database"})})
 
 
 def _adapt_h5py(h5py: Any) -> None:
@@ -89,30 +108,6 @@ def _adapt_h5py(h5py: Any) -> None:
             file.close()
 
     h5py.File.__init__, h5py.File.close = init, close
-
-
-def _adapt_polars(polars: Any) -> None:
-    def reading(original: Callable[..., Any], suffixes: tuple[str, ...]) -> Callable[..., Any]:
-        def read(source: AnyPath, **named: Any) -> Any:
-            # polars reads a Python file whole. A view of cached blocks would be copied all the same.
-            files = find_files(source, None, suffixes)
-            contents = _whole_files.read_many(map(files.path, range(len(files))))
-            return original(contents[0] if len(contents) == 1 else contents, **named)
-
-        return read
-
-    def writing(original: Callable[..., Any]) -> Callable[..., Any]:
-        def write(frame: Any, file: AnyPath, **named: Any) -> Any:
-            with _file.open(file, "wb") as opened:
-                return original(frame, opened, **named)
-
-        return write
-
-    formats = {"parquet": (".parquet",), "csv": (".csv",), "ipc": (".arrow", ".ipc"), "ndjson": (".jsonl", ".ndjson")}
-    for name, suffixes in formats.items():
-        for function in (f"read_{name}", f"scan_{name}"):
-            _redirect(polars, function, reading(getattr(polars, function), suffixes), 0, "source")
-        _redirect(polars.DataFrame, f"write_{name}", writing(getattr(polars.DataFrame, f"write_{name}")), 1, "file")
 
 
 def _adapt_webdataset(webdataset: Any) -> None:

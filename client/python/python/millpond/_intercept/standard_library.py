@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import IO, Any
 
 from millpond import _file, _names, _native
-from millpond._intercept.redirect import Redirect, url_of
+from millpond._intercept.redirect import Redirect, refusal, url_of
 from millpond._options import client_for
 from millpond._urls import AnyPath
 
@@ -138,10 +138,6 @@ def _no_attributes(path: AnyPath, **_: object) -> list[str]:
     return []
 
 
-def _no_descriptor(path: AnyPath, *_: object, **__: object) -> int:
-    raise OSError(errno.EOPNOTSUPP, "a URL has no file descriptor; use open(), or a mount", _url(path))
-
-
 def _touch(touch: Callable[..., None]) -> Callable[..., None]:
     """Returns `Path.touch` for URLs too. The original uses `os.open`."""
 
@@ -157,7 +153,9 @@ def _touch(touch: Callable[..., None]) -> Callable[..., None]:
 _PATH, _TWO_PATHS = {0: "path"}, {0: "src", 1: "dst"}
 _REPLACEMENTS: list[tuple[Callable[..., Any], Callable[..., Any], dict[int, str]]] = [
     (builtins.open, _open, {0: "file"}),
-    (os.open, _no_descriptor, _PATH),
+    *((function, refusal(function), _PATH) for function in (os.open, os.chdir, os.truncate, os.statvfs, os.mkfifo)),
+    (os.link, refusal(os.link), _TWO_PATHS),
+    (os.symlink, refusal(os.symlink), {1: "dst"}),
     (os.stat, _stat, _PATH),
     (os.lstat, _stat, _PATH),
     (os.access, _access, _PATH),

@@ -37,6 +37,7 @@ _TORCH_NAMES = {
 DTYPES: dict[str, torch.dtype] = {
     name: getattr(torch, own) for name, own in _TORCH_NAMES.items() if hasattr(torch, own)
 }
+DTYPE_NAMES = {dtype: name for name, dtype in DTYPES.items()}
 
 PACKED = "F4"
 """PyTorch has two of these values in each element, so its last dimension is half that in the file."""
@@ -54,8 +55,8 @@ class StoredTensor:
     end: int
 
 
-def parse_header(header: bytes, data_size: int) -> list[StoredTensor]:
-    """Returns the tensors in the order of the file. Raises ValueError unless they fill the data exactly."""
+def parse_header(header: bytes, data_size: int) -> tuple[list[StoredTensor], dict[str, str] | None]:
+    """Returns the tensors in the order of the file, and the metadata. Raises ValueError unless they fill the data."""
     try:
         entries = json.loads(header)
         tensors = [_parse_entry(name, entry) for name, entry in entries.items() if name != METADATA]
@@ -69,7 +70,7 @@ def parse_header(header: bytes, data_size: int) -> list[StoredTensor]:
         end = tensor.end
     if end != data_size:
         raise ValueError(f"its header describes {end:,} bytes of data, but it has {data_size:,}")
-    return tensors
+    return tensors, entries.get(METADATA)
 
 
 def _parse_entry(name: str, entry: Any) -> StoredTensor:

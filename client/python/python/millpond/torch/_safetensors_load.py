@@ -55,12 +55,26 @@ def load_safetensors(
     torch.empty(0, device=target)
     url = as_url(path)
     file = LocalFile(local_path(path)) if url is None else CachedFile(url, options)
-    data_start, stored = read_header(file)
+    data_start, stored, _ = read_header(file)
     if names is not None:
         wanted = {names} if isinstance(names, str) else set(names)
         if missing := sorted(wanted - {tensor.name for tensor in stored}):
             raise KeyError(f"{file.name} has no tensor {missing[0]!r}")
         stored = [tensor for tensor in stored if tensor.name in wanted]
+    return load_tensors(file, data_start, stored, target, mmap=mmap, pin_memory=pin_memory, progress=progress)
+
+
+def load_tensors(
+    file: CachedFile | LocalFile,
+    data_start: int,
+    stored: list[StoredTensor],
+    target: torch.device,
+    *,
+    mmap: bool,
+    pin_memory: bool = False,
+    progress: bool = False,
+) -> dict[str, torch.Tensor]:
+    """Returns some tensors of an open file, which are given in its order."""
     is_pinned = pin_memory and target.type == "cpu" and _can_pin()
     tensors: dict[str, torch.Tensor] = {}
     with progress_bar(progress, "Loading", sum(each.end - each.start for each in stored), "B") as advance:

@@ -11,9 +11,7 @@ from millpond._options import Options
 from millpond._progress import progress_bar
 from millpond._urls import AnyPath
 from millpond.torch._checkpoints import replacing
-from millpond.torch._safetensors_format import DTYPES, LENGTH_BYTES, METADATA, PACKED
-
-_NAMES = {dtype: name for name, dtype in DTYPES.items()}
+from millpond.torch._safetensors_format import DTYPE_NAMES, LENGTH_BYTES, METADATA, PACKED
 
 
 def save_safetensors(
@@ -34,7 +32,7 @@ def save_safetensors(
     """
     for name, tensor in tensors.items():
         is_dense = isinstance(tensor, torch.Tensor) and tensor.layout == torch.strided
-        if not is_dense or tensor.dtype not in _NAMES or not isinstance(name, str) or name == METADATA:
+        if not is_dense or tensor.dtype not in DTYPE_NAMES or not isinstance(name, str) or name == METADATA:
             raise ValueError(f"safetensors cannot store {name!r}; it takes dense tensors of plain types, by name")
     if not all(isinstance(text, str) for pair in (metadata or {}).items() for text in pair):
         raise ValueError("the metadata of safetensors must map texts to texts")
@@ -43,7 +41,7 @@ def save_safetensors(
     entries: dict[str, Any] = {METADATA: dict(metadata)} if metadata else {}
     size = 0
     for name, tensor in ordered:
-        dtype, shape = _NAMES[tensor.dtype], list(tensor.shape)
+        dtype, shape = DTYPE_NAMES[tensor.dtype], list(tensor.shape)
         if dtype == PACKED and shape:
             shape[-1] *= 2
         entries[name] = {"dtype": dtype, "shape": shape, "data_offsets": [size, size + tensor.nbytes]}

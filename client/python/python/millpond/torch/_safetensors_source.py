@@ -55,8 +55,8 @@ class LocalFile:
         return memoryview(mapping)[skipped:]
 
 
-def read_header(file: CachedFile | LocalFile) -> tuple[int, list[StoredTensor]]:
-    """Returns the position of the data, and the tensors."""
+def read_header(file: CachedFile | LocalFile) -> tuple[int, list[StoredTensor], dict[str, str] | None]:
+    """Returns the position of the data, the tensors, and the metadata."""
     try:
         prefix = bytearray(min(LENGTH_BYTES, file.size))
         file.begin_read(0, [prefix])()
@@ -65,6 +65,6 @@ def read_header(file: CachedFile | LocalFile) -> tuple[int, list[StoredTensor]]:
             raise ValueError("it does not begin with the length of a header")
         header = bytearray(length)
         file.begin_read(LENGTH_BYTES, [header])()
-        return LENGTH_BYTES + length, parse_header(bytes(header), file.size - LENGTH_BYTES - length)
+        return LENGTH_BYTES + length, *parse_header(bytes(header), file.size - LENGTH_BYTES - length)
     except ValueError as error:
         raise ValueError(f"{file.name} is no complete safetensors file: {error}") from error
