@@ -53,7 +53,7 @@ def in_text_wrapper(file: str, then: Then) -> None:
 
 
 def in_gzip(file: str, then: Then) -> None:
-    with contextlib.closing(millpond.open(file, "wb")) as opened, gzip.open(opened, "wb") as packed:
+    with gzip.open(millpond.open(file, "wb"), "wb") as packed:
         packed.write(b"new")
         then()
 

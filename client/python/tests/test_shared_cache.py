@@ -58,6 +58,7 @@ def hub() -> Iterator[tuple[str, Counter[str]]]:
         server.shutdown()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("attributes", ["full", "off"])
 def test_three_processes_on_two_hosts(
     cluster: Cluster, hub: tuple[str, Counter[str]], tmp_path: Path, attributes: str

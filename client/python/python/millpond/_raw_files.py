@@ -116,6 +116,7 @@ class RawWriter(_RawFile):
         # A library may write a whole file at the end of a block that fails.
         self._earlier_error = error_of_ending_block()
         self._is_in_block = False
+        self._is_dropped = False
         if "a" in mode:
             self._position = writer.size
 
@@ -185,7 +186,7 @@ class RawWriter(_RawFile):
 
     def _dealloc_warn(self, _: object) -> None:
         # The finalizers of buffered and text files call this before they close this one.
-        self.leave_open()
+        self._is_dropped = True
 
     def close(self) -> None:
         if call := self.begin_close():
@@ -196,6 +197,8 @@ class RawWriter(_RawFile):
         if (error := error_of_ending_block()) is not None and error is not self._earlier_error:
             self.end_block(error)
         self._earlier_error = None
+        if self._is_dropped:
+            self.leave_open()
         if self.closed:
             return None
         super().close()
