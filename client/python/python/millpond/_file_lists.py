@@ -156,8 +156,18 @@ def read_local(path: str, offset: int, length: int) -> bytes:
         return file.read(-1 if length == TO_THE_END else max(0, min(length, os.fstat(file.fileno()).st_size - offset)))
 
 
-def find_files(source: Source, options: Options | None, suffixes: tuple[str, ...] = ("",)) -> FileList:
-    """Returns the files that `source` names; at least one. Of a directory, only those with one of `suffixes` count."""
+def find_files(
+    source: Source,
+    options: Options | None,
+    suffixes: tuple[str, ...] = ("",),
+    ignored: str | None = None,
+    choose: Callable[[FileList, list[int]], list[int]] | None = None,
+) -> FileList:
+    """Returns the files that `source` names; at least one.
+
+    Of a directory, those with one of `suffixes` count, and those of the others that `choose` returns. Files and
+    directories whose names begin with `ignored` are left out, unless `source` spells that out.
+    """
     if not isinstance(source, str | os.PathLike):
         files = select_files(list(source), options)
         if not len(files):
@@ -168,11 +178,14 @@ def find_files(source: Source, options: Options | None, suffixes: tuple[str, ...
         # A name may contain the characters of patterns.
         files = _list_tree(text, options)
         if len(files) != 1 or files.path(0) != text:
-            files = _keep(files, lambda name: name.lower().endswith(suffixes))
+            files = _keep(files, lambda name: not _is_ignored(name, ignored))
+            others = [index for index in range(len(files)) if not files.name(index).lower().endswith(suffixes)]
+            if left_out := set(others).difference(choose(files, others) if choose and others else ()):
+                files = files.select([index for index in range(len(files)) if index not in left_out])
     except FileNotFoundError:
         if not has_wildcard(text) and expand_braces(text) == [text]:
             raise
-        files = _match(text, options)
+        files = _match(text, options, ignored)
     if not len(files):
         kind = f" that ends with {' or '.join(suffixes)}" if any(suffixes) and not has_wildcard(text) else ""
         raise FileNotFoundError(errno.ENOENT, f"found no file{kind}", text)
@@ -193,13 +206,20 @@ def select_files(paths: Sequence[AnyPath], options: Options | None) -> FileList:
     return CachedFiles(client_for(options).look_up_files(urls).wait(), options_or_default(options))
 
 
-def _match(pattern: str, options: Options | None) -> FileList:
+def _match(pattern: str, options: Options | None, ignored: str | None) -> FileList:
     """Returns the files that match a pattern with wildcards, with braces, or both."""
     if has_wildcard(pattern):
         directory, names = split_pattern(pattern)
         below = pattern.removeprefix(directory).lstrip("/") if directory != "." else pattern
-        return _keep(_list_tree(directory, options, recursive="/" in below or "**" in below), names.match)
+        if any(_is_ignored(text, ignored) for text in expand_braces(below)):
+            ignored = None
+        files = _list_tree(directory, options, recursive="/" in below or "**" in below)
+        return _keep(files, lambda name: names.match(name) and not _is_ignored(name, ignored))
     return select_files(expand_braces(pattern), options)
+
+
+def _is_ignored(name: str, prefix: str | None) -> bool:
+    return prefix is not None and f"/{prefix}" in f"/{name}"
 
 
 def _keep(files: FileList, is_wanted: Callable[[str], object]) -> FileList:

@@ -1,14 +1,18 @@
 """Finds the samples in tar shards, and saves their positions so that the shards are scanned only once."""
 
 import array
+import contextlib
 import dataclasses
 import errno
+import gzip
 import hashlib
 import logging
+import lzma
 import tarfile
 import zlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from typing import IO, Any
 
 from millpond._file_lists import FileList
 from millpond._options import Options
@@ -21,7 +25,7 @@ _MAGIC = b"millpond tar index 1\n"
 # Shards that are scanned at a time, to hide the latency of a store.
 _AT_ONCE = 8
 
-DAMAGED = (tarfile.TarError, EOFError, zlib.error)
+DAMAGED = (tarfile.TarError, EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError)
 """The errors of a shard that is no complete tar file."""
 
 
@@ -54,6 +58,35 @@ def split_name(member: tarfile.TarInfo) -> tuple[str, str] | None:
 
 def damaged_shard(path: str, error: Exception) -> OSError:
     return OSError(errno.EBADMSG, f"this is no complete tar file ({str(error).splitlines()[0].rstrip(':')})", path)
+
+
+def repeated_name(path: str, member: tarfile.TarInfo) -> ValueError:
+    return ValueError(f"{path} has {member.name!r} twice in one sample; give each sample a key of its own")
+
+
+@contextlib.contextmanager
+def open_shard(files: FileList, shard: int) -> Iterator[tuple[IO[bytes], bool]]:
+    """Opens the tar file in a shard, and tells whether it is compressed. It may be unable to seek backwards."""
+    with files.open(shard) as file:
+        start = file.read(4)
+        file.seek(0)
+        # pzstd begins with a frame that is skipped.
+        if start not in (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"):
+            with tarfile.open(fileobj=file) as archive:
+                content: Any = archive.fileobj
+                content.seek(0)
+                yield content, content is not file
+            return
+        try:
+            import zstandard
+        except ImportError as error:
+            raise ImportError(f"{files.path(shard)} is compressed with Zstandard: pip install zstandard") from error
+        # The limit of the window permits `zstd --long`.
+        reader = zstandard.ZstdDecompressor(max_window_size=1 << 31).stream_reader(file, read_across_frames=True)
+        try:
+            yield reader, True
+        except zstandard.ZstdError as error:
+            raise damaged_shard(files.path(shard), error) from error
 
 
 def load_or_scan(files: FileList, saved: AnyPath | None, progress: bool, options: Options | None) -> TarIndex:
@@ -98,13 +131,13 @@ def _scan(files: FileList, progress: bool) -> TarIndex:
 
     def scan_shard(shard: int) -> tuple[bool, list[tuple[int, int]]]:
         try:
-            with files.open(shard) as file, tarfile.open(fileobj=file) as archive:
+            with open_shard(files, shard) as (content, is_compressed):
                 ranges = []
-                for found in _sample_ranges(archive):
+                for found in _sample_ranges(content, files.path(shard)):
                     if is_stopped:
                         break
                     ranges.append(found)
-                return archive.fileobj is not file, ranges
+                return is_compressed, ranges
         except DAMAGED as error:
             raise damaged_shard(files.path(shard), error) from error
 
@@ -124,19 +157,46 @@ def _scan(files: FileList, progress: bool) -> TarIndex:
     return index
 
 
-def _sample_ranges(archive: tarfile.TarFile) -> Iterator[tuple[int, int]]:
-    """Yields the range of each run of members with the same key."""
+class _Header(tarfile.TarInfo):
+    """Reports a missing or damaged header, which tarfile would take for the end of the archive."""
+
+    @classmethod
+    def fromtarfile(cls, archive: tarfile.TarFile) -> "_Header":
+        try:
+            return super().fromtarfile(archive)
+        except tarfile.HeaderError as error:
+            if type(error).__name__ == "EOFHeaderError":
+                raise
+            raise tarfile.ReadError("a header or the mark of its end is missing") from error
+
+
+def _sample_ranges(content: IO[bytes], path: str) -> Iterator[tuple[int, int]]:
+    """Yields the range of each run of members with the same key. Reads and seeks only forwards."""
     key, start, end = None, 0, 0
+    fields: set[str] = set()
+    left_out = []
+    archive = tarfile.TarFile(fileobj=content, tarinfo=_Header)
     for member in archive:
         if name := split_name(member):
             if name[0] != key:
                 if key is not None:
                     yield start, end
-                key, start = name[0], member.offset
+                key, start, fields = name[0], member.offset, set()
+            if name[1] in fields:
+                raise repeated_name(path, member)
+            fields.add(name[1])
             end = archive.offset
-    # tarfile takes a file that is cut off at a header for a complete one.
-    archive.fileobj.seek(archive.offset)
-    if archive.fileobj.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):
-        raise tarfile.ReadError("the mark of its end is missing")
+        elif not member.isdir() and not member.name.rpartition("/")[2].startswith("."):
+            left_out.append(member.name)
+    while rest := content.read(1 << 20):
+        if b"ustar" in rest:
+            raise OSError(
+                errno.EBADMSG, "another tar file follows the end of this one; join shards with `tar -A`", path
+            )
+    if left_out:
+        logging.getLogger("millpond").warning(
+            "%s: %d members such as %r are in no sample, since they are links or have no suffix",
+            *(path, len(left_out), left_out[0]),
+        )
     if key is not None:
         yield start, end
