@@ -2,6 +2,7 @@
 
 import abc
 import dataclasses
+import hashlib
 import operator
 import os
 from collections.abc import Callable, Iterator, Sequence
@@ -15,6 +16,10 @@ from millpond._raw_files import TO_THE_END
 
 Sample = dict[str, Any]
 Transform = Callable[[Sample], Any]
+
+# The files of a data set, and the bytes at the start of each, that a saved state has a digest of.
+_PROBED_FILES = 8
+_PROBED_BYTES = 4096
 
 
 @dataclasses.dataclass(frozen=True)
@@ -84,6 +89,24 @@ class Dataset(torch.utils.data.Dataset[Any], abc.ABC):
     def _groups(self) -> Groups | None:
         """Returns the groups of samples; None if any order costs the same."""
         return None
+
+    def _digests(self) -> tuple[str, str]:
+        """Returns digests of the names and sizes of all files, and of the starts of a few; "" if those are unreadable.
+
+        A copy of the files in another place has the same digests, so neither covers directories or versions.
+        """
+        files, names, listing = self._files, self.names, hashlib.sha256()
+        common = os.path.commonprefix(names).rfind("/") + 1  # noqa: RUF071
+        last = len(files) - 1
+        probed = sorted({last * number // (_PROBED_FILES - 1) for number in range(_PROBED_FILES)})
+        for index, name in enumerate(names):
+            listing.update(os.fsencode(f"{name[common:]}\0{files.size(index)}\0"))
+        try:
+            starts = files.begin_read([(index, 0, _PROBED_BYTES) for index in probed])()
+        except OSError:
+            # That must not keep the model from being saved.
+            return listing.hexdigest(), ""
+        return listing.hexdigest(), hashlib.sha256(b"".join(starts)).hexdigest()
 
 
 class FileDataset(Dataset):

@@ -1,11 +1,13 @@
 """The sampler that tells the cache its order."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 import torch.utils.data
 
 from millpond.torch._ahead import LoadAhead, parse_distance
+from millpond.torch._epochs import Epochs
+from millpond.torch._frameworks import find_caller
 from millpond.torch._order import Order
 from millpond.torch._subset import AnyDataset, as_dataset
 
@@ -13,11 +15,12 @@ from millpond.torch._subset import AnyDataset, as_dataset
 _STEP = 64
 
 
-class PrefetchSampler(torch.utils.data.Sampler[int]):
+# Lightning and Ray divide the samples of any sampler that is no DistributedSampler.
+class PrefetchSampler(Epochs, torch.utils.data.DistributedSampler[int]):
     """A `DistributedSampler` that has the cache nodes fetch the next `ahead` bytes of its order before they are read.
 
-    It takes the same arguments, and for a `FileDataset` gives the same order. It also works without a process group.
-    Call `set_epoch` before each epoch.
+    It takes the same arguments, and for a `FileDataset` gives the same order. It can be made before the process
+    group, and works without one. Call `set_epoch` before each epoch.
 
     >>> for number in range(6):
     ...     millpond.write(f"{url}/train/{number}.txt", b"text")
@@ -41,38 +44,41 @@ class PrefetchSampler(torch.utils.data.Sampler[int]):
         ahead: int | str = "1GiB",
     ) -> None:
         self.dataset = as_dataset(dataset)
-        self.epoch = 0
-        self._order = Order.of(self.dataset, shuffle, seed, rank, num_replicas, drop_last)
+        self.shuffle, self.seed, self.drop_last = bool(shuffle), seed, drop_last
+        # The constructor of DistributedSampler needs the process group.
+        Epochs.__init__(self, Order(self.dataset, self.shuffle, seed, rank, num_replicas, drop_last))
         self._distance = parse_distance(ahead)
-        # The position at which the next pass begins, and that of the present pass.
-        self._start = 0
-        self._position = 0
 
     def __repr__(self) -> str:
-        order = self._order
-        return (
-            f"<PrefetchSampler of {len(self):,} samples, epoch {self.epoch}, rank {order.rank} of {order.num_replicas}>"
-        )
+        return f"<PrefetchSampler of {len(self):,} samples for each of {self.num_replicas} ranks, epoch {self.epoch}>"
 
-    def __len__(self) -> int:
-        return len(self._order)
+    @property
+    def num_replicas(self) -> int:  # type: ignore[override]
+        return self._order.ranks(find_caller())
+
+    @property
+    def rank(self) -> int:  # type: ignore[override]
+        return self._order.rank(find_caller())
+
+    @property
+    def num_samples(self) -> int:  # type: ignore[override]
+        return len(self)
+
+    @property
+    def total_size(self) -> int:  # type: ignore[override]
+        return len(self) * self.num_replicas
 
     def __iter__(self) -> Iterator[int]:
         # This runs at the first `next`, since DataLoader makes an iterator that it never uses.
-        start, self._start = self._start, 0
-        self._position = start
-        order = self._order.indexes(self.epoch, self.dataset._groups())
-        ahead = LoadAhead(self.dataset, order, self._distance, self._order.num_replicas)
-        for first in range(start, len(order), _STEP):
+        caller = find_caller()
+        rank, start = self._order.rank(caller), self._begin_pass(caller)
+        order = self._order.indexes(start, rank)
+        ahead = LoadAhead(self._order.dataset, order, self._distance, self._order.ranks(caller))
+        for first in range(start.position, len(order), _STEP):
             ahead.advance(first)
             for index in order[first : first + _STEP].tolist():
-                self._position += 1
+                self._count += self._pass is start
                 yield index
-
-    def set_epoch(self, epoch: int) -> None:
-        """Chooses the order of the next pass. A loaded position stays if it belongs to this epoch."""
-        if epoch != self.epoch:
-            self.epoch, self._start, self._position = epoch, 0, 0
 
     def state_dict(self) -> dict[str, Any]:
         """Returns the epoch and the samples handed out so far.
@@ -80,9 +86,4 @@ class PrefetchSampler(torch.utils.data.Sampler[int]):
         Workers ask for samples ahead of the training loop. `millpond.torch.DataLoader` and torchdata's
         `StatefulDataLoader` count only those that have reached it.
         """
-        return self._order.state(self.epoch, self._position)
-
-    def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Makes the next pass go on where `state` was saved."""
-        self.epoch, self._start = self._order.check(state)
-        self._position = self._start
+        return self._order.state(self._handed_out(), find_caller())

@@ -1,5 +1,6 @@
 """Lets samplers and streams take the results of `random_split`."""
 
+import hashlib
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -35,6 +36,10 @@ class _Subset(Dataset):
         in_whole, samples = self._indexes.sort(stable=True)
         firsts = torch.searchsorted(in_whole, torch.tensor(groups.firsts, dtype=torch.int64))
         return Groups(firsts.tolist(), groups.at_once, samples)
+
+    def _digests(self) -> tuple[str, str]:
+        listing, content = self._whole._digests()
+        return hashlib.sha256(listing.encode() + self._indexes.numpy().tobytes()).hexdigest(), content
 
 
 def as_dataset(dataset: AnyDataset) -> Dataset:
