@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -382,6 +383,28 @@ fn a_writer_that_dies_at_the_store_leaves_no_old_state_and_holds_up_nobody() {
         start.elapsed() < WRITER_PATIENCE * 4,
         "each write waits for the dead client"
     );
+}
+
+#[test]
+fn a_file_that_is_replaced_between_its_open_and_its_truncation_is_never_stored_empty() {
+    if !fuse_or_skip() {
+        return;
+    }
+    let world = World::start(ClusterSpec::with_nodes(1));
+    world.s3.put("lake", "f", "old");
+    let [here, there] = ["a", "b"].map(|name| world.mount(name, &[]));
+    let mut file = File::options()
+        .write(true)
+        .open(here.path().join("f"))
+        .unwrap();
+    fs::write(there.path().join("f"), "other").unwrap();
+    // As the kernel does for `O_TRUNC`: by the inode, without the handle.
+    let by_inode = format!("/proc/self/fd/{}", file.as_raw_fd());
+    nix::unistd::truncate(&*by_inode, 0).unwrap();
+    assert_eq!(fs::read(there.path().join("f")).unwrap(), b"other");
+    file.write_all(b"new").unwrap();
+    drop(file);
+    assert_eq!(fs::read(there.path().join("f")).unwrap(), b"new");
 }
 
 /// Runs `program` on both mounts at once, and returns what it returns.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fuser::{Errno, FileAttr, FileHandle, INodeNo, TimeOrNow};
-use millpond_client::{AttributeChange, ClientError, Draft};
+use millpond_client::{AttributeChange, ClientError, Draft, Writer};
 use tracing::Instrument;
 
 use super::{entry, hard_links, open, open_readers, read_only, setid_bits};
@@ -166,7 +166,16 @@ async fn truncate(
         writer.truncate(size).await.map_err(failed)?;
         return Ok(Arc::clone(writer.draft()));
     }
-    let writer = open::open_writer(mount, ino).await?;
+    // `O_TRUNC` comes without the handle that was just opened. Its draft is meant, even if another
+    // host has replaced the file since: a draft of its own would store an empty file.
+    let opened = mount.inodes.lock().draft(ino.0);
+    let writer = match opened
+        .map(|draft| Writer::reopen(&draft))
+        .filter(Writer::is_shared)
+    {
+        Some(writer) => writer,
+        None => open::open_writer(mount, ino).await?,
+    };
     mount.inodes.lock().join_draft(ino.0, writer.draft());
     let draft = Arc::clone(writer.draft());
     quota::admit(mount, &draft, size).await.map_err(failed)?;
