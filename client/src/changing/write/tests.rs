@@ -333,14 +333,15 @@ async fn a_long_file_is_uploaded_while_it_is_written_and_needs_little_staging_sp
 }
 
 #[tokio::test]
-async fn writes_beyond_the_staging_space_are_refused_and_the_file_is_not_sent() {
+async fn writes_beyond_the_staging_space_are_refused_and_the_file_replaces_no_other() {
     let (store, uri) = fresh_store();
     let config = ClientConfig {
         staging_size: 4 * MIB,
         ..small()
     };
     let fs = standalone(&uri, config).await;
-    let writer = create(&fs, "/f").await;
+    store.put("f", "old");
+    let writer = fs.open_for_writing("/f", true).await.unwrap();
     let bytes = pattern(1, 4 * MIB);
     writer.write(0, Bytes::from(bytes.clone())).await.unwrap();
     let more = writer.write(4 * MIB, Bytes::from_static(b"more")).await;
@@ -350,7 +351,7 @@ async fn writes_beyond_the_staging_space_are_refused_and_the_file_is_not_sent() 
         matches!(closed, Err(crate::ClientError::Unfinished { .. })),
         "{closed:?}"
     );
-    assert_eq!(store.get("f"), None);
+    assert_eq!(store.get("f").unwrap(), "old");
     // A closed file takes no staging space.
     let other = create(&fs, "/g").await;
     other.write(0, Bytes::from(bytes.clone())).await.unwrap();

@@ -142,7 +142,8 @@ fn the_capacity_of_a_dynamic_volume_is_a_quota_that_can_be_raised() {
             .unwrap()
             .contains("quota")
     );
-    assert!(!pod.join("long").exists());
+    // It stays as far as it was written, as on a local disk.
+    fs::remove_file(pod.join("long")).unwrap();
     fs::create_dir(pod.join("dir")).unwrap();
     write("dir/a", 3).unwrap();
     write("dir/a", 3).unwrap();

@@ -169,10 +169,10 @@ impl Draft {
     }
 
     /// Sends a log, so that its staged bytes can be dropped. Reports whether it has sent any.
-    // Once the store has the beginning of a file, its further parts cannot be sent by themselves.
+    // Only once the store has its beginning. Until then its parts are sent early, as those of any new file.
     async fn send_log_for_room(&self) -> Result<bool, ClientError> {
         let has_written = || self.state().content.has_written();
-        if !self.is_log() || !has_written() {
+        if !self.is_log() || self.state().content.base() == 0 || !has_written() {
             return Ok(false);
         }
         Box::pin(self.handle_locked(Event::LogIsDue)).await?;

@@ -40,7 +40,7 @@ async fn sizes_that_no_store_accepts_are_refused_at_once() {
             }
         }
         assert_eq!(writer.size(), 3);
-        writer.close().await.unwrap_err();
+        writer.close().await.unwrap();
         fs.shutdown().await;
     }
 }
