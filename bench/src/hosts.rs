@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `network` | two network namespaces and the link between them |
 //! | `tier` | the node on one host, and Millpond's mounts on the other |
+//! | `loaders` | reads as data loaders make them |
 //! | `others` | nginx on one host; plain `sendfile`, JuiceFS and rclone on the other |
 
+mod loaders;
 mod network;
 mod others;
 mod tier;
@@ -54,6 +56,9 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 /// which the reading host has cached. The node has them on its disk. JuiceFS and rclone have no cache, and read from
 /// nginx over TLS across the same link. Millpond is compared with the better of them, and without encryption with plain
 /// sendfile. CPU time is that of the whole machine. Needs root, ip, nginx, openssl, juicefs and rclone.
+///
+/// In the cases `loaders`, four workers read files of 112 KiB in random order, or random rows of 8 KiB of mapped files,
+/// with MTU 1500 and beside JuiceFS.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   millpond-bench hosts
@@ -94,13 +99,23 @@ pub fn run(context: &Context, args: &HostsArgs) -> Result<Vec<Row>> {
             .iter()
             .flat_map(|case| FIGURES.map(|it| (case, it.name())));
         rows.extend(context.measure(SCENARIO, figures, || {
-            need_fuse()?;
-            others::check_programs().map_err(Impossible)?;
-            let hosts = TwoHosts::new(mtu).map_err(|error| Impossible(format!("{error:#}")))?;
-            measure(context, &hosts, &link, size.bytes())
+            measure(context, &two_hosts(mtu)?, &link, size.bytes())
+        })?);
+    }
+    if loaders::CASES.iter().any(|case| context.wanted.wants(case)) {
+        let figures = loaders::CASES.map(|case| (case, Figure::Throughput.name()));
+        rows.extend(context.measure(SCENARIO, figures, || {
+            loaders::measure(context, &two_hosts(MTUS[0])?, size.bytes())
         })?);
     }
     Ok(rows)
+}
+
+/// Returns two hosts with a link of this `mtu`, if this machine has all that the scenario needs.
+fn two_hosts(mtu: u32) -> Result<TwoHosts> {
+    need_fuse()?;
+    others::check_programs().map_err(Impossible)?;
+    Ok(TwoHosts::new(mtu).map_err(|error| Impossible(format!("{error:#}")))?)
 }
 
 /// Returns the name of a case.
@@ -132,7 +147,7 @@ fn measure(context: &Context, hosts: &TwoHosts, link: &str, size: u64) -> Result
         context.step(format!("comparing every byte of {way}"));
         let source = DataSource::Dir(root.clone());
         verified.push(verify::compare_with_seed(&source, &data));
-        // A mount tries the page cache in its second pass, and leaves it when it finds the pages gone.
+        // A mount uses the page cache until it has seen dd stream, and has found its pages gone.
         for _ in 0..2 {
             read_files(root, &data, 1)?;
         }

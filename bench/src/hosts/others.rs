@@ -108,7 +108,9 @@ impl<'a> WebServer<'a> {
         command.arg(metadata);
         let mount = self.mount("juicefs", command)?;
         for file in &**data.files() {
-            std::fs::copy(data.dir().join(&file.path), mount.path().join(&file.path))?;
+            let copy = mount.path().join(&file.path);
+            copy.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+            std::fs::copy(data.dir().join(&file.path), copy)?;
         }
         rustix::fs::sync();
         Ok(mount)
