@@ -152,7 +152,7 @@ impl Adapter {
         if control::is_control(ino) {
             return control::read(mount, ino, offset, size, reply);
         }
-        mount.page_cache.note_read(ino.0, (offset, size), kind, tid);
+        mount.page_cache.note_read(ino.0, (offset, size), kind);
         // The kernel never repeats a direct read.
         if kind != ReadKind::Pages {
             return read_direct::read(mount, (ino, fh), offset, size, reply);
@@ -190,7 +190,9 @@ impl Adapter {
         if control::is_control(ino) {
             return reply.ok();
         }
-        self.mount.page_cache.note_release(ino.0);
+        if self.mount.page_cache.note_release(ino.0) {
+            self.mount.handle_cache.remove(ino.0);
+        }
         unlock_on_close::release(&self.mount, ino, fh);
         close::release(&self.mount, fh, reply);
     }

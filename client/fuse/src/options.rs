@@ -35,8 +35,8 @@ pub struct MountOptions {
     /// Default: the number of CPUs, but 2 to 4.
     pub threads: usize,
     /// The kernel's readahead for one sequential reader in KiB, set after mounting if this process
-    /// may. 0 keeps the kernel's default of 128 KiB. Default: 2048.
-    // With 4096, a first read of 128 KiB waits for 512 KiB instead of 256, and long reads are no faster.
+    /// may. 0 keeps the kernel's default of 128 KiB. Default: 128.
+    // Each page fault of a mapping reads this much. Streams have the client's own readahead.
     pub read_ahead_kb: u32,
     /// The kernel opens and closes files without a request, so that opening costs what it costs on
     /// a local file system. A replaced file then has a new inode, also if it was not open, and an
@@ -102,7 +102,7 @@ impl Default for MountOptions {
             allow_other: false,
             fs_name: String::new(),
             threads: cpus.clamp(2, 4),
-            read_ahead_kb: 2048,
+            read_ahead_kb: 128,
             kernel_opens: false,
             read_only: true,
             flags: MountFlags::default(),

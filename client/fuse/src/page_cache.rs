@@ -2,7 +2,8 @@
 //!
 //! Filling the page cache costs more CPU time than fetching the data, and pays only if they are
 //! read again before they are evicted. A direct read costs a request for each call, however short.
-//! The choice is made at `open` and cannot be changed, so `history` predicts it from earlier reads.
+//! The choice is made at `open` and cannot be changed. So a file uses the page cache, unless
+//! `history` has seen that this does not pay for its program.
 
 mod history;
 
@@ -14,18 +15,21 @@ use millpond_proto::FileId;
 use parking_lot::Mutex;
 
 use crate::caller;
-use history::{ReadHistory, Reader};
+use history::ReadHistory;
 
 /// Size in bytes from which on a file may bypass the page cache in mode `auto`.
 const LARGE_FILE: u64 = 1 << 20;
 
 /// Extensions of files that are usually mapped, or read in short pieces again and again.
-const CACHED_EXTENSIONS: [&str; 9] = [
+const CACHED_EXTENSIONS: [&str; 12] = [
     "so",
     "safetensors",
     "gguf",
     "arrow",
     "feather",
+    "npy",
+    "h5",
+    "hdf5",
     "mdb",
     "db",
     "sqlite",
@@ -38,8 +42,7 @@ const OPEN_TO_RUN: i32 = 0x20;
 /// The use of the kernel's page cache by reads and writes. Mappings always use it.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum PageCacheMode {
-    /// Large files bypass it, until they are read again and fit, or are mapped or read in short
-    /// pieces.
+    /// Large files bypass it for programs that stream through much data, or read more than fits.
     #[default]
     Auto,
     /// No file bypasses it.
@@ -181,12 +184,13 @@ impl PageCache {
         (flags, tid): (OpenFlags, u32),
         is_mapped: impl FnOnce() -> bool,
     ) -> bool {
-        self.is_direct(flags, || {
-            file.size >= LARGE_FILE && !is_mapped() && {
-                let program = caller::program_name(tid);
-                self.history.lock().open(file, Reader { program, tid })
-            }
-        })
+        let is_chosen = file.size >= LARGE_FILE && self.mode() == PageCacheMode::Auto && {
+            // Other handles are counted too, because their release cannot be told apart.
+            let program = self.is_direct(flags, || !is_mapped());
+            let program = program.then(|| caller::program_name(tid));
+            self.history.lock().open(file, program)
+        };
+        self.is_direct(flags, || is_chosen)
     }
 
     /// Decides whether a handle of a draft is direct. `size` is that of the file, `None` if it is
@@ -197,6 +201,11 @@ impl PageCache {
         size: Option<u64>,
         others_are_direct: Option<bool>,
     ) -> bool {
+        // The kernel would send the parts of a long append all at once, and so out of order.
+        let appends_directly = libc::O_APPEND | libc::O_DIRECT;
+        if flags.0 & appends_directly == appends_directly {
+            return true;
+        }
         self.is_direct(flags, || {
             // Without pages, no write has to make the kernel drop any.
             others_are_direct.unwrap_or_else(|| {
@@ -206,28 +215,28 @@ impl PageCache {
         })
     }
 
-    /// Records a request of the thread `tid` for `len` bytes at `offset` of the file `ino`.
-    pub(crate) fn note_read(&self, ino: u64, (offset, len): (u64, u32), kind: ReadKind, tid: u32) {
+    /// Records a request for `len` bytes at `offset` of the file `ino`.
+    pub(crate) fn note_read(&self, ino: u64, (offset, len): (u64, u32), kind: ReadKind) {
         if kind != ReadKind::DirectOnRequest && self.mode() == PageCacheMode::Auto {
             let range = offset..offset.saturating_add(len.into());
             let mut history = self.history.lock();
-            history.read(ino, range, kind == ReadKind::Direct, tid);
+            history.read(ino, range, kind == ReadKind::Direct);
         }
     }
 
-    /// Reports whether `ino` may be open directly more than once. Such readers have no pages that
-    /// would keep a replaced version for them.
-    pub(crate) fn may_have_other_readers(&self, ino: u64) -> bool {
+    /// Reports whether `ino` may have a direct handle, or one that has read only some of its pages.
+    /// Only the client's handle keeps a replaced version for these.
+    pub(crate) fn may_be_read_again(&self, ino: u64) -> bool {
         match self.mode() {
-            PageCacheMode::Auto => self.history.lock().handles(ino) > 1,
+            PageCacheMode::Auto => self.history.lock().is_open(ino),
             PageCacheMode::Always => false,
             PageCacheMode::Never => true,
         }
     }
 
-    /// Records that a handle of `ino` was closed.
-    pub(crate) fn note_release(&self, ino: u64) {
-        self.history.lock().release(ino);
+    /// Records that a handle of `ino` was closed. Reports whether it was the last of a large file.
+    pub(crate) fn note_release(&self, ino: u64) -> bool {
+        self.history.lock().release(ino)
     }
 
     /// Forgets `ino`, which the kernel has forgotten, with its pages.

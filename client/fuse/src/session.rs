@@ -44,6 +44,8 @@ pub fn config(options: &MountOptions) -> Config {
 pub fn negotiate(config: &mut KernelConfig) {
     let wanted = [
         InitFlags::FUSE_ASYNC_READ,
+        // Otherwise `io_submit` and io_uring wait for each direct read before they send the next.
+        InitFlags::FUSE_ASYNC_DIO,
         InitFlags::FUSE_PARALLEL_DIROPS,
         InitFlags::FUSE_DO_READDIRPLUS,
         InitFlags::FUSE_READDIRPLUS_AUTO,

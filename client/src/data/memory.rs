@@ -79,11 +79,11 @@ impl LocalMemory {
     /// are gaps and much of the piece is in use, returns in their place one range from the piece's first gap to its
     /// last. Does not mark the piece as used.
     pub(crate) fn find_gaps(&self, piece: &Piece, range: Range<u32>) -> MemoryLookup {
-        let tier = self.tier.lock();
+        let mut tier = self.tier.lock();
         let here = tier.extents(&piece.id).to_vec();
         let mut gaps = tier.gaps(&piece.id, range);
         let more = gaps.iter().map(|gap| gap.end - gap.start).sum();
-        if more > 0 && tier.is_dense(&piece.id, more, piece.len) {
+        if more > 0 && tier.completes(&piece.id, more, piece.len) {
             let all = tier.gaps(&piece.id, 0..piece.len);
             if let (Some(first), Some(last)) = (all.first(), all.last()) {
                 // One range, even if part of it is in memory: another request would cost more than these bytes.

@@ -8,6 +8,9 @@
 //!   of minus the length of a read.
 //!
 //! All other reads are **isolated**. Nothing is fetched ahead of them.
+//!
+//! Readahead is earned. A long read arrives as several requests, and looks like a stream until it ends. So a forward
+//! stream is expected to end where those before it have, and gets a wide window only by going further.
 
 mod forward;
 mod strided;
@@ -36,6 +39,9 @@ pub(crate) struct Streams {
     end: u64,
     /// The serial number of the next stream.
     serial: u64,
+    /// The length that the first stream is expected to have; 0 if nothing is known.
+    expected: u64,
+    bytes_read: u64,
 }
 
 /// Limits for the read-ahead of one stream.
@@ -58,7 +64,7 @@ struct FileLimits<F> {
 pub(crate) struct ReadAdvice {
     /// The serial number of the stream; `None` for an isolated read.
     pub(crate) stream: Option<u64>,
-    /// True if the stream skips parts of the file.
+    /// True if the bytes around those of the stream will probably not be read.
     pub(crate) sparse: bool,
     /// Ranges to fetch ahead, the most urgent first. They lie within the file, are not empty, and do not repeat unless
     /// they were declined.
@@ -77,7 +83,24 @@ impl Streams {
             clock: 0,
             end: u64::MAX,
             serial,
+            expected: 0,
+            bytes_read: 0,
         }
+    }
+
+    /// Records that the reader will probably stop after `bytes`.
+    pub(crate) const fn expect(&mut self, bytes: u64) {
+        self.expected = bytes;
+    }
+
+    /// Returns the length of all reads so far.
+    pub(crate) const fn bytes_read(&self) -> u64 {
+        self.bytes_read
+    }
+
+    /// Reports whether the reader of a file of `size` bytes has read more than a scan of headers does.
+    pub(crate) fn seems_to_read_all(&self, size: u64) -> bool {
+        size <= TRANSFER || self.bytes_read > self.expected.max(TRANSFER)
     }
 
     /// Records that `range` will be read in order, and nothing beyond it.
@@ -85,7 +108,7 @@ impl Streams {
         self.end = range.end;
         // A short range stays an isolated read.
         if range.end.saturating_sub(range.start) > TRANSFER && self.forward.len() < STREAMS {
-            let mut stream = ForwardStream::new(self.take_serial(), range, self.clock);
+            let mut stream = ForwardStream::new(self.take_serial(), range, self.clock, 0);
             stream.is_announced = true;
             self.forward.push(stream);
         }
@@ -107,6 +130,7 @@ impl Streams {
             return ReadAdvice::default();
         }
         self.clock += 1;
+        self.bytes_read += end - offset;
         let read = offset..end;
         if let Some(noted) = self.continue_forward(&read, bounds) {
             return noted;
@@ -160,7 +184,7 @@ impl Streams {
         stream.used = self.clock;
         let ahead = stream.advance(read, bounds);
         let (has_readahead, serial) = (stream.has_readahead(), stream.serial);
-        let ended = stream.is_at_end(bounds.size);
+        let (sparse, ended) = (stream.is_ending(), stream.is_at_end(bounds.size));
         if ended {
             self.forward.swap_remove(index);
         }
@@ -169,7 +193,7 @@ impl Streams {
         }
         Some(ReadAdvice {
             stream: has_readahead.then_some(serial),
-            sparse: false,
+            sparse,
             ahead: ahead.into_iter().collect(),
             ended: (ended && has_readahead).then_some(serial),
         })
@@ -223,6 +247,8 @@ impl Streams {
         bounds: &FileLimits<F>,
     ) -> ReadAdvice {
         self.recent.add(&read);
+        let longest = self.forward.iter().map(ForwardStream::len).max();
+        let expected = longest.unwrap_or(self.expected);
         let mut ended = None;
         if self.forward.len() == STREAMS {
             // Streams without read-ahead are replaced first, so that random reads do not end a real stream beside them.
@@ -234,7 +260,7 @@ impl Streams {
             }
         }
         let serial = self.take_serial();
-        let mut stream = ForwardStream::new(serial, read.clone(), self.clock);
+        let mut stream = ForwardStream::new(serial, read.clone(), self.clock, expected);
         let ahead = stream.advance(&read, bounds);
         let noted = ReadAdvice {
             stream: stream.has_readahead().then_some(serial),

@@ -23,6 +23,7 @@ use crate::error::ClientError;
 use crate::pieces::{PieceSpan, TRANSFER};
 use crate::read_times::Hop;
 use crate::reading::ReadService;
+use crate::reading::prefetch::usual_reads::{DirectorySlot, WHOLE_FILE};
 use crate::sources::{Origin, OriginBytes};
 
 /// Pieces that one read fetches at a time.
@@ -45,6 +46,8 @@ pub struct FileHandle {
     streams: Mutex<Streams>,
     /// End of the last [`read_into`](Self::read_into) that had to fetch bytes; `u64::MAX` before the first.
     fetched_to: AtomicU64,
+    /// The file's directory, if a program has opened the handle. Its next readers will do as this one.
+    directory: Option<DirectorySlot>,
     /// Keeps this version in the local disk tier although a newer one is known.
     _reader: Option<DiskReader>,
 }
@@ -65,7 +68,26 @@ impl FileHandle {
             attr,
             streams: Mutex::new(Streams::new(serial)),
             fetched_to: AtomicU64::new(u64::MAX),
+            directory: None,
             _reader: reader,
+        }
+    }
+
+    /// Makes this the handle of a program: it is expected to read as much as the last one in its directory.
+    pub(crate) fn for_program(mut self) -> Self {
+        let directory = DirectorySlot::of(&self.file.path);
+        let usual = self.service.prefetch.usual_reads.get(directory);
+        if usual != WHOLE_FILE {
+            self.streams.get_mut().expect(usual);
+        }
+        self.directory = Some(directory);
+        self
+    }
+
+    /// Tells the next readers of the directory that this one reads `bytes` of its file.
+    fn record_usual_read(&self, bytes: u64) {
+        if let Some(directory) = self.directory {
+            self.service.prefetch.usual_reads.record(directory, bytes);
         }
     }
 
@@ -304,6 +326,9 @@ impl FileHandle {
         let mut streams = self.streams.lock();
         let bounds = |stream| self.bounds(StreamId(stream));
         let noted = streams.note(offset, u64::from(len), self.file.size, bounds);
+        if streams.seems_to_read_all(self.file.size) {
+            self.record_usual_read(WHOLE_FILE);
+        }
         if let Some(ended) = noted.ended {
             self.service.data.memory.release(StreamId(ended));
         }
@@ -360,6 +385,11 @@ const fn part(span: PieceSpan) -> PieceRange {
 
 impl Drop for FileHandle {
     fn drop(&mut self) {
+        let read = self.streams.get_mut().bytes_read();
+        // Readers skip headers and padding, and a file of one piece is fetched whole.
+        let has_read_all =
+            read >= self.file.size / 8 * 7 || (read > 0 && self.file.size <= TRANSFER);
+        self.record_usual_read(if has_read_all { WHOLE_FILE } else { read });
         let streams: Vec<StreamId> = self.streams.get_mut().serials().map(StreamId).collect();
         for stream in &streams {
             self.service.data.memory.release(*stream);

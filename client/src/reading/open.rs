@@ -34,7 +34,7 @@ impl ReadService {
     pub(crate) async fn open(self: &Arc<Self>, path: &str) -> Result<Arc<FileHandle>, ClientError> {
         let (file, attr) = self.open_file(namespace::normalize(path)?).await?;
         self.note_open(&file.path, file.size);
-        Ok(Arc::new(self.handle(file, attr)))
+        Ok(Arc::new(self.handle(file, attr).for_program()))
     }
 
     /// Opens the version `id` of the file `path`, and returns its description too.

@@ -5,6 +5,7 @@
 //! | `list` | the format of hint lists |
 //! | `schedule` | how far ahead of its readers a list is fetched: pure |
 //! | `siblings` | which directories are read in order: pure |
+//! | `usual_reads` | how much of each file is read |
 //! | `subdirectories` | listings ahead of a program that walks through a tree |
 //! | `list_run` | the task that fetches a list |
 //! | `fetch_ahead` | the fetch of files, or of a part of one |
@@ -20,6 +21,7 @@ mod record;
 mod schedule;
 mod siblings;
 mod subdirectories;
+pub(crate) mod usual_reads;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -37,6 +39,7 @@ use list_run::ListRun;
 pub use record::Trace;
 pub(crate) use record::TraceRecorder;
 use siblings::{Advice, SiblingPredictor};
+use usual_reads::{DirectorySlot, UsualReads};
 
 /// The state of prefetching.
 #[derive(Debug)]
@@ -47,6 +50,7 @@ pub(crate) struct Prefetch {
     siblings: Mutex<SiblingPredictor>,
     /// The same for directories that are listed.
     subdirectories: Mutex<SiblingPredictor>,
+    pub(crate) usual_reads: UsualReads,
     /// Records which files are opened, for a later hint list.
     pub(crate) recorder: TraceRecorder,
     /// Limits how many files are looked up or fetched at a time.
@@ -118,6 +122,7 @@ impl Default for Prefetch {
             watch: AtomicU8::new(NONE),
             siblings: Mutex::default(),
             subdirectories: Mutex::default(),
+            usual_reads: UsualReads::default(),
             recorder: TraceRecorder::default(),
             gate: Arc::new(Semaphore::new(PARALLEL_FILES)),
             sibling_slots: Arc::new(Semaphore::new(4 * MOST_SIBLINGS as usize)),
@@ -207,9 +212,16 @@ impl ReadService {
         let Some((dir, name)) = path.rsplit_once('/') else {
             return;
         };
+        let usual = self.prefetch.usual_reads.get(DirectorySlot::of(path));
+        let len = usual.min(fetch_ahead::MOST_OF_A_SIBLING);
         // They may take an eighth of the tier, assuming that they are as large as this file.
-        let room = self.data.memory.capacity() / 8 / size.clamp(1, fetch_ahead::MOST_OF_A_SIBLING);
-        let limit = room.clamp(1, MOST_SIBLINGS) as u32;
+        let room = self.data.memory.capacity() / 8 / size.min(len).max(1);
+        // Nothing is read of files whose pages the kernel has.
+        let limit = if len == 0 {
+            0
+        } else {
+            room.clamp(1, MOST_SIBLINGS) as u32
+        };
         let (was_entered, advice) = {
             let mut siblings = self.prefetch.siblings.lock();
             (siblings.was_entered(dir), siblings.opened(dir, name, limit))
@@ -236,7 +248,7 @@ impl ReadService {
                 let paths = names[..count].iter().map(|name| format!("{dir}/{name}"));
                 let (service, paths) = (Arc::clone(self), paths.collect());
                 self.cluster.tasks.start(async move {
-                    let fetched = Box::pin(fetch_ahead::fetch_siblings(&service, paths)).await;
+                    let fetched = Box::pin(fetch_ahead::fetch_siblings(&service, paths, len)).await;
                     let counts = &service.prefetch.counts;
                     counts.siblings.fetch_add(fetched, Ordering::Relaxed);
                     drop(taken);

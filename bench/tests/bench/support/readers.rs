@@ -1,6 +1,6 @@
 //! Threads that read and compare continuously while a test causes faults.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -121,14 +121,19 @@ pub(crate) fn read_piece(
     offset: u64,
     len: usize,
 ) -> Result<(), String> {
-    let text = |error: std::io::Error| error.to_string();
-    let file = OpenOptions::new()
-        .read(true)
-        .custom_flags(libc::O_DIRECT)
-        .open(path)
-        .map_err(text)?;
+    compare_piece(&open_directly(path)?, content, offset, len)
+}
+
+fn open_directly(path: &Path) -> Result<File, String> {
+    let mut options = OpenOptions::new();
+    options.read(true).custom_flags(libc::O_DIRECT);
+    options.open(path).map_err(|error| error.to_string())
+}
+
+fn compare_piece(file: &File, content: &Content, offset: u64, len: usize) -> Result<(), String> {
     let mut buffer = vec![0; len];
-    file.read_exact_at(&mut buffer, offset).map_err(text)?;
+    let read = file.read_exact_at(&mut buffer, offset);
+    read.map_err(|error| error.to_string())?;
     if content.read(offset, len) == buffer {
         Ok(())
     } else {
@@ -140,10 +145,12 @@ pub(crate) fn read_piece(
 pub(crate) fn read_all(root: &Path, tree: &Tree) {
     const PIECE: u64 = 1 << 20;
     for (path, content) in &tree.0 {
+        let file =
+            open_directly(&root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
         let mut at = 0;
         while at < content.len() {
             let len = PIECE.min(content.len() - at);
-            read_piece(&root.join(path), content, at, len as usize)
+            compare_piece(&file, content, at, len as usize)
                 .unwrap_or_else(|error| panic!("{path} at {at}: {error}"));
             at += len;
         }

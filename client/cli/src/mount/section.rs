@@ -212,7 +212,7 @@ settings! {
     coordinators: Vec<String> = vec!["127.0.0.1:7000".into()],
     /// Labels for usage, separated by commas.
     label: String = String::new(),
-    read_ahead: Size = Size::mib(2),
+    read_ahead: Size = Size(128 << 10),
     /// Options of the store, for a mount without a cluster.
     options: BTreeMap<String, String> = BTreeMap::new(),
 }

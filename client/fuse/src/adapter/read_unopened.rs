@@ -115,7 +115,7 @@ impl UnopenedRead {
         self.mount.metrics.add_read_bytes(data.len());
         self.mount.note_read(self.ino, file, self.offset, data);
         let is_at_end = self.offset + u64::from(self.size) >= file.attr().size;
-        if is_at_end && !self.mount.page_cache.may_have_other_readers(self.ino) {
+        if is_at_end && !self.mount.page_cache.may_be_read_again(self.ino) {
             // A program that has read the end of the file is usually done with it.
             self.mount.handle_cache.remove(self.ino);
         }
@@ -136,7 +136,7 @@ fn is_stale(read: &Result<Bytes, ClientError>) -> bool {
 }
 
 /// Opens the version that `ino` is bound to, or a later one that continues it. Caches the handle
-/// unless a read of `size` bytes covers the whole file.
+/// unless a read of `size` bytes covers the whole file, and the kernel keeps that.
 async fn open_version(
     mount: &Arc<MountState>,
     ino: u64,
@@ -161,7 +161,7 @@ async fn open_version(
             Errno::ESTALE
         })?;
     }
-    if file.attr().size <= u64::from(size) {
+    if file.attr().size <= u64::from(size) && !mount.page_cache.may_be_read_again(ino) {
         return Ok(file);
     }
     // Under the lock, because a handle of an earlier version would hide what was appended since.

@@ -140,7 +140,10 @@ fn invalid_options_are_refused() {
 
 #[test]
 fn readahead_is_raised_where_permitted() {
-    let Some(rig) = rig() else { return };
+    let (_store, uri) = local();
+    let Some(rig) = Rig::with(&uri, Default::default(), |mount| mount.read_ahead_kb = 2048) else {
+        return;
+    };
     let entry = mountinfo::mount_at(rig.dir()).unwrap().unwrap();
     let (major, minor) = entry.device;
     let file = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");

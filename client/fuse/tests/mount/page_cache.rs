@@ -51,7 +51,7 @@ fn has_direct_files() -> bool {
 #[test]
 fn the_mode_decides_from_which_pass_on_the_kernel_answers() {
     let data = pattern(1, 4 * MIB);
-    for (mode, asking_passes) in [(Always, 1), (Auto, 2), (Never, 4)] {
+    for (mode, asking_passes) in [(Always, 1), (Auto, 1), (Never, 4)] {
         for read_only in [false, true] {
             let Some((rig, _store)) = rig(mode, read_only, &data).filter(|_| has_direct_files())
             else {
@@ -63,6 +63,62 @@ fn the_mode_decides_from_which_pass_on_the_kernel_answers() {
             let expected: Vec<bool> = (0..4).map(|pass| pass < asking_passes).collect();
             assert_eq!(asked, expected, "{mode}, read-only {read_only}");
         }
+    }
+}
+
+#[test]
+fn a_program_that_has_streamed_much_bypasses_the_cache_until_it_reads_a_file_again() {
+    let data = pattern(1, 4 * MIB);
+    let Some((rig, store)) = rig(Auto, false, &data).filter(|_| has_direct_files()) else {
+        return;
+    };
+    let long = File::create(store.path().join("long")).unwrap();
+    long.set_len(520 << 20).unwrap();
+    let (mut long, mut buffer) = (File::open(rig.path("long")).unwrap(), vec![0; MIB]);
+    while long.read(&mut buffer).unwrap() > 0 {}
+    let _used = hold(&rig);
+    let pass = || assert!(fs::read(rig.path("f")).unwrap() == data);
+    assert_eq!(
+        [(); 3].map(|()| reaches_mount(&rig, pass)),
+        [true, true, false]
+    );
+}
+
+#[test]
+fn an_open_file_that_was_read_stays_readable_when_it_is_replaced() {
+    for (mode, len) in [(Auto, 4 * MIB), (Never, 4 * MIB), (Never, 1000)] {
+        let data = pattern(8, len);
+        let Some((rig, store)) = rig(mode, true, &data).filter(|_| has_direct_files()) else {
+            return;
+        };
+        let (file, mut found) = (File::open(rig.path("f")).unwrap(), vec![0; len]);
+        file.read_exact_at(&mut found, 0).unwrap();
+        fs::write(store.path().join("next"), "new").unwrap();
+        fs::rename(store.path().join("next"), store.path().join("f")).unwrap();
+        wait_for("the new version", || {
+            fs::metadata(rig.path("f")).unwrap().len() == 3
+        });
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        found.fill(0);
+        file.read_exact_at(&mut found, 0).unwrap();
+        assert!(found == data, "{mode}");
+    }
+}
+
+#[test]
+fn the_parts_of_a_long_write_with_o_direct_arrive_at_their_places() {
+    let data = pattern(9, 6 * MIB);
+    for flags in [libc::O_DIRECT, libc::O_DIRECT | libc::O_APPEND] {
+        let Some((rig, store)) = rig(Always, false, b"") else {
+            return;
+        };
+        let mut options = File::options();
+        options.read(true).write(true).custom_flags(flags);
+        let (mut file, mut found) = (options.open(rig.path("f")).unwrap(), vec![0; data.len()]);
+        file.write_all(&data).unwrap();
+        file.read_exact_at(&mut found, 0).unwrap();
+        drop(file);
+        assert!(found == data && fs::read(store.path().join("f")).unwrap() == data);
     }
 }
 

@@ -171,6 +171,49 @@ fn a_piece_that_is_read_in_many_places_is_fetched_whole() {
     assert_eq!(read(12 * 65536, 4096), []);
 }
 
+/// Makes 20,000 random reads of a page in a file of `pieces` MiB, with a tier of 32 MiB. Returns the
+/// pages that were fetched, and the reads that had to wait among the last 1,000.
+fn read_random_pages(pieces: u64) -> (u32, u32) {
+    use rand::{Rng as _, SeedableRng as _};
+
+    let (memory, mut random) = (
+        LocalMemory::new(32 << 20),
+        rand::rngs::StdRng::seed_from_u64(1),
+    );
+    let (mut fetched, mut late_misses) = (0, 0);
+    for number in 0..20_000 {
+        let (id, at) = (
+            id(random.random_range(0..pieces)),
+            random.random_range(0..256) << 12,
+        );
+        if memory.read(&id, at..at + 4096).is_some() {
+            continue;
+        }
+        late_misses += u32::from(number >= 19_000);
+        let piece = Piece {
+            id,
+            offset: 0,
+            start: 0,
+            len: MIB,
+        };
+        for gap in memory.find_gaps(&piece, at..at + 4096).gaps {
+            fetched += (gap.end - gap.start) >> 12;
+            memory.insert(id, gap.start, zeros(gap.end - gap.start), Origin::Ufs, None);
+        }
+        memory.read(&id, at..at + 4096).unwrap();
+    }
+    (fetched, late_misses)
+}
+
+#[test]
+fn random_reads_complete_the_pieces_of_a_file_that_fits_and_few_of_one_that_does_not() {
+    assert_eq!(read_random_pages(24).1, 0);
+    for pieces in [64, 128, 4096] {
+        let (fetched, _) = read_random_pages(pieces);
+        assert!(fetched < 2 * 20_000, "{fetched} pages of {pieces} MiB");
+    }
+}
+
 #[test]
 fn a_piece_that_is_read_again_is_fetched_whole() {
     let memory = LocalMemory::new(8 << 20);

@@ -30,6 +30,8 @@ pub(super) struct PieceCache {
     holders: HashMap<StreamId, Instant>,
     /// Time of the last search for idle streams.
     swept: Option<Instant>,
+    /// Bytes that may still be fetched to complete pieces of which little was read.
+    credit: u64,
 }
 
 /// A piece in the cache, and its place in a queue.
@@ -46,6 +48,8 @@ struct CachedPiece {
     touches: u8,
     /// Number of extents inserted, since the piece entered the cache.
     inserts: u8,
+    /// True until the read for which the latest extent was fetched.
+    is_awaited: bool,
     before: u32,
     after: u32,
 }
@@ -80,6 +84,14 @@ const SWEEP: Duration = Duration::from_millis(500);
 /// Reads of different parts of a piece after which its missing part is fetched too.
 const DENSE_TOUCHES: u8 = 8;
 
+/// The credit of a new cache, and the most that is saved up, in bytes.
+const FIRST_CREDIT: u64 = 2 << 20;
+const MAX_CREDIT: u64 = 8 << 20;
+
+/// Credit for each byte that is read from a piece which was fetched for an earlier read.
+// Where pieces are evicted nearly unread, few reads are of this kind, and few pieces are completed.
+const CREDIT_PER_HIT: u64 = 2;
+
 impl PieceCache {
     /// Returns an empty cache.
     pub(super) fn new(capacity: u64) -> Self {
@@ -98,6 +110,7 @@ impl PieceCache {
             reserved: 0,
             holders: HashMap::new(),
             swept: None,
+            credit: FIRST_CREDIT,
         }
     }
 
@@ -117,6 +130,10 @@ impl PieceCache {
         let parts = PieceData::pick(range.clone(), &self.entries[place as usize].extents)?;
         let entry = &mut self.entries[place as usize];
         entry.touches = entry.touches.saturating_add(1);
+        if !std::mem::take(&mut entry.is_awaited) && !entry.in_held {
+            let earned = CREDIT_PER_HIT * u64::from(range.end - range.start);
+            self.credit = (self.credit + earned).min(MAX_CREDIT);
+        }
         let last = entry.extents.iter().map(|e| e.range().end).max();
         let through = last.is_some_and(|end| range.end >= end);
         if through {
@@ -137,18 +154,23 @@ impl PieceCache {
         gaps(range, self.extents(id))
     }
 
-    /// Reports whether so much of the piece is in use that its missing part will be too. `more` bytes are about to be
-    /// fetched, `len` is the length of the piece.
-    pub(super) fn is_dense(&self, id: &PieceId, more: u32, len: u32) -> bool {
+    /// Decides whether the rest of the piece is fetched together with `more` bytes: if half of it is in use, or if it
+    /// is used often and there is credit, which this then spends. `len` is the length of the piece.
+    pub(super) fn completes(&mut self, id: &PieceId, more: u32, len: u32) -> bool {
         let Some(place) = self.places.get(id) else {
             return false;
         };
         let entry = &self.entries[*place as usize];
         let here: u64 = entry.extents.iter().map(|e| u64::from(e.len())).sum();
-        let half = (here + u64::from(more)) * 2 >= u64::from(len);
+        let rest = u64::from(len).saturating_sub(here + u64::from(more));
+        if entry.touches >= 2 && rest * 2 <= u64::from(len) {
+            return true;
+        }
         // Each extent is read once when it arrives. Further reads mean that the data is reused.
-        let reused = entry.touches > entry.inserts;
-        reused || entry.touches >= DENSE_TOUCHES || (entry.touches >= 2 && half)
+        let is_popular = entry.touches > entry.inserts || entry.touches >= DENSE_TOUCHES;
+        let left = self.credit.checked_sub(rest).filter(|_| is_popular);
+        self.credit = left.unwrap_or(self.credit);
+        left.is_some()
     }
 
     /// Adds `extent`, held for `holder` if there is one. Returns what was evicted, so that the caller can drop it
@@ -167,7 +189,7 @@ impl PieceCache {
         let entry = &mut self.entries[place as usize];
         let mut gone = Vec::new();
         let range = extent.range();
-        entry.inserts = entry.inserts.saturating_add(1);
+        (entry.inserts, entry.is_awaited) = (entry.inserts.saturating_add(1), true);
         if !entry.extents.iter().any(|e| e.holds(&range)) {
             let (inside, rest) = std::mem::take(&mut entry.extents)
                 .into_iter()
@@ -267,6 +289,7 @@ impl PieceCache {
             in_held: false,
             touches: 0,
             inserts: 0,
+            is_awaited: false,
             before: NONE,
             after: NONE,
         };

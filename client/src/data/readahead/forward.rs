@@ -19,6 +19,9 @@ const RAMP: u64 = 8;
 // latency.
 const RAMP_OF_FILE: u64 = 64;
 
+/// Most bytes by which the kernel's own readahead exceeds the end of a read.
+const OVERSHOOT: u64 = 512 << 10;
+
 /// Most bytes before the expected position at which a read still continues the stream.
 const BACK: u64 = 1 << 20;
 
@@ -51,6 +54,8 @@ pub(super) struct ForwardStream {
     /// End of the contiguous range that was read, from `start` on.
     next: u64,
     early: Vec<Range<u64>>,
+    /// The length at which the stream is expected to end.
+    expected: u64,
     /// Number of reads that extended this range.
     reads: u32,
     /// End of the range that was read, fetched or requested.
@@ -60,8 +65,9 @@ pub(super) struct ForwardStream {
 }
 
 impl ForwardStream {
-    /// Returns a stream that begins with the read `first`, which is not recorded yet.
-    pub(super) fn new(serial: u64, first: Range<u64>, used: u64) -> Self {
+    /// Returns a stream that begins with the read `first`, which is not recorded yet, and is `expected` to have so many
+    /// bytes.
+    pub(super) fn new(serial: u64, first: Range<u64>, used: u64, expected: u64) -> Self {
         Self {
             serial,
             used,
@@ -69,16 +75,32 @@ impl ForwardStream {
             start: first.start,
             next: first.start,
             early: Vec::new(),
+            expected,
             reads: 0,
             ahead: first.start,
             due: first.start,
         }
     }
 
+    /// Returns the bytes that were read.
+    pub(super) const fn len(&self) -> u64 {
+        self.next - self.start
+    }
+
     /// Reports whether data is fetched ahead: from the second read on, or from a first one that looks like the
-    /// beginning of a whole file.
+    /// beginning of a whole file. A stream that is expected to be short first has to exceed that.
     pub(super) const fn has_readahead(&self) -> bool {
-        self.is_announced || self.reads >= 2 || (self.start == 0 && self.next >= PROMISING)
+        let has_begun = self.reads >= 2 || (self.start == 0 && self.next >= PROMISING);
+        let may_be_long = self.len() > self.expected || self.expected > CONVINCING;
+        self.is_announced || (has_begun && may_be_long)
+    }
+
+    /// Reports whether a long stream is about to end as expected. Its last bytes may lie in a block of their own, which
+    /// is not worth filling.
+    pub(super) const fn is_ending(&self) -> bool {
+        self.expected > CONVINCING
+            && self.len() + 2 * CONVINCING > self.expected
+            && self.len() <= self.expected + OVERSHOOT
     }
 
     /// Reports whether the reader has reached the end of a file of `size` bytes.
@@ -135,7 +157,7 @@ impl ForwardStream {
             return None;
         }
         let (size, bounds) = (limits.size, (limits.bounds)(self.serial));
-        let window = bounds.window.min(self.ramp() * (self.next - self.start));
+        let window = bounds.window.min(self.earned_window());
         // With a wide window, it would be too much work to consider this at every read.
         self.due = self.next + (window / 64).min(OFTEN);
         let to = aligned(self.next + window, window, size, bounds.request_len);
@@ -150,6 +172,25 @@ impl ForwardStream {
         let range = self.ahead..to;
         self.ahead = to;
         Some(range)
+    }
+
+    /// Returns the most bytes that may be fetched ahead, by what was read.
+    fn earned_window(&self) -> u64 {
+        let beyond = self.len().checked_sub(self.expected);
+        let Some(beyond) = beyond.filter(|_| !self.is_ending()) else {
+            // If it ends earlier, a quarter of the usual length is wasted at most.
+            let rest = self
+                .expected
+                .saturating_sub(self.len())
+                .min(self.expected / 4);
+            return rest.min(self.ramp() * self.len());
+        };
+        let window = self.ramp() * beyond;
+        match self.start == 0 || self.is_announced {
+            true => window,
+            // It may be a single long read, which then costs twice its bytes at most.
+            false => window.min(beyond.max(CONVINCING)),
+        }
     }
 
     /// Returns the present multiple of the bytes read that may be fetched ahead.

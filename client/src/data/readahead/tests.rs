@@ -72,6 +72,36 @@ fn short_reads_begin_with_a_short_window() {
     assert!((4 * KIB..=160 * KIB).contains(&fetched), "{fetched}");
 }
 
+/// Reads `len` bytes at `offset` in requests of 1 MiB, and returns the bytes that are fetched beyond them.
+fn wasted_by_record(streams: &mut Streams, offset: u64, len: u64) -> u64 {
+    let requests = (offset..offset + len).step_by(MIB as usize);
+    let ahead = requests.flat_map(|at| note(streams, at, MIB, 1 << 40).ahead);
+    let end = ahead.map(|range| range.end).max().unwrap_or(0);
+    end.saturating_sub(offset + len)
+}
+
+#[test]
+fn long_reads_at_random_places_cost_one_wrong_guess_and_a_stream_among_them_is_read_ahead() {
+    for len in [2 * MIB, 4 * MIB, 16 * MIB] {
+        let mut streams = Streams::new(1);
+        let record = |n: u64| wasted_by_record(&mut streams, n * n * 100 * MIB, len);
+        let wasted: Vec<_> = (1..20).map(record).collect();
+        assert!(wasted[0] <= len && wasted[1..] == [0; 18], "{wasted:?}");
+        assert_eq!(wasted_by_record(&mut streams, 1 << 39, 64 * MIB), 16 * MIB);
+    }
+}
+
+#[test]
+fn a_reader_gets_readahead_only_beyond_the_header_that_others_have_read() {
+    let mut streams = Streams::new(1);
+    streams.expect(MIB);
+    assert_eq!(note(&mut streams, 0, MIB, 1 << 30), ReadAdvice::default());
+    assert!(!streams.seems_to_read_all(1 << 30));
+    let second = note(&mut streams, MIB, MIB, 1 << 30);
+    assert_eq!(second.ahead[0], 2 * MIB..18 * MIB);
+    assert!(streams.seems_to_read_all(1 << 30));
+}
+
 #[test]
 fn declined_ranges_are_returned_again() {
     let mut streams = Streams::new(1);

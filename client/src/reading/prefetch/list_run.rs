@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::list::HintList;
 use super::schedule::{AheadLimits, Schedule};
 use super::{PrefetchProgress, fetch_ahead};
-use crate::data::fetch::OpenFile;
+use crate::data::fetch::{FetchMode, OpenFile};
 use crate::error::ClientError;
 use crate::reading::ReadService;
 
@@ -211,5 +211,5 @@ async fn look_up(service: Arc<ReadService>, path: String, index: u32) -> RunEven
 /// Fetches a range of an entry's file.
 async fn fetch(service: Arc<ReadService>, file: Arc<OpenFile>, range: Range<u64>) -> RunEvent {
     let _turn = service.prefetch.gate.acquire().await;
-    RunEvent::Fetched(fetch_ahead::fetch(&service, &file, range).await)
+    RunEvent::Fetched(fetch_ahead::fetch(&service, &file, range, FetchMode::default()).await)
 }
