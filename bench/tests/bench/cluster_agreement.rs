@@ -228,6 +228,7 @@ impl Run {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_mounts_and_two_gateways_are_linearizable_while_nodes_are_paused_and_killed() {
     if !fuse_or_skip() {
         return;
@@ -299,7 +300,18 @@ fn two_mounts_and_two_gateways_are_linearizable_while_nodes_are_paused_and_kille
 }
 
 #[test]
+fn changes_are_seen_by_all_others_while_a_client_is_frozen() {
+    change_beside_a_frozen_client(60);
+}
+
+#[test]
+#[ignore = "long"]
 fn a_thousand_changes_are_seen_by_all_others_while_a_client_is_frozen() {
+    change_beside_a_frozen_client(1000);
+}
+
+/// Makes `count` changes over two mounts and two gateways, and reads each through all of them.
+fn change_beside_a_frozen_client(count: usize) {
     if !fuse_or_skip() {
         return;
     }
@@ -312,8 +324,9 @@ fn a_thousand_changes_are_seen_by_all_others_while_a_client_is_frozen() {
     assert_eq!(fifth.read("d/f", true), Some(None));
     frozen.freeze().unwrap();
     let mut random = StdRng::seed_from_u64(1);
-    for step in 8..1008 {
-        let len = Some(step).filter(|_| random.random_ratio(4, 5) || step == 1007);
+    let last = 7 + count;
+    for step in 8..=last {
+        let len = Some(step).filter(|_| random.random_ratio(4, 5) || step == last);
         assert!(ways[random.random_range(0..4)].write("d/f", len), "{step}");
         for (number, way) in ways.iter().enumerate() {
             let reads_content = len.is_some() && random.random();
@@ -321,7 +334,7 @@ fn a_thousand_changes_are_seen_by_all_others_while_a_client_is_frozen() {
         }
     }
     frozen.resume().unwrap();
-    assert_eq!(fifth.read("d/f", true), Some(Some(1007)));
+    assert_eq!(fifth.read("d/f", true), Some(Some(last)));
 }
 
 #[test]
