@@ -5,6 +5,7 @@
 //! | `list` | the format of hint lists |
 //! | `schedule` | how far ahead of its readers a list is fetched: pure |
 //! | `siblings` | which directories are read in order: pure |
+//! | `open_rate` | when a directory that is read in random order is listed again: pure |
 //! | `usual_reads` | how much of each file is read |
 //! | `subdirectories` | listings ahead of a program that walks through a tree |
 //! | `list_run` | the task that fetches a list |
@@ -17,6 +18,7 @@
 mod fetch_ahead;
 mod list;
 mod list_run;
+mod open_rate;
 mod record;
 mod schedule;
 mod siblings;
@@ -25,7 +27,9 @@ pub(crate) mod usual_reads;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
+use millpond_proto::MetadataMode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -222,10 +226,17 @@ impl ReadService {
         } else {
             room.clamp(1, MOST_SIBLINGS) as u32
         };
-        let (was_entered, advice) = {
+        let (was_entered, advice, round) = {
             let mut siblings = self.prefetch.siblings.lock();
-            (siblings.was_entered(dir), siblings.opened(dir, name, limit))
+            (
+                siblings.was_entered(dir),
+                siblings.opened(dir, name, limit),
+                siblings.count_shuffled(dir, name, Instant::now()),
+            )
         };
+        if let Some(round) = round {
+            self.renew_listing(if dir.is_empty() { "/" } else { dir }, round);
+        }
         if !was_entered {
             self.note_first_open(dir);
         }
@@ -255,6 +266,23 @@ impl ReadService {
                 });
             }
         }
+    }
+
+    /// Lists the directory `path` again when its listing expires within the next `round` of opens, if the new one will
+    /// answer for a whole round.
+    fn renew_listing(self: &Arc<Self>, path: &str, round: Duration) {
+        let trust = self.metadata.present_trust(path);
+        let cached = self.metadata.cached_directory(path);
+        let left = cached.map_or(Duration::ZERO, |listing| listing.valid(Instant::now()));
+        if trust.mode != MetadataMode::Ttl || round > trust.ttl || left > round {
+            return;
+        }
+        let (metadata, path) = (Arc::clone(&self.metadata), path.to_owned());
+        self.cluster.tasks.start(async move {
+            // Until then, the node would answer with the same listing.
+            tokio::time::sleep(left).await;
+            listing::list_ahead(&metadata, &path).await;
+        });
     }
 }
 

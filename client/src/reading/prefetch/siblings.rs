@@ -7,7 +7,9 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use super::open_rate::OpenRate;
 use crate::metadata::listing::FileNames;
 
 /// Most readers of one directory that are followed.
@@ -83,6 +85,7 @@ struct FollowedDirectory {
     rising: u32,
     /// Opens until a listing was asked for.
     opens: u32,
+    rate: OpenRate,
     used: u64,
 }
 
@@ -204,6 +207,23 @@ impl SiblingPredictor {
         self.weight = before.saturating_add_signed(change);
         self.make_room(dir);
         advice
+    }
+
+    /// Counts the open of `name` in `dir`, unless that is read in order. Returns the time in which enough files were
+    /// opened to pay for a listing, whenever there are so many again.
+    pub(crate) fn count_shuffled(
+        &mut self,
+        dir: &str,
+        name: &str,
+        now: Instant,
+    ) -> Option<Duration> {
+        let directory = self.directories.get_mut(dir)?;
+        let is_in_order = |stream: &OpenSequence| stream.run >= BELIEVED;
+        let names =
+            (directory.names.as_ref()).filter(|_| !directory.streams.iter().any(is_in_order))?;
+        directory
+            .rate
+            .count(names.index_of(name)?, names.len(), now)
     }
 
     /// Returns the state of `dir`, which is new if there was none.
