@@ -119,6 +119,10 @@ const PARALLEL_FILES: usize = 32;
 /// Most files that are fetched ahead of a reader of a directory.
 const MOST_SIBLINGS: u64 = 64;
 
+/// Time by which a node's copy of a listing outlasts the client's, which also counts the time of the request. Until
+/// then the node would answer with the same listing.
+const NODE_LISTING_LAG: Duration = Duration::from_millis(25);
+
 impl Default for Prefetch {
     fn default() -> Self {
         Self {
@@ -268,19 +272,18 @@ impl ReadService {
         }
     }
 
-    /// Lists the directory `path` again when its listing expires within the next `round` of opens, if the new one will
-    /// answer for a whole round.
+    /// Lists the directory `path` again when its listing expires within the next rounds of opens, if the new one will
+    /// answer for a whole `round`.
     fn renew_listing(self: &Arc<Self>, path: &str, round: Duration) {
         let trust = self.metadata.present_trust(path);
         let cached = self.metadata.cached_directory(path);
         let left = cached.map_or(Duration::ZERO, |listing| listing.valid(Instant::now()));
-        if trust.mode != MetadataMode::Ttl || round > trust.ttl || left > round {
+        if trust.mode != MetadataMode::Ttl || round > trust.ttl || left > round * 3 {
             return;
         }
         let (metadata, path) = (Arc::clone(&self.metadata), path.to_owned());
         self.cluster.tasks.start(async move {
-            // Until then, the node would answer with the same listing.
-            tokio::time::sleep(left).await;
+            tokio::time::sleep(left + NODE_LISTING_LAG).await;
             listing::list_ahead(&metadata, &path).await;
         });
     }
