@@ -135,24 +135,18 @@ impl Streams {
         if let Some(noted) = self.continue_forward(&read, bounds) {
             return noted;
         }
+        // Reads out of order can look like a stride, which would then leave holes in their stream.
+        if let Some(noted) = self.take_early(&read, ForwardStream::has_readahead) {
+            return noted;
+        }
         if let Some(noted) = self.continue_strided(&read, bounds) {
             return noted;
         }
         if let Some(stride) = self.recent.progression(&read) {
             return self.begin_strided(&read, stride, bounds);
         }
-        let early = self.forward.iter_mut().position(|s| s.take_early(&read));
-        if let Some(index) = early {
-            let stream = &mut self.forward[index];
-            stream.used = self.clock;
-            let stream = stream.has_readahead().then_some(stream.serial);
-            if stream.is_none() {
-                self.recent.add(&read);
-            }
-            return ReadAdvice {
-                stream,
-                ..ReadAdvice::default()
-            };
+        if let Some(noted) = self.take_early(&read, |stream| !stream.has_readahead()) {
+            return noted;
         }
         self.begin_forward(read, bounds)
     }
@@ -196,6 +190,25 @@ impl Streams {
             sparse,
             ahead: ahead.into_iter().collect(),
             ended: (ended && has_readahead).then_some(serial),
+        })
+    }
+
+    /// Records the read if it is a little ahead of a forward stream that `qualifies`.
+    fn take_early(
+        &mut self,
+        read: &Range<u64>,
+        qualifies: impl Fn(&ForwardStream) -> bool,
+    ) -> Option<ReadAdvice> {
+        let mut streams = self.forward.iter_mut();
+        let stream = streams.find_map(|s| (qualifies(s) && s.take_early(read)).then_some(s))?;
+        stream.used = self.clock;
+        let stream = stream.has_readahead().then_some(stream.serial);
+        if stream.is_none() {
+            self.recent.add(read);
+        }
+        Some(ReadAdvice {
+            stream,
+            ..ReadAdvice::default()
         })
     }
 

@@ -19,8 +19,8 @@ const RAMP: u64 = 8;
 // latency.
 const RAMP_OF_FILE: u64 = 64;
 
-/// Most bytes by which the kernel's own readahead exceeds the end of a read.
-const OVERSHOOT: u64 = 512 << 10;
+/// Most bytes by which the kernel's own readahead exceeds the end of a read: one request.
+const OVERSHOOT: u64 = 1 << 20;
 
 /// Most bytes before the expected position at which a read still continues the stream.
 const BACK: u64 = 1 << 20;
@@ -95,12 +95,12 @@ impl ForwardStream {
         self.is_announced || (has_begun && may_be_long)
     }
 
-    /// Reports whether a long stream is about to end as expected. Its last bytes may lie in a block of their own, which
-    /// is not worth filling.
+    /// Reports whether a long stream is about to end as expected. Its last bytes may be the kernel's guess, and lie in a
+    /// block of their own, which is not worth filling.
     pub(super) const fn is_ending(&self) -> bool {
         self.expected > CONVINCING
-            && self.len() + 2 * CONVINCING > self.expected
-            && self.len() <= self.expected + OVERSHOOT
+            && self.len() + OVERSHOOT > self.expected
+            && self.len() <= self.expected
     }
 
     /// Reports whether the reader has reached the end of a file of `size` bytes.
@@ -176,14 +176,10 @@ impl ForwardStream {
 
     /// Returns the most bytes that may be fetched ahead, by what was read.
     fn earned_window(&self) -> u64 {
-        let beyond = self.len().checked_sub(self.expected);
-        let Some(beyond) = beyond.filter(|_| !self.is_ending()) else {
+        let Some(beyond) = self.len().checked_sub(self.expected) else {
             // If it ends earlier, a quarter of the usual length is wasted at most.
-            let rest = self
-                .expected
-                .saturating_sub(self.len())
-                .min(self.expected / 4);
-            return rest.min(self.ramp() * self.len());
+            let rest = self.expected.saturating_sub(self.len() + OVERSHOOT);
+            return rest.min(self.expected / 4).min(self.ramp() * self.len());
         };
         let window = self.ramp() * beyond;
         match self.start == 0 || self.is_announced {

@@ -92,6 +92,18 @@ fn long_reads_at_random_places_cost_one_wrong_guess_and_a_stream_among_them_is_r
 }
 
 #[test]
+fn no_block_is_filled_for_what_the_kernel_reads_beyond_a_record() {
+    for len in [2 * MIB, 4 * MIB, 16 * MIB] {
+        let mut streams = Streams::new(1);
+        wasted_by_record(&mut streams, 100 * MIB, len + MIB);
+        let end = 400 * MIB + len;
+        assert_eq!(wasted_by_record(&mut streams, 400 * MIB, len), 0);
+        let beyond = note(&mut streams, end, MIB, 1 << 40);
+        assert!(beyond.sparse && beyond.ahead.is_empty(), "{beyond:?}");
+    }
+}
+
+#[test]
 fn a_reader_gets_readahead_only_beyond_the_header_that_others_have_read() {
     let mut streams = Streams::new(1);
     streams.expect(MIB);
@@ -205,8 +217,11 @@ proptest! {
             let reader = turn.index(count as usize);
             let Some(offset) = readers[reader].pop() else { continue };
             let read = offset..offset + len;
-            reads += 1;
-            hits += u64::from(pages.hold(&read));
+            // In its first half, a stream may still be as short as the others were when it began.
+            if readers[reader].len() < 32 {
+                reads += 1;
+                hits += u64::from(pages.hold(&read));
+            }
             let noted = note(&mut streams, offset, len, size);
             for range in &noted.ahead {
                 fetched += range.end - range.start;
@@ -215,7 +230,7 @@ proptest! {
         }
         // A stream may count as two at first, and is then fetched twice.
         prop_assert!(fetched <= count * (8 * 64 * len + 17 * MIB), "{fetched} fetched");
-        if reads > 40 * count {
+        if reads > 24 * count {
             prop_assert!(hits * 2 >= reads, "{} of {} were fetched ahead", hits, reads);
         }
     }

@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_listing_is_earned_by_opens_of_many_files_and_by_more_the_longer_it_is() {
-        assert_eq!([rounds(200, 200), rounds(5000, 5000)], [1000 / 12, 10]);
+        assert_eq!([rounds(256, 256), rounds(5000, 5000)], [1000 / 12, 10]);
         assert_eq!([rounds(5, 200), rounds(6000, 6000)], [0, 0]);
     }
 }
