@@ -93,13 +93,19 @@ const PAGE: usize = 1000;
 /// Lists the directory at the normalized `path`, from the cache or the store. The entries are cached, so that opening a
 /// listed file asks the store nothing.
 pub(crate) fn list(service: Arc<MetadataService>, path: String) -> Pages {
-    if let Some(directory) = service.cached_directory(&path) {
-        directory.set_unrequested(false);
-        return cached_pages(directory);
+    if let Some(pages) = list_cached(&service, &path) {
+        return pages;
     }
     stream::once(async move { read_directory(service, path).await })
         .try_flatten()
         .boxed()
+}
+
+/// Returns the pages of the directory at `path` if it is cached, and records that somebody has asked for it.
+fn list_cached(service: &MetadataService, path: &str) -> Option<Pages> {
+    let directory = service.cached_directory(path)?;
+    directory.set_unrequested(false);
+    Some(cached_pages(directory))
 }
 
 /// Pages of a directory that are listed ahead.
@@ -156,7 +162,7 @@ async fn read_directory(service: Arc<MetadataService>, path: String) -> Result<P
     };
     let asked = service.lookup_context(&snapshot, Some(mount));
     let target = ListedDirectory {
-        path,
+        path: path.clone(),
         mount,
         below,
         generation: asked.generation,
@@ -167,7 +173,9 @@ async fn read_directory(service: Arc<MetadataService>, path: String) -> Result<P
     // The entries of mounts come from other stores and expire at other times, so this listing is not cached as a whole.
     let whole = target.hidden.is_empty();
     let reader = service.listings.join(&service, target, asked, whole);
-    Ok(first.chain(read_pages(service, reader)).boxed())
+    // A listing that has ended since the caller looked at the cache cannot be joined any more, but is cached now.
+    let cached = list_cached(&service, &path);
+    Ok(cached.unwrap_or_else(|| first.chain(read_pages(service, reader)).boxed()))
 }
 
 /// Returns the pages that `reader` gets. If the shared listing has dropped pages that it needs, it goes on with a
