@@ -176,7 +176,9 @@ pub(crate) fn has_as_output(tid: u32, ino: u64, name: &str) -> bool {
     // Not with `stat`, which could wait for this very mount or for a file server that hangs.
     let is_it = |fd: u8| {
         let target = std::fs::read_link(format!("/proc/{tid}/fd/{fd}"));
-        target.is_ok_and(|target| target.ends_with(name)) && {
+        // The kernel calls a file deleted once it has dropped the name from its cache.
+        let dropped = format!("{name} (deleted)");
+        target.is_ok_and(|target| target.ends_with(name) || target.ends_with(dropped)) && {
             let info =
                 std::fs::read_to_string(format!("/proc/{tid}/fdinfo/{fd}")).unwrap_or_default();
             // Linux has this field since 5.14.
