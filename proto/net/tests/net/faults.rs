@@ -159,9 +159,15 @@ async fn dropping_a_request_ends_the_work_of_the_server() {
 #[tokio::test]
 async fn a_dead_node_costs_one_wait_and_is_paused_until_it_returns() {
     let ca = ca();
-    // A socket that has the port and never answers.
-    let black_hole = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let addr = black_hole.local_addr().unwrap();
+    // Sockets that have the port and never answer. The node will need it for UDP and TCP.
+    let (black_hole, addr) = loop {
+        let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let addr = udp.local_addr().unwrap();
+        let tcp = tokio::net::TcpSocket::new_v4().unwrap();
+        if tcp.bind(addr).is_ok() {
+            break ((udp, tcp), addr);
+        }
+    };
     let peer = PeerAddr {
         id: NODE,
         addr: addr.to_string(),
