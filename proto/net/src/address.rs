@@ -33,7 +33,7 @@ pub fn all_addresses(port: u16) -> SocketAddr {
 /// Listens for TCP at `addr`. Needs a tokio runtime.
 ///
 /// # Errors
-/// Those of the system, such as a port that is taken.
+/// Fails if the system refuses the address, for example because its port is taken.
 pub fn listen_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
     if addr.is_ipv6() {
