@@ -8,14 +8,14 @@ use s3s::dto::{ETag, ETagCondition, Range, Timestamp, TimestampFormat};
 use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result};
 use serde_json::{Value, json};
 
-use crate::conditions::ReadConditions;
+use crate::access::rights::PathUse;
 use crate::error::{invalid, read_error, s3_error, with_header};
-use crate::headers::{header_text, validators};
-use crate::key_path::KeyPath;
 use crate::listing::{ListQuery, ListedItem};
-use crate::object::ObjectFacts;
-use crate::read_requests::ObjectRead;
-use crate::rights::PathUse;
+use crate::objects::conditions::ReadConditions;
+use crate::objects::facts::ObjectFacts;
+use crate::objects::headers::{header_text, validators};
+use crate::objects::key_path::KeyPath;
+use crate::objects::read::ObjectRead;
 use crate::served::ServedFiles;
 
 /// The beginning of the API's URLs.

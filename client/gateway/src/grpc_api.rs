@@ -18,17 +18,17 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::checksums::BodyChecksums;
-use crate::conditions::WriteCondition;
-use crate::file_changes::{self, ObjectCopy};
-use crate::headers;
-use crate::key_path::{KeyPath, join};
+use crate::access::rights::PathUse;
 use crate::listing::{ListQuery, ListedItem};
-use crate::object::{ObjectFacts, content_type};
-use crate::read_requests::{FoundObject, ObjectRead};
-use crate::rights::PathUse;
+use crate::objects::changes::{self, ObjectCopy};
+use crate::objects::checksums::BodyChecksums;
+use crate::objects::conditions::WriteCondition;
+use crate::objects::facts::{ObjectFacts, content_type};
+use crate::objects::headers;
+use crate::objects::key_path::{KeyPath, join};
+use crate::objects::read::{FoundObject, ObjectRead};
+use crate::objects::source::ObjectSource;
 use crate::served::ServedFiles;
-use crate::source::ObjectSource;
 
 /// Entries in one message of a listing. With the longest paths, they stay below gRPC's limit of 4 MiB.
 const PAGE: usize = 500;
@@ -181,7 +181,7 @@ impl Objects for ObjectService {
             .receive(body, target.size, BodyChecksums::default(), || None);
         let source = ObjectSource::Received(received.await.map_err(status)?.0);
         let stored = self.0.finish(async move {
-            let attr = file_changes::put(&fs, &path, &source, given, &condition).await?;
+            let attr = changes::put(&fs, &path, &source, given, &condition).await?;
             Ok(entry(path, Some(&ObjectFacts::of_file(&attr))))
         });
         stored.await.map(Response::new).map_err(status)

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use crate::object::ObjectFacts;
+use crate::objects::facts::ObjectFacts;
 use key_walk::KeyWalk;
 pub(crate) use key_walk::ListedItem;
 

@@ -7,15 +7,15 @@ use millpond_proto::MountTable;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
 use tokio_util::task::TaskTracker;
 
-use crate::admission::Admission;
+use crate::access::admission::Admission;
+use crate::access::rights::{NEEDS_KEY, PathUse, Rights, denied};
 use crate::buckets::Buckets;
 use crate::error::{invalid, no_such_key};
-use crate::incoming::UploadSpace;
-use crate::key_path::{KeyPath, is_name, join};
 use crate::listing::KeyListings;
-use crate::read_requests::ObjectRead;
-use crate::rights::{NEEDS_KEY, PathUse, Rights, denied};
-use crate::versions::VersionedMounts;
+use crate::objects::incoming::UploadSpace;
+use crate::objects::key_path::{KeyPath, is_name, join};
+use crate::objects::read::ObjectRead;
+use crate::s3::versions::VersionedMounts;
 
 /// The files that a gateway serves.
 #[derive(Debug)]

@@ -1,4 +1,16 @@
 //! The socket of a gateway and its connections.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `tls`, `file_watch` | the certificate; changes of files |
+//! | `router`, `web` | the choice of the API for a request; virtual hosts and CORS |
+//! | `request_body` | the bodies of requests |
+
+pub(crate) mod file_watch;
+pub(crate) mod request_body;
+pub(crate) mod router;
+pub(crate) mod tls;
+pub(crate) mod web;
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,17 +29,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::access::AccessKeys;
-use crate::admission::Admission;
+use crate::access::admission::Admission;
+use crate::access::cluster_keys::ClusterKeys;
+use crate::access::key_file::AccessKeys;
 use crate::buckets::Buckets;
-use crate::cluster_keys::ClusterKeys;
-use crate::incoming::UploadSpace;
 use crate::listing::KeyListings;
-use crate::router::ApiRouter;
+use crate::objects::incoming::UploadSpace;
+use crate::s3::versions::VersionedMounts;
 use crate::served::ServedFiles;
-use crate::tls::{CertificateFiles, ServerCertificate, TlsError};
-use crate::versions::VersionedMounts;
-use crate::web::WebOptions;
+use crate::server::router::ApiRouter;
+use crate::server::tls::{CertificateFiles, ServerCertificate, TlsError};
+use crate::server::web::WebOptions;
 
 /// Longest time for which requests in progress may delay the end of the server.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);

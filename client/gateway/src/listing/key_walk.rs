@@ -10,8 +10,8 @@ use millpond_proto::ErrorKind;
 
 use super::key_filter::{DirectoryStep, KeyFilter};
 use super::{ListQuery, is_listed};
-use crate::key_path::{is_name, join};
-use crate::object::ObjectFacts;
+use crate::objects::facts::ObjectFacts;
+use crate::objects::key_path::{is_name, join};
 
 /// An item of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use super::{KeyListings, ListQuery, ListedItem};
-use crate::key_path::is_name;
+use crate::objects::key_path::is_name;
 
 /// Returns the keys that the gateway shows for the objects `stored`: without those that no path can have, those that a
 /// directory hides, and markers of directories that are not empty.

@@ -14,8 +14,8 @@ use s3s::auth::SecretKey;
 use subtle::ConstantTimeEq as _;
 use time::{Date, OffsetDateTime};
 
-use crate::admission::CLOCK_SKEW;
-use crate::headers::header_text;
+use crate::access::admission::CLOCK_SKEW;
+use crate::objects::headers::header_text;
 
 thread_local! {
     /// The key of this thread's latest request. Deriving one takes most of the hashing.

@@ -11,11 +11,11 @@ use millpond_ufs::UfsError;
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders, ObjectTags};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
-use crate::conditions::WriteCondition;
 use crate::error::{read_error, s3_error};
-use crate::read_requests::ObjectRead;
+use crate::objects::conditions::WriteCondition;
+use crate::objects::read::ObjectRead;
+use crate::objects::source::{ObjectSource, UploadError};
 use crate::served::is_marker;
-use crate::source::{ObjectSource, UploadError};
 
 /// A copy of an object.
 #[derive(Debug)]

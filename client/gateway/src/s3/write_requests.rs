@@ -8,18 +8,18 @@ use s3s::dto::{
 };
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
 
-use crate::checksums::{checksums_of, copy_checksums};
-use crate::conditions::{ReadConditions, WriteCondition, copy_conditions};
+use crate::access::rights::PathUse;
 use crate::error::{invalid, not_implemented, s3_error};
-use crate::file_changes::{self, ObjectCopy};
-use crate::headers::headers_of;
-use crate::key_path::KeyPath;
-use crate::object::ObjectFacts;
-use crate::read_requests::ObjectRead;
-use crate::rights::PathUse;
+use crate::objects::changes::{self, ObjectCopy};
+use crate::objects::checksums::{checksums_of, copy_checksums};
+use crate::objects::conditions::{ReadConditions, WriteCondition, copy_conditions};
+use crate::objects::facts::ObjectFacts;
+use crate::objects::headers::headers_of;
+use crate::objects::key_path::KeyPath;
+use crate::objects::read::ObjectRead;
+use crate::objects::source::ObjectSource;
+use crate::s3::unsupported::{check_copy, check_put};
 use crate::served::{RequestScope, ServedFiles, is_marker};
-use crate::source::ObjectSource;
-use crate::unsupported::{check_copy, check_put};
 
 /// Stores an object.
 pub(crate) async fn put_object(
@@ -49,15 +49,14 @@ pub(crate) async fn put_object(
         match place {
             KeyPath::File(path) => {
                 let source = ObjectSource::Received(object);
-                let attr =
-                    file_changes::put(&shared.fs, &path, &source, headers, &condition).await?;
+                let attr = changes::put(&shared.fs, &path, &source, headers, &condition).await?;
                 Ok((
                     ObjectFacts::of_file(&attr),
                     shared.versioned.id_of_new(&path, &attr).await,
                 ))
             }
             KeyPath::Marker(path) if object.size() == 0 => {
-                file_changes::put_marker(&shared.fs, &path, headers).await?;
+                changes::put_marker(&shared.fs, &path, headers).await?;
                 Ok((ObjectFacts::of_marker(), None))
             }
             KeyPath::Marker(_) => Err(is_marker()),
@@ -151,7 +150,7 @@ async fn run_copy(
         return Err(is_marker());
     }
     let headers = copy.headers.or_else(|| Some(found.info?.headers.clone()));
-    file_changes::put_marker(fs, to.path(), headers.unwrap_or_default()).await?;
+    changes::put_marker(fs, to.path(), headers.unwrap_or_default()).await?;
     Ok((ObjectFacts::of_marker(), None))
 }
 

@@ -8,20 +8,23 @@ use millpond_ufs::object_call::{ObjectCall, ObjectTags, STANDARD_HEADERS, Versio
 use s3s::dto::{self, BucketVersioningStatus};
 use s3s::{S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::body::ObjectBody;
-use crate::conditions::ReadConditions;
+use crate::access::rights::PathUse;
 use crate::error::{invalid, no_such_key, not_implemented, read_error, s3_error};
-use crate::file_changes::object_call;
-use crate::headers::{checked_tags, http_date};
-use crate::part_requests::upload_of;
-use crate::read_requests::ObjectRead;
-use crate::rights::PathUse;
+use crate::objects::body::ObjectBody;
+use crate::objects::changes::object_call;
+use crate::objects::conditions::ReadConditions;
+use crate::objects::headers::{checked_tags, http_date};
+use crate::objects::read::ObjectRead;
+use crate::s3::delete_requests;
+use crate::s3::list_requests;
+use crate::s3::part_listings;
+use crate::s3::part_requests;
+use crate::s3::part_requests::upload_of;
+use crate::s3::unsupported::refuse;
+use crate::s3::versions;
+use crate::s3::write_requests;
 use crate::served::ServedFiles;
-use crate::unsupported::refuse;
-use crate::web::WebOptions;
-use crate::{
-    delete_requests, list_requests, part_listings, part_requests, versions, write_requests,
-};
+use crate::server::web::WebOptions;
 
 /// The region of all buckets. S3 calls it by no name in `GetBucketLocation`.
 const REGION: &str = "us-east-1";

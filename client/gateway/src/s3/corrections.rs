@@ -5,7 +5,7 @@ use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, EXPECT, HeaderValue};
 use hyper::{Method, Request, StatusCode, Version};
 use s3s::{HttpResponse, S3Error, S3ErrorCode, StdError};
 
-use crate::headers::header_text;
+use crate::objects::headers::header_text;
 
 /// Corrects the status and the body of the response to a request with a range.
 pub(crate) fn complete_ranged(response: &mut HttpResponse) {

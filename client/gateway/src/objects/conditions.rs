@@ -8,8 +8,8 @@ use s3s::dto::{ETagCondition, Timestamp};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
 use crate::error::{not_implemented, read_error, s3_error};
-use crate::headers::validators;
-use crate::object::ObjectFacts;
+use crate::objects::facts::ObjectFacts;
+use crate::objects::headers::validators;
 
 /// The conditions of a read. Those that are `None` were not sent.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub(crate) struct ReadConditions {
 /// Returns the conditions on the object that a request copies.
 macro_rules! copy_conditions {
     ($input:ident) => {
-        $crate::conditions::ReadConditions {
+        $crate::objects::conditions::ReadConditions {
             if_match: $input.copy_source_if_match,
             if_none_match: $input.copy_source_if_none_match,
             if_modified_since: $input.copy_source_if_modified_since,

@@ -8,12 +8,12 @@ use s3s::dto::{
 };
 use s3s::{S3Request, S3Result};
 
-use crate::checksums::copy_checksums;
 use crate::error::s3_error;
-use crate::list_requests::{NameEncoding, owner, page_size};
-use crate::object::length;
-use crate::part_checksums::{PartSums, UploadChecksum};
-use crate::part_requests::upload_of;
+use crate::objects::checksums::copy_checksums;
+use crate::objects::facts::length;
+use crate::s3::list_requests::{NameEncoding, owner, page_size};
+use crate::s3::part_checksums::{PartSums, UploadChecksum};
+use crate::s3::part_requests::upload_of;
 use crate::served::ServedFiles;
 
 /// Lists the parts of an upload.

@@ -9,7 +9,7 @@ use millpond_client::{ClientError, FileHandle, UploadSource};
 use s3s::S3Error;
 
 use crate::error::s3_error;
-use crate::incoming::{IncomingObject, disk_error};
+use crate::objects::incoming::{IncomingObject, disk_error};
 
 /// Bytes of the longest read from a file that is copied.
 const LONGEST_READ: u64 = 8 << 20;

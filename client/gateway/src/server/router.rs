@@ -13,13 +13,16 @@ use tokio::sync::Semaphore;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-use crate::forms::{self, FORM_MEMORY};
-use crate::gateway::Gateway;
-use crate::headers::header_text;
-use crate::request_body::RequestBody;
+use crate::files_api;
+use crate::grpc_api;
+use crate::objects::headers::header_text;
+use crate::s3::corrections;
+use crate::s3::forms::{self, FORM_MEMORY};
+use crate::s3::operations::Gateway;
+use crate::s3::plain_reads;
 use crate::served::ServedFiles;
-use crate::web::WebOptions;
-use crate::{corrections, files_api, grpc_api, plain_reads};
+use crate::server::request_body::RequestBody;
+use crate::server::web::WebOptions;
 
 /// The APIs of a gateway.
 #[derive(Debug)]

@@ -13,16 +13,17 @@ use millpond_ufs::Metadata;
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
 use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result, dto};
 
-use crate::body::ObjectBody;
-use crate::conditions::{ReadConditions, precondition_failed};
+use crate::access::rights::{NEEDS_KEY, denied};
 use crate::error::{no_such_key, read_error, with_header};
-use crate::file_changes::object_call;
-use crate::key_path::KeyPath;
 use crate::listing::is_listed;
-use crate::object::ObjectFacts;
-use crate::rights::{NEEDS_KEY, denied};
+use crate::objects::body::ObjectBody;
+use crate::objects::changes::object_call;
+use crate::objects::conditions::{ReadConditions, precondition_failed};
+use crate::objects::facts::ObjectFacts;
+use crate::objects::headers;
+use crate::objects::key_path::KeyPath;
+use crate::s3::versions;
 use crate::served::is_marker;
-use crate::{headers, versions};
 
 /// Attempts to open an object whose version is replaced meanwhile.
 const ATTEMPTS: usize = 8;

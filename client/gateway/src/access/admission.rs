@@ -16,10 +16,10 @@ use subtle::ConstantTimeEq as _;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 
-use crate::access::AccessKeys;
-use crate::cluster_keys::ClusterKeys;
-use crate::headers::header_text;
-use crate::rights::{NEEDS_KEY, Rights, denied};
+use crate::access::cluster_keys::ClusterKeys;
+use crate::access::key_file::AccessKeys;
+use crate::access::rights::{NEEDS_KEY, Rights, denied};
+use crate::objects::headers::header_text;
 
 /// Largest difference between the clocks of a client and the gateway, as in S3.
 pub(crate) const CLOCK_SKEW: time::Duration = time::Duration::minutes(15);

@@ -10,7 +10,7 @@ use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Error, S3ErrorCode, S3Result};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::headers::header_text;
+use crate::objects::headers::header_text;
 
 /// Most bytes of all forms that are received at a time.
 pub(crate) const FORM_MEMORY: u32 = 256 << 20;

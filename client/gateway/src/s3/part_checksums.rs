@@ -7,7 +7,7 @@ use millpond_ufs::shared_upload::StoredPart;
 use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
-use crate::checksums::{ALGORITHMS, BodyChecksums, VerifiedChecksums};
+use crate::objects::checksums::{ALGORITHMS, BodyChecksums, VerifiedChecksums};
 
 /// The ETag and checksum of a part. They are kept in its label: `MD5` or `MD5.ALGORITHM.CHECKSUM`, in hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq)]

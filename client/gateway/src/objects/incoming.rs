@@ -18,9 +18,10 @@ use s3s::stream::ByteStream as _;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, StdError, TrailingHeaders};
 use tokio::io::AsyncWriteExt as _;
 
-use crate::checksums::{BodyChecksums, VerifiedChecksums};
-use crate::headers::header_text;
-use crate::{corrections, unsigned_chunks};
+use crate::objects::checksums::{BodyChecksums, VerifiedChecksums};
+use crate::objects::headers::header_text;
+use crate::s3::corrections;
+use crate::s3::unsigned_chunks;
 
 /// Most bytes of an object that waits in memory. Longer ones wait in a file.
 const MOST_IN_MEMORY: u64 = 256 << 10;

@@ -15,18 +15,18 @@ use s3s::dto::{
 };
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
 
-use crate::checksums::{BodyChecksums, checksums_of, copy_checksums};
-use crate::conditions::{WriteCondition, copy_conditions};
+use crate::access::rights::PathUse;
 use crate::error::{invalid, s3_error};
-use crate::file_changes::MissingParents;
-use crate::headers::headers_of;
-use crate::object::{ObjectFacts, length};
-use crate::part_checksums::{PartSums, UploadChecksum, confirms};
-use crate::rights::PathUse;
+use crate::objects::changes::MissingParents;
+use crate::objects::checksums::{BodyChecksums, checksums_of, copy_checksums};
+use crate::objects::conditions::{WriteCondition, copy_conditions};
+use crate::objects::facts::{ObjectFacts, length};
+use crate::objects::headers::headers_of;
+use crate::objects::source::{ObjectSource, UploadError};
+use crate::s3::part_checksums::{PartSums, UploadChecksum, confirms};
+use crate::s3::unsupported::check_upload;
+use crate::s3::write_requests::copy_source;
 use crate::served::{ServedFiles, is_marker};
-use crate::source::{ObjectSource, UploadError};
-use crate::unsupported::check_upload;
-use crate::write_requests::copy_source;
 
 /// Time after which the response to a completion begins before the store has the object. Clients wait for a minute for
 /// its first byte, and read the outcome from its body.
@@ -39,8 +39,12 @@ const LEAST_PART: u64 = 5 << 20;
 macro_rules! upload_of {
     ($served:expr, $request:ident) => {{
         let (scope, input) = ($served.scope(&$request), &$request.input);
-        let path = scope.file(&input.bucket, &input.key, $crate::rights::PathUse::Change)?;
-        $crate::part_requests::find_upload($served, &path, &input.upload_id).await?
+        let path = scope.file(
+            &input.bucket,
+            &input.key,
+            $crate::access::rights::PathUse::Change,
+        )?;
+        $crate::s3::part_requests::find_upload($served, &path, &input.upload_id).await?
     }};
 }
 

@@ -8,11 +8,11 @@ use hyper::{Method, Request};
 use percent_encoding::percent_decode_str;
 use s3s::dto::Range;
 
-use crate::headers::header_text;
-use crate::read_requests::ObjectRead;
+use crate::access::signature;
+use crate::objects::headers::header_text;
+use crate::objects::read::ObjectRead;
 use crate::served::ServedFiles;
-use crate::signature;
-use crate::web::WebOptions;
+use crate::server::web::WebOptions;
 
 /// Returns the read that `request` asks for, if it is a plain one that its sender may make.
 pub(crate) fn recognize<B>(

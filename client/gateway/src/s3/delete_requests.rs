@@ -10,13 +10,13 @@ use s3s::dto::{
 };
 use s3s::{S3ErrorCode, S3Request, S3Result};
 
+use crate::access::rights::PathUse;
 use crate::error::s3_error;
-use crate::file_changes::{self, object_call};
-use crate::key_path::KeyPath;
-use crate::rights::PathUse;
+use crate::objects::changes::{self, object_call};
+use crate::objects::key_path::KeyPath;
+use crate::s3::unsupported::refuse;
+use crate::s3::versions;
 use crate::served::{ServedFiles, is_marker};
-use crate::unsupported::refuse;
-use crate::versions;
 
 /// Most objects in one request, as in S3.
 const MOST_DELETED: usize = 1000;
@@ -105,13 +105,13 @@ async fn delete(
         versions::stored_id(fs, place.path(), id.as_deref()).await?,
     ) {
         (KeyPath::File(path), None) => {
-            file_changes::delete(fs, path).await?;
+            changes::delete(fs, path).await?;
             return Ok(served.versioned.id_of_delete_marker(path).await);
         }
         (KeyPath::File(path), Some(id)) => object_call(fs, path, ObjectCall::RemoveVersion(id))
             .await
             .map_err(s3_error)?,
-        (KeyPath::Marker(path), None) => file_changes::delete_marker(fs, path).await?,
+        (KeyPath::Marker(path), None) => changes::delete_marker(fs, path).await?,
         (KeyPath::Marker(_), Some(_)) => return Err(is_marker()),
     }
     Ok(None)

@@ -14,11 +14,11 @@ use s3s::dto::{
 };
 
 use crate::error::{invalid, s3_error};
-use crate::file_changes::object_call;
-use crate::key_path::{KeyPath, is_name};
-use crate::list_requests::{NameEncoding, page_size};
 use crate::listing::{KeyListings, ListQuery, ListedItem};
-use crate::object::ObjectFacts;
+use crate::objects::changes::object_call;
+use crate::objects::facts::ObjectFacts;
+use crate::objects::key_path::{KeyPath, is_name};
+use crate::s3::list_requests::{NameEncoding, page_size};
 
 /// Time for which writes rely on what they know of a store's versioning.
 const TRUSTED_FOR: Duration = Duration::from_secs(10);

@@ -23,8 +23,8 @@ pub(crate) struct BodyChecksums {
 /// Returns the checksums that the input of a request with a body announces.
 macro_rules! checksums_of {
     ($input:expr) => {
-        $crate::checksums::BodyChecksums::new(
-            $crate::checksums::copy_checksums!($input, s3s::dto::Checksum::default()),
+        $crate::objects::checksums::BodyChecksums::new(
+            $crate::objects::checksums::copy_checksums!($input, s3s::dto::Checksum::default()),
             $input.checksum_algorithm.as_ref(),
             $input.content_md5.as_deref(),
         )

@@ -9,7 +9,7 @@ use s3s::dto::{Metadata, Timestamp, TimestampFormat};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
 use crate::error::invalid;
-use crate::object::{ObjectFacts, content_type};
+use crate::objects::facts::{ObjectFacts, content_type};
 
 /// Most bytes of the names and values of user metadata, as in S3.
 const MOST_METADATA: usize = 2 << 10;
@@ -17,17 +17,20 @@ const MOST_METADATA: usize = 2 << 10;
 /// Returns the headers that the input of a request gives to a new object.
 macro_rules! headers_of {
     ($input:expr) => {
-        $crate::headers::from_request(
+        $crate::objects::headers::from_request(
             [
                 $input.cache_control.clone(),
                 $input.content_disposition.clone(),
                 $input
                     .content_encoding
                     .as_deref()
-                    .and_then($crate::headers::stored_encoding),
+                    .and_then($crate::objects::headers::stored_encoding),
                 $input.content_language.clone(),
                 $input.content_type.clone(),
-                $input.expires.as_ref().and_then($crate::headers::http_date),
+                $input
+                    .expires
+                    .as_ref()
+                    .and_then($crate::objects::headers::http_date),
             ],
             $input.metadata.clone().unwrap_or_default(),
             $input.tagging.as_deref().unwrap_or_default(),
