@@ -87,7 +87,7 @@ impl NodeMetadata {
         let weigh = |path: &Arc<str>, stat: &CachedStat| {
             let version = stat.found.as_ref().map_or(0, |attr| match &attr.version {
                 Some(FileVersion::Id(text) | FileVersion::ETag(text)) => text.len(),
-                Some(FileVersion::Local { .. } | FileVersion::Modified(_)) | None => 0,
+                _ => 0,
             });
             u32::try_from(path.len() + version + ENTRY_OVERHEAD).unwrap_or(u32::MAX)
         };

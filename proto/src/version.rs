@@ -26,6 +26,15 @@ pub enum FileVersion {
     /// A modification time in nanoseconds since the Unix epoch, from an HTTP server that sends no ETag. It does not
     /// detect two changes within the resolution of the server's clock.
     Modified(i64),
+    /// One state of an inode of a formatted volume. It is the same under all names of the inode.
+    Inode {
+        /// Number of the inode, which the volume never uses again.
+        number: u64,
+        /// Counts the changes of the content.
+        generation: u64,
+        /// Random, so that a database that was set back repeats no version.
+        stamp: i64,
+    },
 }
 
 impl FileVersion {
@@ -44,6 +53,16 @@ impl FileVersion {
         match self {
             Self::Id(id) if id.starts_with("null ") => Some("null"),
             Self::Id(id) => Some(id),
+            _ => None,
+        }
+    }
+
+    /// Returns the number and the generation of an inode of a volume; `None` for other versions.
+    pub const fn inode(&self) -> Option<(u64, u64)> {
+        match *self {
+            Self::Inode {
+                number, generation, ..
+            } => Some((number, generation)),
             _ => None,
         }
     }
@@ -73,6 +92,16 @@ impl FileVersion {
                 hasher.update(&[4]);
                 hasher.update(&mtime_ns.to_le_bytes());
             }
+            Self::Inode {
+                number,
+                generation,
+                stamp,
+            } => {
+                hasher.update(&[5]);
+                hasher.update(&number.to_le_bytes());
+                hasher.update(&generation.to_le_bytes());
+                hasher.update(&stamp.to_le_bytes());
+            }
         }
     }
 }
@@ -90,6 +119,11 @@ impl fmt::Display for FileVersion {
                 write!(f, "local:mtime={mtime_ns},ctime={ctime_ns},ino={ino}")
             }
             Self::Modified(mtime_ns) => write!(f, "modified:{mtime_ns}"),
+            Self::Inode {
+                number,
+                generation,
+                stamp,
+            } => write!(f, "inode:{number}.{generation}.{stamp:016x}"),
         }
     }
 }

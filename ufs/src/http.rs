@@ -186,7 +186,7 @@ impl Ufs for HttpUfs {
                     headers.push((IF_UNMODIFIED_SINCE, date));
                 }
             }
-            FileVersion::Id(_) | FileVersion::Local { .. } => {
+            FileVersion::Id(_) | FileVersion::Local { .. } | FileVersion::Inode { .. } => {
                 return Err(self.error(
                     ErrorKind::Stale,
                     UfsOp::Read,

@@ -9,6 +9,7 @@
 //! | [`mod@open`] | [`open()`]: creates a driver with its layers from a URI and options |
 //! | [`ufs`] | the [`Ufs`] trait, [`read_to_bytes`], [`probe`] |
 //! | [`mod@write`] | types for writing: conditions, attributes, uploads in parts, abilities |
+//! | [`inodes`] | further calls of formatted volumes: patches, holds, files by number |
 //! | [`metadata`] | [`EntryKind`], [`Metadata`], [`UfsEntry`], [`NamePage`] |
 //! | [`error`] | [`UfsError`]: the failed operation, its cause and the remedy |
 //! | [`options`] | every option of every scheme, with help text |
@@ -16,10 +17,11 @@
 //! | [`name`] | the rules for visible and hidden names |
 //! | [`context`], [`environment`] | the settings of the process |
 //! | [`metrics`] | Prometheus metrics |
-//! | [`memory`], `local`, `object`, `http` | the drivers |
+//! | [`memory`], [`erasure`], `local`, `object`, `http` | the drivers |
 //! | [`remote`] | a store that another process accesses, for those without credentials |
 //! | [`mod@trial`] | tests of a store before it is mounted |
 //! | [`object_call`], [`info_cache`] | headers, tags and versions of objects; a cache of headers |
+//! | [`digest`] | the ETag, checksum and parts of objects that were written through a gateway |
 //! | [`shared_upload`] | uploads whose parts come from several processes |
 //! | `encoded`, [`keyset`] | encryption and compression over any store; the file of keys |
 //! | `checksum` | the checksums that stores send with whole objects |
@@ -63,11 +65,14 @@
 
 mod checksum;
 pub mod context;
+pub mod digest;
 mod encoded;
 pub mod environment;
+pub mod erasure;
 pub mod error;
 mod http;
 pub mod info_cache;
+pub mod inodes;
 pub mod keyset;
 mod layer;
 mod local;

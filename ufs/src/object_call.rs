@@ -9,7 +9,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::ufs::Ufs;
 
-/// The names that [`ObjectHeaders::standard`] can have.
+/// The headers of HTTP that every store keeps with an object.
 pub const STANDARD_HEADERS: [&str; 6] = [
     "cache-control",
     "content-disposition",
@@ -19,13 +19,25 @@ pub const STANDARD_HEADERS: [&str; 6] = [
     "expires",
 ];
 
+/// Name of an object's storage class in [`ObjectHeaders::standard`], unless it is `STANDARD`.
+pub const STORAGE_CLASS: &str = "x-amz-storage-class";
+
+/// Name of the store's own encryption in [`ObjectHeaders::standard`]. Only [`AES256`] can be set.
+pub const STORE_ENCRYPTION: &str = "x-amz-server-side-encryption";
+
+/// The value of [`STORE_ENCRYPTION`] for keys that the store manages.
+pub const AES256: &str = "AES256";
+
+/// Name of the number of tags in [`ObjectHeaders::standard`] of a description, if the store tells it.
+pub const TAG_COUNT: &str = "x-amz-tagging-count";
+
 /// The tags of an object: values by name.
 pub type ObjectTags = BTreeMap<String, String>;
 
 /// The headers, user metadata and tags of an object.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectHeaders {
-    /// Values of [`STANDARD_HEADERS`].
+    /// Values of [`STANDARD_HEADERS`], [`STORAGE_CLASS`], [`STORE_ENCRYPTION`] and [`TAG_COUNT`].
     pub standard: BTreeMap<String, String>,
     /// User metadata, with names in lower case and without the store's prefix.
     pub user: BTreeMap<String, String>,
@@ -95,6 +107,57 @@ pub struct ListedVersion {
     pub metadata: Metadata,
 }
 
+/// A request for one page of the keys below a directory. Keys are relative to that directory.
+///
+/// A store narrows its answer as far as it can. So the caller must skip keys that it did not ask
+/// for, and list the [directories](KeyState::Directory) that it gets in place of their keys.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeyQuery {
+    /// The text with which keys begin. It has no slash.
+    pub prefix: String,
+    /// Keys up to this one are not needed.
+    pub after: String,
+    /// True if subdirectories are wanted, and not their keys.
+    pub is_shallow: bool,
+    /// The number of keys that the caller can use at once, from 1 to 1000.
+    pub limit: u32,
+    /// [`KeyBatch::next`] of the page before.
+    pub token: Option<String>,
+}
+
+/// The answer to a [`KeyQuery`].
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyBatch {
+    /// The keys, in any order. The marker of the listed directory has the empty key.
+    pub keys: Vec<(String, KeyState)>,
+    /// The token of the next page; `None` on the last one.
+    pub next: Option<String>,
+    /// True if later pages may have keys that sort before these.
+    pub is_unordered: bool,
+}
+
+/// The knowledge that a listing has of a key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyState {
+    /// The key ends in a slash, and stands for all keys that begin with it.
+    Directory,
+    /// An object. Of its headers, only digest and storage class are given.
+    Described(Box<ObjectInfo>),
+    /// An object that needs [`ObjectCall::Describe`] or [`ObjectCall::DescribeMarker`].
+    Undescribed,
+}
+
+impl ObjectInfo {
+    /// Returns the description of an object without headers and versions.
+    pub fn plain(metadata: Metadata) -> Self {
+        Self {
+            metadata,
+            headers: ObjectHeaders::default(),
+            version_id: None,
+        }
+    }
+}
+
 /// The argument of [`Ufs::object_call`].
 // These calls are values, so that layers and cache nodes pass all of them on in one place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +185,8 @@ pub enum ObjectCall {
     CopyHidden(String),
     /// Removes the keys in and below a directory that listings hide.
     RemoveHidden,
+    /// Lists the keys below a directory: [`ObjectAnswer::Keys`].
+    ListKeys(KeyQuery),
 }
 
 /// The result of an [`ObjectCall`].
@@ -139,6 +204,8 @@ pub enum ObjectAnswer {
     Versions(VersionPage),
     /// The number of objects that were changed.
     Count(u64),
+    /// A page of keys.
+    Keys(KeyBatch),
 }
 
 impl ObjectCall {
@@ -150,7 +217,7 @@ impl ObjectCall {
             }
             Self::SetTags(..) => UfsOp::SetAttributes,
             Self::PutMarker(_) => UfsOp::CreateDir,
-            Self::ListVersions(_) => UfsOp::List,
+            Self::ListVersions(_) | Self::ListKeys(_) => UfsOp::List,
             Self::RemoveMarker | Self::RemoveVersion(_) | Self::RemoveHidden => UfsOp::Remove,
             Self::CopyHidden(_) => UfsOp::Copy,
         }
@@ -177,6 +244,7 @@ answer_with!((), ObjectAnswer::Done => ());
 answer_with!(ObjectInfo, ObjectAnswer::Info(info) => *info);
 answer_with!(ObjectTags, ObjectAnswer::Tags(tags) => tags);
 answer_with!(Versioning, ObjectAnswer::Versioning(state) => state);
+answer_with!(KeyBatch, ObjectAnswer::Keys(batch) => batch);
 answer_with!(VersionPage, ObjectAnswer::Versions(page) => page);
 
 /// Returns the error for an answer that belongs to another call.
@@ -197,18 +265,18 @@ pub(crate) fn not_kept(op: UfsOp, uri: String, what: &str) -> UfsError {
 }
 
 /// Answers `call` for a store whose files have no headers, tags or old versions.
-pub(crate) async fn answer_for_plain_files<U: Ufs + ?Sized>(
+///
+/// # Errors
+/// `Unsupported` for calls that need any of these; the errors of [`Ufs::stat`].
+pub async fn answer_for_plain_files<U: Ufs + ?Sized>(
     ufs: &U,
     path: &str,
     call: &ObjectCall,
 ) -> Result<ObjectAnswer, UfsError> {
     let missing = match call {
         ObjectCall::Describe(None) => {
-            return Ok(ObjectAnswer::Info(Box::new(ObjectInfo {
-                metadata: ufs.stat(path).await?,
-                headers: ObjectHeaders::default(),
-                version_id: None,
-            })));
+            let info = ObjectInfo::plain(ufs.stat(path).await?);
+            return Ok(ObjectAnswer::Info(Box::new(info)));
         }
         ObjectCall::Tags(None) => {
             ufs.stat(path).await?;
@@ -220,6 +288,7 @@ pub(crate) async fn answer_for_plain_files<U: Ufs + ?Sized>(
             "directory markers"
         }
         ObjectCall::CopyHidden(_) | ObjectCall::RemoveHidden => "hidden keys",
+        ObjectCall::ListKeys(_) => "listings of keys",
         _ => "versions",
     };
     Err(not_kept(call.op(), ufs.object_uri(path), missing))

@@ -9,9 +9,10 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
+use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile};
 
 use crate::error::{UfsError, UfsOp};
+use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage, UfsEntry};
 use crate::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
 use crate::write::{
@@ -46,10 +47,21 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     fn uri(&self) -> &str;
 
     /// Returns the canonical URI of the object at `path`, from which
-    /// [`FileId::derive`](millpond_proto::FileId::derive) derives the file's id. Two mounts return
+    /// [`file_id`](Self::file_id) derives the file's id. Two mounts return
     /// the same text for the same object, and different texts for objects of different stores: an
     /// S3 endpoint that is given as an option is part of it.
     fn object_uri(&self, path: &str) -> String;
+
+    /// Returns the further calls of a formatted volume; `None` for other stores.
+    fn inodes(&self) -> Option<&dyn InodeStore> {
+        None
+    }
+
+    /// Returns the id under which `version` of the file with this [URI](Self::object_uri) is
+    /// cached. A volume leaves the path out, so that a renamed file stays cached.
+    fn file_id(&self, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
+        FileId::derive(object_uri, version, size)
+    }
 
     /// Returns the attributes of what is at `path`. A symbolic link is described, not followed.
     ///

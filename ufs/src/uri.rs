@@ -21,16 +21,19 @@ pub enum Scheme {
     Memory,
     /// A web server, read-only and without listings.
     Http,
+    /// An erasure-coded store on the disks of this machine.
+    Erasure,
 }
 
 impl Scheme {
     /// All schemes, in the order in which documentation shows them.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::S3,
         Self::Gcs,
         Self::Azure,
         Self::Http,
         Self::File,
+        Self::Erasure,
         Self::Memory,
     ];
 
@@ -43,6 +46,7 @@ impl Scheme {
             Self::Http => "http",
             Self::File => "file",
             Self::Memory => "memory",
+            Self::Erasure => "ec",
         }
     }
 }
@@ -58,7 +62,8 @@ impl Scheme {
 /// | `abfs[s]://container@account.dfs.core.chinacloudapi.cn/prefix` | the same in another cloud |
 /// | `/absolute/dir` | a local directory, the text as it is |
 /// | `file:///absolute/dir` | a local directory, percent-decoded |
-/// | `memory:///name/prefix` | the memory store `name` of this process |
+/// | `ec://name/prefix` | the erasure-coded store `name`, disks from the options |
+/// | `memory:///name/prefix` | the memory store `name` of this process; `memory://` is `memory:///default` |
 /// | `http[s]://host[:port]/base` | a web server |
 ///
 /// Invariants: `root` has no `/` at either end (except that of `File`, which is an absolute
@@ -98,11 +103,15 @@ impl UfsUri {
             "s3" | "s3a" => Self::bucket(Scheme::S3, rest),
             "gs" | "gcs" => Self::bucket(Scheme::Gcs, rest),
             "az" | "azure" | "abfs" | "abfss" => Self::bucket(Scheme::Azure, rest),
+            "ec" => Self::bucket(Scheme::Erasure, rest),
             "file" => Self::file_uri(rest),
             "memory" => Self::memory(rest),
+            volume if volume.starts_with(crate::inodes::VOLUME_PREFIX) => Err(parse_error(
+                "a volume cannot be used here; `millpond mount` mounts it on the host of its database",
+            )),
             scheme @ ("http" | "https") => Self::http(scheme, rest),
             other => Err(parse_error(&format!(
-                "unknown scheme {other:?}; expected s3, gs, az, abfs, file, memory, http or https"
+                "unknown scheme {other:?}; expected s3, gs, az, abfs, file, ec, memory, http or https"
             ))),
         }
     }
@@ -185,6 +194,7 @@ impl UfsUri {
 
     /// Parses what follows the scheme in the URI of a memory store.
     fn memory(rest: &str) -> Result<Self, ParseUriError> {
+        let rest = if rest.is_empty() { "/default" } else { rest };
         let rest = rest
             .strip_prefix('/')
             .ok_or_else(|| parse_error("expected memory:///name or memory:///name/prefix"))?;
@@ -283,6 +293,7 @@ impl fmt::Display for UfsUri {
         match (scheme, account) {
             (Scheme::S3, _) => write!(f, "s3://{authority}")?,
             (Scheme::Gcs, _) => write!(f, "gs://{authority}")?,
+            (Scheme::Erasure, _) => write!(f, "ec://{authority}")?,
             (Scheme::Azure, None) => write!(f, "az://{authority}")?,
             (Scheme::Azure, Some(account)) => {
                 let host = host.as_ref().unwrap_or(account);

@@ -13,6 +13,7 @@ use millpond_proto::FileVersion;
 use serde::{Deserialize, Serialize};
 
 use crate::error::UfsError;
+use crate::inodes::PatchUpload;
 use crate::metadata::Metadata;
 use crate::object_call::ObjectHeaders;
 use crate::remote::packed_time;
@@ -209,6 +210,11 @@ pub enum RenameMode {
 pub trait Upload: Debug + Send + Sync + 'static {
     /// Returns the id by which the store knows the upload.
     fn id(&self) -> &str;
+
+    /// Returns the further calls of an upload to a formatted volume; `None` for other stores.
+    fn as_patch(&self) -> Option<&dyn PatchUpload> {
+        None
+    }
 
     /// Sends part `number` (from 0), which begins at `offset` of the object. Several parts may be
     /// in flight at once. A part that is sent again replaces the earlier one.

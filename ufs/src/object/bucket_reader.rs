@@ -61,7 +61,7 @@ impl<S: ObjectStore> BucketReader<S> {
             FileVersion::Modified(mtime_ns) => {
                 options.if_unmodified_since = Some(time_from_nanos(*mtime_ns).into());
             }
-            FileVersion::Local { .. } => {
+            FileVersion::Local { .. } | FileVersion::Inode { .. } => {
                 return Err(UfsError::new(
                     ErrorKind::Stale,
                     UfsOp::Read,

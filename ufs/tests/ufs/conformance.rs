@@ -3,12 +3,14 @@
 
 mod azurite;
 mod encoded_stores;
+mod erasure_stores;
 mod stores;
 mod suite;
+mod volume_store;
 mod web;
 mod writes;
 
-use stores::Store;
+use stores::Stores;
 
 macro_rules! over {
     ($backend:ident: $($rule:ident),* $(,)?) => {
@@ -19,12 +21,10 @@ macro_rules! over {
             $(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
                 async fn $rule() {
-                    let store = super::stores::$backend(stringify!($rule)).await;
-                    // None where the store's server is not installed.
-                    let Some(store) = Option::<Box<dyn super::Store>>::from(store) else {
-                        return;
-                    };
-                    super::$rules::$rule(&*store).await;
+                    let stores = super::stores::$backend(stringify!($rule)).await;
+                    for store in super::Stores::from(stores).0 {
+                        super::$rules::$rule(&*store).await;
+                    }
                 }
             )*
         }
@@ -63,6 +63,7 @@ over_object_store!(azure);
 over_object_store!(remote);
 over_object_store!(encrypted);
 over_object_store!(compressed);
+over_object_store!(erasure);
 
 over!(local:
     whole_files_and_ranges_read_exactly,
@@ -77,6 +78,18 @@ over!(local:
     long_listings_have_pages_with_each_name_once,
     keys_outside_the_prefix_are_hidden,
     object_uris_are_the_same_through_two_mounts,
+);
+
+// Replaced and removed versions stay readable, and only a whole volume can be mounted.
+over!(volume:
+    whole_files_and_ranges_read_exactly,
+    ranges_beyond_the_end_are_invalid,
+    missing_paths_are_not_found,
+    odd_names_are_kept_byte_for_byte,
+    malformed_paths_are_invalid,
+    directories_need_no_object,
+    listings_agree_with_stat,
+    long_listings_have_pages_with_each_name_once,
 );
 
 macro_rules! over_writable {
@@ -99,6 +112,8 @@ macro_rules! over_writable {
 
 over_writable!(memory as memory_written);
 over_writable!(local as local_written);
+over_writable!(volume as volume_written);
+over_writable!(erasure as erasure_written);
 over_writable!(s3 as s3_written);
 over_writable!(remote as remote_written);
 over_writable!(gcs as gcs_written);

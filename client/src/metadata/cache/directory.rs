@@ -144,7 +144,7 @@ pub(crate) fn weight_of(entry: &DirEntry) -> u64 {
 pub(super) fn weight_of_texts(attr: &Attr) -> usize {
     let version = match &attr.version {
         Some(FileVersion::Id(text) | FileVersion::ETag(text)) => text.len() + 16,
-        Some(FileVersion::Local { .. } | FileVersion::Modified(_)) | None => 0,
+        _ => 0,
     };
     attr.ufs_uri.len() + version
 }

@@ -19,6 +19,8 @@ use millpond_ufs::{Ufs, UfsContext, open};
 use super::super::support::text_map;
 use super::azurite::Azurite;
 pub(super) use super::encoded_stores::{compressed, encrypted, sealed_local, sealed_s3};
+pub(super) use super::erasure_stores::erasure;
+pub(super) use super::volume_store::volume;
 use super::web::Web;
 
 /// Prefix of the keys that the mounts of the suite show.
@@ -62,7 +64,7 @@ pub(crate) trait Store: Send + Sync {
     async fn ufs_with(&self, extra: &[(&str, &str)]) -> Arc<dyn Ufs> {
         let mut options = self.options();
         options.extend(text_map(extra));
-        open(&self.uri(), &options, UfsContext::detached())
+        millpond_volume::open(&self.uri(), &options, UfsContext::detached())
             .await
             .unwrap()
     }
@@ -72,6 +74,21 @@ pub(crate) trait Store: Send + Sync {
         open(&uri, &self.options(), UfsContext::detached())
             .await
             .unwrap()
+    }
+}
+
+/// The stores of one kind that a rule is tested on. There are none if their server is not installed.
+pub(crate) struct Stores(pub(crate) Vec<Box<dyn Store>>);
+
+impl From<Box<dyn Store>> for Stores {
+    fn from(store: Box<dyn Store>) -> Self {
+        Self(vec![store])
+    }
+}
+
+impl From<Option<Box<dyn Store>>> for Stores {
+    fn from(store: Option<Box<dyn Store>>) -> Self {
+        Self(Vec::from_iter(store))
     }
 }
 

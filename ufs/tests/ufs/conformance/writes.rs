@@ -16,7 +16,7 @@ use super::stores::Store;
 use super::suite::pattern;
 
 /// A write returns the same attributes as a later stat, and its version can be read. The replaced
-/// version is stale.
+/// version is stale, except in a volume.
 pub(crate) async fn a_written_file_is_read_back_and_replaces_the_old_one(store: &dyn Store) {
     let ufs = store.ufs().await;
     for size in [0, 1, 70_000] {
@@ -29,7 +29,10 @@ pub(crate) async fn a_written_file_is_read_back_and_replaces_the_old_one(store: 
         assert!(read(&*ufs, "f").await == vec![2; size + 1]);
         let end = first.0.max(1);
         let stale = read_to_bytes(&*ufs, "f", &first.1, 0..end).await;
-        assert_eq!(stale.unwrap_err().kind(), ErrorKind::Stale);
+        match ufs.inodes().is_some() && size > 0 {
+            true => assert!(stale.unwrap() == vec![1; size]),
+            false => assert_eq!(stale.unwrap_err().kind(), ErrorKind::Stale),
+        }
         ufs.remove("f").await.unwrap();
     }
 }

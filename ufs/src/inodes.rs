@@ -1,0 +1,85 @@
+//! Calls of stores whose files are inodes, which keep their identity under all names: formatted
+//! volumes. No layer wraps such a store; the layers are around the store of its blocks.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use crate::error::UfsError;
+use crate::metadata::Metadata;
+use crate::write::{AttributeChange, Condition};
+
+/// The text before the URI of a store, in the URI of the volume in it.
+pub const VOLUME_PREFIX: &str = "volume+";
+
+/// Keeps one version of a file readable until it is dropped.
+pub type VersionHold = Arc<()>;
+
+/// The calls that [`Ufs::inodes`](crate::Ufs::inodes) adds. All entries of such a store, not only
+/// files, have a [`FileVersion::Inode`](millpond_proto::FileVersion::Inode).
+#[async_trait]
+pub trait InodeStore: Send + Sync {
+    /// Keeps `generation` of the inode `number` readable, also if it is replaced or removed.
+    fn hold(&self, number: u64, generation: u64) -> VersionHold;
+
+    /// Returns the attributes of the inode `number`, which may have lost its last name.
+    ///
+    /// # Errors
+    /// `NotFound` if it is gone; the kinds of [`Ufs::stat`](crate::Ufs::stat).
+    async fn stat_inode(&self, number: u64) -> Result<Metadata, UfsError>;
+
+    /// Returns another path of the file at `path`, if it has one.
+    ///
+    /// # Errors
+    /// The errors of [`Ufs::stat`](crate::Ufs::stat).
+    async fn other_name(&self, path: &str) -> Result<Option<String>, UfsError>;
+
+    /// Ends the background work of this process, so that others need not wait for its lease.
+    async fn close(&self);
+}
+
+/// The calls that [`Upload::as_patch`](crate::Upload::as_patch) adds. Where sent ranges overlap,
+/// the later one counts.
+#[async_trait]
+pub trait PatchUpload: Send + Sync {
+    /// Sends the ascending `ranges` of the file, whose bytes follow each other in `data`.
+    ///
+    /// # Errors
+    /// The errors of [`Upload::part`](crate::Upload::part).
+    async fn send(&self, ranges: &[Range<u64>], data: Bytes) -> Result<(), UfsError>;
+
+    /// Ends the upload, and applies `patch` in one step if `condition` holds.
+    ///
+    /// # Errors
+    /// `Stale` if the inode is gone; the errors of [`Upload::complete`](crate::Upload::complete).
+    async fn apply(&self, patch: Patch, condition: &Condition) -> Result<Patched, UfsError>;
+}
+
+/// A change of some bytes of a file. Applying it twice has the same result as once.
+#[derive(Debug, Clone)]
+pub struct Patch {
+    /// Number of the file's inode.
+    pub inode: u64,
+    /// The length to which the file is cut first.
+    pub cut: Option<u64>,
+    /// The ranges that get the bytes which were sent. Other sent bytes are dropped.
+    pub written: Vec<Range<u64>>,
+    /// A shorter file is extended to this length, with zeros.
+    pub min_size: u64,
+    /// Time of the last write.
+    pub modified: SystemTime,
+    /// Attributes that change in the same step.
+    pub attributes: AttributeChange,
+}
+
+/// A file after a [`Patch`].
+#[derive(Debug, Clone)]
+pub struct Patched {
+    /// Its attributes.
+    pub metadata: Metadata,
+    /// The path of the upload if that still names the file, else any other that does.
+    pub path: Option<String>,
+}

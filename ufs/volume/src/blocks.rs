@@ -1,0 +1,221 @@
+//! The objects of a volume, and their rows.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::checksum::{PAGE_SIZE, crc32c, page_checksums};
+use millpond_proto::{ErrorKind, FileVersion, Refusal};
+use millpond_ufs::{Attributes, Condition, Ufs, UfsError};
+use rusqlite::Row;
+
+use crate::database::Transaction;
+use crate::failure::{Failure, Result};
+use crate::slices::SliceId;
+
+/// Most bytes of a block.
+pub(crate) const BLOCK: u64 = 4 << 20;
+
+/// Bytes that one checksum covers.
+pub(crate) const PAGE: u64 = PAGE_SIZE as u64;
+
+/// Requests for blocks that one call has in flight.
+pub(crate) const PARALLEL_REQUESTS: usize = 16;
+
+/// The directory of all blocks. It has one below it for each first byte of a slice id.
+pub(crate) const BLOCKS_DIR: &str = "blocks";
+
+/// The name of a block. It displays as its path in the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct BlockKey {
+    pub(crate) slice: SliceId,
+    pub(crate) number: u64,
+}
+
+impl BlockKey {
+    /// Returns the keys of a slice of `size` bytes.
+    pub(crate) fn all(slice: SliceId, size: u64) -> impl Iterator<Item = Self> {
+        (0..size.div_ceil(BLOCK)).map(move |number| Self { slice, number })
+    }
+
+    pub(crate) fn parse(path: &str) -> Option<Self> {
+        let (slice, number) = path.rsplit('/').next()?.split_once('.')?;
+        let key = Self {
+            slice: SliceId(u128::from_str_radix(slice, 16).ok()?.to_be_bytes()),
+            number: number.parse().ok()?,
+        };
+        (key.to_string() == path).then_some(key)
+    }
+
+    /// Returns the failure for a block that `is` missing or damaged.
+    pub(crate) fn corrupt(self, is: &str) -> Failure {
+        let cause = format!(
+            "the block {self} is {is}; `millpond fsck --read-data` names the files that need it"
+        );
+        Failure::new(ErrorKind::Corrupt, cause)
+    }
+}
+
+impl fmt::Display for BlockKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}/{}.{}",
+            directory(self.slice.0[0]),
+            self.slice,
+            self.number
+        )
+    }
+}
+
+/// Returns the directory of the slices whose ids begin with `byte`.
+pub(crate) fn directory(byte: u8) -> String {
+    format!("{BLOCKS_DIR}/{byte:02x}")
+}
+
+/// A row of `blocks`.
+#[derive(Debug, Clone)]
+pub(crate) struct Block {
+    pub(crate) key: BlockKey,
+    pub(crate) size: u64,
+    /// Only a hint: a copy of the object has another version, and serves as well.
+    pub(crate) version: Option<FileVersion>,
+    checksums: Vec<u8>,
+}
+
+impl Block {
+    pub(crate) fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
+        Ok(Self {
+            key: BlockKey {
+                slice: row.get(0)?,
+                number: row.get(1)?,
+            },
+            size: row.get(2)?,
+            version: serde_json::from_str(row.get_ref(3)?.as_str()?).ok(),
+            checksums: row.get(4)?,
+        })
+    }
+
+    pub(crate) fn get(tx: &Transaction<'_>, key: BlockKey) -> Result<Self> {
+        let sql = "SELECT * FROM blocks WHERE slice = ?1 AND number = ?2";
+        let found = tx.rows(sql, (key.slice, key.number), Self::from_row)?.pop();
+        found.ok_or_else(|| key.corrupt("not in the database"))
+    }
+
+    pub(crate) fn save(&self, tx: &Transaction<'_>) -> Result<()> {
+        let version = serde_json::to_string(&self.version)?;
+        tx.run(
+            "INSERT INTO blocks VALUES (?1, ?2, ?3, ?4, ?5)
+             ON CONFLICT (slice, number) DO UPDATE SET version = ?4",
+            (
+                self.key.slice,
+                self.key.number,
+                self.size,
+                version,
+                &self.checksums,
+            ),
+        )
+        .map(drop)
+    }
+
+    /// Verifies `pages`, which begin at `offset` of the block.
+    pub(crate) fn verify(&self, offset: u64, pages: &[u8]) -> Result<()> {
+        let mut stored = self.checksums.chunks(4).skip((offset / PAGE) as usize);
+        let is_right = |page| stored.next() == Some(&crc32c(page).to_le_bytes()[..]);
+        match pages.chunks(PAGE as usize).all(is_right) {
+            true => Ok(()),
+            false => Err(self.key.corrupt("damaged")),
+        }
+    }
+}
+
+/// The store that holds the blocks, with the encryption and compression of the volume.
+#[derive(Debug)]
+pub(crate) struct BlockStore {
+    pub(crate) ufs: Arc<dyn Ufs>,
+    /// True for a local directory, where a block survives a power failure only after a sync.
+    pub(crate) is_local: bool,
+}
+
+impl BlockStore {
+    pub(crate) fn new(ufs: Arc<dyn Ufs>) -> Self {
+        Self {
+            is_local: ufs.abilities().local_files,
+            ufs,
+        }
+    }
+
+    pub(crate) async fn put(&self, key: BlockKey, data: Bytes) -> Result<Block> {
+        let checksums = page_checksums(&data)
+            .into_iter()
+            .flat_map(u32::to_le_bytes)
+            .collect();
+        let (path, attributes) = (key.to_string(), private(0o600));
+        let put = || {
+            self.ufs
+                .put(&path, data.clone(), &attributes, &Condition::Any)
+        };
+        let stored = match put().await {
+            Err(error) if error.kind() == ErrorKind::NotFound && self.is_local => {
+                self.make_directory(BLOCKS_DIR).await?;
+                self.make_directory(&directory(key.slice.0[0])).await?;
+                put().await?
+            }
+            stored => stored?,
+        };
+        Ok(Block {
+            key,
+            size: data.len() as u64,
+            version: stored.version,
+            checksums,
+        })
+    }
+
+    async fn make_directory(&self, path: &str) -> Result<(), UfsError> {
+        match self.ufs.create_dir(path, &private(0o700)).await {
+            Err(error) if error.refusal() == Some(Refusal::Exists) => Ok(()),
+            Err(error) => Err(error),
+            Ok(()) => self.ufs.sync(path).await,
+        }
+    }
+
+    /// Makes blocks survive a power failure.
+    pub(crate) async fn sync(&self, keys: Vec<BlockKey>) -> Result<()> {
+        if !self.is_local {
+            return Ok(());
+        }
+        for_each(keys, |path| async move { self.ufs.sync(&path).await }).await
+    }
+
+    pub(crate) async fn delete(&self, keys: Vec<BlockKey>) -> Result<()> {
+        for_each(
+            keys,
+            |path| async move { self.ufs.remove_member(&path).await },
+        )
+        .await
+    }
+}
+
+/// Runs `call` with the paths of `keys`, several at a time. A missing block is no error.
+async fn for_each<F>(keys: Vec<BlockKey>, call: impl Fn(String) -> F) -> Result<()>
+where
+    F: Future<Output = Result<(), UfsError>>,
+{
+    let calls = stream::iter(keys).map(|key| call(key.to_string()));
+    let ended = calls
+        .buffer_unordered(PARALLEL_REQUESTS)
+        .map(|ended| match ended {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(()),
+        });
+    ended.try_collect().await
+}
+
+/// Other users of a local directory must not get around the permissions of the files.
+fn private(mode: u32) -> Attributes {
+    Attributes {
+        mode: Some(mode),
+        ..Attributes::default()
+    }
+}

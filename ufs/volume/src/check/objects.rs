@@ -1,0 +1,114 @@
+//! Compares the blocks in the database with those in the store, one directory at a time.
+//!
+//! Mounts change both meanwhile, so each difference is looked at again before it is reported.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::ErrorKind;
+
+use super::{CheckReport, Problem};
+use crate::Volume;
+use crate::blocks::{BLOCK, BLOCKS_DIR, Block, BlockKey, PARALLEL_REQUESTS, directory};
+use crate::failure::Result;
+use crate::reading::read_block;
+use crate::slices::SliceId;
+
+pub(super) async fn check(
+    volume: &Arc<Volume>,
+    read_data: bool,
+    report: &mut CheckReport,
+) -> Result<()> {
+    let mut directories = list(volume, BLOCKS_DIR).await?;
+    for byte in 0..=u8::MAX {
+        let bound = |rest| SliceId(std::array::from_fn(|at| if at == 0 { byte } else { rest }));
+        let ids = (bound(0), bound(u8::MAX));
+        let known = volume.database.read(move |tx| {
+            tx.rows(
+                "SELECT * FROM blocks WHERE slice BETWEEN ?1 AND ?2",
+                ids,
+                Block::from_row,
+            )
+        });
+        let (mut known, dir) = (known.await?, directory(byte));
+        let mut stored = match directories.remove(&dir) {
+            Some(_) => list(volume, &dir).await?,
+            None => BTreeMap::new(),
+        };
+        report.blocks += known.len() as u64;
+        known
+            .retain(|block| stored.remove(&block.key.to_string()) != Some(block.size) || read_data);
+        let checks = stream::iter(known).map(|block| check_block(volume, block));
+        report
+            .problems
+            .extend(checks.buffered(PARALLEL_REQUESTS).try_concat().await?);
+        for path in stored.into_keys() {
+            if is_unknown(volume, &path).await? {
+                report.unknown_objects.push(path);
+            }
+        }
+    }
+    report.unknown_objects.extend(directories.into_keys());
+    Ok(())
+}
+
+/// Returns the sizes of the entries of `dir` by their paths.
+async fn list(volume: &Volume, dir: &str) -> Result<BTreeMap<String, u64>> {
+    let entries = match volume.blocks.ufs.list(dir).try_concat().await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        entries => entries?,
+    };
+    Ok(entries
+        .into_iter()
+        .map(|it| (format!("{dir}/{}", it.name), it.metadata.size))
+        .collect())
+}
+
+async fn is_stored(volume: &Volume, path: &str) -> Result<bool> {
+    match volume.blocks.ufs.stat(path).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        found => Ok(found.map(|_| true)?),
+    }
+}
+
+async fn is_unknown(volume: &Volume, path: &str) -> Result<bool> {
+    let Some(key) = BlockKey::parse(path) else {
+        return Ok(true);
+    };
+    let has_row = volume.database.read(move |tx| {
+        let sql = "SELECT 1 FROM slices WHERE id = ?1 UNION SELECT 1 FROM garbage WHERE slice = ?1";
+        tx.exists(sql, [key.slice])
+    });
+    Ok(!has_row.await? && is_stored(volume, path).await?)
+}
+
+/// Reads `block`. If that fails, returns a problem for each file that needs it.
+async fn check_block(volume: &Arc<Volume>, block: Block) -> Result<Vec<Problem>> {
+    let (key, size) = (block.key, block.size);
+    let pieces = stream::once(read_block(Arc::clone(volume), block, 0..size)).try_flatten();
+    let Err(failure) = pieces.map_ok(drop).try_collect::<()>().await else {
+        return Ok(Vec::new());
+    };
+    let state = match is_stored(volume, &key.to_string()).await? {
+        false => "missing",
+        true if failure.kind() == ErrorKind::Corrupt => "damaged",
+        true => return Err(failure),
+    };
+    let problems = volume.database.read(move |tx| {
+        let users = tx.tuples(
+            "SELECT inode, min(max(start, start - skip + ?2)), max(min(stop, start - skip + ?3))
+             FROM extents JOIN inodes ON number = inode
+             WHERE slice = ?1 AND dropped IS NULL AND links > 0
+                AND skip < ?3 AND skip + stop - start > ?2
+             GROUP BY inode",
+            (key.slice, key.number * BLOCK, key.number * BLOCK + size),
+        )?;
+        let report = |(inode, start, stop): (u64, u64, u64)| {
+            let fault = format!("bytes {start}..{stop} need the block {key}, which is {state}");
+            Problem::of_inode(tx, inode, fault, false)
+        };
+        users.into_iter().map(report).collect()
+    });
+    problems.await
+}

@@ -1,0 +1,142 @@
+//! `volume.json`: the object that marks a prefix as a volume, and names its database.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use millpond_proto::ErrorKind;
+use millpond_ufs::{Scheme, Ufs, UfsUri, read_to_bytes};
+use serde::{Deserialize, Serialize};
+
+use crate::StoreOptions;
+use crate::failure::{Failure, Result};
+
+/// The newest format of tables and objects that this release knows.
+pub(crate) const FORMAT: u64 = 1;
+
+pub(crate) const DESCRIPTOR: &str = "volume.json";
+
+/// An encrypted object with the volume's id. It shows wrong keys before anything is written.
+pub(crate) const KEY_CHECK: &str = "key-check";
+
+/// Store options that all blocks of a volume share, with their defaults.
+const FIXED_OPTIONS: [(&str, &str); 3] = [
+    ("compression", "none"),
+    ("encrypt_names", "false"),
+    ("bind_to", "name"),
+];
+
+/// Most bytes of a descriptor that are read.
+const MAX_LEN: u64 = 64 << 10;
+
+/// The content of `volume.json`. It is never encrypted, and has no secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Descriptor {
+    pub(crate) format: u64,
+    /// Random. Only the database with the same id may change the blocks.
+    pub(crate) id: String,
+    /// Absolute, or relative to the local directory that has the descriptor.
+    pub(crate) database: PathBuf,
+    pub(crate) encrypted: bool,
+    /// The [`FIXED_OPTIONS`] with which the volume was formatted.
+    pub(crate) options: StoreOptions,
+}
+
+impl Descriptor {
+    pub(crate) fn new(id: String, database: PathBuf, options: &StoreOptions) -> Self {
+        let mut fixed = options.clone();
+        fixed.retain(|key, _| is_fixed(key));
+        Self {
+            format: FORMAT,
+            id,
+            database,
+            encrypted: has_keys(options),
+            options: fixed,
+        }
+    }
+
+    pub(crate) async fn read(store: &dyn Ufs) -> Result<Self> {
+        let text = match read_short(store, DESCRIPTOR).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let cause = "there is no volume.json; `millpond format` makes a new volume";
+                return Err(Failure::new(ErrorKind::NotFound, cause));
+            }
+            text => text?,
+        };
+        let damaged = |error| {
+            let cause = format!("volume.json is damaged ({error}); restore it from a copy");
+            Failure::new(ErrorKind::Corrupt, cause)
+        };
+        // A newer format may have other fields, so its number is looked at first.
+        let value: serde_json::Value = serde_json::from_slice(&text).map_err(damaged)?;
+        check_format(value["format"].as_u64().unwrap_or_default())?;
+        serde_json::from_value(value).map_err(damaged)
+    }
+
+    pub(crate) fn database_path(&self, store: &dyn Ufs) -> PathBuf {
+        local_directory(store.uri())
+            .unwrap_or_default()
+            .join(&self.database)
+    }
+
+    /// Adds the options of the volume to the `given` ones, which must not contradict them.
+    pub(crate) fn block_options(&self, given: &StoreOptions) -> Result<StoreOptions> {
+        if self.encrypted != has_keys(given) {
+            return Err(Failure::invalid(match self.encrypted {
+                true => "it is encrypted; name its keyset with the option encryption",
+                false => "it was formatted without encryption; remove that option",
+            }));
+        }
+        for (key, default) in FIXED_OPTIONS {
+            let fixed = self.options.get(key).map_or(default, String::as_str);
+            if given.get(key).is_some_and(|value| value != fixed) {
+                let cause = format!("it was formatted with {key}={fixed}; remove the option {key}");
+                return Err(Failure::invalid(cause));
+            }
+        }
+        Ok(given
+            .clone()
+            .into_iter()
+            .chain(self.options.clone())
+            .collect())
+    }
+}
+
+/// Refuses the format of a later release.
+pub(crate) fn check_format(format: u64) -> Result<()> {
+    if format <= FORMAT {
+        return Ok(());
+    }
+    let cause =
+        format!("it has format {format}, and this release knows {FORMAT}; upgrade Millpond");
+    Err(Failure::new(ErrorKind::Unsupported, cause))
+}
+
+/// Returns `options` without encryption and compression.
+pub(crate) fn plain_options(options: &StoreOptions) -> StoreOptions {
+    let mut plain = options.clone();
+    plain.retain(|key, _| key != "encryption" && !is_fixed(key));
+    plain
+}
+
+/// Returns the path of the store at `uri`, if that is a local directory.
+pub(crate) fn local_directory(uri: &str) -> Option<PathBuf> {
+    let uri = UfsUri::parse(uri).ok()?;
+    (uri.scheme() == Scheme::File).then(|| Path::new(uri.root()).to_owned())
+}
+
+/// Reads the descriptor or the key check.
+pub(crate) async fn read_short(store: &dyn Ufs, key: &str) -> Result<Bytes> {
+    let found = store.stat(key).await?;
+    let version = found.version.ok_or_else(Failure::not_found)?;
+    Ok(read_to_bytes(store, key, &version, 0..found.size.min(MAX_LEN)).await?)
+}
+
+fn is_fixed(key: &str) -> bool {
+    FIXED_OPTIONS.iter().any(|(fixed, _)| *fixed == key)
+}
+
+fn has_keys(options: &StoreOptions) -> bool {
+    options
+        .get("encryption")
+        .is_some_and(|keyset| keyset != "none")
+}

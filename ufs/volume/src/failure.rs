@@ -1,0 +1,100 @@
+//! Failures within a volume, before the operation and the path are added.
+
+use std::io;
+
+use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::{UfsError, UfsOp};
+use rusqlite::ErrorCode;
+
+pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
+
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// A call of the store that holds the blocks has failed.
+    Store(UfsError),
+    Refused(Refusal, String),
+    Other(ErrorKind, String),
+}
+
+impl Failure {
+    pub(crate) fn new(kind: ErrorKind, cause: impl Into<String>) -> Self {
+        Self::Other(kind, cause.into())
+    }
+
+    pub(crate) fn invalid(cause: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Invalid, cause)
+    }
+
+    pub(crate) fn not_found() -> Self {
+        Self::new(ErrorKind::NotFound, "no such file or directory")
+    }
+
+    pub(crate) fn stale() -> Self {
+        Self::new(ErrorKind::Stale, "the file is not in this version any more")
+    }
+
+    pub(crate) fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Store(error) => error.kind(),
+            Self::Refused(refusal, _) => refusal.kind(),
+            Self::Other(kind, _) => *kind,
+        }
+    }
+
+    /// Returns the error of `op` on `uri`.
+    pub(crate) fn at(self, op: UfsOp, uri: &str) -> UfsError {
+        match self {
+            Self::Store(error) => error,
+            Self::Refused(refusal, cause) => UfsError::refused(refusal, op, uri, cause),
+            Self::Other(kind, cause) => UfsError::new(kind, op, uri, cause),
+        }
+    }
+}
+
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Store(error) => error.fmt(f),
+            Self::Refused(_, cause) | Self::Other(_, cause) => f.write_str(cause),
+        }
+    }
+}
+
+impl From<UfsError> for Failure {
+    fn from(error: UfsError) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal, refusal.to_string())
+    }
+}
+
+impl From<rusqlite::Error> for Failure {
+    fn from(error: rusqlite::Error) -> Self {
+        let cause = format!("its database reports: {error}");
+        let kind = match error.sqlite_error_code() {
+            Some(ErrorCode::DiskFull) => return Self::Refused(Refusal::NoSpace, cause),
+            Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => ErrorKind::Busy,
+            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => ErrorKind::Corrupt,
+            Some(ErrorCode::PermissionDenied | ErrorCode::ReadOnly) => ErrorKind::Denied,
+            Some(ErrorCode::SystemIoFailure | ErrorCode::CannotOpen) => ErrorKind::Unavailable,
+            _ => ErrorKind::Internal,
+        };
+        Self::Other(kind, cause)
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::new(ErrorKind::Unavailable, format!("its database: {error}"))
+    }
+}
+
+impl From<serde_json::Error> for Failure {
+    fn from(error: serde_json::Error) -> Self {
+        Self::new(ErrorKind::Corrupt, format!("malformed JSON: {error}"))
+    }
+}

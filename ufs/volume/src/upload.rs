@@ -1,0 +1,346 @@
+//! New versions of files: whole ones, and patches.
+
+use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::{FileVersion, Refusal};
+use millpond_ufs::inodes::{Patch, PatchUpload, Patched};
+use millpond_ufs::{Attributes, Condition, EntryKind, Metadata, UfsError, UfsOp, Upload};
+use parking_lot::Mutex;
+
+use crate::blocks::{BlockKey, PARALLEL_REQUESTS};
+use crate::database::{Transaction, pack_time};
+use crate::extents::{self, CHUNK, ExtentMap, MAX_FILE_SIZE, Source, len, split, within};
+use crate::failure::{Failure, Result};
+use crate::inodes::Inode;
+use crate::names::{self, Entry};
+use crate::slices::PendingSlice;
+use crate::{Volume, compaction};
+
+/// Slices for one file. They become visible together, or garbage when this is dropped.
+#[derive(Debug)]
+pub(crate) struct VolumeUpload {
+    volume: Arc<Volume>,
+    path: String,
+    attributes: Attributes,
+    sent: Mutex<Sent>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Sent {
+    slices: Vec<Arc<PendingSlice>>,
+    extents: ExtentMap,
+    /// True if the blocks may not survive a power failure.
+    unsynced: bool,
+}
+
+impl VolumeUpload {
+    pub(crate) fn new(volume: &Arc<Volume>, path: &str, attributes: &Attributes) -> Result<Self> {
+        names::check_name(path)?;
+        Ok(Self {
+            volume: Arc::clone(volume),
+            path: path.to_owned(),
+            attributes: attributes.clone(),
+            sent: Mutex::default(),
+        })
+    }
+
+    /// Stores `data`, the bytes of `ranges`, as one slice for each chunk.
+    async fn write(&self, ranges: &[Range<u64>], mut data: Bytes) -> Result<()> {
+        check_size(ranges.last().map_or(0, |last| last.end))?;
+        let ranges: Vec<_> = ranges
+            .iter()
+            .flat_map(|range| split(range.clone(), CHUNK))
+            .collect();
+        if ranges.iter().map(len).sum::<u64>() != data.len() as u64 {
+            return Err(Failure::invalid(
+                "the ranges do not have the length of the data",
+            ));
+        }
+        let mut writes = Vec::new();
+        for ranges in ranges.chunk_by(|a, b| a.start / CHUNK == b.start / CHUNK) {
+            let bytes = data.split_to(ranges.iter().map(len).sum::<u64>() as usize);
+            writes.push(self.write_slice(ranges, bytes));
+        }
+        stream::iter(writes)
+            .buffer_unordered(PARALLEL_REQUESTS)
+            .try_collect()
+            .await
+    }
+
+    async fn write_slice(&self, ranges: &[Range<u64>], data: Bytes) -> Result<()> {
+        // So punched holes take no room.
+        if data
+            .chunks(4096)
+            .all(|page| *page == [0; 4096][..page.len()])
+        {
+            ranges
+                .iter()
+                .for_each(|range| self.sent.lock().extents.remove(range.clone()));
+            return Ok(());
+        }
+        let (slice, extents) = PendingSlice::write(&self.volume, ranges, data).await?;
+        let mut sent = self.sent.lock();
+        sent.slices.push(Arc::new(slice));
+        sent.extents.extend(extents);
+        sent.unsynced = self.volume.blocks.is_local;
+        Ok(())
+    }
+
+    /// Returns what was sent, for a commit to the inode `number`, or else to the path.
+    ///
+    /// Blocks for a file that has bytes are synced first: a commit may reach the disk at any time,
+    /// and a power failure must not leave it with neither the old bytes nor the new ones.
+    async fn prepare(&self, number: Option<u64>) -> Result<Sent> {
+        let (mut sent, path) = (self.sent.lock().clone(), self.path.clone());
+        let has_bytes = self.volume.database.read(move |tx| {
+            let number = match number {
+                None => names::number_at(tx, &path)?,
+                known => known,
+            };
+            tx.exists(
+                "SELECT 1 FROM inodes WHERE number = ?1 AND size > 0",
+                [number],
+            )
+        });
+        if sent.unsynced && has_bytes.await? {
+            let keys = sent.slices.iter().flat_map(|slice| slice.keys()).collect();
+            self.volume.blocks.sync(keys).await?;
+            sent.unsynced = false;
+        }
+        Ok(sent)
+    }
+}
+
+impl Sent {
+    /// Gives `ranges` of `inode` the sent bytes, and commits the slices that have them.
+    fn lay_over(
+        &self,
+        tx: &Transaction<'_>,
+        inode: &mut Inode,
+        ranges: &[Range<u64>],
+    ) -> Result<()> {
+        let extents = ranges
+            .iter()
+            .flat_map(|range| within(&self.extents, range.clone()));
+        let used: HashSet<_> = extents.map(|(_, source)| source.slice).collect();
+        for slice in self
+            .slices
+            .iter()
+            .filter(|slice| used.contains(&slice.id()))
+        {
+            slice.commit(tx)?;
+        }
+        inode.unsynced |= self.unsynced;
+        ranges
+            .iter()
+            .try_for_each(|range| extents::replace(tx, inode, range, &self.extents))
+    }
+}
+
+#[async_trait]
+impl Upload for VolumeUpload {
+    fn id(&self) -> &str {
+        // Nobody has to abort it by an id: its slices end with the session.
+        ""
+    }
+
+    fn as_patch(&self) -> Option<&dyn PatchUpload> {
+        Some(self)
+    }
+
+    async fn part(&self, _: u32, offset: u64, data: Bytes) -> Result<(), UfsError> {
+        let range = offset..offset.saturating_add(data.len() as u64);
+        self.send(&[range], data).await
+    }
+
+    async fn copy_part(
+        &self,
+        _: u32,
+        offset: u64,
+        path: &str,
+        version: &FileVersion,
+        range: Range<u64>,
+    ) -> Result<(), UfsError> {
+        let work = async {
+            let (version, wanted) = (version.clone(), range.clone());
+            let found = self.volume.database.read(move |tx| {
+                let (inode, generation, size) = Inode::of_version(tx, &version)?;
+                if wanted.end > size {
+                    return Err(Failure::invalid("the range ends beyond the file"));
+                }
+                Ok((extents::load(tx, &inode, generation, &wanted)?, inode))
+            });
+            let (found, inode) = found.await?;
+            sync_blocks(&self.volume, inode).await?;
+            check_size(offset)?;
+            let extents = &mut self.sent.lock().extents;
+            if !range.is_empty() {
+                extents.remove(offset..offset + len(&range));
+            }
+            for (at, source) in found {
+                let start = offset + at.start - range.start;
+                let moved = Source::new(source.slice, start, source.offset_of(at.start));
+                extents.insert(start..start + len(&at), moved);
+            }
+            Ok(())
+        };
+        self.volume.call(UfsOp::Copy, path, work).await
+    }
+
+    async fn complete(&self, size: u64, condition: &Condition) -> Result<Metadata, UfsError> {
+        let (path, attributes) = (self.path.clone(), self.attributes.clone());
+        let condition = condition.clone();
+        let work = async {
+            check_size(size)?;
+            let sent = self.prepare(None).await?;
+            let commit = self.volume.database.write(move |tx| {
+                let mut inode = emptied_file(tx, &path, &attributes, &condition)?;
+                let all = Some(0..size).filter(|all| !all.is_empty());
+                sent.lay_over(tx, &mut inode, all.as_slice())?;
+                inode.size = size;
+                inode.save(tx).map(|()| inode.metadata())
+            });
+            commit.await
+        };
+        self.volume.call(UfsOp::Put, &self.path, work).await
+    }
+
+    async fn abort(&self) -> Result<(), UfsError> {
+        *self.sent.lock() = Sent::default();
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl PatchUpload for VolumeUpload {
+    async fn send(&self, ranges: &[Range<u64>], data: Bytes) -> Result<(), UfsError> {
+        self.volume
+            .call(UfsOp::Upload, &self.path, self.write(ranges, data))
+            .await
+    }
+
+    async fn apply(&self, patch: Patch, condition: &Condition) -> Result<Patched, UfsError> {
+        let (path, condition, number) = (self.path.clone(), condition.clone(), patch.inode);
+        let work = async {
+            let sent = self.prepare(Some(number)).await?;
+            let commit = self.volume.database.write(move |tx| {
+                let mut inode = Inode::find(tx, number)?.ok_or_else(Failure::stale)?;
+                check_condition(Some(&inode), &condition)?;
+                let overdue = compaction::note_patch(tx, &inode, &patch)?;
+                apply_patch(tx, &mut inode, &patch, &sent)?;
+                let path = match names::number_at(tx, &path)? == Some(number) {
+                    true => Some(path),
+                    false => names::paths_of(tx, number, 1)?.pop(),
+                };
+                Ok((
+                    Patched {
+                        metadata: inode.metadata(),
+                        path,
+                    },
+                    overdue,
+                ))
+            });
+            commit.await
+        };
+        let (patched, overdue) = self.volume.call(UfsOp::Put, &self.path, work).await?;
+        // The writer waits, so that it cannot fragment a file faster than that is undone.
+        for chunk in overdue {
+            if let Err(error) = compaction::compact_chunk(&self.volume, number, chunk).await {
+                tracing::warn!(path = self.path, %error, "a file could not be compacted");
+            }
+        }
+        Ok(patched)
+    }
+}
+
+fn apply_patch(tx: &Transaction<'_>, inode: &mut Inode, patch: &Patch, sent: &Sent) -> Result<()> {
+    inode.next_generation(tx)?;
+    cut(tx, inode, patch.cut.unwrap_or(u64::MAX))?;
+    let ends = patch.written.iter().map(|range| range.end);
+    inode.size = ends.fold(inode.size.max(patch.min_size), u64::max);
+    check_size(inode.size)?;
+    sent.lay_over(tx, inode, &patch.written)?;
+    // These are the times that the writer has shown since its last write.
+    inode.mtime = pack_time(patch.modified);
+    inode.ctime = inode.ctime.max(inode.mtime);
+    inode.change(tx, &patch.attributes)?;
+    inode.save(tx)
+}
+
+/// Returns the file at `path` in a new generation without bytes. It is made if there is none.
+fn emptied_file(
+    tx: &Transaction<'_>,
+    path: &str,
+    attributes: &Attributes,
+    condition: &Condition,
+) -> Result<Inode> {
+    let entry = Entry::at(tx, path, Refusal::IsADirectory)?;
+    check_condition(entry.inode.as_ref(), condition)?;
+    match entry.inode.clone() {
+        Some(mut inode) if inode.kind == EntryKind::File => {
+            inode.next_generation(tx)?;
+            cut(tx, &mut inode, 0)?;
+            (inode.mtime, inode.ctime) = (tx.now, tx.now);
+            inode.set_all(tx, attributes)?;
+            return Ok(inode);
+        }
+        Some(_) => entry.remove(tx, false)?,
+        None => {}
+    }
+    entry.create(tx, EntryKind::File, attributes)
+}
+
+fn cut(tx: &Transaction<'_>, inode: &mut Inode, size: u64) -> Result<()> {
+    extents::replace(tx, inode, &(size..inode.size), &ExtentMap::new())?;
+    inode.size = inode.size.min(size);
+    Ok(())
+}
+
+fn check_condition(inode: Option<&Inode>, condition: &Condition) -> Result<()> {
+    match condition {
+        Condition::Absent if inode.is_some() => Err(Refusal::Exists.into()),
+        Condition::Version(wanted) if inode.is_none_or(|inode| inode.version() != *wanted) => {
+            Err(Failure::stale())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_size(size: u64) -> Result<()> {
+    match size <= MAX_FILE_SIZE {
+        true => Ok(()),
+        false => Err(Refusal::TooLarge.into()),
+    }
+}
+
+/// Makes the blocks of `inode` survive a power failure.
+pub(crate) async fn sync_blocks(volume: &Volume, inode: Inode) -> Result<()> {
+    if !inode.unsynced {
+        return Ok(());
+    }
+    let slices = volume.database.read(move |tx| {
+        tx.tuples(
+            "SELECT DISTINCT id, size FROM extents JOIN slices ON id = slice
+             WHERE inode = ?1 AND dropped IS NULL",
+            [inode.number],
+        )
+    });
+    let keys = slices
+        .await?
+        .into_iter()
+        .flat_map(|(id, size)| BlockKey::all(id, size))
+        .collect();
+    volume.blocks.sync(keys).await?;
+    let marked = volume.database.write(move |tx| {
+        tx.run(
+            "UPDATE inodes SET unsynced = FALSE WHERE number = ?1 AND generation = ?2",
+            (inode.number, inode.generation),
+        )
+    });
+    marked.await.map(drop)
+}

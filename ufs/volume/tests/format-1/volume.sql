@@ -1,0 +1,135 @@
+-- A dump of volume.db, with its times moved into the past.
+PRAGMA journal_mode=WAL;
+PRAGMA foreign_keys=OFF;
+BEGIN TRANSACTION;
+CREATE TABLE sessions (
+    id          BIGINT PRIMARY KEY,
+    host        TEXT   NOT NULL,
+    process     BIGINT NOT NULL,
+    heartbeat   BIGINT NOT NULL,
+    last_commit BIGINT NOT NULL DEFAULT 0
+) WITHOUT ROWID;
+CREATE TABLE volume (
+    id         TEXT   NOT NULL,
+    format     BIGINT NOT NULL,
+    lease      BIGINT NOT NULL,
+    retention  BIGINT NOT NULL,
+    last_inode BIGINT NOT NULL,
+    worker     BIGINT REFERENCES sessions ON DELETE SET NULL,
+    backed_up  BIGINT
+);
+INSERT INTO volume VALUES('a3495fb603a50ff1b3b9821e19a33048',1,30000000000,600000000000,6,NULL,NULL);
+CREATE TABLE inodes (
+    number     BIGINT  PRIMARY KEY,
+    kind       TEXT    NOT NULL CHECK (kind IN ('f', 'd', 'l', 'p', 's', 'b', 'c')),
+    device     BIGINT  NOT NULL,
+    mode       BIGINT  NOT NULL,
+    uid        BIGINT  NOT NULL,
+    gid        BIGINT  NOT NULL,
+    links      BIGINT  NOT NULL CHECK (links >= 0),
+    size       BIGINT  NOT NULL CHECK (size >= 0),
+    atime      BIGINT  NOT NULL,
+    mtime      BIGINT  NOT NULL,
+    ctime      BIGINT  NOT NULL,
+    generation BIGINT  NOT NULL,
+    stamp      BIGINT  NOT NULL,
+    unsynced   BOOLEAN NOT NULL,
+    target     TEXT,
+    headers    TEXT
+) WITHOUT ROWID;
+INSERT INTO inodes VALUES(1,'d',0,493,0,0,3,0,1698463624416201331,1698463624809837070,1698463624809837070,0,-3417748518845519163,0,NULL,NULL);
+INSERT INTO inodes VALUES(2,'d',0,493,0,0,2,0,1698463624584522746,1698463624587941957,1698463624587941957,0,7347732962449816307,0,NULL,NULL);
+INSERT INTO inodes VALUES(3,'f',0,416,0,0,2,16,1698463624587941957,1698463624617811236,1698463624788587364,3,-8131466682611415423,1,NULL,NULL);
+INSERT INTO inodes VALUES(4,'l',0,511,0,0,1,11,1698463624633101888,1698463624633101888,1698463624633101888,0,5889413126345684438,0,'dir/patched',NULL);
+INSERT INTO inodes VALUES(5,'p',0,420,0,0,1,0,1698463624641429454,1698463624641429454,1698463624641429454,0,120605859860286152,0,NULL,NULL);
+INSERT INTO inodes VALUES(6,'f',0,420,0,0,0,8,1698463624801150602,1698463624802402329,1698463624809837070,1,3214742910078855354,1,NULL,NULL);
+CREATE TABLE xattrs (
+    inode BIGINT NOT NULL REFERENCES inodes ON DELETE CASCADE,
+    name  TEXT   NOT NULL,
+    value BLOB   NOT NULL,
+    PRIMARY KEY (inode, name)
+);
+INSERT INTO xattrs VALUES(3,'user.note',X'6b657074');
+CREATE TABLE entries (
+    parent BIGINT NOT NULL REFERENCES inodes,
+    name   TEXT   NOT NULL,
+    inode  BIGINT NOT NULL REFERENCES inodes,
+    PRIMARY KEY (parent, name)
+) WITHOUT ROWID;
+INSERT INTO entries VALUES(1,'dir',2);
+INSERT INTO entries VALUES(1,'link',3);
+INSERT INTO entries VALUES(2,'patched',3);
+INSERT INTO entries VALUES(1,'symlink',4);
+INSERT INTO entries VALUES(1,'pipe',5);
+CREATE TABLE slices (
+    id      BLOB   PRIMARY KEY,
+    size    BIGINT NOT NULL,
+    session BIGINT REFERENCES sessions,
+    inline  BLOB
+) WITHOUT ROWID;
+INSERT INTO slices VALUES(X'6269dc07c0849dbd5ed9088b835971e1',8,NULL,NULL);
+INSERT INTO slices VALUES(X'790f7864b4008dd621ba68cc2bd0170b',13,NULL,NULL);
+INSERT INTO slices VALUES(X'e4141527c596435582cb98e57da14192',3,NULL,NULL);
+CREATE TABLE blocks (
+    slice     BLOB   NOT NULL REFERENCES slices ON DELETE CASCADE,
+    number    BIGINT NOT NULL,
+    size      BIGINT NOT NULL,
+    version   TEXT   NOT NULL,
+    checksums BLOB   NOT NULL,
+    PRIMARY KEY (slice, number)
+) WITHOUT ROWID;
+INSERT INTO blocks VALUES(X'6269dc07c0849dbd5ed9088b835971e1',0,8,'{"Local":{"mtime_ns":1698463624805368140,"ctime_ns":1698463624805408927,"ino":10019327}}',X'56981a19');
+INSERT INTO blocks VALUES(X'790f7864b4008dd621ba68cc2bd0170b',0,13,'{"Local":{"mtime_ns":1698463624600666337,"ctime_ns":1698463624600709549,"ino":10019295}}',X'83fa66fe');
+INSERT INTO blocks VALUES(X'e4141527c596435582cb98e57da14192',0,3,'{"Local":{"mtime_ns":1698463624612098084,"ctime_ns":1698463624612139130,"ino":10019302}}',X'6b25aaec');
+CREATE TABLE extents (
+    inode      BIGINT NOT NULL REFERENCES inodes,
+    start      BIGINT NOT NULL,
+    stop       BIGINT NOT NULL CHECK (stop > start),
+    slice      BLOB   NOT NULL REFERENCES slices,
+    skip       BIGINT NOT NULL,
+    added      BIGINT NOT NULL,
+    dropped    BIGINT,
+    dropped_at BIGINT
+);
+INSERT INTO extents VALUES(3,0,13,X'790f7864b4008dd621ba68cc2bd0170b',0,1,2,1698463624613325425);
+INSERT INTO extents VALUES(3,0,4,X'790f7864b4008dd621ba68cc2bd0170b',0,2,NULL,NULL);
+INSERT INTO extents VALUES(3,4,7,X'e4141527c596435582cb98e57da14192',0,2,NULL,NULL);
+INSERT INTO extents VALUES(3,7,13,X'790f7864b4008dd621ba68cc2bd0170b',7,2,NULL,NULL);
+INSERT INTO extents VALUES(6,0,8,X'6269dc07c0849dbd5ed9088b835971e1',0,1,NULL,NULL);
+CREATE TABLE versions (
+    inode       BIGINT NOT NULL REFERENCES inodes ON DELETE CASCADE,
+    generation  BIGINT NOT NULL,
+    stamp       BIGINT NOT NULL,
+    size        BIGINT NOT NULL,
+    replaced_at BIGINT NOT NULL,
+    PRIMARY KEY (inode, generation)
+) WITHOUT ROWID;
+INSERT INTO versions VALUES(3,1,1054082912223866483,13,1698463624613325425);
+INSERT INTO versions VALUES(3,2,-6041130934522950630,13,1698463624618347512);
+CREATE TABLE holds (
+    inode      BIGINT NOT NULL,
+    generation BIGINT NOT NULL,
+    session    BIGINT NOT NULL REFERENCES sessions ON DELETE CASCADE,
+    PRIMARY KEY (inode, generation, session)
+) WITHOUT ROWID;
+CREATE TABLE patched_chunks (
+    inode      BIGINT NOT NULL REFERENCES inodes ON DELETE CASCADE,
+    chunk      BIGINT NOT NULL,
+    patches    BIGINT NOT NULL,
+    patched_at BIGINT NOT NULL,
+    PRIMARY KEY (inode, chunk)
+) WITHOUT ROWID;
+INSERT INTO patched_chunks VALUES(3,0,1,1698463624613325425);
+CREATE TABLE garbage (
+    slice BLOB   PRIMARY KEY,
+    size  BIGINT NOT NULL,
+    since BIGINT NOT NULL
+) WITHOUT ROWID;
+CREATE INDEX removed_inodes ON inodes (ctime) WHERE links = 0;
+CREATE INDEX entries_by_inode ON entries (inode);
+CREATE INDEX pending_slices ON slices (session) WHERE session IS NOT NULL;
+CREATE INDEX extents_by_inode ON extents (inode, dropped, start);
+CREATE INDEX extents_by_slice ON extents (slice);
+CREATE INDEX versions_by_age ON versions (replaced_at);
+CREATE INDEX extents_by_age ON extents (dropped_at) WHERE dropped_at IS NOT NULL;
+COMMIT;

@@ -1,0 +1,158 @@
+//! A volume for one test.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use millpond_ufs::inodes::{Patch, VersionHold};
+use millpond_ufs::memory::MemoryStore;
+use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsContext, UfsError, read_to_bytes};
+use millpond_volume::{CheckOptions, FormatOptions, StoreOptions, Volume};
+use tempfile::TempDir;
+
+pub(crate) const MIB: u64 = 1 << 20;
+
+/// A volume in a memory store, with the shortest lease.
+pub(crate) struct Rig {
+    pub(crate) ufs: Arc<dyn Ufs>,
+    pub(crate) volume: Arc<Volume>,
+    pub(crate) store: Arc<MemoryStore>,
+    pub(crate) dir: TempDir,
+}
+
+impl Rig {
+    pub(crate) async fn new() -> Self {
+        Self::with(&StoreOptions::new(), Duration::from_secs(600)).await
+    }
+
+    pub(crate) async fn with(options: &StoreOptions, retention: Duration) -> Self {
+        let (dir, name) = (TempDir::new().unwrap(), rand::random::<u64>().to_string());
+        let (store, uri) = (MemoryStore::named(&name), format!("memory:///{name}"));
+        let settings = FormatOptions {
+            database: Some(dir.path().join("db")),
+            lease: Duration::from_secs(1),
+            retention,
+        };
+        let volume = millpond_volume::format(&uri, options, settings, UfsContext::detached());
+        let volume = volume.await.unwrap();
+        let ufs = open(volume.uri(), options).await.unwrap();
+        Self {
+            ufs,
+            volume,
+            store,
+            dir,
+        }
+    }
+
+    pub(crate) async fn put(&self, path: &str, data: Bytes) -> Metadata {
+        self.ufs
+            .put(path, data, &Attributes::default(), &Condition::Any)
+            .await
+            .unwrap()
+    }
+
+    /// Cuts the file to `cut`, and then writes `data` at `offset`.
+    pub(crate) async fn patch(
+        &self,
+        path: &str,
+        cut: Option<u64>,
+        offset: u64,
+        data: Bytes,
+    ) -> Metadata {
+        let range = offset..offset + data.len() as u64;
+        let patch = Patch {
+            inode: identity(&self.ufs.stat(path).await.unwrap()).0,
+            cut,
+            written: vec![range],
+            min_size: 0,
+            modified: SystemTime::now(),
+            attributes: Default::default(),
+        };
+        let upload = self.ufs.upload(path, &Attributes::default()).await.unwrap();
+        upload.part(0, offset, data).await.unwrap();
+        upload
+            .as_patch()
+            .unwrap()
+            .apply(patch, &Condition::Any)
+            .await
+            .unwrap()
+            .metadata
+    }
+
+    pub(crate) fn hold(&self, file: &Metadata) -> VersionHold {
+        let (number, generation) = identity(file);
+        self.ufs.inodes().unwrap().hold(number, generation)
+    }
+
+    pub(crate) async fn read(&self, file: &Metadata) -> Result<Bytes, UfsError> {
+        read_to_bytes(
+            &*self.ufs,
+            "f",
+            file.version.as_ref().unwrap(),
+            0..file.size,
+        )
+        .await
+    }
+
+    pub(crate) fn blocks(&self) -> Vec<String> {
+        self.store
+            .keys()
+            .into_iter()
+            .filter(|key| key.starts_with("blocks/"))
+            .collect()
+    }
+
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.blocks()
+            .iter()
+            .filter_map(|key| self.store.get(key))
+            .map(|it| it.len() as u64)
+            .sum()
+    }
+
+    /// Changes the database as another program could, without its foreign keys.
+    pub(crate) fn sql(&self, statements: &str) {
+        let connection = rusqlite::Connection::open(self.dir.path().join("db")).unwrap();
+        connection
+            .execute_batch(&format!("PRAGMA foreign_keys = OFF; {statements}"))
+            .unwrap();
+    }
+
+    /// Returns the findings of a check that reads all data, one a line.
+    pub(crate) async fn check(&self, repair: bool) -> String {
+        let report = self
+            .volume
+            .check(CheckOptions {
+                read_data: true,
+                repair,
+            })
+            .await
+            .unwrap();
+        let problems = report
+            .problems
+            .iter()
+            .map(|it| format!("{}: {}", it.subject, it.fault));
+        problems
+            .chain(report.unknown_objects)
+            .collect::<Vec<_>>()
+            .join("\n")
+    }
+}
+
+fn identity(file: &Metadata) -> (u64, u64) {
+    file.version.as_ref().unwrap().inode().unwrap()
+}
+
+pub(crate) async fn open(uri: &str, options: &StoreOptions) -> Result<Arc<dyn Ufs>, UfsError> {
+    millpond_volume::open(uri, options, UfsContext::detached()).await
+}
+
+pub(crate) fn pattern(seed: u64, len: u64) -> Bytes {
+    millpond_s3_fixture::pattern(seed, 0, len as usize)
+}
+
+#[track_caller]
+pub(crate) fn assert_fails<T>(result: Result<T, UfsError>, cause: &str) {
+    let message = result.err().expect(cause).to_string();
+    assert!(message.contains(cause), "{message}");
+}
