@@ -126,7 +126,10 @@ impl Attr {
         let file_id = metadata
             .version
             .as_ref()
-            .map(|version| FileId::derive(&ufs_uri, version, metadata.size));
+            .filter(|version| {
+                version.inode().is_none() || metadata.kind == millpond_ufs::EntryKind::File
+            })
+            .map(|version| ufs.file_id(&ufs_uri, version, metadata.size));
         Self {
             kind: metadata.kind.into(),
             size: metadata.size,
@@ -142,6 +145,11 @@ impl Attr {
             mount: Some(mount),
             ufs_uri: Arc::from(ufs_uri),
         }
+    }
+
+    /// Returns the number of its inode, if it is in a formatted volume.
+    pub fn inode(&self) -> Option<u64> {
+        Some(self.version.as_ref()?.inode()?.0)
     }
 
     /// Reports whether it is a directory.

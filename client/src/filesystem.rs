@@ -6,6 +6,7 @@
 //! | `reading` | look-ups, listings, opening files, fetching them ahead |
 //! | `names` | directories, links, renames, removals and attributes |
 //! | `writing` | file contents, and what an earlier client left unfinished |
+//! | `volumes` | files of formatted volumes, by their inodes |
 //! | `takeover` | open files that another process continues |
 //! | `objects` | headers, tags, versions, uploads in parts and access keys, for gateways |
 //! | `changes` | what is forgotten when files change, and who is told |
@@ -19,6 +20,7 @@ mod reading;
 mod stats;
 mod survey;
 mod takeover;
+mod volumes;
 mod writing;
 
 use std::collections::BTreeMap;

@@ -75,6 +75,14 @@ impl Services {
             disk.drain(Duration::from_millis(600)).await;
         }
         cluster.tasks.stop(Duration::from_millis(300)).await;
+        let snapshot = cluster.snapshot();
+        for mount in snapshot.view().mounts.iter() {
+            if let Some(store) = snapshot.store(mount.id)
+                && let Some(volume) = store.opened().and_then(|ufs| ufs.inodes())
+            {
+                volume.close().await;
+            }
+        }
         if let Some(peers) = &cluster.peers {
             peers.shutdown().await;
         }

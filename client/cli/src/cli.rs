@@ -8,9 +8,9 @@ use millpond_process::run::RunOptions;
 use millpond_process::{shutdown, telemetry};
 
 use crate::{
-    access_log, audit, cert, coordinators, csi, debug, dev, dev_process, doctor, explain, fs,
-    gateway, gc, info, jobs, keys, kubernetes, locks, mount, mounts, nodes, reference, ring, stats,
-    status, token, top,
+    access_log, audit, cert, coordinators, csi, debug, dev, dev_process, doctor, explain, format,
+    fs, fsck, gateway, gc, info, jobs, keys, kubernetes, locks, mount, mounts, nodes, reference,
+    ring, stats, status, token, top, volume,
 };
 
 /// A distributed block cache between object stores and GPU hosts
@@ -64,6 +64,9 @@ enum MillpondCommand {
     Kubernetes(kubernetes::KubernetesArgs),
     Fs(fs::FsArgs),
     Gc(gc::GcArgs),
+    Format(format::FormatArgs),
+    Fsck(fsck::FsckArgs),
+    Volume(volume::VolumeArgs),
     Status(status::StatusArgs),
     Locks(locks::LocksArgs),
     Ring(ring::RingArgs),
@@ -164,6 +167,9 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         MillpondCommand::Kubernetes(args) => kubernetes::run(args).await,
         MillpondCommand::Fs(args) => fs::run(args).await,
         MillpondCommand::Gc(args) => gc::run(args).await,
+        MillpondCommand::Format(args) => format::run(args).await,
+        MillpondCommand::Fsck(args) => fsck::run(args).await,
+        MillpondCommand::Volume(args) => volume::run(args).await,
         MillpondCommand::Status(args) => status::run(args).await,
         MillpondCommand::Locks(args) => locks::run(args).await,
         MillpondCommand::Ring(args) => ring::run(args).await,
@@ -189,11 +195,7 @@ fn init_log(args: &LogArgs) -> anyhow::Result<()> {
 /// Returns the log settings of a command that prints a result.
 fn quiet_log(args: &LogArgs) -> LogConfig {
     // The result is what matters. Only what needs attention is logged beside it.
-    let level = args.log_level.clone().unwrap_or_else(|| "warn".to_owned());
-    LogConfig {
-        level,
-        ..args.config()
-    }
+    args.config_or("warn")
 }
 
 /// Treats a closed output pipe as success.

@@ -5,9 +5,10 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The commands of each task, as in `docs/CLI.md`.
-const GROUPS: [(&str, &str); 9] = [
+const GROUPS: [(&str, &str); 10] = [
     ("Start", "dev mount umount upgrade gateway"),
     ("Work with files", "fs du gc"),
+    ("Make and check storage", "format fsck volume"),
     ("Choose what is cached", "load pin unpin free job"),
     ("See what happens", "status stats top info ring locks"),
     ("Find a fault", "doctor explain access-log debug"),

@@ -17,6 +17,7 @@
 //! | `top`, `label` | usage and cost; the flag that names a client there |
 //! | `explain` | the reason for slow reads |
 //! | `doctor`, `debug`, `access_log` | checks of host and cluster; support bundles; the requests of a mount |
+//! | `format`, `fsck`, `volume`, `erasure` | making, checking and maintaining volumes and erasure-coded stores |
 //! | `gc` | unfinished uploads in a store |
 //! | `status`, `ring`, `audit`, `locks` | the state of a cluster, its latest changes and its file locks |
 //! | `nodes`, `coordinators`, `token`, `cert` | administration of a cluster |
@@ -36,8 +37,11 @@ mod debug;
 mod dev;
 mod dev_process;
 mod doctor;
+mod erasure;
 mod explain;
+mod format;
 mod fs;
+mod fsck;
 mod gateway;
 mod gc;
 mod help;
@@ -62,6 +66,7 @@ mod status;
 mod terminate;
 mod token;
 mod top;
+mod volume;
 
 /// Part of the memory limit of `millpond mount` that is not for data.
 pub use mount::BESIDE_DATA as MEMORY_BESIDE_DATA;

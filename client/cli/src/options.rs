@@ -4,6 +4,28 @@ use std::collections::BTreeMap;
 
 use millpond_process::UsageError;
 
+use crate::output::PrintArgs;
+
+/// The arguments of a command that works on one store or volume, without a cluster.
+#[derive(Debug, clap::Args)]
+pub(crate) struct StoreArgs {
+    /// URI of the store or volume: s3://bucket/prefix, volume+file:///dir, …
+    #[arg(value_name = "URI")]
+    pub(crate) uri: String,
+    /// Option of the store, such as region=eu-central-1; may be repeated
+    #[arg(long = "option", value_name = "KEY=VALUE", value_parser = parse_option)]
+    options: Vec<(String, String)>,
+    #[command(flatten)]
+    pub(crate) print: PrintArgs,
+}
+
+impl StoreArgs {
+    /// Returns the options as a [map](option_map).
+    pub(crate) fn options(&self) -> Result<BTreeMap<String, String>, UsageError> {
+        option_map(self.options.clone())
+    }
+}
+
 /// Flags that limit the load on a store. Each sets the store option of the same name.
 #[derive(Debug, Default, Clone, clap::Args)]
 pub(crate) struct StoreLimitArgs {

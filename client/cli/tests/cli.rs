@@ -18,6 +18,7 @@ mod cli {
     mod dev;
     mod doctor;
     mod documented_flags;
+    mod erasure;
     mod explain;
     mod files;
     mod gateway;
@@ -37,6 +38,7 @@ mod cli {
     mod unfinished;
     mod upgrade;
     mod usage;
+    mod volume;
     mod support {
         pub(super) mod cluster;
         pub(super) mod collector;

@@ -40,6 +40,7 @@ mod target_entry;
 mod unlink;
 mod unlock_on_close;
 mod version_switch;
+mod volume;
 mod write;
 mod xattr;
 

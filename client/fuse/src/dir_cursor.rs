@@ -58,7 +58,7 @@ impl CursorEntry {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ListedEntry<'a> {
     pub(crate) name: &'a str,
-    /// The inode number is filled in when the entry is added to the reply.
+    /// Outside of volumes, the inode number is filled in when the entry is added to the reply.
     pub(crate) attr: FileAttr,
     pub(crate) version: Option<FileId>,
     /// Time for which the kernel may cache the entry.
@@ -124,6 +124,11 @@ impl DirCursor {
     pub(crate) fn inheriting(mut self, position: Option<DirPosition>) -> Self {
         self.inherited = position;
         self
+    }
+
+    /// Sets the path for listings that begin from now on, since the directory may have been renamed.
+    pub(crate) fn set_path(&mut self, path: String) {
+        self.path = path;
     }
 
     /// Reports whether entry `number` can be returned without waiting, or is known not to exist.
@@ -286,7 +291,9 @@ impl DirCursor {
             return None;
         }
         Some(CursorEntry {
-            attr: self.attr_defaults.file_attr(0, &entry.attr),
+            attr: self
+                .attr_defaults
+                .file_attr(entry.attr.inode().unwrap_or(0), &entry.attr),
             version: entry.attr.file_id,
             name: (*entry.name).into(),
             valid_until,

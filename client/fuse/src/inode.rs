@@ -13,6 +13,7 @@ mod handle_group;
 mod hashing;
 mod map;
 mod names;
+mod numbered;
 mod opens;
 mod readers;
 mod saved;
@@ -47,6 +48,8 @@ pub(crate) enum InodeBinding {
     /// One version of a name, and later ones that only append to it. The kernel may open such an
     /// inode without a request, because all its versions agree on the bytes that they share.
     Version,
+    /// An inode of a formatted volume, under all its names and in all its versions.
+    Number,
 }
 
 /// The inodes that the kernel knows.
@@ -66,7 +69,7 @@ pub(crate) struct InodeTable {
     inodes: InodeMap,
     /// Attached inodes that do not have the number derived from their name: because it was taken
     /// (by a hash collision, or by a replaced file that is still open), or because they were
-    /// renamed. Nearly always empty.
+    /// renamed. Nearly always empty, except in a volume.
     displaced: HashMap<(u64, Box<str>), u64>,
     /// Names of hard-linked inodes beside their first one.
     extra_names: ExtraNames,
@@ -128,7 +131,12 @@ pub(crate) struct InodeLookup {
 impl InodeTable {
     /// Returns a table that holds only the root.
     pub(crate) fn new(binding: InodeBinding) -> Self {
-        Self::with_derivation(binding, derive_ino)
+        match binding {
+            InodeBinding::Number => Self::with_derivation(binding, numbered::derive_stand_in),
+            InodeBinding::Name | InodeBinding::Version => {
+                Self::with_derivation(binding, derive_ino)
+            }
+        }
     }
 
     /// Like [`new`](Self::new), with another derivation of numbers; tests use one with many
@@ -256,8 +264,8 @@ impl InodeTable {
         if let Ok(ino) = found
             && self.stands_for_other(ino, kind, version)
         {
-            version_conflict =
-                may_conflict && kind == FileType::RegularFile && self.may_switch(ino);
+            version_conflict = self.is_numbered(ino)
+                || (may_conflict && kind == FileType::RegularFile && self.may_switch(ino));
             if !version_conflict {
                 self.detach(ino);
                 found = self.find(parent, name);
@@ -406,7 +414,7 @@ impl InodeTable {
         if let Some(pinned_attr) = inode.pinned_attr(ino) {
             return Ok(Some(pinned_attr));
         }
-        if inode.kind != kind || inode.detached {
+        if inode.kind != kind || inode.is_replaced(self.binding) {
             return Err(Replaced);
         }
         inode.attr_version = version;
@@ -431,7 +439,7 @@ impl InodeTable {
         attr: FileAttr,
     ) -> Result<CacheAdvice, Replaced> {
         let inode = self.inodes.get_mut(&ino).ok_or(Replaced)?;
-        if inode.detached {
+        if inode.is_replaced(self.binding) {
             return Err(Replaced);
         }
         let attr_version = inode.attr_version;
@@ -445,7 +453,7 @@ impl InodeTable {
                 })
             }
             None => {
-                self.detach(ino);
+                self.detach_version(ino);
                 Err(Replaced)
             }
         }
@@ -461,7 +469,7 @@ impl InodeTable {
         draft: &Arc<Draft>,
     ) -> Result<CacheAdvice, Replaced> {
         let inode = self.inodes.get_mut(&ino).ok_or(Replaced)?;
-        if inode.detached {
+        if inode.is_replaced(self.binding) {
             return Err(Replaced);
         }
         let opens = inode.opens.get_or_insert_with(Box::default);
@@ -476,7 +484,7 @@ impl InodeTable {
                 })
             }
             None => {
-                self.detach(ino);
+                self.detach_version(ino);
                 Err(Replaced)
             }
         }
@@ -491,7 +499,7 @@ impl InodeTable {
         if let Some(opens) = inode.opens.as_mut().filter(|opens| !opens.is_closed())
             && !opens.join_draft(draft)
         {
-            self.detach(ino);
+            self.detach_version(ino);
         }
     }
 
@@ -552,7 +560,7 @@ impl InodeTable {
             && let Some(opens) = &mut inode.opens
         {
             opens.finish_switch();
-            if self.binding == InodeBinding::Name {
+            if self.binding != InodeBinding::Version {
                 inode.attr_version = opens.open_version();
             }
         }

@@ -16,9 +16,13 @@ impl LogNames {
     /// The default patterns, in the form that is parsed: plain logs, and those of TensorBoard.
     pub const DEFAULT: &str = "*.log:*.tfevents.*";
 
-    /// Makes the file of `writer` a log if its name or the `flags` of its handle say so.
+    /// Makes the file of `writer` a log if its name or the `flags` of its handle say so. All files
+    /// of a volume are logs.
     pub(crate) fn apply(&self, writer: &Writer, flags: OpenFlags) {
-        if flags.0 & libc::O_APPEND != 0 || has_name(writer, |name| self.matches(name)) {
+        if flags.0 & libc::O_APPEND != 0
+            || writer.inode().is_some()
+            || has_name(writer, |name| self.matches(name))
+        {
             writer.make_log();
         }
     }

@@ -50,6 +50,11 @@ pub(crate) struct MountState {
     pub(crate) open_attr_ttl: Duration,
     /// True if the kernel may open files without a request. They have no handles then.
     pub(crate) kernel_opens: bool,
+    /// True if a formatted volume is mounted.
+    pub(crate) is_volume: bool,
+    /// In a volume, requests share this while they use a path, and hold it alone to change the paths
+    /// of other requests.
+    pub(crate) paths: tokio::sync::RwLock<()>,
     /// True if every change is refused with EROFS.
     pub(crate) read_only: bool,
     /// False if calls for extended attributes are answered with ENOSYS, after which the kernel
@@ -163,6 +168,13 @@ impl MountState {
         options: &MountOptions,
         saved: Option<SavedState>,
     ) -> Self {
+        // Both shortcuts tie an inode to one version, and the inodes of a volume change in place.
+        let is_volume = fs.is_volume(&options.subtree);
+        let options = &MountOptions {
+            kernel_opens: options.kernel_opens && !is_volume,
+            passthrough: options.passthrough && !is_volume,
+            ..options.clone()
+        };
         let records = saved.as_ref().map(|saved| &saved.records);
         if let Some(records) = records {
             fs.save_drafts_in(records);
@@ -175,7 +187,9 @@ impl MountState {
             || Arc::new(FuseMetrics::new(&mut Default::default())),
             Arc::clone,
         );
-        let binding = if options.kernel_opens {
+        let binding = if is_volume {
+            InodeBinding::Number
+        } else if options.kernel_opens {
             InodeBinding::Version
         } else {
             InodeBinding::Name
@@ -199,6 +213,8 @@ impl MountState {
             fs,
             attr_defaults: AttrDefaults::new(options, started),
             kernel_opens: options.kernel_opens,
+            is_volume,
+            paths: tokio::sync::RwLock::default(),
             read_only: options.read_only,
             has_xattr: options.xattr,
             inodes: SharedInodes::new(inodes, records.cloned()),

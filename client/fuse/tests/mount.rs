@@ -34,5 +34,6 @@ mod mount {
     mod s3fs;
     mod special;
     mod support;
+    mod volume;
     mod writing;
 }

@@ -73,13 +73,13 @@ impl ChangeService {
 }
 
 /// Returns the changes to announce when an entry appears or disappears at `target`. The first one is the entry itself.
-/// In a local directory, its parent's modification time changes too.
+/// In a file system, its parent's modification time changes too.
 pub(crate) fn entry_changes(target: &Target) -> Vec<PathChange> {
     let mut changes = vec![PathChange {
         path: target.path.clone(),
         recursive: false,
     }];
-    if target.abilities.local_files
+    if target.is_file_system()
         && let Some(parent) = millpond_proto::change::parent(&target.path)
     {
         changes.push(PathChange {

@@ -217,7 +217,7 @@ impl LazyStore {
     ) -> Result<Arc<dyn Ufs>, UfsError> {
         let open = || async {
             let Some(mount) = self.reached_through else {
-                return millpond_ufs::open(&self.uri, &self.options, context.clone()).await;
+                return millpond_volume::open(&self.uri, &self.options, context.clone()).await;
             };
             let nodes = Arc::new(ThroughNodes::new(Weak::clone(client), mount));
             let ufs: Arc<dyn Ufs> = Arc::new(RemoteUfs::open(nodes, &self.uri).await?);

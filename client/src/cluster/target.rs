@@ -28,6 +28,20 @@ pub(crate) struct Target {
     pub(crate) is_fixed: bool,
 }
 
+impl Target {
+    /// Returns the path in the namespace of `below`, another path in the same mount.
+    pub(crate) fn path_of(&self, below: &str) -> String {
+        let root = self.path[..self.path.len() - self.below.len()].trim_end_matches('/');
+        format!("{root}/{below}")
+    }
+
+    /// Reports whether the store is a local directory or a volume. Their directories have times,
+    /// and their changes survive a power failure only after a sync.
+    pub(crate) fn is_file_system(&self) -> bool {
+        self.abilities.local_files || self.ufs.inodes().is_some()
+    }
+}
+
 impl ClusterService {
     /// Returns the normalized `path` with the store that holds it, if that may be changed. `action` is a verb for error
     /// messages, as in "rename".
@@ -46,7 +60,11 @@ impl ClusterService {
             return Err(read_only());
         }
         let target = self.find_target(path).await?;
-        let is_writable = |target: &Target| target.abilities.write;
+        // An earlier release may have mounted a memory store, whose files no other process would see.
+        let is_shared = |target: &Target| {
+            self.config.coordinators.is_empty() || !target.ufs.uri().starts_with("memory:")
+        };
+        let is_writable = |target: &Target| target.abilities.write && is_shared(target);
         target.filter(is_writable).ok_or_else(read_only)
     }
 

@@ -11,6 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::FileId;
+use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -50,6 +51,8 @@ pub struct FileHandle {
     directory: Option<DirectorySlot>,
     /// Keeps this version in the local disk tier although a newer one is known.
     _reader: Option<DiskReader>,
+    /// Keeps this version in its volume.
+    _hold: Option<VersionHold>,
 }
 
 impl FileHandle {
@@ -61,6 +64,8 @@ impl FileHandle {
             .disk
             .as_ref()
             .map(|disk| disk.join(&service.data, &file));
+        let hold = |(number, generation)| Some(file.ufs.inodes()?.hold(number, generation));
+        let hold = file.version.inode().and_then(hold);
         let serial = service.handles.fetch_add(SERIALS, Ordering::Relaxed);
         Self {
             service,
@@ -70,6 +75,7 @@ impl FileHandle {
             fetched_to: AtomicU64::new(u64::MAX),
             directory: None,
             _reader: reader,
+            _hold: hold,
         }
     }
 

@@ -26,8 +26,8 @@ impl ReadService {
         let snapshot = self.cluster.snapshot();
         let (mount, below) = MountedPath::of(&snapshot.view().mounts, path).mount?;
         let store = snapshot.store(mount)?;
-        let uri = store.opened()?.object_uri(&below);
-        Some(FileId::derive(&uri, attr.version.as_ref()?, attr.size))
+        let ufs = store.opened()?;
+        Some(ufs.file_id(&ufs.object_uri(&below), attr.version.as_ref()?, attr.size))
     }
 
     /// Opens the file `path` in the version that the store has, for a reader.
@@ -73,7 +73,7 @@ impl ReadService {
         let attr = Attr {
             kind: FileKind::File,
             size,
-            file_id: Some(FileId::derive(&uri, &version, size)),
+            file_id: Some(target.ufs.file_id(&uri, &version, size)),
             version: Some(version),
             ..Attr::mount_root(target.mount, &uri)
         };

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use fuser::{Errno, INodeNo, OpenFlags, Owner};
 use millpond_client::{Attributes, Writer};
+use millpond_proto::Refusal;
 use tracing::Instrument;
 
 use super::attempt::Attempt;
 use super::entry::KernelEntry;
-use super::{entry, open, setid_bits};
+use super::{entry, open, setid_bits, volume};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState, log_failure};
 use crate::reply::ReplyCreate;
@@ -97,14 +98,19 @@ async fn create_file(
         clears_setid_bits,
         pid: _,
     } = creation;
+    let _paths = volume::keep_paths(mount).await;
     let path = mount.inodes.lock().child_path(parent.0, &name);
     let path = path.ok_or(Errno::ESTALE)?;
     let mut exclusive = attempt.is_exclusive(mount, &path, flags);
-    if exclusive && mount.locks.is_some() {
-        // Programs that share lock files between hosts must know at once who has made one.
+    if mount.is_volume || (exclusive && mount.locks.is_some()) {
+        // Programs that share lock files between hosts must know at once who has made one. And a
+        // file in a volume needs its inode.
         let made = mount.fs.make_file(&path, &attributes).await;
-        let made = attempt.made(mount, &path, made).await;
-        made.map_err(|error| log_failure("create", &error))?;
+        if let Err(error) = attempt.made(mount, &path, made).await
+            && (exclusive || error.refusal() != Some(Refusal::Exists))
+        {
+            return Err(log_failure("create", &error));
+        }
         exclusive = false;
     }
     let created = mount.fs.create(&path, attributes, exclusive).await;

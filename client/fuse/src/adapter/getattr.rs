@@ -6,7 +6,7 @@ use std::time::Duration;
 use fuser::{Errno, FileAttr, INodeNo};
 use tracing::Instrument;
 
-use super::{entry, store_outage, version_switch};
+use super::{entry, store_outage, version_switch, volume};
 use crate::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
@@ -110,7 +110,7 @@ async fn stored_attributes(
     path: &str,
 ) -> Result<(FileAttr, Duration), Errno> {
     let found = match store_outage::look_up(mount, ino, path, "getattr").await {
-        Ok(found) => found,
+        Ok(found) => volume::of_inode(mount, ino, path, found).await,
         Err(errno) => {
             let last = mount.inodes.lock().last_directory_attr(ino);
             let last = last.filter(|_| store_outage::is_outage(errno));
@@ -146,6 +146,7 @@ pub(super) async fn refreshed_attributes(
     let Ok(Ok(found)) = found else {
         return (known, mount.open_attr_ttl);
     };
+    let found = volume::of_inode(mount, ino, path, found).await;
     let version = found.attr.as_ref().and_then(|attr| attr.file_id);
     let (Some(attr), Some(version)) = (found.attr, version) else {
         return (known, mount.open_attr_ttl);

@@ -20,7 +20,6 @@ pub(super) fn link(
     (parent, name): (INodeNo, &OsStr),
     reply: ReplyEntry,
 ) {
-    let from = linkable_path(mount, ino);
     let attempt = Attempt::current();
     make_entry(
         mount,
@@ -29,7 +28,7 @@ pub(super) fn link(
         reply,
         "link",
         move |mount, target| async move {
-            let from = from.ok_or_else(|| ClientError::NotFound {
+            let from = linkable_path(&mount, ino).ok_or_else(|| ClientError::NotFound {
                 path: target.path.clone(),
             })?;
             open_readers::attach_draft(&mount, ino.0).await;

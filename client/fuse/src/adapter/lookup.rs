@@ -9,7 +9,7 @@ use millpond_client::LookupAnswer;
 use millpond_proto::FileId;
 
 use super::entry::{self, EntryReply, KernelEntry, Registered};
-use super::{store_outage, version_switch};
+use super::{store_outage, version_switch, volume};
 use crate::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
@@ -18,6 +18,17 @@ use crate::reply::ReplyEntry;
 /// Answers a look-up of `name` in the directory `parent`.
 pub(super) fn lookup(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
     let reply = EntryReply::new(mount, FuseOp::Lookup, reply);
+    if mount.is_volume
+        && let Some(name) = name.to_str()
+    {
+        let (task, name) = (Arc::clone(mount), name.to_owned());
+        return mount.run(async move {
+            match volume::look_up(&task, parent.0, &name).await.transpose() {
+                Some(entry) => reply.send(&task, entry, FuseOutcome::Miss),
+                None => reply.send_absence(Duration::ZERO),
+            }
+        });
+    }
     let path = name.to_str().ok_or(Errno::ENOENT).and_then(|name| {
         let inodes = mount.inodes.lock();
         let path = inodes.child_path(parent.0, name).ok_or(Errno::ESTALE)?;

@@ -13,7 +13,7 @@ use tracing::Instrument;
 use super::attempt::Attempt;
 use super::entry::EntryReply;
 use super::target_entry::TargetEntry;
-use super::{entry, read_only};
+use super::{entry, read_only, volume};
 use crate::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
@@ -51,6 +51,8 @@ pub(super) fn make_entry<F>(
     let (task, tid) = (Arc::clone(mount), caller::current());
     let attempt = Attempt::current();
     let request = async move {
+        let _paths = volume::keep_paths(&task).await;
+        let target = target.renewed(&task);
         let work = async {
             let made = call(Arc::clone(&task), target.clone()).await;
             attempt.made(&task, &target.path, made).await

@@ -9,7 +9,7 @@ use tracing::Instrument;
 
 use super::attempt::Attempt;
 use super::read_unopened::NO_HANDLE;
-use super::{read_only, version_switch};
+use super::{read_only, version_switch, volume};
 use crate::caller::RequestNumber;
 use crate::inode::{CacheAdvice, Replaced};
 use crate::metrics::{FuseOp, FuseOutcome};
@@ -183,11 +183,12 @@ async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
     let path = mount.path(ino)?;
     let written = mount.inodes.lock().draft(ino.0);
     let written = written.filter(|draft| draft.is_changed());
-    if let Some(draft) = written.or_else(|| mount.fs.draft(&path)) {
+    let written = written.or_else(|| mount.fs.draft(&path));
+    if let Some(draft) = written.filter(|draft| !volume::is_other(mount, ino.0, draft.inode())) {
         return open_draft(mount, ino, draft, None);
     }
     let failed = |error| log_failure("open", &error);
-    let mut file = mount.fs.open(&path).await.map_err(failed)?;
+    let mut file = volume::open(mount, ino.0, &path).await.map_err(failed)?;
     for _ in 0..version_switch::ATTEMPTS {
         version_switch::switch_or_detach(mount, ino.0, file.file_id()).await;
         let is_outdated = {
@@ -199,7 +200,15 @@ async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
             break;
         }
         // The inode has switched to a version that is newer than `file`.
-        file = mount.fs.open(&path).await.map_err(failed)?;
+        file = volume::open(mount, ino.0, &path).await.map_err(failed)?;
+    }
+    // The draft of a file in a volume may get its next version at any moment.
+    if let Some(draft) = mount
+        .is_volume
+        .then(|| mount.inodes.lock().draft(ino.0))
+        .flatten()
+    {
+        return open_draft(mount, ino, draft, None);
     }
     let attr = mount.attr_defaults.file_attr(ino.0, file.attr());
     let (opened, group) = {
@@ -240,7 +249,10 @@ async fn open_for_writing(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
 }
 
 /// Returns a writer for the draft that is open on `ino`, or else for the file that its name holds.
-pub(super) async fn open_writer(mount: &MountState, ino: INodeNo) -> Result<Writer, Errno> {
+pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result<Writer, Errno> {
+    if mount.is_volume {
+        return Box::pin(volume::open_writer(mount, ino)).await;
+    }
     let (path, open) = {
         let inodes = mount.inodes.lock();
         (inodes.path(ino.0), inodes.draft(ino.0))

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use fuser::{Errno, FileAttr, FileHandle, FileType, Generation, INodeNo};
 use millpond_client::{ClientError, Directory};
 
-use super::{entry, opendir};
+use super::{entry, opendir, volume};
 use crate::attr::placeholder_attr;
 use crate::control;
 use crate::dir_cursor::{DirCursor, ListedEntry, is_listable};
@@ -50,6 +50,7 @@ pub(super) fn readdir<L: DirReply>(
     }
     let task = Arc::clone(mount);
     mount.run(async move {
+        let _paths = volume::keep_paths(&task).await;
         let filled = match &*dir {
             FuseDir::Stream(cursor) => read_stream(&task, (ino.0, fh), offset, cursor, reply).await,
             FuseDir::InMemory(whole) => read_from_start(&task, (ino, fh), whole, reply).await,
@@ -84,6 +85,11 @@ async fn read_stream<L: DirReply>(
     reply: L,
 ) -> Filled<L> {
     let mut cursor = cursor.lock().await;
+    if mount.is_volume
+        && let Ok(path) = mount.path(INodeNo(dir.0))
+    {
+        cursor.set_path(path);
+    }
     // After `rewinddir` a program expects the current entries. The first read begins at 0 too, but
     // has nothing to drop.
     if offset == 0 && cursor.has_moved() {
@@ -164,7 +170,9 @@ fn fill_from_listing<L: DirReply>(
     let shown = listable.map(|(number, entry)| {
         let shown = ListedEntry {
             name: &entry.name,
-            attr: mount.attr_defaults.file_attr(0, &entry.attr),
+            attr: mount
+                .attr_defaults
+                .file_attr(entry.attr.inode().unwrap_or(0), &entry.attr),
             version: entry.attr.file_id,
             valid,
         };
@@ -258,13 +266,16 @@ impl DirReply for ReplyDirectory {
     /// Adds the name and the inode number. Counts no look-up.
     fn add(
         &mut self,
-        _mount: &MountState,
+        mount: &MountState,
         inodes: &mut InodeTable,
         parent: u64,
         offset: u64,
         item: &ListedEntry<'_>,
     ) -> bool {
-        let ino = INodeNo(inodes.peek(parent, item.name));
+        let ino = match mount.is_volume {
+            true => item.attr.ino,
+            false => INodeNo(inodes.peek(parent, item.name)),
+        };
         Self::add(self, ino, offset, item.attr.kind, item.name)
     }
 
@@ -302,12 +313,25 @@ impl DirReply for ReplyDirectoryPlus {
             valid = Duration::ZERO;
         }
         // A hard-linked name needs a look-up too: it may belong to another inode by now.
-        let is_shared = inodes.is_hard_linked(parent, item.name);
+        let mut is_shared = inodes.is_hard_linked(parent, item.name);
+        let mut lookup = None;
+        if mount.is_volume {
+            // A listing may be outdated, so only a look-up gives a known inode another name.
+            let FileAttr {
+                ino, kind, nlink, ..
+            } = item.attr;
+            let is_claimed = inodes.claim(parent, item.name, kind, ino.0);
+            if kind != FileType::Directory && !is_claimed {
+                lookup = inodes.lookup_number(ino.0);
+            }
+            is_shared |= !is_claimed || (kind != FileType::Directory && nlink > 1);
+        }
         let version = item.version.filter(|_| !is_shared);
         if is_shared {
             valid = Duration::ZERO;
         }
-        let lookup = inodes.lookup_or_conflict(parent, item.name, item.attr.kind, version);
+        let lookup = lookup
+            .or_else(|| inodes.lookup_or_conflict(parent, item.name, item.attr.kind, version));
         let Some(lookup) = lookup else {
             return true;
         };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use fuser::{Errno, INodeNo};
 
+use super::volume;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyData;
@@ -29,6 +30,7 @@ pub(super) fn readlink(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyData) 
 /// Returns the target of the link `ino`, and whether it was cached.
 async fn target_of(mount: &MountState, ino: INodeNo) -> Result<(Arc<str>, FuseOutcome), Errno> {
     let failed = |error| log_failure("readlink", &error);
+    let _paths = volume::keep_paths(mount).await;
     let path = mount.path(ino)?;
     let found = mount.fs.look_up(&path).await.map_err(failed)?;
     let attr = found.attr.ok_or(Errno::ENOENT)?;

@@ -8,8 +8,8 @@ use millpond_client::RenameMode;
 
 use super::attempt::Attempt;
 use super::changes::change_names;
-use super::open_readers;
 use super::target_entry::TargetEntry;
+use super::{open_readers, volume};
 use crate::mount_state::MountState;
 use crate::reply::ReplyEmpty;
 
@@ -49,6 +49,17 @@ pub(super) fn rename(
             if attempt.has_renamed(&mount, &from, &to).await? {
                 return Ok(());
             }
+            let remaining = match mode {
+                RenameMode::Replace => volume::vacate(&mount, &to).await?,
+                RenameMode::Exchange | RenameMode::NoReplace => None,
+            };
+            let is_dir = |ino| mount.inodes.lock().is_directory(ino);
+            let _paths =
+                match mount.is_volume && (is_dir(from.ino(&mount)) || is_dir(to.ino(&mount))) {
+                    true => (Some(mount.paths.write().await), None),
+                    false => (None, volume::keep_paths(&mount).await),
+                };
+            let (from, to) = (from.renewed(&mount), to.renewed(&mount));
             open_readers::attach_drafts_below(&mount, from.ino(&mount)).await;
             match mode {
                 RenameMode::Exchange => {
@@ -58,27 +69,33 @@ pub(super) fn rename(
                 RenameMode::NoReplace => {}
             }
             mount.fs.rename(&from.path, &to.path, mode).await?;
-            mount.note_entry_change(from.parent);
-            mount.note_entry_change(to.parent);
-            let mut inodes = mount.inodes.lock();
-            let concerned = [(from.parent, &from.name), (to.parent, &to.name)];
-            // Looked up before the table changes, because the names lead to other inodes after
-            // that.
-            let others = concerned.map(|(parent, name)| {
-                let ino = inodes.peek(parent, name);
-                inodes.hard_link_paths(ino)
-            });
-            match mode {
-                RenameMode::Exchange => {
-                    inodes.exchange((from.parent, &from.name), (to.parent, &to.name));
-                }
-                RenameMode::Replace | RenameMode::NoReplace => {
-                    inodes.rename(from.parent, &from.name, to.parent, &to.name);
-                }
-            }
-            drop(inodes);
-            mount.fs.forget(&others.concat());
+            move_names(&mount, &from, &to, mode);
+            volume::renew_draft(&mount, remaining).await;
             Ok(())
         },
     );
+}
+
+/// Brings the inode table up to date after a rename.
+fn move_names(mount: &MountState, from: &TargetEntry, to: &TargetEntry, mode: RenameMode) {
+    mount.note_entry_change(from.parent);
+    mount.note_entry_change(to.parent);
+    let mut inodes = mount.inodes.lock();
+    let concerned = [(from.parent, &from.name), (to.parent, &to.name)];
+    // Looked up before the table changes, because the names lead to other inodes after
+    // that.
+    let others = concerned.map(|(parent, name)| {
+        let ino = inodes.peek(parent, name);
+        inodes.hard_link_paths(ino)
+    });
+    match mode {
+        RenameMode::Exchange => {
+            inodes.exchange((from.parent, &from.name), (to.parent, &to.name));
+        }
+        RenameMode::Replace | RenameMode::NoReplace => {
+            inodes.rename(from.parent, &from.name, to.parent, &to.name);
+        }
+    }
+    drop(inodes);
+    mount.fs.forget(&others.concat());
 }

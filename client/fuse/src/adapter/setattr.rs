@@ -7,7 +7,7 @@ use fuser::{Errno, FileAttr, FileHandle, INodeNo, TimeOrNow};
 use millpond_client::{AttributeChange, ClientError, Draft, Writer};
 use tracing::Instrument;
 
-use super::{entry, hard_links, open, open_readers, read_only, setid_bits};
+use super::{entry, hard_links, open, open_readers, read_only, setid_bits, volume};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyAttr;
@@ -107,6 +107,7 @@ async fn change_attributes(
         Some(size) => Some(truncate(mount, ino, fh, size).await?),
         None => mount.inodes.lock().draft(ino.0),
     };
+    let _paths = volume::keep_paths(mount).await;
     if wanted.clears_setid_bits && wanted.attributes.mode.is_none() {
         let mode = match &draft {
             Some(draft) => draft.mode(),

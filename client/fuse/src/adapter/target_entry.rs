@@ -34,6 +34,16 @@ impl TargetEntry {
         })
     }
 
+    /// Finds the path again in a volume, since a directory above may have been renamed.
+    pub(super) fn renewed(mut self, mount: &MountState) -> Self {
+        if mount.is_volume
+            && let Some(path) = mount.inodes.lock().child_path(self.parent, &self.name)
+        {
+            self.path = path;
+        }
+        self
+    }
+
     /// Returns the inode number of the entry, or the one that it would get.
     pub(super) fn ino(&self, mount: &MountState) -> u64 {
         mount.inodes.lock().peek(self.parent, &self.name)

@@ -7,8 +7,8 @@ use fuser::INodeNo;
 
 use super::attempt::Attempt;
 use super::changes::change_names;
-use super::open_readers;
 use super::target_entry::TargetEntry;
+use super::{open_readers, volume};
 use crate::mount_state::MountState;
 use crate::reply::ReplyEmpty;
 
@@ -21,10 +21,14 @@ pub(super) fn unlink(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, rep
         "unlink",
         TargetEntry::new(mount, parent, name),
         move |mount, target| async move {
+            let remaining = volume::vacate(&mount, &target).await?;
+            let _paths = volume::keep_paths(&mount).await;
+            let target = target.renewed(&mount);
             open_readers::keep_content(&mount, target.ino(&mount)).await;
             let removed = mount.fs.unlink(&target.path).await;
             attempt.removed(&mount, &target.path, removed).await?;
             forget_name(&mount, &target);
+            volume::renew_draft(&mount, remaining).await;
             Ok(())
         },
     );
@@ -39,6 +43,8 @@ pub(super) fn rmdir(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, repl
         "rmdir",
         TargetEntry::new(mount, parent, name),
         move |mount, target| async move {
+            let _paths = volume::keep_paths(&mount).await;
+            let target = target.renewed(&mount);
             let removed = mount.fs.rmdir(&target.path).await;
             attempt.removed(&mount, &target.path, removed).await?;
             forget_name(&mount, &target);

@@ -5,6 +5,8 @@
 //! they match, the file switches to the new version, and its readers find more behind what they
 //! have read. The inode keeps its number, by which `tail -F` recognises the file. Otherwise the
 //! readers keep the version that they opened, and the name gets a new inode.
+//!
+//! The files of a formatted volume always switch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +92,7 @@ async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) {
     }
     if inodes.has_other_version(ino, version) {
         // The old version stays with its readers, and the name is free for a new inode.
-        inodes.detach(ino);
+        inodes.detach_version(ino);
     }
 }
 
@@ -129,8 +131,14 @@ async fn try_switch(
     let Some(old) = OldVersion::of_inode(mount, ino) else {
         return Ok(None);
     };
-    let new = mount.fs.open(path).await?;
-    if !old.is_continued_by(&new).await? {
+    let new = if mount.is_volume {
+        // A cached version may be older than the one that is open.
+        mount.fs.forget(&[path.to_owned()]);
+        mount.fs.open_inode(path, ino).await?
+    } else {
+        mount.fs.open(path).await?
+    };
+    if !mount.is_volume && !old.is_continued_by(&new).await? {
         return Ok(None);
     }
     let end = read_end(&new).await?;
@@ -158,6 +166,9 @@ async fn try_switch(
             Some(draft) => draft,
             None => {
                 let draft = mount.fs.follow(path).await?;
+                if draft.inode() != new.attr().inode() {
+                    return Ok(None);
+                }
                 draft.move_base(draft.below(), Arc::clone(&new)).await;
                 draft
             }

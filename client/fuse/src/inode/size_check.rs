@@ -20,7 +20,7 @@ impl InodeTable {
         let inode = self.inodes.get_mut_unnoted(ino);
         // An inode that is bound to a version keeps its size.
         let Some(inode) = inode.filter(|inode| {
-            inode.kind == FileType::RegularFile && self.binding == InodeBinding::Name
+            inode.kind == FileType::RegularFile && self.binding != InodeBinding::Version
         }) else {
             return true;
         };

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::mount::support::{Rig, S3Server, fuse_is_usable, local, skip};
+use crate::mount::volume::TestVolume;
 
 const DOCUMENT: &str = include_str!("../../../../docs/SEMANTICS.md");
 
@@ -67,7 +68,7 @@ fn documented(store: &str) -> Vec<&'static str> {
     rows.filter_map(|line| {
         let mut cells = line.trim_matches('|').split('|').map(str::trim);
         let (reason, of) = (cells.next()?, cells.next()?);
-        (of == store || of == "both").then_some(reason)
+        (of == store || (of == "both" && store != "volume")).then_some(reason)
     })
     .collect()
 }
@@ -201,4 +202,16 @@ fn s3_passes_pjdfstest_except_for_documented_reasons() {
     options.insert("posix_attributes".into(), "full".into());
     let rig = mount("s3://data", options).unwrap();
     run_suite("S3", rig.dir(), &WITHOUT_LARGE_FILES);
+}
+
+#[test]
+#[ignore = "long"]
+fn volumes_pass_pjdfstest_in_a_local_directory_and_in_s3() {
+    if !can_be_run() {
+        return;
+    }
+    for volume in [false, true].map(TestVolume::format) {
+        let rig = mount(volume.volume.uri(), volume.options.clone()).unwrap();
+        run_suite("volume", rig.dir(), &[]);
+    }
 }

@@ -223,7 +223,7 @@ fn rename_changes(source: &Target, target: &Target, recursive: bool) -> Vec<Path
             recursive,
         })
         .into();
-    if source.abilities.local_files {
+    if source.is_file_system() {
         for at in [source, target] {
             let parent = change::parent(&at.path).unwrap_or("/");
             if changes.iter().all(|change| change.path != parent) {

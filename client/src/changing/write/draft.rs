@@ -104,6 +104,8 @@ pub(crate) struct DraftState {
     record: Option<Box<DraftRecord>>,
     /// The attributes of the base version, or of a new file.
     shown: Attr,
+    /// True if a patch was laid over the changes of another client, and nobody has asked since.
+    pub(crate) has_foreign_changes: bool,
 }
 
 /// The treatment of a version that another client has stored since the base version.
@@ -169,6 +171,15 @@ impl Draft {
         };
         let state = draft.state.get_mut();
         state.content = note.content.clone();
+        if state.patches() {
+            // The note counts holes as written, and sending a long one would take as long as data.
+            let holes = file
+                .holes(note.content.base()..note.content.size())
+                .unwrap_or_default();
+            holes
+                .into_iter()
+                .for_each(|hole| state.content.unstage(hole));
+        }
         state.staged = Staged::File(Arc::clone(file));
         state.on_conflict = OnConflict::Fail;
         if let Some(whole) = note.whole.as_ref().filter(|_| state.abilities.attributes) {
@@ -210,6 +221,7 @@ impl Draft {
                 progress: SendProgress::Idle,
                 record: None,
                 shown,
+                has_foreign_changes: false,
             }),
         }
     }
@@ -317,6 +329,18 @@ impl Draft {
         state.base.as_ref().map(|base| base.file_id())
     }
 
+    /// Returns the number of the file's inode, if a formatted volume has the file.
+    pub fn inode(&self) -> Option<u64> {
+        self.state.lock().shown.inode()
+    }
+
+    /// Reports whether a flush to a volume has brought in changes of other clients since the last
+    /// call. Bytes that were read before are then outdated.
+    pub fn take_foreign_changes(&self) -> bool {
+        let mut state = self.state.lock();
+        state.has_foreign_changes && std::mem::take(&mut state.has_foreign_changes)
+    }
+
     /// Returns the present length in bytes.
     pub fn size(&self) -> u64 {
         self.state.lock().content.size()
@@ -337,7 +361,8 @@ impl Draft {
             .or(state.shown.mode)
     }
 
-    /// Returns the present attributes. They name a version only while the content is unchanged.
+    /// Returns the present attributes. They name a version only while the content is unchanged. In a
+    /// volume they always name the base version, for the number of its inode.
     pub fn attr(&self) -> Attr {
         let state = self.state.lock();
         let mut attr = state.shown.clone();
@@ -350,7 +375,7 @@ impl Draft {
             attr.nlink = Some(0);
         }
         if state.content.is_changed() {
-            attr.version = None;
+            attr.version.take_if(|version| version.inode().is_none());
             attr.file_id = None;
             attr.mtime = Some(state.modified);
             attr.ctime = Some(state.modified);
@@ -389,7 +414,11 @@ impl Draft {
     /// another path.
     pub(crate) fn update_base(&self, base: FileHandle) {
         let mut state = self.state.lock();
-        if state.base.is_some() && base.attr().size == state.shown.size {
+        let has_same_bytes = match state.patches() {
+            true => base.attr().version == state.shown.version,
+            false => base.attr().size == state.shown.size,
+        };
+        if state.base.is_some() && has_same_bytes {
             state.shown = base.attr().clone();
             state.base = Some(Arc::new(base));
         }
@@ -477,13 +506,28 @@ impl DraftState {
     /// Reports whether parts may be sent while the file is written.
     pub(crate) fn may_send_early(&self) -> bool {
         let has_failed = matches!(self.upload, UploadState::Failed);
-        self.path.is_some() && self.content.base() == 0 && !has_failed
+        self.path.is_some() && (self.content.base() == 0 || self.patches()) && !has_failed
+    }
+
+    /// Returns the inode and the generation of the base version, if a volume has it.
+    pub(crate) fn base_inode(&self) -> Option<(u64, u64)> {
+        self.shown.version.as_ref()?.inode()
+    }
+
+    /// Reports whether a flush sends only the written bytes, because a volume has the file.
+    pub(crate) fn patches(&self) -> bool {
+        self.base_inode().is_some()
+    }
+
+    /// Reports whether the file may be patched at any time, as on a local disk.
+    pub(crate) fn writes_back(&self) -> bool {
+        self.patches() && self.life.is_log()
     }
 
     /// Reports whether the store keeps holes, so that bytes that were never written need not be sent.
-    pub(crate) const fn keeps_holes(&self) -> bool {
+    pub(crate) fn keeps_holes(&self) -> bool {
         // Encrypted and compressed files have no holes, and their stores copy no parts.
-        self.abilities.local_files && self.abilities.copy_parts
+        (self.abilities.local_files && self.abilities.copy_parts) || self.patches()
     }
 
     /// Reports whether other clients write the file too, under locks.

@@ -18,7 +18,7 @@ impl ChangeService {
             .cluster
             .writable_target("sync", namespace::normalize(path)?)
             .await?;
-        if !target.abilities.local_files {
+        if !target.is_file_system() {
             return Ok(());
         }
         let call = target.ufs.sync(&target.below);

@@ -134,11 +134,17 @@ impl ChangeService {
             }
         }
         let file = self.reading.file_at_target(target, &attr)?;
-        let id = file.id;
+        let (id, inode) = (file.id, file.version.inode());
+        // The draft of a file in a volume may have been flushed since the look-up.
+        let is_newer = |there: &Draft| {
+            let both = inode.zip(there.state().base_inode());
+            both.is_some_and(|(found, there)| found.0 == there.0 && found.1 < there.1)
+        };
         let base = self.reading.handle(file, attr);
         let draft = Draft::with_base(self, target, base).with_purpose(purpose);
         let is_same = |there: &Draft| {
-            may_share(there, purpose) && (there.is_changed() || there.version() == Some(id))
+            may_share(there, purpose)
+                && (there.is_changed() || there.version() == Some(id) || is_newer(there))
         };
         let joined = self.drafts.join_or_insert(&target.path, draft, is_same);
         Ok(Writer::of(joined))

@@ -210,7 +210,9 @@ impl ChangeService {
         let is_same =
             now.as_ref().map(|now| &now.source().version) == recovered.begun.below.as_ref();
         let crash = Crash {
-            was_sending: recovered.whole.is_some(),
+            // A volume shows files while they are written, so it also gets unfinished ones.
+            was_sending: recovered.whole.is_some()
+                || now.as_ref().is_some_and(|now| now.attr().inode().is_some()),
             had_power: recovered.begun.boot == self.staging.boot(),
             has_all_bytes: !recovered.content.has_released(),
             is_base_current: is_same,

@@ -14,7 +14,7 @@ use crate::changing::write::recovery::note::NoteLine;
 use crate::changing::write::staging::StagedBytes;
 use crate::changing::write::staging::staged::{IN_MEMORY, Staged, StagedFile};
 use crate::changing::write::upload::changed_parts;
-use crate::changing::write::upload::early_upload;
+use crate::changing::write::upload::{early_upload, patch};
 use crate::error::ClientError;
 
 use super::content::ByteSource;
@@ -113,8 +113,10 @@ impl Draft {
             }
             let has_more_room = self.free_unsent().await?
                 || changed_parts::make_room(self).await?
-                || (!copied && self.send_log_for_room().await?);
-            if !has_more_room {
+                || (!copied && self.send_log_for_room().await?)
+                || Box::pin(patch::take_room_from_others(self)).await;
+            // Other drafts may have freed room meanwhile.
+            if !has_more_room && !file.held.set(after) {
                 tracing::warn!(
                     path = self.path(),
                     limit = self.service.staging.limit(),
@@ -170,9 +172,10 @@ impl Draft {
 
     /// Sends a log, so that its staged bytes can be dropped. Reports whether it has sent any.
     // Only once the store has its beginning. Until then its parts are sent early, as those of any new file.
-    async fn send_log_for_room(&self) -> Result<bool, ClientError> {
+    pub(crate) async fn send_log_for_room(&self) -> Result<bool, ClientError> {
         let has_written = || self.state().content.has_written();
-        if !self.is_log() || self.state().content.base() == 0 || !has_written() {
+        let is_stored = self.inode().is_some() || self.state().content.base() > 0;
+        if !self.is_log() || !is_stored || !has_written() {
             return Ok(false);
         }
         Box::pin(self.handle_locked(Event::LogIsDue)).await?;
@@ -321,7 +324,7 @@ impl Draft {
             .base
             .as_ref()
             .is_some_and(|base| base.attr().size <= COPIED_UP);
-        is_short && kept > 0 && !covers && state.content.needs_base()
+        !state.patches() && is_short && kept > 0 && !covers && state.content.needs_base()
     }
 
     /// Prepares a write to `range` and a cut to `size`: stages the rest of the base version if necessary. Merges the
@@ -380,7 +383,8 @@ impl Draft {
             (content.staged_len(), content.size())
         };
         // At shutdown there is no later time at which there could be room.
-        let is_last_chance = self.service.drafts.are_ending();
+        // In a volume, the write that follows makes room.
+        let may_exceed = self.service.drafts.are_ending() || self.state().writes_back();
         let draft = self.shared_ref();
         let created = self.blocking("make a file in", move || {
             let file = match first_line {
@@ -390,7 +394,7 @@ impl Draft {
             if let Some(draft) = &draft {
                 draft.state().save_note_name(&file);
             }
-            if is_last_chance {
+            if may_exceed {
                 file.held.set_beyond_budget(held);
             } else {
                 while !file.held.set(held) {

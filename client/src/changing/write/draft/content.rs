@@ -132,9 +132,18 @@ impl ContentMap {
         }
     }
 
-    /// Returns the length of the part that was written without a gap, from the beginning of the file.
+    /// Returns the ranges that were written since the base version.
+    pub(crate) fn written(&self) -> RangeSet<u64> {
+        self.dirty
+            .iter()
+            .chain(self.released.iter())
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the end of the part that was written without a gap behind the base version.
     pub(crate) fn prefix(&self) -> u64 {
-        let mut at = 0;
+        let mut at = self.base;
         while let Some(more) = self.staged.get(&at).or_else(|| self.released.get(&at)) {
             at = more.end;
         }

@@ -34,7 +34,7 @@ impl DraftState {
         let has_stored_bytes = self.base.as_ref().is_some_and(|base| base.attr().size > 0);
         if !self.content.is_changed() && self.change.is_empty() {
             Change::None
-        } else if has_stored_bytes && self.content.base() == 0 {
+        } else if has_stored_bytes && self.content.base() == 0 && !self.writes_back() {
             Change::Replacement
         } else {
             Change::Addition

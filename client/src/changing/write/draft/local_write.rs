@@ -35,7 +35,8 @@ impl Draft {
             let file = Arc::clone(state.staged.file()?);
             // Otherwise the note would need a line before the write, or after it.
             let is_noted = matches!(file.phase(), NotePhase::Changing | NotePhase::Gone);
-            let is_new = state.content.base() == 0;
+            let base = state.content.base();
+            let is_new = base == 0 || (state.patches() && base <= offset);
             let is_free = is_noted && is_new && state.free_parts(&range) == Some(true);
             if !is_free || !file.held.set(state.content.staged_len_with(&range)) {
                 return None;

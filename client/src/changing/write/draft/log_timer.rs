@@ -18,6 +18,9 @@ const COPIED_PER_INTERVAL: u64 = 1 << 30;
 /// Least ratio of a pause to the upload before it. Writes wait for an upload, so they lose a tenth of the time at most.
 const PAUSE_PER_UPLOAD_TIME: u32 = 10;
 
+/// Longest interval for the files of a volume.
+const PATCH_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Starts to send the log `draft`, until the result is dropped. Returns `None` if the client sends no open logs.
 pub(super) fn start(draft: &Arc<Draft>) -> Option<DropGuard> {
     let cluster = &draft.service.cluster;
@@ -25,10 +28,19 @@ pub(super) fn start(draft: &Arc<Draft>) -> Option<DropGuard> {
     let (stop, draft) = (CancellationToken::new(), Arc::downgrade(draft));
     let guard = stop.clone().drop_guard();
     cluster.tasks.start(async move {
-        let mut pause = interval;
+        let patches = draft.upgrade().is_some_and(|draft| draft.inode().is_some());
+        let interval = if patches {
+            interval.min(PATCH_INTERVAL)
+        } else {
+            interval
+        };
+        let (mut pause, mut last_part) = (interval, None);
         while stop.run_until_cancelled(sleep(pause)).await.is_some() {
             let Some(draft) = draft.upgrade() else { return };
-            pause = match draft.is_changed() {
+            // A flush would stop a writer whose parts are being sent anyway.
+            let part = draft.state().upload.running().map(|upload| upload.next);
+            let is_streaming = patches && part > std::mem::replace(&mut last_part, part);
+            pause = match draft.is_changed() && !is_streaming {
                 true => send(&draft, interval).await,
                 false => interval,
             };
@@ -48,7 +60,12 @@ async fn send(draft: &Draft, interval: Duration) -> Duration {
         );
     }
     let copies = draft.state().abilities.copy_parts;
-    pause_after(interval, draft.size(), copies, began.elapsed())
+    let rewritten = if draft.inode().is_some() {
+        0
+    } else {
+        draft.size()
+    };
+    pause_after(interval, rewritten, copies, began.elapsed())
 }
 
 /// Returns the pause after an upload of a log of `size` bytes that `took` so long. `copies` says that the store copies

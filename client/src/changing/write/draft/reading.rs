@@ -130,12 +130,17 @@ impl Draft {
             }),
             ByteSource::Staged => {
                 let file = {
-                    let staged = &mut self.state.lock().staged;
-                    match (staged.in_memory(&range), staged.file()) {
-                        (Some(data), _) => return Ok(padded(data, len)),
-                        (None, Some(file)) => Arc::clone(file),
-                        (None, None) => return Ok(padded(Bytes::new(), len)),
+                    let mut state = self.state.lock();
+                    if state.content.is_staged(&range)
+                        && let Some(data) = state.staged.in_memory(&range)
+                    {
+                        return Ok(padded(data, len));
                     }
+                    state.staged.file().map(Arc::clone)
+                };
+                let Some(file) = file else {
+                    // The staged bytes were dropped since the read was planned.
+                    return Box::pin(self.read_exact(range)).await;
                 };
                 let wanted = range.clone();
                 let data = self.blocking("read", move || file.read(wanted)).await?;

@@ -74,7 +74,8 @@ impl Draft {
         Box::pin(async move {
             let below = {
                 let state = self.state();
-                let needed = state.content.needs_base();
+                // A volume keeps the versions that are open.
+                let needed = state.content.needs_base() && !state.patches();
                 state.base.as_ref().filter(|_| needed).map(Arc::clone)
             };
             let Some(below) = below.filter(|below| below.source().retained.get().is_none()) else {

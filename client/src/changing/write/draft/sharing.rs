@@ -158,7 +158,7 @@ impl Draft {
 
 impl DraftState {
     /// Makes `base` the base version of an unchanged draft.
-    fn replace_base(&mut self, base: Arc<FileHandle>) {
+    pub(crate) fn replace_base(&mut self, base: Arc<FileHandle>) {
         self.shown = base.attr().clone();
         self.content = ContentMap::of_base(self.shown.size);
         self.staged = Staged::new();

@@ -101,7 +101,9 @@ async fn cache_last_piece(draft: &Draft, file: &OpenFile) {
     };
     let service = &draft.service;
     let piece = service.data.layout.piece_at(file.id, file.size, last);
-    if !draft.state().content.is_local(piece.range()) {
+    // Copying a piece would cost more than a short patch itself.
+    let is_patched = draft.inode().is_some() && draft.state().content.base() > 0;
+    if is_patched || !draft.state().content.is_local(piece.range()) {
         return;
     }
     if let Ok(data) = draft.read_range(piece.range()).await {

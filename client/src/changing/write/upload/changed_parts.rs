@@ -115,7 +115,9 @@ pub(crate) async fn make_room(draft: &Draft) -> Result<bool, ClientError> {
                 let part = sending.cut.part(*number);
                 state.content.is_staged(&part).then_some(part)
             });
-            if let Some(part) = there {
+            // Released bytes cannot be read or changed, so a file in a volume is flushed instead.
+            let may_release = state.content.base() == 0 && !state.writes_back();
+            if let Some(part) = there.filter(|_| may_release) {
                 state.content.release(part.clone());
                 return Some(Some((file, NoteLine::Released(part.clone()), part)));
             }

@@ -19,8 +19,8 @@ use crate::error::ClientError;
 use super::cache_fill;
 use super::early_upload;
 use super::early_upload::{EarlyUpload, PARALLEL_PARTS, PartState, UploadState};
-use super::holes;
 use super::parts::{self, UploadPart};
+use super::{holes, patch};
 
 /// Most times that the changes of other clients are merged while one file is sent. Each time, another client was
 /// faster.
@@ -49,6 +49,12 @@ pub(crate) async fn send_changes(draft: &Draft) -> Result<(), ClientError> {
         changes.truncate(1);
     }
     let sending = async {
+        if draft.inode().is_some() {
+            return match Box::pin(patch::send(draft, &target)).await {
+                Err(error) => Err(handle_failure(draft, path, error).await),
+                sent => sent,
+            };
+        }
         match send_merged(draft, &target).await {
             Ok(Some(metadata)) => adopt_version(draft, &target, metadata).await.map(Some),
             Ok(None) => Ok(None),
@@ -192,7 +198,7 @@ async fn send(
 }
 
 /// Returns the length of the file, and the condition under which it may be replaced.
-fn size_and_condition(draft: &Draft) -> (u64, Condition) {
+pub(super) fn size_and_condition(draft: &Draft) -> (u64, Condition) {
     // A file that was locked is written by several clients in turn, so it may only replace the version that it was
     // merged with.
     let state = draft.state();
@@ -209,7 +215,11 @@ fn size_and_condition(draft: &Draft) -> (u64, Condition) {
 
 /// Sends the rest of the early upload, waits until no part is in flight, and returns the upload; `None` if there is
 /// none, or it cannot become the file `target` of `size` bytes.
-async fn finish_early_parts(draft: &Draft, target: &Target, size: u64) -> Option<Arc<dyn Upload>> {
+pub(super) async fn finish_early_parts(
+    draft: &Draft,
+    target: &Target,
+    size: u64,
+) -> Option<Arc<dyn Upload>> {
     early_upload::wait_until(draft, |state| {
         (!matches!(state.upload, UploadState::Starting)).then_some(())
     })
@@ -372,7 +382,7 @@ async fn send_all(
 }
 
 /// Makes the store's new version the base of the draft, and returns its attributes.
-async fn adopt_version(
+pub(super) async fn adopt_version(
     draft: &Draft,
     target: &Target,
     metadata: Metadata,
@@ -392,7 +402,7 @@ async fn adopt_version(
 }
 
 /// Reports whether a new upload of the whole file may succeed: the store has lost the parts, or wants others.
-fn needs_new_upload(error: &ClientError) -> bool {
+pub(super) fn needs_new_upload(error: &ClientError) -> bool {
     error.refusal() == Some(Refusal::InUse) || error.kind() == ErrorKind::Unsupported
 }
 

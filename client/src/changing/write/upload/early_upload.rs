@@ -15,7 +15,7 @@ use crate::error::ClientError;
 use crate::tasks::Tasks;
 
 use super::commit::abort;
-use super::parts::PartLayout;
+use super::parts::{FIRST, PartLayout};
 
 /// Parts of one file that are uploaded at a time.
 // One connection to S3 carries about 85 MB/s, so these fill a link of 10 Gbit/s.
@@ -183,10 +183,17 @@ impl Drop for UploadStart {
 }
 
 impl DraftState {
+    /// Returns the number of the first part behind the base version. Only volumes send the parts of a
+    /// file that has one early, and theirs all have the first length.
+    fn first_early_part(&self) -> u32 {
+        self.content.base().div_ceil(FIRST) as u32
+    }
+
     /// Reports whether an early upload has to begin, because the file is long enough now. Then marks it as starting.
     fn begins_early_upload(&mut self) -> bool {
         let is_idle = matches!(self.upload, UploadState::None);
-        let first = PartLayout::for_unknown_size(&self.abilities.parts).part(0);
+        let first =
+            PartLayout::for_unknown_size(&self.abilities.parts).part(self.first_early_part());
         let begins = is_idle && self.may_send_early() && self.content.prefix() > first.end;
         if begins {
             self.upload = UploadState::Starting;
@@ -198,7 +205,8 @@ impl DraftState {
     pub(crate) fn layout_for_append(&self, offset: u64) -> Option<PartLayout> {
         let cut = PartLayout::for_unknown_size(&self.abilities.parts);
         let appends = offset == self.content.size() && offset == self.content.prefix();
-        (appends && self.may_send_early() && offset >= cut.part(0).end).then_some(cut)
+        (appends && self.may_send_early() && offset >= cut.part(self.first_early_part()).end)
+            .then_some(cut)
     }
 
     /// Marks all parts that may be sent now as in flight, and returns them.
@@ -304,7 +312,7 @@ async fn start_early_upload(draft: &Draft) -> Result<UploadState, ClientError> {
         below,
         cut: PartLayout::for_unknown_size(&abilities.parts),
         parts: BTreeMap::new(),
-        next: 0,
+        next: draft.state().first_early_part(),
         is_whole: false,
         failure: None,
         is_second_try: false,

@@ -10,6 +10,8 @@ use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::change::is_below;
 use millpond_proto::{ErrorKind, PathChange};
+use millpond_ufs::Upload;
+use millpond_ufs::digest::MAX_WHOLE;
 use millpond_ufs::object_call::ObjectHeaders;
 use millpond_ufs::shared_upload::{SharedUpload, StoredPart, UPLOADS_DIR, UploadPlan};
 use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
@@ -41,8 +43,16 @@ impl ChangeService {
         note: String,
     ) -> Result<PartUpload, ClientError> {
         let target = self.target_to_send(path, &Condition::Any).await?;
-        // A name that the store refuses must not cost the whole upload.
+        // A name or header that the store refuses must not cost the whole upload.
         target.ufs.check_name(&target.below).await?;
+        let attributes = Attributes {
+            headers: Some(Box::new(headers.clone())),
+            ..Attributes::default()
+        };
+        target
+            .ufs
+            .check_attributes(UPLOADS_DIR, &attributes)
+            .await?;
         let plan = UploadPlan {
             path: target.below.clone(),
             headers,
@@ -130,6 +140,11 @@ impl PartUpload {
         &self.plan.note
     }
 
+    /// Returns the headers of the future file. Changes count only for a completion through this value.
+    pub fn headers_mut(&mut self) -> &mut ObjectHeaders {
+        &mut self.plan.headers
+    }
+
     /// Returns the time at which the upload began.
     pub fn started(&self) -> SystemTime {
         self.shared.started()
@@ -145,9 +160,10 @@ impl PartUpload {
         label: &str,
         source: &S,
     ) -> Result<(), S::Error> {
-        let part = sibling(&self.target, &self.shared.part_path(number, label));
+        let path = self.shared.next_part_path(number, label).await;
+        let part = sibling(&self.target, &path.map_err(ClientError::from)?);
         self.service
-            .send_to_store(&part, &Attributes::default(), &Condition::Any, source)
+            .send_to_store(&part, &self.plan.part_attributes(), &Condition::Any, source)
             .await?;
         if self
             .shared
@@ -192,7 +208,7 @@ impl PartUpload {
             let joined = JoinedParts::new(&*target.ufs, parts);
             let sending = async {
                 match joined
-                    .copy_in_store(&target, &attributes, condition)
+                    .join_as_sent(&self.service, &target, &attributes, condition)
                     .await
                     .transpose()
                 {
@@ -235,9 +251,8 @@ impl PartUpload {
 
 /// Returns the target for the path `below` in the mount of `other`.
 fn sibling(other: &Target, below: &str) -> Target {
-    let root = other.path[..other.path.len() - other.below.len()].trim_end_matches('/');
     Target {
-        path: format!("{root}/{below}"),
+        path: other.path_of(below),
         below: below.to_owned(),
         is_fixed: false,
         ..other.clone()
@@ -266,27 +281,45 @@ impl<'a> JoinedParts<'a> {
         joined
     }
 
-    /// Lets the store copy the parts into the file. Returns `None` if it cannot do that.
-    async fn copy_in_store(
+    /// Adds the part `number` to `upload`. The store copies it if it can.
+    async fn add_to(
         &self,
+        upload: &dyn Upload,
+        number: usize,
+        service: &ChangeService,
+    ) -> Result<(), UfsError> {
+        let (
+            offset,
+            StoredPart {
+                path,
+                version,
+                size,
+                ..
+            },
+        ) = self.parts[number];
+        match upload
+            .copy_part(number as u32, offset, path, version, 0..*size)
+            .await
+        {
+            Err(error) if needs_other_way(&error) && *size <= MAX_WHOLE => {}
+            copied => return copied,
+        }
+        let _memory = service.staging.memory_to_send(*size).await;
+        let data = millpond_ufs::read_to_bytes(self.ufs, path, version, 0..*size).await?;
+        upload.part(number as u32, offset, data).await
+    }
+
+    /// Makes the file of the same parts, so that S3 gives it the ETag that their sender expects. Returns `None` if the
+    /// store cannot do that.
+    async fn join_as_sent(
+        &self,
+        service: &ChangeService,
         target: &Target,
         attributes: &Attributes,
         condition: &Condition,
     ) -> Result<Option<Metadata>, UfsError> {
-        if !target.abilities.copy_parts {
-            return Ok(None);
-        }
         let upload = self.ufs.upload(&target.below, attributes).await?;
-        let copy = |number: usize| {
-            let (offset, part) = self.parts[number];
-            upload.copy_part(
-                number as u32,
-                offset,
-                &part.path,
-                &part.version,
-                0..part.size,
-            )
-        };
+        let copy = |number: usize| self.add_to(&*upload, number, service);
         let copied = async {
             let copies = stream::iter(0..self.parts.len()).map(copy);
             copies
@@ -300,12 +333,17 @@ impl<'a> JoinedParts<'a> {
             Err(error) => error,
         };
         abort(&*upload, &target.path).await;
-        match error.kind() {
-            // AWS refuses as invalid to copy a range of an object that has no more than 5 MB.
-            ErrorKind::Unsupported | ErrorKind::Invalid if error.refusal().is_none() => Ok(None),
-            _ => Err(error),
+        match needs_other_way(&error) {
+            true => Ok(None),
+            false => Err(error),
         }
     }
+}
+
+/// Reports whether the store has refused the way in which bytes were sent, and may take them in another.
+// AWS refuses as invalid to copy a range of an object that has no more than 5 MB.
+fn needs_other_way(error: &UfsError) -> bool {
+    matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Invalid) && error.refusal().is_none()
 }
 
 impl UploadSource for JoinedParts<'_> {

@@ -1,0 +1,222 @@
+//! Mounts of formatted volumes: the behaviour in which they differ from plain stores.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::{DirEntryExt as _, FileExt as _, MetadataExt as _};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond_client::ClientConfig;
+use millpond_ufs::UfsContext;
+use millpond_volume::{FormatOptions, StoreOptions, Volume};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::mount::support::{Rig, S3Server, local, pattern, skip, wait_for};
+
+const MIB: usize = 1 << 20;
+
+/// A new volume in a local directory or in S3.
+pub(crate) struct TestVolume {
+    pub(crate) volume: Arc<Volume>,
+    pub(crate) options: StoreOptions,
+    s3: Option<S3Server>,
+    runtime: Runtime,
+    dir: TempDir,
+}
+
+impl TestVolume {
+    pub(crate) fn format(in_s3: bool) -> Self {
+        let ((dir, path), s3, runtime) = (
+            local(),
+            in_s3.then(S3Server::start),
+            Runtime::new().unwrap(),
+        );
+        let (uri, options) = match &s3 {
+            Some(s3) => ("s3://data/vol".to_owned(), s3.options()),
+            None => (path + "/vol", StoreOptions::new()),
+        };
+        let settings = FormatOptions {
+            database: Some(dir.path().join("db")),
+            ..FormatOptions::default()
+        };
+        let volume = millpond_volume::format(&uri, &options, settings, UfsContext::detached());
+        let volume = runtime.block_on(volume).unwrap();
+        Self {
+            volume,
+            options,
+            s3,
+            runtime,
+            dir,
+        }
+    }
+
+    fn mount(&self) -> Option<Rig> {
+        self.mount_with(|_| {})
+    }
+
+    fn mount_with(&self, adjust: impl FnOnce(&mut ClientConfig)) -> Option<Rig> {
+        Rig::with_client(self.volume.uri(), self.options.clone(), adjust, |mount| {
+            mount.read_only = false
+        })
+    }
+
+    fn stored_bytes(&self) -> usize {
+        self.runtime
+            .block_on(self.volume.status())
+            .unwrap()
+            .stored_bytes as usize
+    }
+}
+
+fn open(rig: &Rig, name: &str) -> File {
+    File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(rig.path(name))
+        .unwrap()
+}
+
+fn text(rig: &Rig, name: &str) -> String {
+    fs::read_to_string(rig.path(name)).unwrap_or_else(|error| error.to_string())
+}
+
+#[test]
+fn small_writes_send_only_their_bytes_and_a_renamed_file_stays_cached() {
+    let volume = TestVolume::format(true);
+    let Some(rig) = volume.mount() else { return };
+    let (s3, mut content) = (volume.s3.as_ref().unwrap(), pattern(1, 10 * MIB));
+    fs::write(rig.path("f"), &content).unwrap();
+    s3.reset_counters();
+    let file = open(&rig, "f");
+    for at in [5, 9 * MIB] {
+        content[at..][..4096].fill(7);
+        file.write_all_at(&[7; 4096], at as u64).unwrap();
+    }
+    drop(file);
+    assert_eq!(
+        (s3.counters().requests, volume.stored_bytes()),
+        (1, 10 * MIB + 8192)
+    );
+
+    let rig = volume.mount().unwrap();
+    assert!(fs::read(rig.path("f")).unwrap() == content);
+    s3.reset_counters();
+    fs::rename(rig.path("f"), rig.path("g")).unwrap();
+    assert!(fs::read(rig.path("g")).unwrap() == content);
+    assert_eq!(s3.counters().requests, 0);
+}
+
+#[test]
+fn hard_links_of_an_earlier_mount_are_one_file_also_when_the_opened_name_goes() {
+    let volume = TestVolume::format(false);
+    let Some(rig) = volume.mount() else { return };
+    fs::write(rig.path("a"), "old").unwrap();
+    fs::create_dir(rig.path("d")).unwrap();
+    for name in ["b", "d/c", "d/e"] {
+        fs::hard_link(rig.path("a"), rig.path(name)).unwrap();
+    }
+    let ino = fs::metadata(rig.path("a")).unwrap().ino();
+
+    let rig = volume.mount().unwrap();
+    let mut file = open(&rig, "a");
+    file.write_all(b"first").unwrap();
+    assert_eq!(text(&rig, "b"), "first");
+    fs::remove_file(rig.path("a")).unwrap();
+    // The mount has not seen the names that remain after this.
+    fs::write(rig.path("other"), "other").unwrap();
+    fs::rename(rig.path("other"), rig.path("b")).unwrap();
+    file.write_all(b" second").unwrap();
+    assert_eq!(file.metadata().unwrap().nlink(), 2);
+    drop(file);
+
+    for rig in [rig, volume.mount().unwrap()] {
+        for entry in fs::read_dir(rig.path("d")).unwrap().map(Result::unwrap) {
+            assert_eq!((entry.ino(), entry.metadata().unwrap().ino()), (ino, ino));
+            assert_eq!(fs::read_to_string(entry.path()).unwrap(), "first second");
+        }
+        assert_eq!(text(&rig, "b"), "other");
+    }
+}
+
+#[test]
+fn two_mounts_write_to_one_inode_whatever_its_name_and_without_closing_it() {
+    let volume = TestVolume::format(false);
+    let Some(one) = volume.mount() else { return };
+    let two = volume
+        .mount_with(|client| client.log_interval = Duration::from_millis(20))
+        .unwrap();
+    fs::write(one.path("f"), "....").unwrap();
+    let (first, second) = (open(&one, "f"), open(&two, "f"));
+    first.write_all_at(b"1", 0).unwrap();
+    second.write_all_at(b"22", 3).unwrap();
+    fs::rename(two.path("f"), two.path("g")).unwrap();
+    first.sync_all().unwrap();
+    for rig in [&one, &two] {
+        wait_for("both writes", || text(rig, "g") == "1..22");
+        wait_for("the old name to go", || !rig.path("f").exists());
+    }
+    second.write_all_at(b"3", 1).unwrap();
+    wait_for("the unflushed write", || text(&one, "g") == "13.22");
+}
+
+#[test]
+fn files_longer_than_the_staging_directory_are_appended_to_read_and_changed() {
+    let volume = TestVolume::format(false);
+    let Some(rig) = volume.mount_with(|client| client.staging_size = 20 << 20) else {
+        return;
+    };
+    let mut content = pattern(2, 45 * MIB);
+    let mut idle = open(&rig, "idle");
+    idle.write_all(&content[..20 * MIB]).unwrap();
+    fs::write(rig.path("f"), &content[..100]).unwrap();
+    let file = open(&rig, "f");
+    file.write_all_at(&content[100..], 100).unwrap();
+    content[9 * MIB] ^= 1;
+    file.write_all_at(&content[9 * MIB..][..1], 9 << 20)
+        .unwrap();
+    drop((file, idle));
+    assert_eq!(volume.stored_bytes(), 65 * MIB + 1);
+    assert!(fs::read(volume.mount().unwrap().path("f")).unwrap() == content);
+}
+
+#[test]
+fn programs_do_not_notice_that_their_directory_is_renamed() {
+    let volume = TestVolume::format(false);
+    let Some(rig) = volume.mount() else { return };
+    fs::create_dir(rig.path("0")).unwrap();
+    let script = "for n in $(seq 30); do
+        echo $n > new; mv new f; mkdir d; ln -s ../f d/l; test $(cat d/l) = $n; rm -r d; done";
+    let mut shell = Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(rig.path("0"))
+        .spawn()
+        .unwrap();
+    for n in (0..).take_while(|_| shell.try_wait().unwrap().is_none()) {
+        fs::rename(rig.path(&n.to_string()), rig.path(&(n + 1).to_string())).unwrap();
+    }
+    assert!(shell.wait().unwrap().success());
+}
+
+#[test]
+#[ignore = "long"]
+fn fsx_passes_in_a_local_directory_and_in_s3() {
+    const CONFIG: &str = "flen = 4194304\n[weights]\nclose_open = 2\nfsync = 1\ninvalidate = 1\n\
+                          posix_fallocate = 1\npunch_hole = 1\nposix_fadvise = 2\n";
+    if Command::new("fsx").arg("--version").output().is_err() {
+        return skip("there is no fsx");
+    }
+    for volume in [false, true].map(TestVolume::format) {
+        let Some(rig) = volume.mount() else { return };
+        fs::write(volume.dir.path().join("fsx.toml"), CONFIG).unwrap();
+        let mut fsx = Command::new("fsx");
+        fsx.args(["-N", "10000", "-S", "60", "-f", "fsx.toml"])
+            .arg(rig.path("f"));
+        assert!(fsx.current_dir(&volume.dir).status().unwrap().success());
+        let stored = fs::read(volume.mount().unwrap().path("f")).unwrap();
+        assert!(fs::read(rig.path("f")).unwrap() == stored);
+    }
+}
