@@ -13,6 +13,7 @@
 pub(crate) mod cache;
 pub(crate) mod change_batches;
 pub(crate) mod change_feed;
+pub(crate) mod key_answers;
 pub(crate) mod listing;
 pub(crate) mod lookup;
 pub(crate) mod name_search;

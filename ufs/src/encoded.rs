@@ -3,7 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | this one | the options, and the paths of objects |
-//! | `calls` | the calls of [`Ufs`] |
+//! | `calls`, `objects` | the calls of [`Ufs`]; listings of keys, and digests |
 //! | `reading`, `decoder` | true sizes and cached indexes; ranges of one object |
 //! | `writing`, `encoder`, `upload`, `spool` | whole files and copies; the bytes of one object; uploads in parts |
 //! | `segments`, `frames`, `names` | the formats of encrypted contents, compressed contents and encrypted names |
@@ -22,6 +22,7 @@ mod etag;
 mod frames;
 mod keys;
 mod names;
+mod objects;
 mod reading;
 mod segments;
 mod spool;

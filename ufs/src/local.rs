@@ -46,6 +46,7 @@ mod followed_dir;
 mod fsync;
 mod headers;
 mod inode;
+mod key_listing;
 mod listing;
 mod name_in_dir;
 mod names;

@@ -18,6 +18,7 @@ mod failure;
 mod gcs;
 mod headers;
 mod hidden_keys;
+mod key_listing;
 mod key_probe;
 mod listing_xml;
 mod lookup;
@@ -55,7 +56,9 @@ pub(crate) use backend::{
 };
 pub(crate) use call_log::is_throttled;
 pub(crate) use exact_length::check_length;
+pub(crate) use key_listing::relative_batch;
 pub(crate) use open::{TreeRules, install_crypto, open};
+pub(crate) use parts::{SentPart, SentParts};
 pub(crate) use tags::{tags_from_header, tags_to_header};
 
 use crate::error::{UfsError, UfsOp};
@@ -70,7 +73,7 @@ use crate::object::posix::PosixAttributes;
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, Ufs};
 use crate::write::{
-    Abilities, AttributeChange, Attributes, Condition, RenameMode, UnfinishedStream, Upload,
+    Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
 };
 
 /// An object store, or the part of it below a prefix, as a file tree.
@@ -90,6 +93,8 @@ struct ObjectTree<B> {
     warned: AtomicBool,
     /// Looking up a path takes a HEAD and a listing, not only a listing.
     needs_head: AtomicBool,
+    /// The store was found to list its keys in another order than that of their bytes.
+    is_unordered: AtomicBool,
     backslash: TriedBackslash,
 }
 
@@ -105,7 +110,9 @@ impl<B: ObjectBackend> ObjectUfs<B> {
         Self(Arc::new(ObjectTree {
             uri,
             prefix: KeyPrefix::new(prefix),
-            needs_head: AtomicBool::new(!backend.pages_show_their_prefix()),
+            needs_head: AtomicBool::new(
+                backend.prefers_head() || !backend.pages_show_their_prefix(),
+            ),
             backend,
             page_size: rules.page_size,
             directories: rules.directories,
@@ -113,6 +120,7 @@ impl<B: ObjectBackend> ObjectUfs<B> {
             content_types: rules.content_types,
             metrics,
             warned: AtomicBool::new(false),
+            is_unordered: AtomicBool::new(false),
             backslash: TriedBackslash::default(),
         }))
     }
@@ -177,6 +185,10 @@ impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
     async fn find_conditions(&self) -> Result<(), UfsError> {
         let key = self.0.trial_key()?;
         self.0.writer().find_conditions(&key).await
+    }
+
+    async fn space(&self) -> Result<Option<Space>, UfsError> {
+        Ok(self.0.backend.space())
     }
 
     fn caveat(&self) -> Option<String> {

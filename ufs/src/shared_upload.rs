@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::UfsEntry;
+use crate::object_call::{KeyBatch, KeyQuery, STORE_ENCRYPTION};
 use crate::object_call::{ObjectCall, ObjectHeaders, VersionPage, VersionQuery, Versioning};
 use crate::ufs::{Ufs, read_to_bytes};
 use crate::write::{Attributes, Condition};
@@ -62,6 +63,24 @@ pub struct UploadPlan {
     pub note: String,
 }
 
+impl UploadPlan {
+    /// Returns the attributes of the upload's own files. They are encrypted if the future file is.
+    pub fn part_attributes(&self) -> Attributes {
+        let headers = self
+            .headers
+            .standard
+            .get(STORE_ENCRYPTION)
+            .map(|kind| ObjectHeaders {
+                standard: [(STORE_ENCRYPTION.to_owned(), kind.clone())].into(),
+                ..ObjectHeaders::default()
+            });
+        Attributes {
+            headers: headers.map(Box::new),
+            ..Attributes::default()
+        }
+    }
+}
+
 /// A part in the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredPart {
@@ -98,7 +117,12 @@ impl SharedUpload {
             loop {
                 match upload
                     .ufs
-                    .put(&path, json.clone(), &plain, &Condition::Any)
+                    .put(
+                        &path,
+                        json.clone(),
+                        &plan.part_attributes(),
+                        &Condition::Any,
+                    )
                     .await
                 {
                     // Only stores with real directories need them.
@@ -178,7 +202,51 @@ impl SharedUpload {
     /// Returns the path to which the caller writes the part `number`. `label` must fit into a file
     /// name, and have at most 128 bytes.
     pub fn part_path(&self, number: u32, label: &str) -> String {
-        self.file(&format!("{number:05}.{}.{label}", since_1970().as_micros()))
+        self.file(&part_name(number, since_1970(), label))
+    }
+
+    /// Does the same as [`part_path`](Self::part_path), but the part replaces all that the store has
+    /// under this number, whatever the clocks of their senders said.
+    ///
+    /// # Errors
+    /// The errors of [`Ufs::list`].
+    pub async fn next_part_path(&self, number: u32, label: &str) -> Result<String, UfsError> {
+        let names = self.names_with(format!("{number:05}.")).await?;
+        let earlier = names
+            .iter()
+            .filter_map(|name| parse_part_name(name))
+            .filter(|part| part.0 == number);
+        let times =
+            earlier.filter_map(|(_, sent, _)| sent.duration_since(SystemTime::UNIX_EPOCH).ok());
+        let time = times.fold(since_1970(), |time, sent| {
+            time.max(sent + Duration::from_micros(1))
+        });
+        Ok(self.file(&part_name(number, time, label)))
+    }
+
+    /// Returns at least those names of the upload's files that begin with `prefix`.
+    async fn names_with(&self, prefix: String) -> Result<Vec<String>, UfsError> {
+        let mut query = KeyQuery {
+            prefix,
+            limit: 1000,
+            ..KeyQuery::default()
+        };
+        let mut names = Vec::new();
+        while let Ok(answer) = self
+            .ufs
+            .object_call(&self.dir(), &ObjectCall::ListKeys(query.clone()))
+            .await
+        {
+            let batch = KeyBatch::try_from(answer)?;
+            names.extend(batch.keys.into_iter().map(|(name, _)| name));
+            query.token = batch.next;
+            if query.token.is_none() {
+                return Ok(names);
+            }
+        }
+        // Not every store lists keys.
+        let all = entries(&*self.ufs, &self.dir()).await?;
+        Ok(all.into_iter().map(|entry| entry.name).collect())
     }
 
     /// Returns the parts by number. Of parts with the same number, the latest counts.
@@ -298,6 +366,10 @@ impl SharedUpload {
         );
         UfsError::new(ErrorKind::Corrupt, UfsOp::Read, uri, cause).with_hint("remove its directory")
     }
+}
+
+fn part_name(number: u32, since_1970: Duration, label: &str) -> String {
+    format!("{number:05}.{}.{label}", since_1970.as_micros())
 }
 
 /// Returns the number, time and label in the name of a part; `None` for other names.

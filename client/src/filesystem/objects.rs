@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use millpond_net::control::AccessKeyList;
+use millpond_proto::PathChange;
+use millpond_ufs::object_call::{KeyBatch, KeyQuery};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo};
 
 use super::FileSystem;
@@ -75,6 +77,79 @@ impl FileSystem {
         id: &'a str,
     ) -> BoxFuture<'a, Result<(Arc<FileHandle>, ObjectInfo), ClientError>> {
         Box::pin(self.services.reading.open_version(path, id))
+    }
+
+    /// Lists a page of the keys below the directory `dir`, as its store has them: without other mounts.
+    ///
+    /// # Errors
+    /// `NotFound`; `Unsupported` if the store lists only directories; an error of the store.
+    pub fn list_keys<'a>(
+        &'a self,
+        dir: &'a str,
+        query: KeyQuery,
+    ) -> BoxFuture<'a, Result<KeyBatch, ClientError>> {
+        Box::pin(async {
+            self.services
+                .metadata
+                .list_keys(namespace::normalize(dir)?, query)
+                .await
+        })
+    }
+
+    /// Describes the object at `path` without a look-up, and so also one that a directory hides.
+    ///
+    /// # Errors
+    /// `NotFound`; an error of the store.
+    pub fn describe_object<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<(Attr, ObjectInfo), ClientError>> {
+        Box::pin(async {
+            self.services
+                .metadata
+                .describe_object(namespace::normalize(path)?)
+                .await
+        })
+    }
+
+    /// Opens the object at `path` with the attributes from [`describe_object`](Self::describe_object).
+    ///
+    /// # Errors
+    /// `Invalid` if it is no file.
+    pub fn open_described<'a>(
+        &'a self,
+        path: &'a str,
+        attr: Attr,
+    ) -> BoxFuture<'a, Result<Arc<FileHandle>, ClientError>> {
+        Box::pin(async move {
+            let target = self
+                .services
+                .cluster
+                .find_target(namespace::normalize(path)?)
+                .await?;
+            let target = target.ok_or_else(|| ClientError::NotAFile {
+                path: path.to_owned(),
+            })?;
+            let reading = &self.services.reading;
+            let file = reading.file_at_target(&target, &attr)?;
+            Ok(Arc::new(reading.handle(file, Arc::new(attr))))
+        })
+    }
+
+    /// Returns the number of the last change that this client has made or heard of.
+    pub fn last_change(&self) -> u64 {
+        self.services.metadata.cache.seq()
+    }
+
+    /// Reports whether a change after the one with `number` fulfils `concerned`. After more than some hundred changes,
+    /// that is not known.
+    pub fn knows_change_since(&self, number: u64, concerned: impl Fn(&PathChange) -> bool) -> bool {
+        self.services.metadata.cache.knows_change(number, concerned)
+    }
+
+    /// Shrinks the memory cache by `bytes` until the result is dropped, for buffers of the caller.
+    pub fn lend_memory(&self, bytes: u64) -> Box<dyn std::fmt::Debug + Send + Sync> {
+        Box::new(self.services.data.memory.lend(bytes))
     }
 
     /// Removes the file `path` as S3 does: in an object store, a directory without a marker goes with its last file.

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 
 use crate::attr::{Attr, DirEntry};
 use crate::error::ClientError;
+use crate::metadata::key_answers::KeyAnswers;
 
 pub(crate) use create_bursts::{LARGEST as LARGEST_GROUP, split};
 pub use directory::Directory;
@@ -111,6 +112,8 @@ pub(crate) struct MetadataCache {
     pub(crate) bursts: CreateBursts,
     /// Headers of objects. Only gateways fill this, with up to as many bytes again.
     pub(crate) infos: InfoCache,
+    /// Listings of keys. Only gateways fill this, with up to as many bytes again.
+    pub(crate) keys: KeyAnswers,
 }
 
 /// A cached value, and the question that it answers.
@@ -152,6 +155,7 @@ impl MetadataCache {
             pending: PendingChanges::default(),
             bursts: CreateBursts::default(),
             infos: InfoCache::new(capacity),
+            keys: KeyAnswers::new(capacity),
         }
     }
 
@@ -370,6 +374,12 @@ impl MetadataCache {
                     .lock()
                     .since(seq)
                     .is_none_or(|mut news| news.any(concerned)))
+    }
+
+    /// Reports whether a change after number `seq` fulfils `concerned`, and there were few enough to remember.
+    pub(crate) fn knows_change(&self, seq: u64, concerned: impl Fn(&PathChange) -> bool) -> bool {
+        let changes = self.changes.lock();
+        changes.since(seq).is_some_and(|mut new| new.any(concerned))
     }
 
     /// Returns the number of changes after number `seq` that concern `path`; `None` if there were too many to remember.

@@ -234,6 +234,8 @@ impl Ufs for EncodedUfs {
             ObjectCall::CopyHidden(to) => {
                 &ObjectCall::CopyHidden(self.stored_path(call.op(), to)?.into())
             }
+            ObjectCall::ListKeys(query) => &ObjectCall::ListKeys(self.stored_query(query)),
+            ObjectCall::PutMarker(headers) => &ObjectCall::PutMarker(self.stored_headers(headers)),
             call => call,
         };
         let answer = self
@@ -241,13 +243,18 @@ impl Ufs for EncodedUfs {
             .object_call(&self.stored_path(call.op(), path)?, stored_call)
             .await?;
         Ok(match (call, answer) {
-            (ObjectCall::Describe(id), ObjectAnswer::Info(mut info)) => {
-                info.metadata = match id {
-                    Some(id) => self.shown_version(path, id, info.metadata).await?,
-                    None => self.shown_metadata(path, info.metadata).await?,
+            (_, ObjectAnswer::Info(mut info)) => {
+                info.metadata = match call {
+                    ObjectCall::Describe(Some(id)) => {
+                        self.shown_version(path, id, info.metadata).await?
+                    }
+                    ObjectCall::Describe(None) => self.shown_metadata(path, info.metadata).await?,
+                    _ => info.metadata,
                 };
+                self.decode_digest(&mut info.headers);
                 ObjectAnswer::Info(info)
             }
+            (_, ObjectAnswer::Keys(batch)) => ObjectAnswer::Keys(self.shown_keys(batch)),
             (_, ObjectAnswer::Versions(page)) => {
                 ObjectAnswer::Versions(self.shown_versions(path, page).await?)
             }

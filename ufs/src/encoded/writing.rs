@@ -39,7 +39,12 @@ impl EncodedUfs {
         let condition = etag::stored_condition(condition);
         let stored = self
             .inner
-            .put(&stored_path, encoder.finish(), attributes, &condition)
+            .put(
+                &stored_path,
+                encoder.finish(),
+                &self.stored_attributes(attributes),
+                &condition,
+            )
             .await?;
         Ok(etag::shown_metadata(stored, size))
     }
@@ -58,7 +63,10 @@ impl EncodedUfs {
             .await
             .map_err(|error| spool_error(&uri, &error))?;
         let encoder = ObjectEncoder::begin(self.keys.as_deref(), self.compresses, path).await;
-        let inner = self.inner.upload(&stored_path, attributes).await?;
+        let inner = self
+            .inner
+            .upload(&stored_path, &self.stored_attributes(attributes))
+            .await?;
         Ok(EncodedUpload::new(
             inner,
             self.inner.abilities().parts,

@@ -78,6 +78,7 @@ pub(super) fn change(
 /// `path`.
 // The limits depend on the file system, so they are tried on a file without a name.
 pub(super) fn check(root: &Root, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
+    headers::check(root, attributes)?;
     let place = NameInDir::open_parent(root, UfsOp::SetAttributes, path)?;
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     let mode = Mode::RUSR | Mode::WUSR;
@@ -113,8 +114,10 @@ pub(super) fn apply_to_new_file(
     if let Some((_, old)) = old {
         for (name, value) in xattrs(old).unwrap_or_default() {
             // The kernel removes capabilities when a file is written, so they must not be copied to
-            // new content.
-            if name != "security.capability" && !attributes.xattrs.contains_key(&name) {
+            // new content. Nor does the old digest describe it.
+            if !["security.capability", headers::DIGEST_XATTR].contains(&&*name)
+                && !attributes.xattrs.contains_key(&name)
+            {
                 let _ = rustix::fs::fsetxattr(fd, name.as_str(), &value, XattrFlags::empty());
             }
         }
@@ -123,7 +126,7 @@ pub(super) fn apply_to_new_file(
         rustix::fs::fsetxattr(fd, name.as_str(), value, XattrFlags::empty())?;
     }
     if let Some(headers) = &attributes.headers {
-        headers::apply_to_new_file(fd, headers)?;
+        headers::apply_to_new_file(fd, &stat, headers)?;
     }
     let kept = old.map(|(old, _)| match owner_kept {
         true => old.st_mode & 0o7777,
@@ -221,7 +224,7 @@ fn chown(fd: BorrowedFd<'_>, stat: &Stat, uid: Option<u32>, gid: Option<u32>) ->
 
 /// Returns the extended attributes of an open file. Those that this process may not read are left
 /// out.
-fn xattrs(fd: BorrowedFd<'_>) -> Result<BTreeMap<String, Bytes>, Errno> {
+pub(super) fn xattrs(fd: BorrowedFd<'_>) -> Result<BTreeMap<String, Bytes>, Errno> {
     let at = proc_path(fd);
     let mut names = Vec::with_capacity(MAX_XATTRS);
     match rustix::fs::listxattr(at.as_str(), spare_capacity(&mut names)) {

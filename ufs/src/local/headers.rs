@@ -1,72 +1,178 @@
-//! Headers and tags of local files. They are kept as JSON in one extended attribute.
+//! Headers, tags and digests of local files, which are kept in extended attributes.
 
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd as _, BorrowedFd};
 
-use millpond_proto::ErrorKind;
-use rustix::fs::XattrFlags;
+use millpond_proto::{ErrorKind, FileId};
+use rustix::fs::{OFlags, Stat, XattrFlags};
 use rustix::io::Errno;
 
-use crate::error::UfsError;
+use super::failure::change_failure;
+use super::root::Root;
+use super::{LocalUfs, attributes, inode, key_listing};
+use crate::digest::{ContentDigest, DIGEST, etag_of_id};
+use crate::error::{UfsError, UfsOp};
 use crate::object_call::{
-    ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo, answer_for_plain_files,
+    ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo, ObjectTags, STORAGE_CLASS,
+    STORE_ENCRYPTION, TAG_COUNT, answer_for_plain_files, not_kept,
 };
-use crate::ufs::Ufs;
-use crate::write::AttributeChange;
+use crate::ufs::Ufs as _;
+use crate::write::{AttributeChange, Attributes};
 
-/// Name of the extended attribute.
+/// The extended attribute with headers and tags, as JSON. On a directory, it stands for a marker.
 const XATTR: &str = "user.millpond-headers";
+
+/// The extended attribute with a file's digest, after the modification time for which it holds.
+pub(super) const DIGEST_XATTR: &str = "user.millpond-digest";
+
+/// The state of a file or directory, read through one descriptor.
+struct StoredHeaders {
+    stat: Stat,
+    info: ObjectInfo,
+    /// True if it has [`XATTR`].
+    has_headers: bool,
+}
 
 /// Answers `call` about the file or directory at `path`.
 pub(super) async fn answer(
-    ufs: &dyn Ufs,
+    ufs: &LocalUfs,
     path: &str,
     call: &ObjectCall,
 ) -> Result<ObjectAnswer, UfsError> {
+    let stored = || ufs.run_checked(UfsOp::GetAttributes, path, read);
     match call {
         ObjectCall::Describe(None) | ObjectCall::DescribeMarker => {
-            let (metadata, headers) = (ufs.stat(path).await?, read(ufs, path).await?);
-            let has_marker = metadata.is_directory() && headers.is_some();
-            if *call == ObjectCall::DescribeMarker && !has_marker {
+            let StoredHeaders {
+                mut info,
+                has_headers,
+                ..
+            } = stored().await?;
+            if *call == ObjectCall::DescribeMarker && !(info.metadata.is_directory() && has_headers)
+            {
                 let (uri, cause) = (ufs.object_uri(path), "it is no directory with headers");
                 return Err(UfsError::new(ErrorKind::NotFound, call.op(), uri, cause));
             }
-            let mut headers = headers.unwrap_or_default();
-            headers.tags.clear();
-            Ok(ObjectAnswer::Info(Box::new(ObjectInfo {
-                metadata,
-                headers,
-                version_id: None,
-            })))
+            match std::mem::take(&mut info.headers.tags).len() {
+                0 => info.headers.standard.remove(TAG_COUNT),
+                count => info
+                    .headers
+                    .standard
+                    .insert(TAG_COUNT.to_owned(), count.to_string()),
+            };
+            return Ok(ObjectAnswer::Info(Box::new(info)));
         }
-        ObjectCall::Tags(None) => {
-            let headers = read(ufs, path).await?.unwrap_or_default();
-            Ok(ObjectAnswer::Tags(headers.tags))
+        ObjectCall::Tags(None) => return Ok(ObjectAnswer::Tags(stored().await?.info.headers.tags)),
+        ObjectCall::ListKeys(query) => {
+            let query = query.clone();
+            let list = move |root: &Root, dir: &str| key_listing::list(root, dir, &query);
+            return ufs
+                .run_checked(call.op(), path, list)
+                .await
+                .map(ObjectAnswer::Keys);
         }
-        ObjectCall::SetTags(None, tags) => {
-            let mut headers = read(ufs, path).await?.unwrap_or_default();
-            headers.tags.clone_from(tags);
-            write(ufs, path, &headers).await
-        }
-        ObjectCall::PutMarker(headers) => match write(ufs, path, headers).await {
-            Err(error) if error.kind() == ErrorKind::Unsupported && is_dispensable(headers) => {
-                Ok(ObjectAnswer::Done)
+        ObjectCall::SetTags(None, tags) => set_tags(ufs, path, stored().await?, tags).await?,
+        ObjectCall::PutMarker(headers) => {
+            if !stored().await?.info.metadata.is_directory() {
+                return Err(change_failure(
+                    Errno::NOTDIR,
+                    call.op(),
+                    ufs.object_uri(path),
+                ));
             }
-            written => written,
-        },
-        call => answer_for_plain_files(ufs, path, call).await,
+            match write(ufs, path, vec![(XATTR, Some(to_json(headers)))]).await {
+                Err(error) if error.kind() == ErrorKind::Unsupported && is_dispensable(headers) => {
+                }
+                written => written?,
+            }
+        }
+        ObjectCall::RemoveMarker => {
+            let found = stored().await?;
+            if found.has_headers && found.info.metadata.is_directory() {
+                write(ufs, path, vec![(XATTR, None)]).await?;
+            }
+        }
+        call => return answer_for_plain_files(ufs, path, call).await,
+    }
+    Ok(ObjectAnswer::Done)
+}
+
+/// Refuses headers that ask for what a local directory does not have.
+pub(super) fn check(root: &Root, attributes: &Attributes) -> Result<(), UfsError> {
+    for (name, what) in [
+        (STORAGE_CLASS, "storage classes"),
+        (STORE_ENCRYPTION, "encryption by request"),
+    ] {
+        if attributes
+            .headers
+            .as_ref()
+            .is_some_and(|headers| headers.standard.contains_key(name))
+        {
+            return Err(not_kept(UfsOp::Put, root.uri().to_owned(), what));
+        }
+    }
+    Ok(())
+}
+
+/// Reports whether the open file or directory has headers.
+pub(super) fn are_on(fd: BorrowedFd<'_>) -> bool {
+    rustix::fs::fgetxattr(fd, XATTR, &mut [0_u8; 0]).is_ok()
+}
+
+/// Replaces the headers that a new file took over from the old one by `headers`. `stat` has the
+/// file's final modification time.
+pub(super) fn apply_to_new_file(
+    fd: BorrowedFd<'_>,
+    stat: &Stat,
+    headers: &ObjectHeaders,
+) -> Result<(), Errno> {
+    let mut headers = headers.clone();
+    let digest = headers.user.remove(DIGEST);
+    let applied = match headers == ObjectHeaders::default() {
+        true => rustix::fs::fremovexattr(fd, XATTR),
+        false => rustix::fs::fsetxattr(fd, XATTR, &to_json(&headers), XattrFlags::empty()),
+    };
+    if let Some(digest) = digest {
+        // Without room for it, the file gets an ETag as files of other programs do.
+        let _ = rustix::fs::fsetxattr(
+            fd,
+            DIGEST_XATTR,
+            &stamped(stat, &digest),
+            XattrFlags::empty(),
+        );
+    }
+    match applied {
+        Err(Errno::NODATA | Errno::OPNOTSUPP) if is_dispensable(&headers) => Ok(()),
+        applied => applied,
     }
 }
 
-/// Replaces the headers that a new file took over from the old one by `headers`.
-pub(super) fn apply_to_new_file(fd: BorrowedFd<'_>, headers: &ObjectHeaders) -> Result<(), Errno> {
-    let applied = match *headers == ObjectHeaders::default() {
-        true => rustix::fs::fremovexattr(fd, XATTR),
-        false => rustix::fs::fsetxattr(fd, XATTR, &to_json(headers), XattrFlags::empty()),
-    };
-    match applied {
-        Err(Errno::NODATA | Errno::OPNOTSUPP) if is_dispensable(headers) => Ok(()),
-        applied => applied,
-    }
+/// Replaces the tags of the file `found`. That gives it a new version, so a file without a digest
+/// gets one with the ETag that it has had so far.
+async fn set_tags(
+    ufs: &LocalUfs,
+    path: &str,
+    found: StoredHeaders,
+    tags: &ObjectTags,
+) -> Result<(), UfsError> {
+    let (mut headers, size) = (found.info.headers, found.info.metadata.size);
+    headers.tags.clone_from(tags);
+    let kept_etag = headers.user.remove(DIGEST).is_none().then(|| {
+        let id = FileId::derive(&ufs.object_uri(path), &inode::version(&found.stat), size);
+        let digest = ContentDigest {
+            etag: etag_of_id(id),
+            size,
+            ..ContentDigest::default()
+        };
+        (DIGEST_XATTR, Some(stamped(&found.stat, &digest.to_text(0))))
+    });
+    write(
+        ufs,
+        path,
+        kept_etag
+            .into_iter()
+            .chain([(XATTR, Some(to_json(&headers)))])
+            .collect(),
+    )
+    .await
 }
 
 /// Reports whether a file system without extended attributes may drop `headers`.
@@ -76,25 +182,50 @@ fn is_dispensable(headers: &ObjectHeaders) -> bool {
     headers.user.is_empty() && headers.tags.is_empty() && names.all(|name| name == "content-type")
 }
 
-/// Reads the headers at `path`; `None` if there are none.
-async fn read(ufs: &dyn Ufs, path: &str) -> Result<Option<ObjectHeaders>, UfsError> {
-    let attributes = ufs.attributes(path).await?;
-    let json = attributes.xattrs.get(XATTR);
-    Ok(json.and_then(|json| serde_json::from_slice(json).ok()))
+/// Reads the headers at `path`, with the digest if the file was not modified since.
+fn read(root: &Root, path: &str) -> Result<StoredHeaders, UfsError> {
+    let op = UfsOp::GetAttributes;
+    let fail = |errno| change_failure(errno, op, root.uri_of(path));
+    let fd = root.open_below(op, path, OFlags::PATH | OFlags::NOFOLLOW)?;
+    let stat = rustix::fs::fstat(&fd).map_err(fail)?;
+    let mut info = ObjectInfo::plain(inode::metadata(&stat).ok_or_else(|| fail(Errno::NOENT))?);
+    let xattrs = attributes::xattrs(fd.as_fd()).map_err(fail)?;
+    let json = xattrs.get(XATTR);
+    info.headers = json
+        .and_then(|json| serde_json::from_slice(json).ok())
+        .unwrap_or_default();
+    if let Some(digest) = xattrs
+        .get(DIGEST_XATTR)
+        .and_then(|value| value.strip_prefix(&*stamped(&stat, "")))
+    {
+        info.headers.user.insert(
+            DIGEST.to_owned(),
+            String::from_utf8_lossy(digest).into_owned(),
+        );
+    }
+    Ok(StoredHeaders {
+        stat,
+        info,
+        has_headers: json.is_some(),
+    })
 }
 
-/// Replaces the headers at `path`.
+/// Sets the extended attributes at `path`, and removes those without a value.
 async fn write(
-    ufs: &dyn Ufs,
+    ufs: &LocalUfs,
     path: &str,
-    headers: &ObjectHeaders,
-) -> Result<ObjectAnswer, UfsError> {
-    let change = AttributeChange {
-        xattrs: [(XATTR.to_owned(), Some(to_json(headers).into()))].into(),
-        ..AttributeChange::default()
-    };
-    ufs.set_attributes(path, &change).await?;
-    Ok(ObjectAnswer::Done)
+    xattrs: Vec<(&str, Option<Vec<u8>>)>,
+) -> Result<(), UfsError> {
+    let mut change = AttributeChange::default();
+    for (name, value) in xattrs {
+        change.xattrs.insert(name.to_owned(), value.map(Into::into));
+    }
+    ufs.set_attributes(path, &change).await.map(drop)
+}
+
+/// Returns the value of [`DIGEST_XATTR`].
+fn stamped(stat: &Stat, digest: &str) -> Vec<u8> {
+    format!("{} {digest}", inode::mtime(stat)).into_bytes()
 }
 
 fn to_json(headers: &ObjectHeaders) -> Vec<u8> {

@@ -121,16 +121,17 @@ impl UnfinishedFile {
         condition: &Condition,
     ) -> Result<Option<Metadata>, UfsError> {
         let fail = |errno| self.place.fail(errno);
+        super::headers::check(root, attributes)?;
         let old = self.place.stat()?;
         self.check(old.as_ref(), condition)?;
         let kept = old.as_ref().filter(is_file);
         let kept_fd = kept.and_then(|_| self.place.open(OFlags::PATH).ok());
         let kept = kept.zip(kept_fd.as_ref().map(AsFd::as_fd));
-        attributes::apply_to_new_file(self.fd.as_fd(), attributes, kept).map_err(fail)?;
         // A time to the nanosecond differs from those of the kernel's coarse clock. A later change
         // gets another time, so the version can be trusted at once.
         let mtime = attributes.mtime.unwrap_or_else(SystemTime::now);
         attributes::set_times(self.fd.as_fd(), attributes.atime, mtime).map_err(fail)?;
+        attributes::apply_to_new_file(self.fd.as_fd(), attributes, kept).map_err(fail)?;
         let stamped = rustix::fs::fstat(&self.fd).map_err(fail)?;
         // The old file may have been flushed to the disk. A power failure must not replace it by a
         // new one that is not there yet.

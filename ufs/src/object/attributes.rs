@@ -8,6 +8,7 @@ use millpond_proto::{ErrorKind, Refusal};
 
 use super::{ObjectBackend, ObjectMeta, ObjectTree};
 use super::{headers, posix};
+use crate::digest::DIGEST;
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{EntryKind, Metadata, UfsEntry};
 use crate::object::backend::ExtraHeaders;
@@ -320,7 +321,12 @@ impl<B: ObjectBackend> ObjectTree<B> {
         key: &str,
         extra: &ExtraHeaders,
     ) -> Result<(), UfsError> {
-        if posix::metadata_size(extra) <= MOST_METADATA {
+        // A digest is not the user's, and is left out where it does not fit.
+        let digest = extra
+            .user
+            .get(DIGEST)
+            .map_or(0, |text| DIGEST.len() + text.len());
+        if posix::metadata_size(extra) - digest <= MOST_METADATA {
             return Ok(());
         }
         let uri = self.backend.uri_of(key);
@@ -334,7 +340,7 @@ const LONGEST_TARGET: u64 = 4096;
 
 /// Most bytes of user metadata that S3 keeps with an object
 /// (<https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingMetadata.html>).
-const MOST_METADATA: usize = 2 << 10;
+pub(super) const MOST_METADATA: usize = 2 << 10;
 
 /// Entries of a listing whose attributes are requested at a time.
 const PARALLEL_REQUESTS: usize = 32;

@@ -2,6 +2,7 @@
 
 mod codes;
 mod keys;
+mod listing;
 mod metadata_names;
 mod upload;
 mod writer;

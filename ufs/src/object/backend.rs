@@ -10,9 +10,10 @@ use bytes::Bytes;
 use millpond_proto::FileVersion;
 
 use crate::error::{UfsError, UfsOp};
+use crate::object_call::{KeyBatch, KeyQuery};
 use crate::object_call::{ObjectTags, VersionPage, VersionQuery, Versioning};
 use crate::ufs::ByteStream;
-use crate::write::{Abilities, Condition, UnfinishedUpload, Upload};
+use crate::write::{Abilities, Condition, Space, UnfinishedUpload, Upload};
 
 /// A flat set of keys. It knows nothing of files, directories or mounts.
 #[async_trait]
@@ -45,6 +46,24 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
     /// Reports whether an empty object may stand for a directory, which only [`head`](Self::head) tells.
     fn has_folder_blobs(&self) -> bool {
         false
+    }
+
+    /// Reports whether a sorted page costs so much that paths are looked up with
+    /// [`head`](Self::head) and [`any_names`](Self::any_names).
+    fn prefers_head(&self) -> bool {
+        false
+    }
+
+    /// Returns at least `most` names in the directory `below`, or all, which need not be its first.
+    /// Returns `None` if that is no cheaper than a [`page`](Self::page).
+    async fn any_names(&self, below: &str, most: usize) -> Result<Option<RawPage>, UfsError> {
+        let _ = (below, most);
+        Ok(None)
+    }
+
+    /// Returns the size and free space of a store with a limit.
+    fn space(&self) -> Option<Space> {
+        None
     }
 
     /// Looks up the object at `key`.
@@ -104,6 +123,22 @@ pub(crate) trait ObjectWriter: Debug + Send + Sync + 'static {
     /// Returns the part of the client for old versions; `None` if they are not supported.
     fn versions(&self) -> Option<&dyn VersionBackend> {
         None
+    }
+
+    /// Reports whether the store computes ETags as S3 does.
+    fn has_s3_etags(&self) -> bool {
+        false
+    }
+
+    /// Returns the store's storage classes and encryption.
+    fn storage_features(&self) -> StorageFeatures {
+        StorageFeatures::default()
+    }
+
+    /// Lists the keys that begin with `below`, and removes that from them. Returns `None` if the
+    /// store has nothing better than [`ObjectBackend::page`].
+    async fn list_keys(&self, _below: &str, _: &KeyQuery) -> Result<Option<KeyBatch>, UfsError> {
+        Ok(None)
     }
 
     /// Writes `data` as the object at `key`. Errors name the operation `op`.
@@ -181,6 +216,39 @@ pub(crate) trait VersionBackend: Send + Sync {
 
     /// Removes the version `id` of the object at `key`. A missing version is no error.
     async fn remove_version(&self, key: &str, id: &str) -> Result<(), UfsError>;
+}
+
+/// The form in which a store has S3's storage classes and encryption. By default it has neither.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct StorageFeatures {
+    /// The header with the storage class.
+    pub(crate) class_header: Option<&'static str>,
+    /// S3's classes with the store's names for them; empty if it uses S3's names.
+    pub(crate) classes: &'static [(&'static str, &'static str)],
+    /// The header that asks for encryption.
+    pub(crate) encryption_header: Option<&'static str>,
+    /// True if the store encrypts every object with AES-256.
+    pub(crate) always_encrypts: bool,
+}
+
+impl StorageFeatures {
+    /// Returns the header that gives an object S3's `class`; `None` if the store lacks that class.
+    pub(crate) fn stored_class(&self, class: &str) -> Option<(&'static str, String)> {
+        let name = match self.classes {
+            [] => class,
+            classes => classes.iter().find(|(shown, _)| *shown == class)?.1,
+        };
+        Some((self.class_header?, name.to_owned()))
+    }
+
+    /// Returns S3's name for the store's `class`; `None` for the standard class.
+    pub(crate) fn shown_class(&self, class: &str) -> Option<String> {
+        let name = match self.classes {
+            [] => class,
+            classes => classes.iter().find(|(_, stored)| *stored == class)?.0,
+        };
+        (!matches!(name, "" | "STANDARD")).then(|| name.to_owned())
+    }
 }
 
 /// The result of looking up a key.

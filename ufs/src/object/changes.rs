@@ -257,7 +257,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
             return Ok(None);
         }
         let below = self.directory(parent)?;
-        let page = self.first_names(&below, 2).await?;
+        let page = self.any_names(&below, 2).await?;
         let key = self.prefix.key(path).unwrap_or_default();
         let others = page.hidden > 0
             || page.has_marker

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use crate::digest::DIGEST;
 use crate::error::UfsError;
 use crate::object::backend::ExtraHeaders;
 use crate::object::posix::{self, PosixAttributes};
@@ -87,7 +88,7 @@ pub(crate) fn keep_old_headers(
             // The new file has a complete set of attributes of its own.
             name if attributes.are_written() && posix::NAMES.contains(&name) => continue,
             posix::MTIME | posix::CTIME => posix::time_to_text(now),
-            RCLONE_MD5 => continue,
+            RCLONE_MD5 | DIGEST => continue,
             S3CMD => without_sums(&value),
             _ => value,
         };

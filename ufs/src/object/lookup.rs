@@ -31,7 +31,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
                 Err(error) => return Err(error),
             }
         }
-        let (head, page) = futures::join!(self.backend.head(key), self.first_names(below, 1));
+        let (head, page) = futures::join!(self.backend.head(key), self.any_names(below, 1));
         // The error of the listing comes first: it has a document, while the response to a HEAD has
         // no body.
         let (page, head) = (page?, head?);
@@ -92,6 +92,14 @@ impl<B: ObjectBackend> ObjectTree<B> {
             names.push(start.to_owned());
         }
         Ok(NamePage { names, is_complete })
+    }
+
+    /// Returns any `most` names in the directory `below`, or all if there are fewer.
+    pub(super) async fn any_names(&self, below: &str, most: usize) -> Result<RawPage, UfsError> {
+        match self.backend.any_names(below, most).await? {
+            Some(page) => Ok(page),
+            None => self.first_names(below, most).await,
+        }
     }
 
     /// Returns the first `most` names that begin with `prefix`, or all if there are fewer.

@@ -2,12 +2,17 @@
 
 use bytes::Bytes;
 use millpond_proto::ErrorKind;
+use millpond_proto::FileVersion;
 use reqwest::header::{HeaderName, HeaderValue};
 
 use super::backend::{TagBackend, VersionBackend};
 use super::{ExtraHeaders, ObjectBackend, ObjectTree, tags_to_header};
+use crate::digest::{ContentDigest, DIGEST, is_split};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::EntryKind;
+use crate::object::attributes::MOST_METADATA;
+use crate::object::{ObjectMeta, posix};
+use crate::object_call::{AES256, STORAGE_CLASS, STORE_ENCRYPTION, TAG_COUNT};
 use crate::object_call::{
     ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo, STANDARD_HEADERS, Versioning, not_kept,
 };
@@ -48,6 +53,9 @@ impl<B: ObjectBackend> ObjectTree<B> {
                     .list_versions(&self.directory(path)?, query)
                     .await;
                 return page.map(ObjectAnswer::Versions);
+            }
+            ObjectCall::ListKeys(query) => {
+                return self.list_keys(path, query).await.map(ObjectAnswer::Keys);
             }
             ObjectCall::SetTags(id, tags) => {
                 let tagging = self.tagging(op, id.as_deref())?;
@@ -92,9 +100,42 @@ impl<B: ObjectBackend> ObjectTree<B> {
             .system
             .extend(STANDARD_HEADERS.into_iter().filter_map(given));
         extra.user.extend(headers.user.clone());
+        if self.writer().has_s3_etags() && posix::metadata_size(extra) > MOST_METADATA {
+            extra.user.remove(DIGEST);
+        }
+        self.add_storage_headers(op, extra, headers)?;
         if !headers.tags.is_empty() {
             let name = self.tagging(op, None)?.tags_header();
             extra.system.insert(name, tags_to_header(&headers.tags));
+        }
+        Ok(())
+    }
+
+    /// Adds the storage class and the encryption that `headers` ask for, or fails as `Unsupported`.
+    fn add_storage_headers(
+        &self,
+        op: UfsOp,
+        extra: &mut ExtraHeaders,
+        headers: &ObjectHeaders,
+    ) -> Result<(), UfsError> {
+        let features = self.writer().storage_features();
+        let missing = |what: &str| not_kept(op, self.uri.clone(), what);
+        if let Some(class) = headers.standard.get(STORAGE_CLASS) {
+            let header = features.stored_class(class);
+            extra
+                .system
+                .extend([header.ok_or_else(|| missing(&format!("storage class {class}")))?]);
+        }
+        if !features.always_encrypts
+            && headers
+                .standard
+                .get(STORE_ENCRYPTION)
+                .is_some_and(|kind| kind == AES256)
+        {
+            let name = features
+                .encryption_header
+                .ok_or_else(|| missing("encryption by request"))?;
+            extra.system.insert(name, AES256.to_owned());
         }
         Ok(())
     }
@@ -115,10 +156,28 @@ impl<B: ObjectBackend> ObjectTree<B> {
             (versions, id) => versions?.describe_version(key, id).await?,
         };
         let (object, mut extra, version_id) = found.ok_or_else(|| self.not_found(op, path))?;
+        if self.writer().has_s3_etags() {
+            adopt_etag(&object, &mut extra);
+        }
+        let features = self.writer().storage_features();
+        let class = features
+            .class_header
+            .and_then(|name| extra.system.remove(name));
+        let class = class.and_then(|class| features.shown_class(&class));
+        extra
+            .system
+            .extend(class.map(|class| (STORAGE_CLASS, class)));
+        if features.always_encrypts {
+            extra.system.insert(STORE_ENCRYPTION, AES256.to_owned());
+        }
+        let names =
+            STANDARD_HEADERS
+                .into_iter()
+                .chain([STORAGE_CLASS, STORE_ENCRYPTION, TAG_COUNT]);
         let metadata = self.metadata_of(object, &extra);
         let stored = |name: &str| Some((name.to_owned(), extra.system.remove(name)?));
         let headers = ObjectHeaders {
-            standard: STANDARD_HEADERS.into_iter().filter_map(stored).collect(),
+            standard: names.filter_map(stored).collect(),
             user: extra.user,
             tags: Default::default(),
         };
@@ -140,9 +199,14 @@ impl<B: ObjectBackend> ObjectTree<B> {
         let mut extra = self.new_headers(EntryKind::Directory, &Attributes::default());
         self.add_object_headers(op, &key, &mut extra, headers)?;
         self.check_metadata_size(op, &key, &extra)?;
+        let content = Bytes::from(
+            ContentDigest::of(headers)
+                .unwrap_or_default()
+                .marker_content,
+        );
         let put = self
             .writer()
-            .put_object(op, &key, Bytes::new(), &extra, &Condition::Any);
+            .put_object(op, &key, content, &extra, &Condition::Any);
         put.await.map(drop)
     }
 
@@ -160,4 +224,28 @@ impl<B: ObjectBackend> ObjectTree<B> {
         let versions = self.writer().versions();
         versions.ok_or_else(|| not_kept(op, self.uri.clone(), "versions"))
     }
+}
+
+/// Gives the digest of an S3 object the ETag that listings show for it.
+fn adopt_etag(object: &ObjectMeta, extra: &mut ExtraHeaders) {
+    let (Some(FileVersion::ETag(etag)), Some(text)) = (&object.version, extra.user.get_mut(DIGEST))
+    else {
+        return;
+    };
+    let etag = etag.trim_matches('"');
+    let differs = |digest: &ContentDigest| digest.etag != etag && !is_split(etag, object.size);
+    let Some(mut digest) = ContentDigest::parse(text).filter(differs) else {
+        return;
+    };
+    etag.clone_into(&mut digest.etag);
+    // With KMS, ETags are no MD5. Otherwise another program may have kept the metadata for new content.
+    if extra
+        .system
+        .get(STORE_ENCRYPTION)
+        .is_none_or(|kind| kind == AES256)
+    {
+        digest.checksum = None;
+        digest.part_sizes.clear();
+    }
+    *text = digest.to_text(usize::MAX);
 }

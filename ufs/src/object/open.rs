@@ -43,7 +43,7 @@ pub(crate) fn open(
             options,
             context,
         ),
-        Scheme::File | Scheme::Memory | Scheme::Http => Err(UfsError::new(
+        Scheme::File | Scheme::Erasure | Scheme::Memory | Scheme::Http => Err(UfsError::new(
             ErrorKind::Internal,
             UfsOp::Open,
             options.uri(),

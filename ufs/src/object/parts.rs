@@ -6,14 +6,14 @@ use parking_lot::Mutex;
 
 /// Parts by number. `T` is what the store has to be told about each part to complete the upload.
 #[derive(Debug)]
-pub(super) struct SentParts<T>(Mutex<BTreeMap<u32, SentPart<T>>>);
+pub(crate) struct SentParts<T>(Mutex<BTreeMap<u32, SentPart<T>>>);
 
 /// One part that the store has received.
 #[derive(Debug, Clone)]
-pub(super) struct SentPart<T> {
-    pub(super) offset: u64,
-    pub(super) size: u64,
-    pub(super) receipt: T,
+pub(crate) struct SentPart<T> {
+    pub(crate) offset: u64,
+    pub(crate) size: u64,
+    pub(crate) receipt: T,
 }
 
 impl<T> Default for SentParts<T> {
@@ -24,12 +24,12 @@ impl<T> Default for SentParts<T> {
 
 impl<T: Clone> SentParts<T> {
     /// Adds the part `number`, or replaces an earlier one.
-    pub(super) fn record(&self, number: u32, part: SentPart<T>) {
+    pub(crate) fn record(&self, number: u32, part: SentPart<T>) {
         self.0.lock().insert(number, part);
     }
 
     /// Returns all parts in order if they make up `size` bytes, else the reason why they do not.
-    pub(super) fn complete_list(&self, size: u64) -> Result<Vec<SentPart<T>>, String> {
+    pub(crate) fn complete_list(&self, size: u64) -> Result<Vec<SentPart<T>>, String> {
         let parts = self.0.lock();
         let mut end = 0;
         for (index, (number, part)) in (0_u32..).zip(parts.iter()) {

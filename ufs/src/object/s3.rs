@@ -5,6 +5,7 @@ mod conditions;
 mod copy;
 mod dialect;
 mod keys;
+mod listing;
 mod missing_features;
 mod profile;
 mod resend_signed;

@@ -16,12 +16,15 @@ use object_store::azure::{AzureCredential, AzureCredentialProvider};
 use reqwest::Method;
 
 use crate::error::{UfsError, UfsOp};
+use crate::object::azure::listing::list_blobs;
 use crate::object::azure::metadata_names;
 use crate::object::azure::upload::AzureUpload;
+use crate::object::backend::StorageFeatures;
 use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend};
 use crate::object::client::{FailedRequest, SignedClient, StoreAnswer, StoreRequest};
 use crate::object::tags_to_header;
 use crate::object_call::ObjectTags;
+use crate::object_call::{KeyBatch, KeyQuery};
 use crate::write::{Abilities, Condition, PartRules, Upload};
 
 /// Describes and changes the blobs of one container.
@@ -222,6 +225,25 @@ impl ObjectWriter for AzureWriter {
             parts: RULES,
             ..Abilities::default()
         }
+    }
+
+    fn storage_features(&self) -> StorageFeatures {
+        StorageFeatures {
+            class_header: Some(TIER),
+            classes: &[
+                ("STANDARD_IA", "Cool"),
+                ("GLACIER_IR", "Cold"),
+                ("GLACIER", "Archive"),
+            ],
+            encryption_header: None,
+            always_encrypts: true,
+        }
+    }
+
+    async fn list_keys(&self, below: &str, query: &KeyQuery) -> Result<Option<KeyBatch>, UfsError> {
+        list_blobs(&self.client, &self.storage_features(), below, query)
+            .await
+            .map(Some)
     }
 
     fn tagging(&self) -> Option<&dyn TagBackend> {

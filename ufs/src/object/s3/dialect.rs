@@ -1,6 +1,9 @@
 //! The differences between S3's protocol and Google's XML API: names of headers, and conditions on
 //! generations (<https://cloud.google.com/storage/docs/xml-api/reference-headers>).
 
+use crate::object::backend::StorageFeatures;
+use crate::object_call::STORE_ENCRYPTION;
+
 /// The provider whose header names a store uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dialect {
@@ -53,6 +56,19 @@ impl Dialect {
                 "content-type",
                 "x-goog-storage-class",
             ],
+        }
+    }
+
+    /// Returns the storage classes and the encryption.
+    pub(super) fn storage_features(self) -> StorageFeatures {
+        StorageFeatures {
+            class_header: Some(self.class()),
+            classes: match self {
+                Self::Amazon => &[],
+                Self::Google => &[("STANDARD_IA", "NEARLINE"), ("GLACIER_IR", "COLDLINE")],
+            },
+            encryption_header: (self == Self::Amazon).then_some(STORE_ENCRYPTION),
+            always_encrypts: self == Self::Google,
         }
     }
 

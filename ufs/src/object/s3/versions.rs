@@ -12,6 +12,7 @@ use crate::object::backend::{ExtraHeaders, ObjectMeta, TagBackend, VersionBacken
 use crate::object::client::{StoreRequest, etag_version};
 use crate::object::xml;
 use crate::object_call::{ListedVersion, ObjectTags, VersionPage, VersionQuery, Versioning};
+use crate::object_call::{STORE_ENCRYPTION, TAG_COUNT};
 
 #[async_trait]
 impl VersionBackend for S3Writer {
@@ -46,7 +47,13 @@ impl VersionBackend for S3Writer {
         if id.is_some_and(|id| id != found.unwrap_or("null")) {
             return Ok(None);
         }
-        let (object, extra) = self.parse_head(op, key, &answer)?;
+        let (object, mut extra) = self.parse_head(op, key, &answer)?;
+        let reported = |name| Some((name, answer.header(name)?.to_owned()));
+        extra.system.extend(
+            [STORE_ENCRYPTION, TAG_COUNT]
+                .into_iter()
+                .filter_map(reported),
+        );
         Ok(Some((object, extra, found.map(str::to_owned))))
     }
 

@@ -18,6 +18,7 @@ use tokio::sync::OnceCell;
 use super::dialect::Dialect;
 use super::missing_features::{MissingFeature, MissingFeatures, may_be_unknown};
 use crate::error::{UfsError, UfsOp};
+use crate::object::backend::StorageFeatures;
 use crate::object::backend::{
     ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend, VersionBackend,
 };
@@ -27,6 +28,7 @@ use crate::object::client::{
 use crate::object::headers::ContentTypes;
 use crate::object::tags_to_header;
 use crate::object::xml;
+use crate::object_call::{KeyBatch, KeyQuery};
 use crate::write::{Abilities, Condition, PartRules, UnfinishedUpload, Upload};
 
 /// Describes and changes the objects of one bucket.
@@ -356,6 +358,18 @@ impl ObjectWriter for S3Writer {
             .conditions_found
             .get_or_try_init(|| self.try_conditions(key));
         found.await.copied()
+    }
+
+    fn has_s3_etags(&self) -> bool {
+        true
+    }
+
+    fn storage_features(&self) -> StorageFeatures {
+        self.dialect.storage_features()
+    }
+
+    async fn list_keys(&self, below: &str, query: &KeyQuery) -> Result<Option<KeyBatch>, UfsError> {
+        self.list_objects(below, query).await.map(Some)
     }
 
     fn tagging(&self) -> Option<&dyn TagBackend> {

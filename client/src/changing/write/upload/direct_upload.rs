@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::Refusal;
+use millpond_ufs::digest::{DIGEST, MAX_WHOLE, SPLIT_PART};
 use millpond_ufs::{Attributes, Condition, Metadata, UfsError, Upload};
 
 use crate::attr::Attr;
@@ -86,10 +87,14 @@ impl ChangeService {
         if source.size() > rules.object {
             return Err(ClientError::refused("write", &target.path, Refusal::TooLarge).into());
         }
-        match source.size() <= parts::FIRST.min(rules.max) {
+        let (max_whole, part_len) = match &attributes.headers {
+            Some(headers) if headers.user.contains_key(DIGEST) => (MAX_WHOLE, SPLIT_PART),
+            _ => (parts::FIRST, parts::FIRST),
+        };
+        match source.size() <= max_whole.min(rules.max) {
             true => self.put_whole(target, attributes, condition, source).await,
             false => {
-                self.upload_whole(target, attributes, condition, source)
+                self.upload_whole(target, part_len, attributes, condition, source)
                     .await
             }
         }
@@ -141,13 +146,14 @@ impl ChangeService {
     async fn upload_whole<S: UploadSource>(
         &self,
         target: &Target,
+        part_len: u64,
         attributes: &Attributes,
         condition: &Condition,
         source: &S,
     ) -> Result<Metadata, S::Error> {
         let upload = target.ufs.upload(&target.below, attributes).await;
         let upload = upload.map_err(store_error::<S>)?;
-        let cut = PartLayout::for_size(&target.abilities.parts, source.size());
+        let cut = PartLayout::with_parts_of(part_len, &target.abilities.parts, source.size());
         let sent = tokio::select! {
             sent = self.send_parts(&*upload, cut, condition, source) => sent,
             why = source.given_up() => Err(why),

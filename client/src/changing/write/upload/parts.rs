@@ -55,8 +55,13 @@ impl PartLayout {
 
     /// Returns the layout for a file of `size` bytes. All parts are equal, which every store accepts.
     pub(crate) fn for_size(rules: &PartRules, size: u64) -> Self {
+        Self::with_parts_of(FIRST, rules, size)
+    }
+
+    /// Does the same as [`for_size`](Self::for_size), with parts of `len` bytes if the store allows that.
+    pub(crate) fn with_parts_of(len: u64, rules: &PartRules, size: u64) -> Self {
         let least = size.div_ceil(u64::from(rules.count).max(1));
-        let first = least.next_multiple_of(STEP).max(FIRST).max(rules.min);
+        let first = least.next_multiple_of(STEP).max(len).max(rules.min);
         Self {
             first: first.min(rules.max),
             longest: rules.max,

@@ -1,0 +1,191 @@
+//! Listings of keys and descriptions of objects, for gateways. They come from the store, and are
+//! believed for as long as the listing of a directory is.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use millpond_proto::PathChange;
+use millpond_proto::change::is_below;
+use millpond_ufs::name::find_fault;
+use millpond_ufs::object_call::{
+    KeyBatch, KeyQuery, KeyState, ObjectAnswer, ObjectCall, ObjectInfo,
+};
+use moka::policy::EvictionPolicy;
+use moka::sync::Cache;
+
+use super::MetadataService;
+use super::cache::{LookupContext, PathState, remaining};
+use crate::attr::Attr;
+use crate::cluster::namespace::MountedPath;
+use crate::cluster::target::Target;
+use crate::error::ClientError;
+
+/// Bytes that a key takes beside its text.
+const KEY_OVERHEAD: usize = 64;
+
+/// Bytes that a description takes beside its headers.
+const INFO_OVERHEAD: usize = 320;
+
+/// Bytes that an entry of the cache takes beside its answer.
+const ENTRY_OVERHEAD: usize = 1024;
+
+/// A directory with the query for its keys, or the path of an object.
+type Question = (String, Option<KeyQuery>);
+
+/// Answers of stores. An entry is checked against later changes when it is used, so that a change
+/// need not find all listings that have its key.
+pub(crate) struct KeyAnswers(Cache<Question, Arc<(ObjectAnswer, LookupContext)>>);
+
+impl KeyAnswers {
+    /// Returns an empty cache of about `capacity` bytes.
+    pub(crate) fn new(capacity: u64) -> Self {
+        let cache = Cache::builder()
+            .max_capacity(capacity)
+            .eviction_policy(EvictionPolicy::lru())
+            .weigher(|(path, _): &Question, entry: &Arc<(ObjectAnswer, _)>| {
+                (ENTRY_OVERHEAD + path.len() + weight(&entry.0)) as u32
+            });
+        Self(cache.build())
+    }
+}
+
+impl MetadataService {
+    /// Returns a page of the keys below the directory `dir`.
+    pub(crate) async fn list_keys(
+        &self,
+        dir: &str,
+        query: KeyQuery,
+    ) -> Result<KeyBatch, ClientError> {
+        Ok(self
+            .answer((dir.to_owned(), Some(query)))
+            .await?
+            .try_into()?)
+    }
+
+    /// Describes the object at `path`, also if a directory has the same name.
+    pub(crate) async fn describe_object(
+        &self,
+        path: &str,
+    ) -> Result<(Attr, ObjectInfo), ClientError> {
+        let info = ObjectInfo::try_from(self.answer((path.to_owned(), None)).await?)?;
+        let target = self
+            .cluster
+            .find_target(path)
+            .await?
+            .ok_or_else(|| not_found(path))?;
+        let attr = Attr::from_metadata(
+            info.metadata.clone(),
+            target.mount,
+            &*target.ufs,
+            &target.below,
+        );
+        Ok((attr, info))
+    }
+
+    async fn answer(&self, question: Question) -> Result<ObjectAnswer, ClientError> {
+        let (path, query) = &question;
+        self.wait_for_first_lease().await;
+        let snapshot = self.cluster.snapshot();
+        let target = self
+            .cluster
+            .find_target(path)
+            .await?
+            .ok_or_else(|| not_found(path))?;
+        let now = self.lookup_context(&snapshot, Some(target.mount));
+        let is_current = |asked: &LookupContext| {
+            let concerned =
+                |change: &PathChange| change.concerns(path) || is_below(&change.path, path);
+            let trusted = asked.trust.presence().min(now.trust.presence());
+            asked.generation == now.generation
+                && !remaining(asked.at, trusted, now.at).is_zero()
+                && !self.cache.changed_since(asked.seq, concerned)
+        };
+        let cache = &self.cache.keys.0;
+        if let Some(known) = cache.get(&question).filter(|known| is_current(&known.1)) {
+            return Ok(known.0.clone());
+        }
+        let call = query
+            .clone()
+            .map_or(ObjectCall::Describe(None), ObjectCall::ListKeys);
+        let answer = target.ufs.object_call(&target.below, &call).await?;
+        if let ObjectAnswer::Keys(batch) = &answer {
+            self.cache_listed(&target, batch, now);
+        }
+        if is_current(&now) {
+            cache.insert(question, Arc::new((answer.clone(), now)));
+        }
+        Ok(answer)
+    }
+
+    /// Caches the attributes of the files in `batch`, so that reading them needs no look-up.
+    fn cache_listed(&self, dir: &Target, batch: &KeyBatch, asked: LookupContext) {
+        let keys = LazyCell::new(|| {
+            batch
+                .keys
+                .iter()
+                .map(|(key, _)| key.as_str())
+                .collect::<BTreeSet<_>>()
+        });
+        let has_more = batch.next.is_some();
+        let view = Arc::clone(self.cluster.snapshot().view());
+        for (key, state) in &batch.keys {
+            let KeyState::Described(info) = state else {
+                continue;
+            };
+            let (path, as_directory) = (
+                format!("{}/{key}", dir.path.trim_end_matches('/')),
+                format!("{key}/"),
+            );
+            let following = keys.range(as_directory.as_str()..).next();
+            let may_be_directory = following.map_or(has_more, |key| key.starts_with(&as_directory));
+            let place = MountedPath::of(&view.mounts, &path);
+            if may_be_directory
+                || place.is_fixed_directory()
+                || key.split('/').any(|name| find_fault(name).is_some())
+            {
+                continue;
+            }
+            if let Some((mount, below)) = place.mount.filter(|(mount, _)| *mount == dir.mount) {
+                let attr = Attr::from_metadata(info.metadata.clone(), mount, &*dir.ufs, &below);
+                self.cache
+                    .put(&path, PathState::Present(Arc::new(attr)), asked);
+            }
+        }
+    }
+}
+
+/// Returns the bytes that `answer` takes in memory.
+fn weight(answer: &ObjectAnswer) -> usize {
+    let of_info = |info: &ObjectInfo| {
+        let headers = info.headers.standard.iter().chain(&info.headers.user);
+        INFO_OVERHEAD
+            + headers
+                .map(|(name, value)| INFO_OVERHEAD + name.len() + value.len())
+                .sum::<usize>()
+    };
+    let of_key = |(key, state): &(String, KeyState)| match state {
+        KeyState::Described(info) => KEY_OVERHEAD + key.len() + of_info(info),
+        _ => KEY_OVERHEAD + key.len(),
+    };
+    match answer {
+        ObjectAnswer::Info(info) => of_info(info),
+        ObjectAnswer::Keys(batch) => batch.keys.iter().map(of_key).sum(),
+        _ => 0,
+    }
+}
+
+fn not_found(path: &str) -> ClientError {
+    ClientError::NotFound {
+        path: path.to_owned(),
+    }
+}
+
+impl fmt::Debug for KeyAnswers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("KeyAnswers")
+            .field(&self.0.entry_count())
+            .finish()
+    }
+}

@@ -1,0 +1,87 @@
+//! Listings of keys by `List Blobs`. They include the metadata, so digests cost no request.
+
+use std::sync::LazyLock;
+
+use reqwest::Method;
+
+use super::metadata_names;
+use crate::digest::DIGEST;
+use crate::error::{UfsError, UfsOp};
+use crate::object::backend::StorageFeatures;
+use crate::object::client::{SignedClient, StoreRequest};
+use crate::object::key_listing::{listed_object, relative_batch};
+use crate::object::xml::{self, Element};
+use crate::object_call::{KeyBatch, KeyQuery, KeyState};
+
+/// The element with a blob's digest.
+static DIGEST_TAG: LazyLock<String> = LazyLock::new(|| metadata_names::to_stored(DIGEST));
+
+/// Lists a page of the keys that begin with `below`.
+pub(super) async fn list_blobs(
+    client: &SignedClient,
+    features: &StorageFeatures,
+    below: &str,
+    query: &KeyQuery,
+) -> Result<KeyBatch, UfsError> {
+    let mut request = StoreRequest::new(Method::GET, UfsOp::List, "")
+        .query("restype", "container")
+        .query("comp", "list")
+        .query("include", "metadata")
+        .query("maxresults", query.limit.to_string());
+    if !below.is_empty() || !query.prefix.is_empty() {
+        request = request.query("prefix", format!("{below}{}", query.prefix));
+    }
+    if query.is_shallow {
+        request = request.query("delimiter", "/");
+    }
+    if let Some(token) = &query.token {
+        request = request.query("marker", token);
+    } else if !query.after.is_empty() {
+        request = request.query("startFrom", format!("{below}{}", query.after));
+    }
+    let answer = client
+        .send(&request)
+        .await
+        .map_err(|refused| refused.error)?;
+    let document = String::from_utf8_lossy(&answer.body);
+    let broken = || client.broken_answer(UfsOp::List, below, "it is no listing");
+    let page = xml::elements(&document, &["EnumerationResults"])
+        .next()
+        .ok_or_else(broken)?
+        .content;
+    let keys =
+        xml::elements(page, &["Blob", "BlobPrefix"]).filter_map(|blob| listed_key(&blob, features));
+    Ok(KeyBatch {
+        // Only accounts with a hierarchical namespace have this element. They sort a slash first.
+        is_unordered: page.contains("<ResourceType>"),
+        ..relative_batch(below, keys, xml::text(page, "NextMarker"))
+    })
+}
+
+/// Reads a blob or a common prefix. Returns `None` for a blob by which other tools mark a directory.
+fn listed_key(blob: &Element<'_>, features: &StorageFeatures) -> Option<(String, KeyState)> {
+    let text = |tag| xml::text(blob.content, tag);
+    let key = text("Name")?;
+    if blob.tag == "BlobPrefix" {
+        return Some((key, KeyState::Directory));
+    }
+    if text("ResourceType").is_some_and(|kind| kind == "directory") {
+        return Some((
+            format!("{}/", key.trim_end_matches('/')),
+            KeyState::Directory,
+        ));
+    }
+    if !key.ends_with('/')
+        && text("hdi_isfolder").is_some_and(|flag| flag.eq_ignore_ascii_case("true"))
+    {
+        return None;
+    }
+    let tags = ["Content-Length", "Etag", "Last-Modified", "AccessTier"];
+    let Some(mut info) = listed_object(blob.content, tags, features) else {
+        return Some((key, KeyState::Undescribed));
+    };
+    info.headers
+        .user
+        .extend(text(&DIGEST_TAG).map(|digest| (DIGEST.to_owned(), digest)));
+    Some((key, KeyState::Described(info)))
+}
