@@ -178,7 +178,7 @@ fn last_error(output: &str) -> Option<String> {
 }
 
 /// Variables that name no credential and no setting of the mount.
-const HARMLESS_VARIABLES: [&str; 8] = [
+const HARMLESS_VARIABLES: [&str; 10] = [
     "PATH",
     "TMPDIR",
     "SSL_CERT_FILE",
@@ -187,6 +187,8 @@ const HARMLESS_VARIABLES: [&str; 8] = [
     "HTTPS_PROXY",
     "NO_PROXY",
     "MILLPOND_LOG",
+    "RUST_LOG",
+    "LOG_FORMAT",
 ];
 
 /// Most characters of a message. gRPC sends it in a header, whose size is limited.

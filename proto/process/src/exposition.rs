@@ -11,14 +11,16 @@ use prometheus_client::registry::Registry;
 
 /// A text format for `/metrics`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Exposition {
+pub enum Exposition {
+    /// OpenMetrics 1.0.
     OpenMetrics,
+    /// The text format 0.0.4 of Prometheus.
     Text,
 }
 
 impl Exposition {
     /// Returns the format for a request with this `Accept` header.
-    pub(crate) fn accepted(accept: Option<&str>) -> Self {
+    pub fn accepted(accept: Option<&str>) -> Self {
         match accept.is_some_and(|accept| accept.contains("application/openmetrics-text")) {
             true => Self::OpenMetrics,
             false => Self::Text,
@@ -26,7 +28,7 @@ impl Exposition {
     }
 
     /// Returns the value of the `Content-Type` header.
-    pub(crate) const fn content_type(self) -> &'static str {
+    pub const fn content_type(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
             Self::Text => "text/plain; version=0.0.4; charset=utf-8",
@@ -34,7 +36,10 @@ impl Exposition {
     }
 
     /// Returns all metrics of `registry` as text.
-    pub(crate) fn write(self, registry: &Registry) -> Result<String, fmt::Error> {
+    ///
+    /// # Errors
+    /// If a collector fails.
+    pub fn write(self, registry: &Registry) -> Result<String, fmt::Error> {
         let mut text = String::new();
         encode(&mut text, registry)?;
         Ok(match self {

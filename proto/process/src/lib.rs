@@ -32,5 +32,6 @@ pub use admin::{AdminServer, Readiness, admin_address};
 pub use config::{ConfigError, Size, default_data_dir};
 pub use crypto::init_crypto;
 pub use error::{ProcessError, UsageError};
+pub use exposition::Exposition;
 pub use metrics::{SharedRegistry, shared_registry};
 pub use ready::announce_ready;

@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
@@ -59,7 +60,12 @@ pub struct LogArgs {
 impl LogArgs {
     /// Returns the flags with defaults for those that were not given. For commands without a configuration file.
     pub fn config(&self) -> LogConfig {
-        let default = LogConfig::default();
+        self.config_or("info")
+    }
+
+    /// Does the same as [`config`](Self::config) for a command whose default is `level`.
+    pub fn config_or(&self, level: &str) -> LogConfig {
+        let default = LogConfig::of_environment(level);
         LogConfig {
             level: self.log_level.clone().unwrap_or(default.level),
             format: self.log_format.unwrap_or(default.format),
@@ -67,12 +73,42 @@ impl LogArgs {
     }
 }
 
+impl LogConfig {
+    /// Returns the settings of `RUST_LOG` and `LOG_FORMAT`, or else `level` and readable lines.
+    // Other programs use these variables too, so a value without a meaning here is no error.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "this is the lowest layer of the configuration"
+    )]
+    fn of_environment(level: &str) -> Self {
+        let variable = |name| {
+            std::env::var(name)
+                .ok()
+                .filter(|text| !text.trim().is_empty())
+        };
+        let format =
+            variable("LOG_FORMAT").and_then(|text| LogFormat::from_str(text.trim(), true).ok());
+        Self {
+            level: match variable("RUST_LOG").filter(|text| filter(text).is_ok()) {
+                Some(text)
+                    if text
+                        .split(',')
+                        .any(|part| part.parse::<LevelFilter>().is_ok()) =>
+                {
+                    text
+                }
+                // Filters for the targets of another program must not silence this one.
+                Some(targets) => format!("{level},{targets}"),
+                None => level.to_owned(),
+            },
+            format: format.unwrap_or_default(),
+        }
+    }
+}
+
 impl Default for LogConfig {
     fn default() -> Self {
-        Self {
-            level: "info".to_owned(),
-            format: LogFormat::Human,
-        }
+        Self::of_environment("info")
     }
 }
 
