@@ -96,7 +96,7 @@ impl ControlClients {
             let options = BTreeMap::new();
             let added = clients
                 .persistent
-                .add_mount(key, "memory:///bench", options);
+                .add_mount(key, "file:///var/empty", options);
             runtime
                 .block_on(added)
                 .context("the coordinators did not accept a mount")?;

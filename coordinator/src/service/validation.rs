@@ -15,8 +15,9 @@ use crate::engine::command::JoinIdentity;
 use crate::engine::{MountChange, NewMount, NodeJoin, OperatorChange};
 
 /// Schemes that the URI of a store may have. `millpond-ufs` has a driver for each.
-const UFS_SCHEMES: [&str; 12] = [
+const UFS_SCHEMES: [&str; 13] = [
     "s3", "s3a", "gs", "gcs", "az", "azure", "abfs", "abfss", "http", "https", "file", "memory",
+    "ec",
 ];
 
 /// Longest name, address or zone, in bytes.
@@ -302,7 +303,10 @@ fn check_ufs_uri(text: &str) -> Result<String, CallFailure> {
             "a file URI has no host, so write file:///{rest}"
         ))),
         "file" if path.is_empty() => Err(bad("it names no directory".to_owned())),
-        "file" | "memory" => Ok(text.to_owned()),
+        "file" => Ok(text.to_owned()),
+        "memory" => Err(bad(
+            "each process of the cluster would have a store of its own".to_owned(),
+        )),
         _ if authority.is_empty() => Err(bad("it names no bucket or host".to_owned())),
         _ => Ok(text.to_owned()),
     }
@@ -420,7 +424,6 @@ mod tests {
             "az://c/p",
             "abfss://container@account.dfs.core.windows.net/p",
             "file:///data",
-            "memory:///x",
             "https://host:8443/dir/",
             "http://h",
             "/data/sets",
@@ -429,6 +432,7 @@ mod tests {
         }
         for (uri, why) in [
             ("", "neither a URI"),
+            ("memory:///x", "each process"),
             ("bucket/prefix", "neither a URI"),
             ("ftp://host/x", "known: s3"),
             ("s3://", "no bucket"),
