@@ -4,11 +4,12 @@
 //! |---|---|
 //! | `key_file` | [`AccessKeys`](crate::AccessKeys) of a file or the environment |
 //! | `cluster_keys` | the keys of the cluster |
-//! | `admission`, `signature` | the identity of a request's sender |
+//! | `admission`, `login`, `signature` | the identity of a request's sender |
 //! | `rights` | the paths that it may use |
 
 pub(crate) mod admission;
 pub(crate) mod cluster_keys;
 pub(crate) mod key_file;
+pub(crate) mod login;
 pub(crate) mod rights;
 pub(crate) mod signature;

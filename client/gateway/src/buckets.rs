@@ -6,6 +6,8 @@ use std::str::FromStr;
 use millpond_proto::{MountPath, MountTable};
 use s3s::path::check_bucket_name;
 
+use crate::objects::key_path::{is_name, join};
+
 /// A directory of the namespace that clients see as a bucket. Written as `NAME=/path`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bucket {
@@ -82,8 +84,10 @@ impl FromStr for Bucket {
 /// letters, digits and `.`: `/data/Train_1` is `data-train-1`. The mount at `/` is the bucket `root`.
 #[derive(Debug, Clone, Default)]
 pub struct Buckets {
-    /// The buckets that were named; empty if the mounts are the buckets.
+    /// The buckets that were named.
     named: BTreeMap<String, MountPath>,
+    /// The directory whose subdirectories are buckets.
+    parent: Option<MountPath>,
 }
 
 /// The reason for which a name leads to no bucket.
@@ -107,7 +111,40 @@ impl Buckets {
                 return Err(BucketError::Twice { name });
             }
         }
-        Ok(Self { named })
+        Ok(Self {
+            named,
+            parent: None,
+        })
+    }
+
+    /// Makes the directories in `parent` buckets, in place of the mounts. Clients can create and delete these.
+    #[must_use]
+    pub fn with_parent(self, parent: MountPath) -> Self {
+        Self {
+            parent: Some(parent),
+            ..self
+        }
+    }
+
+    /// Returns the directory of [`with_parent`](Self::with_parent).
+    pub fn parent(&self) -> Option<&str> {
+        self.parent.as_ref().map(MountPath::as_str)
+    }
+
+    /// Returns the directory in [`parent`](Self::parent) that is or contains `path`.
+    pub(crate) fn child_with<'a>(&self, path: &'a str) -> Option<&'a str> {
+        let below = self.parent.as_ref()?.strip(path)?;
+        let name = below.split('/').next().filter(|name| !name.is_empty())?;
+        Some(&path[..path.len() - below.len() + name.len()])
+    }
+
+    /// Reports whether `dir` was named as a bucket.
+    pub(crate) fn is_named(&self, dir: &str) -> bool {
+        self.named.values().any(|path| path.as_str() == dir)
+    }
+
+    fn are_mounts(&self) -> bool {
+        self.named.is_empty() && self.parent.is_none()
     }
 
     /// Returns the directories of the buckets that were named.
@@ -115,29 +152,42 @@ impl Buckets {
         self.named.iter().map(|(name, path)| (name.as_str(), path))
     }
 
-    /// Returns the directory that the bucket `name` shows, in a namespace with `mounts`.
-    pub(crate) fn directory(&self, mounts: &MountTable, name: &str) -> Result<MountPath, NoBucket> {
-        if !self.named.is_empty() {
-            return self.named.get(name).cloned().ok_or(NoBucket::Unknown);
+    /// Returns the directory that the bucket `name` shows, in a namespace with `mounts`. One in
+    /// [`parent`](Self::parent) may not exist.
+    pub(crate) fn directory(&self, mounts: &MountTable, name: &str) -> Result<String, NoBucket> {
+        if !self.are_mounts() {
+            let child = || Some(join(self.parent().filter(|_| is_served_child(name))?, name));
+            return self
+                .named
+                .get(name)
+                .cloned()
+                .map(String::from)
+                .or_else(child)
+                .ok_or(NoBucket::Unknown);
         }
         let paths = mounts.iter().map(|mount| &mount.path);
         let mut matching = paths.filter(|path| name_of(path).eq(name.chars()));
         match (matching.next(), matching.next()) {
             (None, _) => Err(NoBucket::Unknown),
-            (Some(path), None) => Ok(path.clone()),
+            (Some(path), None) => Ok(path.clone().into()),
             // Either could be meant, and a mount that is added later must not take the place of another.
             (Some(one), Some(other)) => Err(NoBucket::Ambiguous(one.clone(), other.clone())),
         }
     }
 
-    /// Reports whether `path` is served: it lies in a bucket that was named, or none was.
+    /// Reports whether `path` is served: it lies in a bucket or is their parent, or the mounts are the buckets.
     pub(crate) fn contain(&self, path: &str) -> bool {
-        self.named.is_empty() || self.named.values().any(|dir| dir.strip(path).is_some())
+        self.are_mounts()
+            || self
+                .named
+                .values()
+                .chain(&self.parent)
+                .any(|dir| dir.strip(path).is_some())
     }
 
-    /// Returns the names of all buckets in a namespace with `mounts`, in order.
+    /// Returns the names of the buckets in a namespace with `mounts`, in order, without those in [`parent`](Self::parent).
     pub(crate) fn names(&self, mounts: &MountTable) -> Vec<String> {
-        if !self.named.is_empty() {
+        if !self.are_mounts() {
             return self.named.keys().cloned().collect();
         }
         let mut counts = BTreeMap::<String, u32>::new();
@@ -147,6 +197,12 @@ impl Buckets {
         let unique = counts.into_iter().filter(|(_, count)| *count == 1);
         unique.map(|(name, _)| name).collect()
     }
+}
+
+/// Reports whether a directory called `name` is a bucket. It need not be a name that a new bucket could have.
+fn is_served_child(name: &str) -> bool {
+    // `v1` begins the paths of plain HTTP.
+    is_name(name) && !name.starts_with(['.', '_']) && !matches!(name, "lost+found" | "v1")
 }
 
 /// Returns the characters of the name that the bucket of the mount at `path` has.
@@ -187,7 +243,7 @@ mod tests {
         let mounts = mounts(&["/", "/data/Train_1", "/ü", "/a.b"]);
         let buckets = Buckets::default();
         assert_eq!(buckets.names(&mounts), ["-", "a.b", "data-train-1", "root"]);
-        let path = |name: &str| buckets.directory(&mounts, name).map(String::from);
+        let path = |name: &str| buckets.directory(&mounts, name);
         assert_eq!(path("data-train-1"), Ok("/data/Train_1".to_owned()));
         assert_eq!(path("root"), Ok("/".to_owned()));
         assert_eq!(path("data"), Err(NoBucket::Unknown));
@@ -210,7 +266,7 @@ mod tests {
         assert_eq!(buckets.names(&mounts), ["models"]);
         assert_eq!(
             buckets.directory(&mounts, "models"),
-            Ok(models.path.clone())
+            Ok(models.path.to_string())
         );
         assert!(buckets.directory(&mounts, "data").is_err());
         assert!(Buckets::new([models.clone(), models]).is_err());

@@ -73,6 +73,22 @@ pub(crate) fn not_implemented(what: &str) -> S3Error {
     S3Error::with_message(S3ErrorCode::NotImplemented, message)
 }
 
+/// Returns an answer of S3 whose `code` the S3 library does not know.
+pub(crate) fn other_error(
+    status: StatusCode,
+    code: &'static str,
+    message: &'static str,
+) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
+    error.set_status_code(status);
+    error
+}
+
+/// Reports whether a call has failed because there is nothing of the expected kind at its path.
+pub(crate) fn is_missing(error: &ClientError) -> bool {
+    error.kind() == ErrorKind::NotFound || error.refusal() == Some(Refusal::NotADirectory)
+}
+
 /// Returns the answer for a value that S3 does not accept.
 pub(crate) fn invalid(message: &'static str) -> S3Error {
     S3Error::with_message(S3ErrorCode::InvalidArgument, message)

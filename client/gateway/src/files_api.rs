@@ -28,12 +28,7 @@ const PAGE: usize = 1000;
 pub(crate) async fn answer(served: &ServedFiles, request: &Parts) -> HttpResponse {
     let answered = try_answer(served, request).await;
     let mut response = answered.unwrap_or_else(|error| error_response(&error, request));
-    // A browser must not run a user's file as a page of this origin.
     let headers = response.headers_mut();
-    headers.insert(
-        header::CONTENT_SECURITY_POLICY,
-        HeaderValue::from_static("sandbox"),
-    );
     headers.insert(
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
@@ -82,12 +77,12 @@ async fn read(
         wants_body: request.method == Method::GET,
         ..ObjectRead::of(KeyPath::File(path))
     };
-    let mut found = read.run(&served.fs).await;
+    let mut found = read.run(served).await;
     if let Some(known) = headers.get(header::IF_RANGE) {
         let present = found.as_ref().map_or(facts, |found| &found.facts);
         if !validators(present).values().any(|value| value == known) {
             read.range = None;
-            found = read.run(&served.fs).await;
+            found = read.run(served).await;
         }
     }
     Ok(read.response(found?))
@@ -146,7 +141,7 @@ async fn list(served: &ServedFiles, path: String, parameters: &str) -> S3Result<
         .last()
         .filter(|_| page.is_truncated)
         .map(ListedItem::text);
-    let entries: Vec<Value> = page.items.iter().map(entry).collect();
+    let entries: Vec<Value> = page.entries().map(entry).collect();
     Ok(json_response(
         &json!({ "path": path, "entries": entries, "next": next }),
     ))

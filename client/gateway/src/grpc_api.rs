@@ -11,6 +11,7 @@ use millpond_proto::wire::pb::objects::objects_server::{Objects, ObjectsServer};
 use millpond_proto::wire::pb::objects::{self as pb, Entry};
 use millpond_proto::wire::status::grpc_status;
 use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::digest::DIGEST;
 use millpond_ufs::object_call::ObjectHeaders;
 use s3s::dto::{ETag, ETagCondition, Range};
 use s3s::{S3Error, S3ErrorCode};
@@ -20,9 +21,10 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::access::rights::PathUse;
 use crate::listing::{ListQuery, ListedItem};
-use crate::objects::changes::{self, ObjectCopy};
+use crate::objects::changes::NewObject;
 use crate::objects::checksums::BodyChecksums;
 use crate::objects::conditions::WriteCondition;
+use crate::objects::copy::{CopyChanges, ObjectCopy};
 use crate::objects::facts::{ObjectFacts, content_type};
 use crate::objects::headers;
 use crate::objects::key_path::{KeyPath, join};
@@ -32,6 +34,12 @@ use crate::served::ServedFiles;
 
 /// Entries in one message of a listing. With the longest paths, they stay below gRPC's limit of 4 MiB.
 const PAGE: usize = 500;
+
+/// Most bytes of data in one message of `Get`. Each is copied, and waits in the connection.
+const MESSAGE_LEN: usize = 128 << 10;
+
+/// Bytes that the buffers of a call with data take.
+const CALL_MEMORY: usize = 4 * MESSAGE_LEN;
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -102,7 +110,7 @@ impl Objects for ObjectService {
             return Ok(Response::new(entry(path, None)));
         }
         let found = ObjectRead::of(KeyPath::File(path.clone()))
-            .run(&self.0.fs)
+            .run(&self.0)
             .await;
         Ok(Response::new(full_entry(path, &found.map_err(status)?)))
     }
@@ -129,14 +137,31 @@ impl Objects for ObjectService {
                 true,
             );
         }
-        let found = read.run(&self.0.fs).await.map_err(status)?;
+        let memory = self
+            .0
+            .memory
+            .bodies
+            .take(CALL_MEMORY)
+            .await
+            .map_err(status)?;
+        let found = read.run(&self.0).await.map_err(status)?;
         let first = pb::GetResponse {
             entry: Some(full_entry(path, &found)),
             ..Default::default()
         };
         let data = stream::iter(found.body)
             .flatten()
-            .map_ok(|data| pb::GetResponse { entry: None, data });
+            .map_ok(move |data| {
+                let _held_until_the_end = &memory;
+                let message = |chunk| {
+                    Ok::<_, ClientError>(pb::GetResponse {
+                        entry: None,
+                        data: data.slice_ref(chunk),
+                    })
+                };
+                stream::iter(data.chunks(MESSAGE_LEN).map(message).collect::<Vec<_>>())
+            })
+            .try_flatten();
         Ok(Response::new(
             stream::iter([Ok(first)])
                 .chain(data.map_err(client_status))
@@ -150,8 +175,18 @@ impl Objects for ObjectService {
         let target =
             target.ok_or_else(|| Status::invalid_argument("the first message needs a target"))?;
         let path = self.path(&metadata, &target.path, PathUse::Change).await?;
-        let fs = self.0.fs.clone();
-        fs.check_writable(&path).await.map_err(client_status)?;
+        let _memory = self
+            .0
+            .memory
+            .bodies
+            .take(CALL_MEMORY)
+            .await
+            .map_err(status)?;
+        self.0
+            .fs
+            .check_writable(&path)
+            .await
+            .map_err(client_status)?;
         let condition = match (target.if_absent, target.if_match.is_empty()) {
             (false, true) => WriteCondition::None,
             (true, true) => WriteCondition::Absent,
@@ -175,14 +210,21 @@ impl Objects for ObjectService {
         let body = stream::iter([Ok(data)])
             .chain(messages.map_ok(|message| message.data).err_into())
             .boxed();
-        let received = self
-            .0
-            .space
-            .receive(body, target.size, BodyChecksums::default(), || None);
-        let source = ObjectSource::Received(received.await.map_err(status)?.0);
+        let received =
+            self.0
+                .space
+                .receive(body, target.size, BodyChecksums::default(), None, || None);
+        let (object, checksums) = received.await.map_err(status)?;
+        let object = NewObject {
+            source: ObjectSource::Received(object),
+            headers: given,
+            digest: checksums.digest(target.size),
+            condition,
+        };
+        let served = Arc::clone(&self.0);
         let stored = self.0.finish(async move {
-            let attr = changes::put(&fs, &path, &source, given, &condition).await?;
-            Ok(entry(path, Some(&ObjectFacts::of_file(&attr))))
+            let stored = object.store(&served, &KeyPath::File(path.clone())).await?;
+            Ok(entry(path, Some(&stored.facts)))
         });
         stored.await.map(Response::new).map_err(status)
     }
@@ -208,7 +250,7 @@ impl Objects for ObjectService {
                 .page(query.clone(), PAGE)
                 .await
                 .map_err(client_status)?;
-            let entries = page.items.iter().map(ListedItem::as_entry);
+            let entries = page.entries().map(ListedItem::as_entry);
             let entries = entries
                 .map(|(name, facts)| entry(join(&query.directory, name), facts))
                 .collect();
@@ -244,14 +286,13 @@ impl Objects for ObjectService {
         let source = ObjectRead::of(KeyPath::File(from));
         let copy = ObjectCopy {
             source,
-            headers: None,
-            tags: None,
+            changes: CopyChanges::default(),
             condition: WriteCondition::None,
         };
-        let fs = self.0.fs.clone();
+        let served = Arc::clone(&self.0);
         let copied = self.0.finish(async move {
-            let attr = copy.run(&fs, &to).await?;
-            Ok(entry(to, Some(&ObjectFacts::of_file(&attr))))
+            let stored = Box::pin(copy.run(&served, &KeyPath::File(to.clone()))).await?;
+            Ok(entry(to, Some(&stored.facts)))
         });
         copied.await.map(Response::new).map_err(status)
     }
@@ -294,6 +335,7 @@ fn full_entry(path: String, found: &FoundObject) -> Entry {
         .as_ref()
         .map(|info| info.headers.clone())
         .unwrap_or_default();
+    headers.user.remove(DIGEST);
     Entry {
         content_type: headers
             .standard

@@ -13,8 +13,9 @@
 //! | `error` | failures, in the form of S3's responses |
 //!
 //! # Invariants
-//! - A response contains bytes of one version of the object, or its connection breaks.
+//! - A response contains bytes of one content of the object, or its connection breaks.
 //! - No object is held in memory as a whole, except for small ones and those of POST forms.
+//! - Bytes that wait for a client take memory of a pool (`server::memory`).
 //! - An operation or parameter without an effect here is refused, never ignored.
 //! - An object is stored when it is complete and its checksums match.
 //! - No request depends on an earlier one having reached the same gateway.

@@ -5,9 +5,11 @@
 //! | this one | one page, and the walks that wait for the request for their next page |
 //! | `key_filter` | which keys a request selects, and which it combines to common prefixes; pure |
 //! | `key_walk` | the walk through the directories of a bucket |
+//! | `level` | the requests to the store for one of them |
 
 mod key_filter;
 mod key_walk;
+mod level;
 #[cfg(test)]
 mod tests;
 
@@ -16,13 +18,14 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use millpond_client::{ClientError, DirEntry, FileSystem};
-use millpond_ufs::shared_upload::UPLOADS_DIR;
+use millpond_client::{ClientError, FileSystem};
+
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
 use crate::objects::facts::ObjectFacts;
+use crate::server::memory::MemoryPool;
 use key_walk::KeyWalk;
 pub(crate) use key_walk::ListedItem;
 
@@ -32,10 +35,16 @@ pub(crate) use key_walk::ListedItem;
 const LONGEST_PAGE: Duration = Duration::from_secs(10);
 
 /// Time for which a walk waits for the request for its next page.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WALK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Most walks that wait at a time. The one that has waited longest makes room for another.
-const MOST_WAITING: usize = 64;
+const MAX_WAITING: usize = 256;
+
+/// Most keys that all waiting walks have in memory.
+const MAX_WAITING_KEYS: usize = 100_000;
+
+/// Bytes that a page takes for each of its keys while it is made.
+const MEMORY_PER_KEY: usize = 2 << 10;
 
 /// The keys that a request asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,13 +69,13 @@ pub(crate) struct KeyPage {
 }
 
 /// Lists keys. Clones share the walks that wait.
-// Clients get a page per request. For a directory that is too large for the client library's cache, each page would
-// otherwise cost a listing of the whole directory.
+// A waiting walk has the token of the store, and the keys that were read ahead.
 #[derive(Clone)]
 pub(crate) struct KeyListings {
     fs: FileSystem,
     waiting: Arc<Mutex<VecDeque<WaitingWalk>>>,
     expiries: TaskTracker,
+    memory: Arc<MemoryPool>,
 }
 
 /// A walk that stopped at the end of a page.
@@ -79,11 +88,12 @@ struct WaitingWalk {
 
 impl KeyListings {
     /// Returns listings of directories in `fs`.
-    pub(crate) fn new(fs: FileSystem) -> Self {
+    pub(crate) fn new(fs: FileSystem, memory: Arc<MemoryPool>) -> Self {
         Self {
             fs,
             waiting: Arc::default(),
             expiries: TaskTracker::new(),
+            memory,
         }
     }
 
@@ -102,25 +112,24 @@ impl KeyListings {
                 is_truncated: false,
             });
         }
-        let mut walk = match self.resume(&query) {
-            Some(walk) => walk,
-            None => KeyWalk::start(self.fs.clone(), &query).await?,
-        };
-        let end = Instant::now() + LONGEST_PAGE;
-        let mut items = Vec::new();
-        while items.len() < most && (items.is_empty() || Instant::now() < end) {
-            match walk.next().await? {
-                Some(item) => items.push(item),
-                None => {
-                    return Ok(KeyPage {
-                        items,
-                        is_truncated: false,
-                    });
-                }
+        let _memory = self.memory.wait_for(most * MEMORY_PER_KEY).await;
+        let mut walk = self
+            .resume(&query)
+            .unwrap_or_else(|| KeyWalk::start(self.fs.clone(), &query));
+        // One more tells whether a page follows, and another may be the marker of the directory.
+        let (wanted, end) = (most + 2, Instant::now() + LONGEST_PAGE);
+        let has_room = |count: usize| count < most && (count == 0 || Instant::now() < end);
+        let (mut items, mut is_truncated) = (Vec::new(), true);
+        while is_truncated && has_room(items.len()) {
+            let mut keys = Vec::new();
+            while has_room(items.len() + keys.len())
+                && let Some(key) = walk.next(wanted).await?
+            {
+                keys.push(key);
             }
+            items.extend(walk.describe(keys).await?);
+            is_truncated = walk.has_more(wanted).await?;
         }
-        let is_full = items.len() == most;
-        let is_truncated = !is_full || walk.has_more().await?;
         if let (true, Some(last)) = (is_truncated, items.last()) {
             last.text().clone_into(&mut query.after);
             self.keep(query, walk);
@@ -131,28 +140,33 @@ impl KeyListings {
         })
     }
 
-    /// Returns the walk that waits for `query`, if there is one.
+    /// Returns the walk that waits for `query`, unless it has read ahead what has changed since.
     fn resume(&self, query: &ListQuery) -> Option<KeyWalk> {
         if query.after.is_empty() {
             return None;
         }
         let mut waiting = self.waiting.lock();
         let at = waiting.iter().position(|walk| walk.next == *query)?;
-        waiting.remove(at).map(|waiting| waiting.walk)
+        let mut walk = waiting.remove(at)?.walk;
+        drop(waiting);
+        (!walk.is_outdated(query)).then_some(walk)
     }
 
-    /// Keeps `walk` for the request `next`, until [`PATIENCE`] is over.
+    /// Keeps `walk` for the request `next`, until [`WALK_TIMEOUT`] is over.
     fn keep(&self, next: ListQuery, walk: KeyWalk) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WALK_TIMEOUT;
         let oldest = {
             let mut waiting = self.waiting.lock();
             waiting.push_back(WaitingWalk { next, walk, until });
-            match waiting.len() > MOST_WAITING {
-                true => waiting.pop_front(),
-                false => None,
+            let mut oldest = Vec::new();
+            while waiting.len() > MAX_WAITING
+                || waiting.iter().map(|it| it.walk.len()).sum::<usize>() > MAX_WAITING_KEYS
+            {
+                oldest.push(waiting.pop_front());
             }
+            oldest
         };
-        // Outside of the lock, because a walk may hold a million names.
+        // Outside of the lock, because a walk may hold many keys.
         drop(oldest);
         self.expiries
             .spawn(remove_expired(Arc::downgrade(&self.waiting)));
@@ -161,7 +175,7 @@ impl KeyListings {
 
 /// Removes the walks that have waited for too long, when the latest one at present has.
 async fn remove_expired(waiting: Weak<Mutex<VecDeque<WaitingWalk>>>) {
-    sleep(PATIENCE).await;
+    sleep(WALK_TIMEOUT).await;
     let Some(waiting) = waiting.upgrade() else {
         return;
     };
@@ -172,12 +186,6 @@ async fn remove_expired(waiting: Weak<Mutex<VecDeque<WaitingWalk>>>) {
         waiting.drain(..count).collect()
     };
     drop(expired);
-}
-
-/// Reports whether listings show `entry`: files, and directories because of the
-/// keys in them. Links, pipes and devices are no objects.
-pub(crate) fn is_listed(entry: &DirEntry) -> bool {
-    entry.attr.is_file() || (entry.attr.is_dir() && &*entry.name != UPLOADS_DIR)
 }
 
 impl fmt::Debug for KeyListings {
@@ -197,6 +205,24 @@ impl ListQuery {
             delimiter: (!recursive).then(|| "/".to_owned()),
             after: String::new(),
         }
+    }
+}
+
+impl KeyPage {
+    /// Returns the items as entries of a file system, where a directory with files needs no marker.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &ListedItem> {
+        let is_implied = |at: usize, key: &str| {
+            key.ends_with('/')
+                && self
+                    .items
+                    .get(at + 1)
+                    .is_some_and(|next| next.text().starts_with(key))
+        };
+        self.items
+            .iter()
+            .enumerate()
+            .filter(move |(at, item)| !is_implied(*at, item.text()))
+            .map(|(_, item)| item)
     }
 }
 

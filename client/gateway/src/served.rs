@@ -1,5 +1,7 @@
 //! The state that all APIs of a gateway share, and the one place that turns names in requests into permitted paths.
 
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 use hyper::HeaderMap;
 use millpond_client::FileSystem;
@@ -8,14 +10,16 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
 use tokio_util::task::TaskTracker;
 
 use crate::access::admission::Admission;
+use crate::access::login::Login;
 use crate::access::rights::{NEEDS_KEY, PathUse, Rights, denied};
-use crate::buckets::Buckets;
-use crate::error::{invalid, no_such_key};
+use crate::buckets::{Buckets, NoBucket};
+use crate::error::{invalid, is_missing, no_such_key, s3_error};
 use crate::listing::KeyListings;
 use crate::objects::incoming::UploadSpace;
 use crate::objects::key_path::{KeyPath, is_name, join};
 use crate::objects::read::ObjectRead;
 use crate::s3::versions::VersionedMounts;
+use crate::server::memory::RequestMemory;
 
 /// The files that a gateway serves.
 #[derive(Debug)]
@@ -25,6 +29,7 @@ pub(crate) struct ServedFiles {
     pub(crate) admission: Admission,
     pub(crate) listings: KeyListings,
     pub(crate) space: UploadSpace,
+    pub(crate) memory: Arc<RequestMemory>,
     pub(crate) versioned: VersionedMounts,
     /// The changes in progress.
     pub(crate) changes: TaskTracker,
@@ -43,7 +48,20 @@ impl ServedFiles {
     /// Returns the scope of an S3 request, whose signature was verified.
     pub(crate) fn scope<T>(&self, request: &S3Request<T>) -> RequestScope<'_> {
         let id = request.credentials.as_ref().map(|key| &*key.access_key);
-        self.scope_of_key(id, &request.headers)
+        let login = request.extensions.get().map(|Login(id)| &**id);
+        self.scope_of_key(id.or(login), &request.headers)
+    }
+
+    /// Fails with `NoSuchBucket` if `path` lies in a bucket that clients can create, and have not.
+    pub(crate) async fn require_bucket_of(&self, path: &str) -> S3Result<()> {
+        let Some(dir) = self.buckets.child_with(path) else {
+            return Ok(());
+        };
+        match self.fs.stat(dir).await {
+            Ok(attr) if attr.is_dir() => Ok(()),
+            Err(error) if !is_missing(&error) => Err(s3_error(error)),
+            _ => Err(NoBucket::Unknown.into()),
+        }
     }
 
     /// Returns the scope of a request with `headers` that has proved to hold the access key `id`, or has none.
@@ -85,6 +103,13 @@ impl RequestScope<'_> {
     pub(crate) fn bucket(&self, name: &str) -> S3Result<String> {
         let directory = self.directory(name)?;
         self.check(&directory, PathUse::Find)?;
+        Ok(directory)
+    }
+
+    /// Returns the directory of the bucket `name`, if the request may change all of it.
+    pub(crate) fn own_bucket(&self, name: &str) -> S3Result<String> {
+        let directory = self.directory(name)?;
+        self.check(&directory, PathUse::Change)?;
         Ok(directory)
     }
 
@@ -136,7 +161,7 @@ impl RequestScope<'_> {
         match self.served.buckets.contain(&path) {
             true => Ok(path),
             false => Err(denied(
-                "This gateway serves only the directories that its option --bucket names.",
+                "This gateway serves only the directories that its options --bucket and --buckets-in name.",
             )),
         }
     }
@@ -182,7 +207,7 @@ impl RequestScope<'_> {
             .buckets
             .directory(&self.served.fs.view().mounts, name)
         {
-            Ok(directory) => Ok(directory.into()),
+            Ok(directory) => Ok(directory),
             Err(missing) => {
                 self.require_key()?;
                 Err(missing.into())
@@ -195,7 +220,7 @@ impl RequestScope<'_> {
 pub(crate) fn is_marker() -> S3Error {
     S3Error::with_message(
         S3ErrorCode::InvalidRequest,
-        "An object whose key ends in a slash stands for a directory, and has no content, tags or versions.",
+        "An object whose key ends in a slash stands for a directory, and has at most 512 bytes and no parts, tags or versions.",
     )
 }
 

@@ -1,12 +1,17 @@
-//! The socket of a gateway and its connections.
+//! The socket of a gateway, and its start and end.
 //!
 //! | module | holds |
 //! |---|---|
 //! | `tls`, `file_watch` | the certificate; changes of files |
 //! | `router`, `web` | the choice of the API for a request; virtual hosts and CORS |
-//! | `request_body` | the bodies of requests |
+//! | `connections`, `request_body`, `memory` | the limits of connections and requests |
+//! | `metrics`, `probes` | the metrics of requests; `/_health`, `/_ready` and `/_metrics` |
 
+pub(crate) mod connections;
 pub(crate) mod file_watch;
+pub(crate) mod memory;
+mod metrics;
+mod probes;
 pub(crate) mod request_body;
 pub(crate) mod router;
 pub(crate) mod tls;
@@ -19,13 +24,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use millpond_client::FileSystem;
+use millpond_process::{SharedRegistry, shared_registry};
 use millpond_proto::ErrorKind;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -37,6 +39,8 @@ use crate::listing::KeyListings;
 use crate::objects::incoming::UploadSpace;
 use crate::s3::versions::VersionedMounts;
 use crate::served::ServedFiles;
+use crate::server::connections::ConnectionAcceptor;
+use crate::server::memory::RequestMemory;
 use crate::server::router::ApiRouter;
 use crate::server::tls::{CertificateFiles, ServerCertificate, TlsError};
 use crate::server::web::WebOptions;
@@ -46,12 +50,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Longest wait for connections that were broken off.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Longest time in which a connection may send nothing while it owes a request or the handshake of TLS.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Pause after a connection that could not be accepted, as when the process has too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Settings of a [`GatewayServer`].
 #[derive(Debug, Clone)]
@@ -168,13 +166,26 @@ impl GatewayServer {
     ///
     /// # Errors
     /// [`GatewayError`], which says what to change.
-    // An `async fn` would be compiled in the crate of its caller, with the whole server. The command line is not optimised.
     pub fn start_with(
         fs: FileSystem,
         options: GatewayOptions,
         web: WebOptions,
     ) -> BoxFuture<'static, Result<Self, GatewayError>> {
-        Box::pin(Self::listen(fs, options, web))
+        Self::start_with_registry(fs, options, web, shared_registry())
+    }
+
+    /// Does the same as [`start_with`](Self::start_with). It adds its metrics to `registry`, and shows that at `/_metrics`.
+    ///
+    /// # Errors
+    /// [`GatewayError`], which says what to change.
+    // An `async fn` would be compiled in the crate of its caller, with the whole server. The command line is not optimised.
+    pub fn start_with_registry(
+        fs: FileSystem,
+        options: GatewayOptions,
+        web: WebOptions,
+        registry: SharedRegistry,
+    ) -> BoxFuture<'static, Result<Self, GatewayError>> {
+        Box::pin(Self::listen(fs, options, web, registry))
     }
 
     /// Opens the socket, and starts the tasks that serve it.
@@ -182,6 +193,7 @@ impl GatewayServer {
         fs: FileSystem,
         options: GatewayOptions,
         web: WebOptions,
+        registry: SharedRegistry,
     ) -> Result<Self, GatewayError> {
         let certificate = options.certificate()?;
         let dir = options.staging_dir.clone();
@@ -209,20 +221,23 @@ impl GatewayServer {
         };
         if !admission.is_loopback && !admission.has_keys() {
             tracing::warn!(
-                "requests need an access key, and there is none yet: run `millpond token create --role s3`"
+                "requests need an access key, and there is none yet: name a file with --keys, or in a cluster run `millpond token create --role s3`"
             );
         }
+        let memory = Arc::new(RequestMemory::new(&fs));
         let served = ServedFiles {
             buckets: options.buckets,
             admission,
-            listings: KeyListings::new(fs.clone()),
+            listings: KeyListings::new(fs.clone(), Arc::clone(&memory.listings)),
             space: UploadSpace::new(options.staging_dir, fs.config().staging_size),
             versioned: VersionedMounts::new(fs.clone()),
             changes: server.connections.clone(),
+            memory,
             fs,
         };
         let acceptor = ConnectionAcceptor {
-            router: Arc::new(ApiRouter::new(Arc::new(served), web).await),
+            memory: Arc::clone(&served.memory.connections),
+            router: Arc::new(ApiRouter::new(Arc::new(served), web, registry).await),
             certificate: certificate.clone(),
             connections: server.connections.clone(),
             stop: server.stop.clone(),
@@ -284,89 +299,5 @@ async fn follow_certificate(certificate: Option<ServerCertificate>) {
     match certificate {
         Some(certificate) => certificate.follow_files().await,
         None => std::future::pending().await,
-    }
-}
-
-/// Accepts connections, and serves each in a task of its own.
-#[derive(Debug, Clone)]
-struct ConnectionAcceptor {
-    router: Arc<ApiRouter>,
-    certificate: Option<ServerCertificate>,
-    connections: TaskTracker,
-    stop: CancellationToken,
-    abort: CancellationToken,
-}
-
-impl ConnectionAcceptor {
-    /// Accepts connections until the server stops.
-    async fn run(self, listener: TcpListener) {
-        loop {
-            let accepted = tokio::select! {
-                () = self.stop.cancelled() => return,
-                accepted = listener.accept() => accepted,
-            };
-            match accepted {
-                Ok((stream, _)) => {
-                    // Each poll of a token takes its lock, so connections have tokens of their own.
-                    let (stop, abort) = (self.stop.child_token(), self.abort.child_token());
-                    let acceptor = Self {
-                        stop,
-                        ..self.clone()
-                    };
-                    self.connections.spawn(async move {
-                        tokio::select! {
-                            () = abort.cancelled() => {}
-                            () = acceptor.serve(stream) => {}
-                        }
-                    });
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
-    }
-
-    /// Serves a connection until it ends.
-    async fn serve(&self, stream: TcpStream) {
-        // Otherwise a small response waits until the client has acknowledged the one before.
-        let _ = stream.set_nodelay(true);
-        let Some(certificate) = &self.certificate else {
-            return self.serve_requests(stream).await;
-        };
-        let handshake = certificate.acceptor().accept(stream);
-        match tokio::time::timeout(IDLE_TIMEOUT, handshake).await {
-            Ok(Ok(stream)) => self.serve_requests(stream).await,
-            Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
-            Err(_) => tracing::debug!("a TLS handshake took too long"),
-        }
-    }
-
-    /// Serves the requests that come through `stream`. After the stop, it ends with the request in progress.
-    async fn serve_requests(&self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-        let mut server = auto::Builder::new(TokioExecutor::new());
-        server
-            .http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_TIMEOUT);
-        server.http2().timer(TokioTimer::new());
-        let router = Arc::clone(&self.router);
-        let service = service_fn(move |request| Arc::clone(&router).answer(request));
-        let connection = server.serve_connection(TokioIo::new(stream), service);
-        tokio::pin!(connection);
-        let ended = tokio::select! {
-            ended = &mut connection => ended,
-            () = self.stop.cancelled() => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
-        };
-        if let Err(error) = ended {
-            tracing::debug!(
-                error = &*error as &dyn std::error::Error,
-                "a connection broke"
-            );
-        }
     }
 }

@@ -1,4 +1,4 @@
-"""The queries of dashboards and alerts, in a Prometheus that scrapes `millpond dev` and a mount."""
+"""The queries of dashboards and alerts, in a Prometheus that scrapes `millpond dev`, a mount and a gateway."""
 
 import itertools
 import json
@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from processes import Process, free_ports, require, wait_until
+from processes import Process, free_ports, require, run, wait_until
 
 MONITORING = Path(__file__).parents[1]
 MILLPOND = Path(os.environ["MILLPOND_BIN_DIR"]) / "millpond"
@@ -81,6 +81,10 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
         flags = ("--admin=127.0.0.1:0", "--state-dir=state", "--cache-dir=cache", "--cache-size=1GiB")
         mount = Process(cleanup, directory / "mount", MILLPOND, "mount", source, point, *flags).ready()["admin"]
         targets = {"millpond-coordinator": [coordinator], "millpond-node": nodes, "millpond-client": [mount]}
+        disks = "--option=disks=" + ",".join(str(tmp_path_factory.mktemp("disk")) for _ in range(3))
+        run("env", f"HOME={directory}", MILLPOND, "format", "ec://pond", disks, "--parity=1")
+        serve = ("gateway", "ec://pond", disks, "--listen=127.0.0.1:0", *flags[:2])
+        targets["millpond-client"].append(Process(cleanup, directory / "gateway", MILLPOND, *serve).ready()["admin"])
         prometheus = Prometheus(cleanup, directory, targets)
         numbers = itertools.count()
 

@@ -8,8 +8,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use hyper::header::{AUTHORIZATION, DATE, HOST, ORIGIN};
 use hyper::http::uri::Authority;
-use hyper::{HeaderMap, Method};
-use s3s::access::{S3Access, S3AccessContext};
+use hyper::{HeaderMap, StatusCode};
+
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use subtle::ConstantTimeEq as _;
@@ -18,11 +18,15 @@ use time::format_description::well_known::Rfc2822;
 
 use crate::access::cluster_keys::ClusterKeys;
 use crate::access::key_file::AccessKeys;
-use crate::access::rights::{NEEDS_KEY, Rights, denied};
+use crate::access::rights::{Rights, denied};
+use crate::error::other_error;
 use crate::objects::headers::header_text;
 
 /// Largest difference between the clocks of a client and the gateway, as in S3.
 pub(crate) const CLOCK_SKEW: time::Duration = time::Duration::minutes(15);
+
+/// Longest time for which a presigned URL or a signed form is valid, as in S3.
+pub(crate) const MAX_VALIDITY: time::Duration = time::Duration::days(7);
 
 /// The keys that a gateway accepts. Clones share them.
 #[derive(Debug, Clone)]
@@ -65,10 +69,16 @@ impl Admission {
             || unknown_key("The key is wrong. Send `Authorization: Bearer ACCESS_KEY:SECRET_KEY`.");
         let token = token_in(value).ok_or_else(wrong)?;
         let (id, shown) = token.split_once(':').ok_or_else(wrong)?;
+        self.verify_secret(id, shown).await?;
+        Ok(self.rights(Some(id), headers))
+    }
+
+    /// Checks that `shown` is the secret of the access key `id`, or fails with `InvalidAccessKeyId`.
+    pub(crate) async fn verify_secret(&self, id: &str, shown: &str) -> S3Result<()> {
         let secret = self.get_secret_key(id).await?;
         match secret.expose().as_bytes().ct_eq(shown.as_bytes()).into() {
-            true => Ok(self.rights(Some(id), headers)),
-            false => Err(wrong()),
+            true => Ok(()),
+            false => Err(unknown_key("The secret key is wrong.")),
         }
     }
 
@@ -96,7 +106,9 @@ impl S3Auth for Admission {
         if let Some(secret) = self.known_secret(id) {
             return Ok(secret);
         }
-        self.cluster.wait_for(id).await;
+        self.cluster
+            .wait_until(|| self.known_secret(id).is_some())
+            .await;
         self.known_secret(id).ok_or_else(|| {
             unknown_key(match self.has_keys() {
                 true => "The access key is not one of this gateway, or it expired or was revoked.",
@@ -106,19 +118,30 @@ impl S3Auth for Admission {
     }
 }
 
-#[async_trait]
-impl S3Access for Admission {
-    /// Makes the checks that need no path. Each operation checks the rights to its own paths.
-    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
-        let headers = request.headers();
-        if request.credentials().is_none() {
-            let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-            let is_allowed = reads || self.rights(None, headers) != Rights::Anonymous;
-            return is_allowed.then_some(()).ok_or_else(|| denied(NEEDS_KEY));
+/// Makes the checks of a verified signature that S3 makes, and the S3 library does not.
+pub(crate) fn check_signed(query: &str, headers: &HeaderMap) -> S3Result<()> {
+    check_validity(query)?;
+    check_presigned_headers(query, headers)
+}
+
+/// Refuses a presigned URL that lasts for longer than [`MAX_VALIDITY`].
+fn check_validity(query: &str) -> S3Result<()> {
+    for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        let limit = match &*name {
+            "X-Amz-Expires" => MAX_VALIDITY.whole_seconds(),
+            "Expires" => (OffsetDateTime::now_utc() + MAX_VALIDITY + CLOCK_SKEW).unix_timestamp(),
+            _ => continue,
+        };
+        if !value.parse().is_ok_and(|seconds: i64| seconds <= limit) {
+            let message = "A presigned URL lasts for at most seven days (604800 seconds).";
+            return Err(other_error(
+                StatusCode::BAD_REQUEST,
+                "AuthorizationQueryParametersError",
+                message,
+            ));
         }
-        check_presigned_headers(request.uri().query().unwrap_or_default(), headers)?;
-        check_date_of_version_2(headers)
     }
+    Ok(())
 }
 
 fn unknown_key(message: &'static str) -> S3Error {
@@ -153,14 +176,14 @@ fn check_presigned_headers(query: &str, headers: &HeaderMap) -> S3Result<()> {
 }
 
 /// Refuses an old request with a signature of version 2. The S3 library checks the time only for version 4.
-fn check_date_of_version_2(headers: &HeaderMap) -> S3Result<()> {
-    if !header_text(headers, AUTHORIZATION).is_some_and(|value| value.starts_with("AWS ")) {
-        return Ok(());
-    }
+pub(crate) fn check_date_of_version_2(headers: &HeaderMap) -> S3Result<()> {
     let date = header_text(headers, "x-amz-date").or_else(|| header_text(headers, DATE));
     match date.and_then(|date| OffsetDateTime::parse(date, &Rfc2822).ok()) {
         Some(date) if (OffsetDateTime::now_utc() - date).abs() <= CLOCK_SKEW => Ok(()),
-        _ => Err(S3ErrorCode::RequestTimeTooSkewed.into()),
+        Some(date) if date >= OffsetDateTime::UNIX_EPOCH => {
+            Err(S3ErrorCode::RequestTimeTooSkewed.into())
+        }
+        _ => Err(denied("A signed request needs a valid Date or x-amz-date.")),
     }
 }
 
@@ -177,7 +200,11 @@ fn is_of_local_program(headers: &HeaderMap) -> bool {
     let top_level = name.rsplit('.').next().unwrap_or(name);
     let is_local = top_level.eq_ignore_ascii_case("localhost")
         || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    is_local && !headers.contains_key(ORIGIN)
+    // A page can also load an object as a script or image. `none` means that the user has entered the address.
+    let is_of_page = headers
+        .get("sec-fetch-site")
+        .is_some_and(|site| site != "none");
+    is_local && !is_of_page && !headers.contains_key(ORIGIN)
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The access keys that `millpond token create --role s3` makes, as a gateway follows them.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -7,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use arc_swap::ArcSwap;
 use millpond_client::FileSystem;
 use millpond_net::control::{AccessKeyList, ClusterAccessKey};
+use parking_lot::RwLock;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -18,7 +20,13 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Longest time that a request with an unknown key waits for the coordinators.
-const PATIENCE: Duration = Duration::from_secs(1);
+const NEW_KEY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Most access keys that are remembered as not being of the cluster.
+const MAX_FOREIGN: usize = 1024;
+
+/// Most bytes of an access key, as in AWS.
+const MAX_ID_LEN: usize = 128;
 
 /// Name of the file in the state directory with which a gateway starts while no coordinator answers.
 const FILE: &str = "access-keys.json";
@@ -28,6 +36,8 @@ const FILE: &str = "access-keys.json";
 pub(crate) struct ClusterKeys {
     fs: FileSystem,
     list: ArcSwap<AccessKeyList>,
+    /// Access keys that were shown while the cluster had none.
+    foreign: RwLock<HashSet<String>>,
     /// Asks for a question to the coordinators before the next interval.
     wanted: Notify,
     /// Signals the end of each question.
@@ -53,6 +63,7 @@ impl ClusterKeys {
         let keys = Self {
             fs,
             list,
+            foreign: RwLock::default(),
             wanted: Notify::new(),
             refreshed: Notify::new(),
         };
@@ -78,19 +89,35 @@ impl ClusterKeys {
             .map(read)
     }
 
-    /// Waits until the key `id` is known, if it was created before this call. So a new key works at once.
-    pub(crate) async fn wait_for(&self, id: &str) {
+    /// Waits until `is_known` holds, or all keys are known that were created before this call. So a new key works at once.
+    pub(crate) async fn wait_until(&self, is_known: impl Fn() -> bool) {
+        if self.fs.config().coordinators.is_empty() {
+            return;
+        }
         let asked = async {
             // The first answer may be to a question from before the key's creation.
             for _ in 0..2 {
-                if self.with_key(id, |_| ()).is_none() {
+                if !is_known() {
                     let refreshed = self.refreshed.notified();
                     self.wanted.notify_one();
                     refreshed.await;
                 }
             }
         };
-        let _ = timeout(PATIENCE, asked).await;
+        let _ = timeout(NEW_KEY_TIMEOUT, asked).await;
+    }
+
+    /// Finds out whether `id` is the first key of a cluster that seems to have none. Asks once for each id.
+    pub(crate) async fn check_first(&self, id: &str) {
+        if id.len() > MAX_ID_LEN || self.foreign.read().contains(id) {
+            return;
+        }
+        self.wait_until(|| self.are_required()).await;
+        let mut foreign = self.foreign.write();
+        if foreign.len() == MAX_FOREIGN {
+            foreign.clear();
+        }
+        foreign.insert(id.to_owned());
     }
 
     /// Follows changes of the keys. Never returns.

@@ -65,8 +65,7 @@ impl Rights {
 }
 
 /// The answer to a request without a key.
-pub(crate) const NEEDS_KEY: &str =
-    "This request needs an access key; `millpond token create --role s3` makes one.";
+pub(crate) const NEEDS_KEY: &str = "This request needs an access key: one of the gateway's --keys, or one from `millpond token create --role s3`.";
 
 /// Returns `AccessDenied` with `message`.
 pub(crate) fn denied(message: &'static str) -> S3Error {

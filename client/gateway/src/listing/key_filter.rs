@@ -74,6 +74,24 @@ impl KeyFilter {
         }
     }
 
+    /// Returns the text with which the selected names in `directory` begin.
+    pub(super) fn prefix_in(&self, directory: &str) -> &str {
+        self.prefix.strip_prefix(directory).unwrap_or_default()
+    }
+
+    /// Returns the key, relative to `directory`, up to which nothing is selected there.
+    pub(super) fn after_in(&self, directory: &str) -> String {
+        match self.after.strip_prefix(directory) {
+            Some(group) if self.is_after_group => format!("{group}{}", char::MAX),
+            after => after.unwrap_or_default().to_owned(),
+        }
+    }
+
+    /// Reports whether all keys of each subdirectory belong to one common prefix.
+    pub(super) fn is_shallow(&self) -> bool {
+        self.delimiter.as_deref() == Some("/")
+    }
+
     /// Records that the common prefix `group` was listed.
     pub(super) fn pass_group(&mut self, group: &str) {
         group.clone_into(&mut self.after);

@@ -1,17 +1,18 @@
 //! The walk through the directories of a bucket, in the order of their keys.
 
-use std::cmp::Ordering;
-use std::sync::Arc;
-use std::vec;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_client::{ClientError, FileSystem};
 
-use futures::TryStreamExt as _;
-use millpond_client::{ClientError, DirEntry, FileSystem};
-use millpond_proto::ErrorKind;
-
+use super::ListQuery;
 use super::key_filter::{DirectoryStep, KeyFilter};
-use super::{ListQuery, is_listed};
+use super::level::{Level, LevelEntry};
+use crate::error::is_missing;
 use crate::objects::facts::ObjectFacts;
 use crate::objects::key_path::{is_name, join};
+use crate::objects::lookup;
+
+/// Objects that are described at a time, where the store's listing does not do that.
+const PARALLEL_DESCRIPTIONS: usize = 32;
 
 /// An item of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,197 +38,130 @@ impl ListedItem {
     }
 }
 
-/// A walk through a bucket. Directories are listed when it reaches them, and shown as they are then.
+/// A key that a walk has reached. A directory stands for a common prefix here.
+pub(super) type WalkedKey = (String, LevelEntry);
+
+/// A walk through a bucket. It enters only those directories whose keys the store has not listed with their parent.
 pub(super) struct KeyWalk {
     fs: FileSystem,
     /// The directory that the bucket shows.
     root: String,
     filter: KeyFilter,
     /// The directories from the first one down to the present one.
-    levels: Vec<WalkLevel>,
-    /// An item that was found in advance.
-    next: Option<ListedItem>,
-}
-
-/// The entries of a directory that the walk has not reached yet.
-struct WalkLevel {
-    /// The text with which the keys in the directory begin: empty, or with `/` at its end.
-    keys: String,
-    entries: vec::IntoIter<WalkEntry>,
-}
-
-/// A name in a directory. Without the other attributes, since a directory may have millions of names.
-struct WalkEntry {
-    name: Arc<str>,
-    /// `None` for a directory.
-    object: Option<ObjectFacts>,
+    levels: Vec<Level>,
+    /// The last change of the namespace that the walk has taken into account.
+    change: u64,
+    /// A key that was found in advance.
+    next: Option<WalkedKey>,
 }
 
 impl KeyWalk {
     /// Starts the walk for `query`, at the directory that contains all keys with its prefix.
-    pub(super) async fn start(fs: FileSystem, query: &ListQuery) -> Result<Self, ClientError> {
-        let mut walk = Self {
+    pub(super) fn start(fs: FileSystem, query: &ListQuery) -> Self {
+        let filter = KeyFilter::new(&query.prefix, query.delimiter.as_deref(), &query.after);
+        let first = query.prefix.trim_end_matches(|c| c != '/');
+        let has_keys = first.split_terminator('/').all(is_name)
+            && !query.prefix.contains(|c: char| c.is_ascii_control())
+            && filter.enter(first) != DirectoryStep::Skip;
+        let level = has_keys.then(|| Level::new(&fs, &query.directory, first.to_owned(), &filter));
+        Self {
+            change: fs.last_change(),
             fs,
             root: query.directory.clone(),
-            filter: KeyFilter::new(&query.prefix, query.delimiter.as_deref(), &query.after),
-            levels: Vec::new(),
+            filter,
+            levels: level.into_iter().collect(),
             next: None,
-        };
-        let first = match query.prefix.rfind('/') {
-            Some(slash) => &query.prefix[..=slash],
-            None => "",
-        };
-        let names = first.strip_suffix('/');
-        // Otherwise no path has such a key.
-        if names.is_none_or(|names| names.split('/').all(is_name)) {
-            walk.next = walk.enter(first.to_owned()).await?;
         }
-        Ok(walk)
     }
 
-    /// Returns the next item; `None` at the end.
-    pub(super) async fn next(&mut self) -> Result<Option<ListedItem>, ClientError> {
+    /// Reports whether a key that `query` selects is known to have changed since the last call, or the start.
+    pub(super) fn is_outdated(&mut self, query: &ListQuery) -> bool {
+        let since = std::mem::replace(&mut self.change, self.fs.last_change());
+        self.fs.knows_change_since(since, |change| {
+            let key = change
+                .path
+                .strip_prefix(self.root.trim_end_matches('/'))
+                .and_then(|rest| rest.strip_prefix('/'));
+            key.is_some_and(|key| key.starts_with(&query.prefix) && *key > *query.after)
+        })
+    }
+
+    /// Returns the number of keys in memory.
+    pub(super) fn len(&self) -> usize {
+        self.levels.iter().map(Level::len).sum()
+    }
+
+    /// Returns the next key or common prefix; `None` at the end. The caller can use `wanted` keys.
+    pub(super) async fn next(&mut self, wanted: usize) -> Result<Option<WalkedKey>, ClientError> {
         if let Some(found) = self.next.take() {
             return Ok(Some(found));
         }
         while let Some(level) = self.levels.last_mut() {
-            let Some(entry) = level.entries.next() else {
+            let Some((mut key, entry)) = level.next(&self.fs, &self.filter, wanted).await? else {
                 self.levels.pop();
                 continue;
             };
-            let mut key = format!("{}{}", level.keys, entry.name);
-            if let Some(facts) = entry.object {
-                if self.filter.selects(&key) {
-                    return Ok(Some(self.item(key, facts)));
-                }
-                continue;
-            }
-            key.push('/');
-            match self.filter.enter(&key) {
-                DirectoryStep::Skip => {}
-                DirectoryStep::Group(end) => {
-                    key.truncate(end);
-                    self.filter.pass_group(&key);
-                    return Ok(Some(ListedItem::CommonPrefix(key)));
-                }
-                DirectoryStep::Enter => {
-                    if let Some(marker) = self.enter(key).await? {
-                        return Ok(Some(marker));
+            let group = match entry {
+                LevelEntry::Object(_) if !self.filter.selects(&key) => continue,
+                LevelEntry::Object(_) => self.filter.group(&key),
+                LevelEntry::Directory => match self.filter.enter(&key) {
+                    DirectoryStep::Skip => continue,
+                    DirectoryStep::Group(end) => Some(end),
+                    DirectoryStep::Enter => {
+                        self.levels
+                            .push(Level::new(&self.fs, &self.root, key, &self.filter));
+                        continue;
                     }
-                }
-            }
+                },
+            };
+            let Some(end) = group else {
+                return Ok(Some((key, entry)));
+            };
+            key.truncate(end);
+            self.filter.pass_group(&key);
+            return Ok(Some((key, LevelEntry::Directory)));
         }
         Ok(None)
     }
 
-    /// Reports whether there is another item.
-    pub(super) async fn has_more(&mut self) -> Result<bool, ClientError> {
-        self.next = self.next().await?;
+    /// Reports whether there is another key.
+    pub(super) async fn has_more(&mut self, wanted: usize) -> Result<bool, ClientError> {
+        self.next = self.next(wanted).await?;
         Ok(self.next.is_some())
     }
 
-    /// Returns the object `key`, or the common prefix that it belongs to.
-    fn item(&mut self, mut key: String, facts: ObjectFacts) -> ListedItem {
-        match self.filter.group(&key) {
-            Some(end) => {
-                key.truncate(end);
-                self.filter.pass_group(&key);
-                ListedItem::CommonPrefix(key)
-            }
-            None => ListedItem::Object { key, facts },
-        }
+    /// Returns the items for `keys`, without the objects that are gone meanwhile.
+    pub(super) async fn describe(
+        &self,
+        keys: Vec<WalkedKey>,
+    ) -> Result<Vec<ListedItem>, ClientError> {
+        let items = stream::iter(keys)
+            .map(|key| self.item(key))
+            .buffered(PARALLEL_DESCRIPTIONS);
+        let items: Vec<_> = items.try_collect().await?;
+        Ok(items.into_iter().flatten().collect())
     }
 
-    /// Lists the directory whose keys begin with `keys`, and continues there. An empty directory has one key, `keys`
-    /// itself, which is returned if it is selected.
-    async fn enter(&mut self, keys: String) -> Result<Option<ListedItem>, ClientError> {
-        let path = join(&self.root, keys.trim_end_matches('/'));
-        let mut pages = self.fs.pages(&path);
-        let (mut entries, mut is_empty) = (Vec::new(), true);
-        let mut key = keys.clone();
-        loop {
-            let page = match pages.try_next().await {
-                Ok(Some(page)) => page,
-                Ok(None) => break,
-                // It does not exist, or was removed since its parent was listed.
-                Err(error) if !keys.is_empty() && is_missing(&error) => return Ok(None),
-                Err(error) => return Err(error),
-            };
-            for entry in page.entries().iter().filter(|entry| is_listed(entry)) {
-                is_empty = false;
-                key.truncate(keys.len());
-                key.push_str(&entry.name);
-                if entry.attr.is_dir() {
-                    key.push('/');
-                }
-                if self.may_select(&key, entry) {
-                    entries.push(WalkEntry::from(entry));
-                }
-            }
-        }
-        if is_empty {
-            let is_selected = !keys.is_empty() && self.filter.selects(&keys);
-            return Ok(is_selected.then(|| self.item(keys, ObjectFacts::of_marker())));
-        }
-        // Fast, because stores list their names nearly in this order, and the sort makes use of that.
-        entries.sort_by(WalkEntry::order);
-        self.levels.push(WalkLevel {
-            keys,
-            entries: entries.into_iter(),
-        });
-        Ok(None)
-    }
-
-    /// Reports whether the walk has to remember `entry`, whose key or keys begin with `key`.
-    fn may_select(&self, key: &str, entry: &DirEntry) -> bool {
-        match entry.attr.is_dir() {
-            true => self.filter.enter(key) != DirectoryStep::Skip,
-            false => self.filter.selects(key),
-        }
-    }
-}
-
-impl WalkEntry {
-    /// Compares two entries of a directory by their keys, in which the name of a directory ends in `/`.
-    fn order(&self, other: &Self) -> Ordering {
-        let (a, b) = (self.name.as_bytes(), other.name.as_bytes());
-        let common = a.len().min(b.len());
-        let next = |name: &[u8], entry: &Self| match name.get(common) {
-            Some(byte) => Some(*byte),
-            None => entry.object.is_none().then_some(b'/'),
+    async fn item(&self, (key, entry): WalkedKey) -> Result<Option<ListedItem>, ClientError> {
+        let facts = match entry {
+            LevelEntry::Directory => return Ok(Some(ListedItem::CommonPrefix(key))),
+            LevelEntry::Object(Some(facts)) => *facts,
+            LevelEntry::Object(None) => match Box::pin(self.facts_of(&key)).await {
+                Err(error) if is_missing(&error) => return Ok(None),
+                facts => facts?,
+            },
         };
-        let prefixes = a[..common].cmp(&b[..common]);
-        prefixes.then_with(|| next(a, self).cmp(&next(b, other)))
+        Ok(Some(ListedItem::Object { key, facts }))
     }
-}
 
-impl From<&DirEntry> for WalkEntry {
-    fn from(entry: &DirEntry) -> Self {
-        Self {
-            name: Arc::clone(&entry.name),
-            object: (!entry.attr.is_dir()).then(|| ObjectFacts::of_file(&entry.attr)),
+    async fn facts_of(&self, key: &str) -> Result<ObjectFacts, ClientError> {
+        let path = join(&self.root, key.trim_end_matches('/'));
+        if key.ends_with('/') {
+            return Ok(ObjectFacts::of_stored_marker(
+                &lookup::describe_marker(&self.fs, &path).await?,
+            ));
         }
-    }
-}
-
-/// Reports whether a listing failed because there is no directory.
-fn is_missing(error: &ClientError) -> bool {
-    error.kind() == ErrorKind::NotFound || matches!(error, ClientError::NotADirectory { .. })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn directories_are_sorted_as_if_their_names_ended_in_a_slash() {
-        let entry = |name: &str| WalkEntry {
-            name: name.trim_end_matches('/').into(),
-            object: (!name.ends_with('/')).then(ObjectFacts::of_marker),
-        };
-        let mut entries = ["b", "a0", "a/", "a-b", "a.txt", "A", "ab/"].map(entry);
-        entries.sort_by(WalkEntry::order);
-        let names = entries.map(|entry| entry.name.to_string());
-        assert_eq!(names, ["A", "a-b", "a.txt", "a", "a0", "ab", "b"]);
+        let (attr, info) = lookup::describe_file(&self.fs, &path).await?;
+        Ok(ObjectFacts::of_file(&attr).with_info(&info))
     }
 }

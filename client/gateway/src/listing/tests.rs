@@ -1,4 +1,4 @@
-//! KeyListings of random keys, compared with what S3 returns for them.
+//! Listings of random keys, compared with what S3 returns for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,37 +10,7 @@ use proptest::test_runner::{Config, TestRunner};
 
 use super::{KeyListings, ListQuery, ListedItem};
 use crate::objects::key_path::is_name;
-
-/// Returns the keys that the gateway shows for the objects `stored`: without those that no path can have, those that a
-/// directory hides, and markers of directories that are not empty.
-fn shown(stored: &BTreeSet<String>) -> BTreeSet<String> {
-    // Directories with the number of their entries. The root is "".
-    let mut entries = BTreeMap::<String, BTreeSet<String>>::new();
-    let mut files = BTreeSet::new();
-    for key in stored {
-        let mut directory = String::new();
-        let mut names = key.split('/').peekable();
-        while let Some(name) = names.next().filter(|name| is_name(name)) {
-            entries
-                .entry(directory.clone())
-                .or_default()
-                .insert(name.to_owned());
-            directory.push_str(name);
-            if names.peek().is_none() {
-                files.insert(directory);
-                break;
-            }
-            directory.push('/');
-            entries.entry(directory.clone()).or_default();
-        }
-    }
-    let is_visible = |file: &String| !entries.contains_key(&format!("{file}/"));
-    let markers = entries
-        .iter()
-        .filter(|(directory, entries)| !directory.is_empty() && entries.is_empty());
-    let files = files.iter().filter(|file| is_visible(file)).cloned();
-    files.chain(markers.map(|(key, _)| key.clone())).collect()
-}
+use crate::server::memory::RequestMemory;
 
 /// Returns what S3 lists for `query`, if its bucket has `keys`.
 fn expected(keys: &BTreeSet<String>, query: &ListQuery) -> Vec<String> {
@@ -106,6 +76,8 @@ fn random_keys_are_listed_as_in_s3() {
     let tested = runner.run(&inputs, |(stored, prefix, delimiter, after, most)| {
         let name = format!("gateway-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let store = MemoryStore::named(&name);
+        let mut stored = stored;
+        stored.retain(|key| key.split_terminator('/').all(is_name));
         for key in &stored {
             store.put(key, "x");
         }
@@ -115,19 +87,19 @@ fn random_keys_are_listed_as_in_s3() {
             delimiter,
             after,
         };
-        let expected = expected(&shown(&stored), &query);
+        let expected = expected(&stored, &query);
         let found = runtime.block_on(async {
             let registry = parking_lot::Mutex::new(Default::default());
             let uri = format!("memory:///{name}");
             let config = ClientConfig::default();
             let fs = FileSystem::standalone(&uri, BTreeMap::new(), config, &registry);
             let fs = fs.await.unwrap();
-            let whole = KeyListings::new(fs.clone())
+            let whole = KeyListings::new(fs.clone(), RequestMemory::new(&fs).listings)
                 .page(query.clone(), 1000)
                 .await
                 .unwrap();
             let (mut pages, mut next) = (Vec::new(), query.clone());
-            let mut listings = KeyListings::new(fs.clone());
+            let mut listings = KeyListings::new(fs.clone(), RequestMemory::new(&fs).listings);
             loop {
                 let page = listings.page(next.clone(), most).await.unwrap();
                 let is_truncated = page.is_truncated;
@@ -138,7 +110,7 @@ fn random_keys_are_listed_as_in_s3() {
                 next.after.clone_from(pages.last().unwrap());
                 // Every other page is continued by a gateway that did not make the one before.
                 if pages.len() % 2 == 0 {
-                    listings = KeyListings::new(fs.clone());
+                    listings = KeyListings::new(fs.clone(), RequestMemory::new(&fs).listings);
                 }
             }
             fs.shutdown().await;

@@ -10,23 +10,58 @@ use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
 use hyper::body::{Body, Frame, SizeHint};
-use millpond_client::{ClientError, FileHandle};
+use millpond_client::{ClientError, FileHandle, FileSystem};
+use millpond_proto::ErrorKind;
+use parking_lot::Mutex;
 use s3s::dto::StreamingBlob;
+use tokio::sync::Semaphore;
+
+use crate::objects::facts::ObjectFacts;
+use crate::server::memory::{RequestMemory, guarded};
 
 /// Bytes of the longest read. Reads end where an aligned piece of this length ends, because the client library shares
 /// the bytes of one piece without a copy.
 const PIECE: u64 = 1 << 20;
 
-/// A range of one version of a file. Fails if the rest of that version cannot be read any more, which breaks the
-/// connection: the client then knows that the object is incomplete.
+/// Fewest bytes of a copy. There is memory for one of these for each connection.
+const MIN_COPY: usize = 4 << 10;
+
+/// Most bytes of a copy.
+const MAX_COPY: usize = 64 << 10;
+
+/// Attempts to read a piece of a file whose attributes keep changing.
+const MAX_ATTEMPTS: usize = 8;
+
+/// A range of one content of a file. Fails if the rest of that cannot be read any more, which breaks the connection: the
+/// client then knows that the object is incomplete.
 pub(crate) struct ObjectBody {
-    file: Arc<FileHandle>,
-    /// The bytes that were not read yet.
-    rest: Range<u64>,
+    /// The number of bytes that were not sent yet.
+    left: u64,
     /// Bytes that were read and not sent.
     ready: Option<Bytes>,
-    /// The read in progress.
-    reading: Option<BoxFuture<'static, Result<Bytes, ClientError>>>,
+    /// `None` during a read, and after the last one.
+    reader: Option<Box<PieceReader>>,
+    /// The read in progress. The mutex is never locked: it makes the body `Sync`.
+    reading: Option<Mutex<BoxFuture<'static, PieceResult>>>,
+}
+
+type PieceResult = Result<(Bytes, Box<PieceReader>), ClientError>;
+
+/// Reads a range of a file in order.
+struct PieceReader {
+    file: Arc<FileHandle>,
+    rest: Range<u64>,
+    memory: Arc<RequestMemory>,
+    /// Lets only one copy wait in the connection.
+    copy_slot: Option<Arc<Semaphore>>,
+    origin: Option<BodyOrigin>,
+}
+
+/// The object that a body is of, for finding its content in a later version of the file.
+struct BodyOrigin {
+    fs: FileSystem,
+    path: String,
+    facts: ObjectFacts,
 }
 
 impl ObjectBody {
@@ -37,48 +72,121 @@ impl ObjectBody {
     pub(crate) async fn open(
         file: Arc<FileHandle>,
         range: Range<u64>,
+        memory: &Arc<RequestMemory>,
     ) -> Result<Self, ClientError> {
+        if range.is_empty() {
+            return Ok(Bytes::new().into());
+        }
         file.will_read(range.clone());
-        let mut body = Self {
+        let left = range.end - range.start;
+        let mut reader = PieceReader {
             file,
             rest: range,
-            ready: None,
+            memory: Arc::clone(memory),
+            copy_slot: None,
+            origin: None,
+        };
+        let ready = Some(reader.read(true).await?);
+        Ok(Self {
+            left,
+            ready,
+            reader: (!reader.rest.is_empty()).then(|| Box::new(reader)),
             reading: None,
-        };
-        if !body.rest.is_empty() {
-            let len = body.next_len();
-            let first = match body.file.try_read(body.rest.start, len) {
-                Some(first) => first,
-                None => body.file.read_some(body.rest.start, len).await?,
+        })
+    }
+
+    /// Lets the body go on with later versions of the file at `path`, as long as they have the ETag in `facts`.
+    // In a local directory, new tags or a new mode make a new version.
+    pub(crate) fn follow(&mut self, fs: &FileSystem, path: &str, facts: &ObjectFacts) {
+        if let Some(reader) = &mut self.reader {
+            reader.origin = Some(BodyOrigin {
+                fs: fs.clone(),
+                path: path.to_owned(),
+                facts: facts.clone(),
+            });
+        }
+    }
+}
+
+impl PieceReader {
+    async fn next(mut self: Box<Self>) -> PieceResult {
+        let mut attempt = 1;
+        loop {
+            let error = match self.read(false).await {
+                Ok(data) => return Ok((data, self)),
+                Err(error) => error,
             };
-            body.rest.start += first.len() as u64;
-            body.ready = Some(first);
-        }
-        Ok(body)
-    }
-
-    /// Returns the length of the next read.
-    fn next_len(&self) -> u32 {
-        let to_piece_end = PIECE - self.rest.start % PIECE;
-        to_piece_end.min(self.rest.end - self.rest.start) as u32
-    }
-
-    /// Reads the next piece.
-    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, ClientError>> {
-        if self.reading.is_none() {
-            let (offset, len) = (self.rest.start, self.next_len());
-            if let Some(data) = self.file.try_read(offset, len) {
-                return Poll::Ready(Ok(data));
+            if error.kind() != ErrorKind::Stale
+                || attempt == MAX_ATTEMPTS
+                || Box::pin(self.reopen()).await.is_none()
+            {
+                tracing::warn!(file = ?self.file, error = &error as &dyn std::error::Error, "an object was sent incompletely");
+                return Err(error);
             }
-            let file = Arc::clone(&self.file);
-            self.reading = Some(Box::pin(async move { file.read(offset, len).await }));
+            attempt += 1;
         }
-        let Some(reading) = &mut self.reading else {
-            return Poll::Pending;
+    }
+
+    /// Goes over to the latest version of the file; `None` if that has another content.
+    async fn reopen(&mut self) -> Option<()> {
+        let BodyOrigin { fs, path, facts } = self.origin.as_ref()?;
+        fs.refresh(path, false).await.ok()?;
+        let file = fs.open_without_prefetch(path).await.ok()?;
+        let info = fs.object_info(path, file.attr()).await.ok()?;
+        // Otherwise it has changed once more, and the next attempt looks again.
+        if info.metadata.version == file.attr().version {
+            let found = ObjectFacts::of_file(file.attr()).with_info(&info);
+            (found.etag() == facts.etag() && found.size == facts.size).then_some(())?;
+            file.will_read(self.rest.clone());
+            self.file = file;
+        }
+        Some(())
+    }
+
+    /// Returns the next bytes: a piece of the cache, or a short copy if slow clients keep too many pieces.
+    async fn read(&mut self, is_first: bool) -> Result<Bytes, ClientError> {
+        if let Some(memory) = self
+            .memory
+            .pieces
+            .try_take(self.file.attr().size.min(PIECE) as usize)
+        {
+            return Ok(guarded(self.read_up_to(PIECE, is_first).await?, memory));
+        }
+        let slot = self
+            .copy_slot
+            .get_or_insert_with(|| Arc::new(Semaphore::new(1)));
+        let slot = Arc::clone(slot).acquire_owned().await;
+        let copies = &self.memory.copies;
+        // Copies get shorter as their memory runs out.
+        let spare = (copies.limit() / 2).saturating_sub(copies.used());
+        let len = (spare / 256).next_power_of_two().clamp(MIN_COPY, MAX_COPY);
+        let memory = copies.wait_for(len).await;
+        let copy = Bytes::copy_from_slice(&self.read_up_to(len as u64, is_first).await?);
+        Ok(guarded(copy, (memory, slot)))
+    }
+
+    /// Reads up to the next multiple of `unit`. The first read of a response may end earlier.
+    async fn read_up_to(&mut self, unit: u64, is_first: bool) -> Result<Bytes, ClientError> {
+        let Range { start, end } = self.rest;
+        let len = (unit - start % unit).min(end - start) as u32;
+        let data = match self.file.try_read(start, len) {
+            Some(data) => data,
+            None if is_first => self.file.read_some(start, len).await?,
+            None => Box::pin(self.file.read(start, len)).await?,
         };
-        let data = ready!(reading.as_mut().poll(cx));
-        self.reading = None;
-        Poll::Ready(data)
+        self.rest.start += data.len() as u64;
+        Ok(data)
+    }
+}
+
+impl From<Bytes> for ObjectBody {
+    fn from(data: Bytes) -> Self {
+        Self {
+            left: data.len() as u64,
+            ready: Some(data).filter(|data| !data.is_empty()),
+            reader: None,
+            reading: None,
+        }
     }
 }
 
@@ -86,26 +194,21 @@ impl Stream for ObjectBody {
     type Item = Result<Bytes, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(data) = self.ready.take() {
-            return Poll::Ready(Some(Ok(data)));
+        if self.ready.is_none()
+            && let Some(reader) = self.reader.take()
+        {
+            self.reading = Some(Mutex::new(Box::pin(reader.next())));
         }
-        if self.rest.is_empty() {
-            return Poll::Ready(None);
+        if let Some(reading) = &mut self.reading {
+            let read = ready!(reading.get_mut().as_mut().poll(cx));
+            self.reading = None;
+            let (data, reader) = read?;
+            self.ready = Some(data);
+            self.reader = Some(reader).filter(|reader| !reader.rest.is_empty());
         }
-        let data = match ready!(self.poll_read(cx)) {
-            Ok(data) => data,
-            Err(error) => {
-                tracing::warn!(
-                    file = ?self.file,
-                    error = &error as &dyn std::error::Error,
-                    "an object was sent incompletely"
-                );
-                self.rest.start = self.rest.end;
-                return Poll::Ready(Some(Err(error)));
-            }
-        };
-        self.rest.start += data.len() as u64;
-        Poll::Ready(Some(Ok(data)))
+        let data = self.ready.take();
+        self.left -= data.as_ref().map_or(0, Bytes::len) as u64;
+        Poll::Ready(data.map(Ok))
     }
 }
 
@@ -121,18 +224,17 @@ impl Body for ObjectBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.ready.is_none() && self.rest.is_empty()
+        self.left == 0
     }
 
     fn size_hint(&self) -> SizeHint {
-        let ready = self.ready.as_ref().map_or(0, Bytes::len) as u64;
-        SizeHint::with_exact(ready + self.rest.end - self.rest.start)
+        SizeHint::with_exact(self.left)
     }
 }
 
 impl From<ObjectBody> for s3s::Body {
     fn from(body: ObjectBody) -> Self {
-        match body.rest.is_empty() {
+        match body.reader.is_none() && body.reading.is_none() {
             true => body.ready.unwrap_or_default().into(),
             false => Self::http_body_unsync(body),
         }
@@ -148,8 +250,7 @@ impl From<ObjectBody> for StreamingBlob {
 impl fmt::Debug for ObjectBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ObjectBody")
-            .field("file", &self.file)
-            .field("rest", &self.rest)
+            .field("left", &self.left)
             .finish_non_exhaustive()
     }
 }

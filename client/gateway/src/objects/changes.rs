@@ -1,113 +1,105 @@
-//! Changes of objects.
-//!
-//! In S3, `a` and `a/b` can both be objects. In the namespace, `a` is a file or a directory, and an object that a
-//! directory hides could not be read again. So a change that would hide one is refused.
+//! Writes and removals of objects.
 
-use std::sync::Arc;
-
-use millpond_client::{Attr, Attributes, ClientError, FileSystem};
+use millpond_client::{Attr, Attributes, ClientError, FileSystem, UploadSource as _};
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::UfsError;
-use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders, ObjectTags};
-use s3s::{S3Error, S3ErrorCode, S3Result};
+use millpond_ufs::digest::ContentDigest;
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders};
+use s3s::S3Result;
 
-use crate::error::{read_error, s3_error};
+use crate::error::{is_missing, s3_error};
 use crate::objects::conditions::WriteCondition;
-use crate::objects::read::ObjectRead;
-use crate::objects::source::{ObjectSource, UploadError};
-use crate::served::is_marker;
+use crate::objects::directories::{NewPlace, attr_of, parent, tidy};
+use crate::objects::facts::ObjectFacts;
+use crate::objects::headers::add_digest;
+use crate::objects::key_path::KeyPath;
+use crate::objects::lookup;
+use crate::objects::source::ObjectSource;
+use crate::served::{ServedFiles, is_marker};
 
-/// A copy of an object.
+/// Most bytes of an object whose key ends in a slash. They are kept in its metadata.
+const MAX_MARKER_LEN: u64 = 512;
+
+/// An object that is to be stored.
 #[derive(Debug)]
-pub(crate) struct ObjectCopy {
-    pub(crate) source: ObjectRead,
-    /// The headers and user metadata of the copy; `None` for those of the source.
-    pub(crate) headers: Option<ObjectHeaders>,
-    /// The tags of the copy; `None` for those of the source.
-    pub(crate) tags: Option<ObjectTags>,
+pub(crate) struct NewObject {
+    pub(crate) source: ObjectSource,
+    pub(crate) headers: ObjectHeaders,
+    pub(crate) digest: ContentDigest,
     pub(crate) condition: WriteCondition,
 }
 
-/// The directories above a new object that do not exist yet, the outermost first.
+/// An object that was just stored.
 #[derive(Debug)]
-pub(crate) struct MissingParents<'a>(Vec<&'a str>);
-
-/// Replaces the object at `path` by `source`.
-pub(crate) async fn put(
-    fs: &FileSystem,
-    path: &str,
-    source: &ObjectSource,
-    headers: ObjectHeaders,
-    condition: &WriteCondition,
-) -> S3Result<Attr> {
-    let for_store = condition.for_store(fs, path).await?;
-    let parents = MissingParents::of_file(fs, path).await?;
-    let attributes = Attributes {
-        headers: Some(Box::new(headers)),
-        ..Attributes::default()
-    };
-    let send = || Box::pin(fs.send_if(path, &attributes, &for_store, source));
-    parents.write(fs, condition, send).await
+pub(crate) struct StoredObject {
+    pub(crate) facts: ObjectFacts,
+    pub(crate) digest: ContentDigest,
+    /// `None` if the store keeps no versions.
+    pub(crate) version_id: Option<String>,
 }
 
-impl ObjectCopy {
-    /// Makes the copy at `to`.
-    pub(crate) async fn run(self, fs: &FileSystem, to: &str) -> S3Result<Attr> {
-        let found = self.source.run_for_copy(fs).await?;
-        let (from, file) = (self.source.place.path(), found.file.ok_or_else(is_marker)?);
-        if self.can_stay_in_store(fs, to) {
-            let parents = MissingParents::of_file(fs, to).await?;
-            return parents
-                .write(fs, &self.condition, || fs.copy(from, to))
-                .await;
-        }
-        let undescribed = || {
-            S3Error::with_message(
-                S3ErrorCode::ServiceUnavailable,
-                "The metadata of the source cannot be read.",
-            )
+impl NewObject {
+    /// Replaces the object at `place` by this one.
+    pub(crate) async fn store(
+        mut self,
+        served: &ServedFiles,
+        place: &KeyPath,
+    ) -> S3Result<StoredObject> {
+        let (fs, KeyPath::File(path)) = (&served.fs, place) else {
+            return self.store_marker(&served.fs, place.path()).await;
         };
-        let headers = self
-            .headers
-            .or_else(|| found.info.as_ref().map(|info| info.headers.clone()));
-        let mut headers = headers.ok_or_else(undescribed)?;
-        let id = self
-            .source
-            .version_id
-            .as_ref()
-            .and_then(|_| found.info?.version_id.clone());
-        headers.tags = match self.tags {
-            Some(tags) => tags,
-            None => match object_call(fs, from, ObjectCall::Tags(id)).await {
-                // Not every store has tags, and not all credentials may read them.
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) =>
-                {
-                    ObjectTags::new()
-                }
-                tags => tags.map_err(read_error)?,
-            },
+        let for_store = self.condition.for_store(fs, path).await?;
+        add_digest(&mut self.headers, &self.digest);
+        let attributes = Attributes {
+            headers: Some(Box::new(self.headers)),
+            ..Attributes::default()
         };
-        put(
-            fs,
-            to,
-            &ObjectSource::Stored(file, found.selection),
-            headers,
-            &self.condition,
-        )
-        .await
+        let send = || Box::pin(fs.send_if(path, &attributes, &for_store, &self.source));
+        let attr = NewPlace::of_file(fs, path)
+            .await?
+            .write(fs, &self.condition, send)
+            .await?;
+        Ok(StoredObject::of(served, path, &attr, self.digest).await)
     }
 
-    /// Reports whether the store can make the copy itself. It copies the latest version, as it is.
-    fn can_stay_in_store(&self, fs: &FileSystem, to: &str) -> bool {
-        let view = fs.view();
-        let mount = |path| view.mounts.resolve(path).map(|(mount, _)| mount.id);
-        mount(self.source.place.path()) == mount(to)
-            && self.source.version_id.is_none()
-            && self.source.conditions.is_empty()
-            && self.headers.is_none()
-            && self.tags.is_none()
-            && self.condition == WriteCondition::None
+    async fn store_marker(mut self, fs: &FileSystem, path: &str) -> S3Result<StoredObject> {
+        match self.source.size() {
+            0 => {}
+            size @ ..=MAX_MARKER_LEN => {
+                self.digest.marker_content = self.source.read(0..size).await?.into();
+                add_digest(&mut self.headers, &self.digest);
+            }
+            _ => return Err(is_marker()),
+        }
+        put_marker(fs, path, self.headers).await?;
+        Ok(StoredObject {
+            facts: ObjectFacts::of_marker().with_etag(&self.digest.etag),
+            digest: self.digest,
+            version_id: None,
+        })
+    }
+}
+
+impl StoredObject {
+    /// Returns the file that was written at `path` with `digest`, with the ETag that reads will find.
+    pub(crate) async fn of(
+        served: &ServedFiles,
+        path: &str,
+        attr: &Attr,
+        digest: ContentDigest,
+    ) -> Self {
+        let mut facts = ObjectFacts::of_file(attr);
+        if !digest.etag.is_empty() && facts.etag_text() != digest.etag {
+            facts = match served.fs.object_info(path, attr).await {
+                Ok(info) if info.metadata.version == attr.version => facts.with_info(&info),
+                _ => facts.with_etag(&digest.etag),
+            };
+        }
+        Self {
+            facts,
+            digest,
+            version_id: served.versioned.id_of_new(path, attr).await,
+        }
     }
 }
 
@@ -117,34 +109,62 @@ pub(crate) async fn put_marker(
     path: &str,
     headers: ObjectHeaders,
 ) -> S3Result<()> {
+    let is_plain = headers.user.is_empty()
+        && headers.tags.is_empty()
+        && headers.standard.keys().all(|name| name == "content-type");
     let call = ObjectCall::PutMarker(headers);
-    let missing = MissingParents::up_to(fs, path).await?;
-    missing
-        .write(fs, &WriteCondition::None, || fs.object_call(path, &call))
+    let put = || async {
+        match fs.object_call(path, &call).await {
+            // In a file system without markers, the directory has to do.
+            Err(error) if error.kind() == ErrorKind::Unsupported && is_plain => {
+                fs.stat(path).await.map(drop)
+            }
+            put => put.map(drop),
+        }
+    };
+    NewPlace::in_directory(fs, path)
+        .await?
+        .write(fs, &WriteCondition::None, put)
         .await
-        .map(drop)
 }
 
-/// Removes the object at `path`. It is no error if there is none.
-pub(crate) async fn delete(fs: &FileSystem, path: &str) -> S3Result<()> {
-    // Stores with real directories would remove an empty one of this name.
-    if attr_of(fs, path).await?.is_some_and(|attr| attr.is_dir()) {
-        return fs.check_writable(path).await.map_err(s3_error);
+/// Removes the object at `place`. It is no error if there is none.
+pub(crate) async fn delete(served: &ServedFiles, place: &KeyPath) -> S3Result<()> {
+    let (fs, path) = (&served.fs, place.path());
+    fs.check_writable(path).await.map_err(s3_error)?;
+    let is_directory = attr_of(fs, path).await?.is_some_and(|attr| attr.is_dir());
+    let (removed, dir) = match place {
+        KeyPath::Marker(_) if !is_directory => return Ok(()),
+        KeyPath::Marker(_) => (remove_marker(fs, path).await, path),
+        // Some stores would take the key for the directory, and remove that.
+        KeyPath::File(_)
+            if is_directory && let Err(error) = lookup::open_hidden(fs, path).await =>
+        {
+            (Err(error), path)
+        }
+        KeyPath::File(_) => (fs.remove_object(path).await, parent(path)),
+    };
+    match removed {
+        Ok(()) => tidy(served, dir).await,
+        Err(error)
+            if is_missing(&error)
+                || matches!(
+                    error.refusal(),
+                    Some(Refusal::IsADirectory | Refusal::NotEmpty)
+                ) =>
+        {
+            Ok(())
+        }
+        Err(error) => Err(s3_error(error)),
     }
-    accept_missing(fs.remove_object(path).await)
 }
 
-/// Removes the marker of the directory at `path`. It is no error if there is none.
-pub(crate) async fn delete_marker(fs: &FileSystem, path: &str) -> S3Result<()> {
-    if !attr_of(fs, path).await?.is_some_and(|attr| attr.is_dir()) {
-        return fs.check_writable(path).await.map_err(s3_error);
+/// Removes the marker of the directory at `path`, if its store has markers.
+pub(crate) async fn remove_marker(fs: &FileSystem, path: &str) -> Result<(), ClientError> {
+    match object_call(fs, path, ObjectCall::RemoveMarker).await {
+        Err(error) if error.kind() == ErrorKind::Unsupported => Ok(()),
+        removed => removed,
     }
-    accept_missing(
-        match object_call(fs, path, ObjectCall::RemoveMarker).await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => fs.rmdir(path).await,
-            removed => removed,
-        },
-    )
 }
 
 /// Passes `call` to the store of `path`, and returns the value in its answer.
@@ -157,138 +177,4 @@ where
     T: TryFrom<ObjectAnswer, Error = UfsError>,
 {
     Ok(fs.object_call(path, &call).await?.try_into()?)
-}
-
-impl<'a> MissingParents<'a> {
-    /// Checks that a file can be at `path` without hiding other objects or being hidden by them.
-    pub(crate) async fn of_file(fs: &FileSystem, path: &'a str) -> S3Result<Self> {
-        if attr_of(fs, path).await?.is_some_and(|attr| attr.is_dir()) {
-            return Err(conflict(format!(
-                "There are objects whose keys begin with this one and a slash, and a file system cannot have both: {path} is a directory."
-            )));
-        }
-        Self::up_to(fs, parent(path)).await
-    }
-
-    /// Returns `dir` and the directories above it, as far as they are missing.
-    async fn up_to(fs: &FileSystem, mut dir: &'a str) -> S3Result<Self> {
-        let mut missing = Vec::new();
-        while dir != "/" {
-            match attr_of(fs, dir).await? {
-                // Everything above a directory is a directory, too.
-                Some(attr) if attr.is_dir() => break,
-                Some(_) => return Err(is_object(dir)),
-                None => missing.push(dir),
-            }
-            dir = parent(dir);
-        }
-        missing.reverse();
-        Ok(Self(missing))
-    }
-
-    /// Runs `write`, which has `condition`, so that the directories exist afterwards and all clients know it.
-    pub(crate) async fn write<T, E, F>(
-        self,
-        fs: &FileSystem,
-        condition: &WriteCondition,
-        write: impl Fn() -> F,
-    ) -> S3Result<T>
-    where
-        F: Future<Output = Result<T, E>>,
-        E: Into<UploadError>,
-    {
-        let mut written = write().await.map_err(E::into);
-        // Only stores with real directories need them first.
-        if matches!(&written, Err(UploadError::Client(error)) if error.kind() == ErrorKind::NotFound)
-        {
-            for dir in &self.0 {
-                match fs.mkdir(dir, &Attributes::default()).await {
-                    // Another request was faster, and the caches may not know it yet.
-                    Err(error) if error.refusal() == Some(Refusal::Exists) => {
-                        fs.refresh(dir, false).await.map(drop)
-                    }
-                    created => created.map(drop),
-                }
-                .map_err(s3_error)?;
-            }
-            written = write().await.map_err(E::into);
-        }
-        for dir in self.0 {
-            fs.refresh(dir, false).await.map_err(s3_error)?;
-        }
-        written.map_err(|error| match error {
-            UploadError::Client(error) => condition.explain(error),
-            error => error.into(),
-        })
-    }
-}
-
-/// Returns the attributes of `path`, if it exists.
-async fn attr_of(fs: &FileSystem, path: &str) -> S3Result<Option<Arc<Attr>>> {
-    match fs.look_up(path).await {
-        Ok(answer) => Ok(answer.attr),
-        Err(ClientError::NotADirectory { .. }) => Ok(None),
-        Err(error) => Err(s3_error(error)),
-    }
-}
-
-/// Returns the answer for a key below the object at `path`.
-fn is_object(path: &str) -> S3Error {
-    conflict(format!(
-        "This key begins with that of another object and a slash, and a file system cannot have both: {path} is a file."
-    ))
-}
-
-/// Returns the answer for a key that another object excludes.
-fn conflict(message: String) -> S3Error {
-    S3Error::with_message(S3ErrorCode::InvalidRequest, message)
-}
-
-/// Returns the directory that contains the normalized `path`.
-fn parent(path: &str) -> &str {
-    match path.rfind('/') {
-        None | Some(0) => "/",
-        Some(slash) => &path[..slash],
-    }
-}
-
-/// Accepts that there was no object to be deleted, as S3 does.
-fn accept_missing(removed: Result<(), ClientError>) -> S3Result<()> {
-    let Err(error) = removed else {
-        return Ok(());
-    };
-    let is_missing = error.kind() == ErrorKind::NotFound
-        || matches!(
-            error.refusal(),
-            Some(Refusal::IsADirectory | Refusal::NotADirectory | Refusal::NotEmpty)
-        );
-    match is_missing {
-        true => Ok(()),
-        false => Err(s3_error(error)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_parent_of_a_path_is_its_directory() {
-        assert_eq!(parent("/a/b c/d"), "/a/b c");
-        assert_eq!(parent("/a"), "/");
-        assert_eq!(parent("/"), "/");
-    }
-
-    #[test]
-    fn deleting_what_is_no_object_succeeds() {
-        let refused = |refusal| ClientError::Refused {
-            action: "remove",
-            path: "/a".to_owned(),
-            refusal,
-        };
-        assert!(accept_missing(Err(refused(Refusal::IsADirectory))).is_ok());
-        assert!(accept_missing(Err(refused(Refusal::ReadOnly))).is_err());
-        let path = "/a".to_owned();
-        assert!(accept_missing(Err(ClientError::NotFound { path })).is_ok());
-    }
 }

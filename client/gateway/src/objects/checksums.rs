@@ -3,9 +3,10 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use hyper::HeaderMap;
+use millpond_ufs::digest::ContentDigest;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Md5, Sha1, Sha256};
-use s3s::dto::{Checksum, ChecksumAlgorithm};
+use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
 use crate::error::not_implemented;
@@ -17,7 +18,7 @@ pub(crate) struct BodyChecksums {
     /// The header `Content-MD5`, decoded.
     expected_md5: Option<[u8; 16]>,
     hasher: ChecksumHasher,
-    md5: Option<Md5>,
+    md5: Md5,
 }
 
 /// Returns the checksums that the input of a request with a body announces.
@@ -54,8 +55,19 @@ pub(crate) const ALGORITHMS: [&str; 5] = ["CRC32", "CRC32C", "CRC64NVME", "SHA1"
 pub(crate) struct VerifiedChecksums {
     /// The checksums that the client sent. The response repeats them.
     pub(crate) sent: Checksum,
-    /// `None` if nobody needs it.
-    pub(crate) md5: Option<[u8; 16]>,
+    pub(crate) md5: [u8; 16],
+}
+
+impl VerifiedChecksums {
+    /// Returns the digest of an object with these checksums and `size` bytes.
+    pub(crate) fn digest(&self, size: u64) -> ContentDigest {
+        ContentDigest {
+            etag: hex::encode(self.md5),
+            size,
+            checksum: first_of(self.sent.clone()),
+            ..ContentDigest::default()
+        }
+    }
 }
 
 impl BodyChecksums {
@@ -90,22 +102,14 @@ impl BodyChecksums {
             expected,
             expected_md5,
             hasher,
-            md5: expected_md5.map(|_| Md5::new()),
+            md5: Md5::new(),
         })
-    }
-
-    /// Returns the same checksums, with the MD5 of the body in any case.
-    pub(crate) fn with_md5(mut self) -> Self {
-        self.md5.get_or_insert_with(Md5::new);
-        self
     }
 
     /// Adds the next bytes of the body.
     pub(crate) fn update(&mut self, data: &[u8]) {
         self.hasher.update(data);
-        if let Some(md5) = &mut self.md5 {
-            md5.update(data);
-        }
+        self.md5.update(data);
     }
 
     /// Compares all checksums, also with those in `trailers`, and returns them.
@@ -146,10 +150,8 @@ impl BodyChecksums {
             let expected = expected.as_deref().or_else(|| trailer(name));
             expected.is_none() || expected == found.as_deref()
         });
-        let md5 = self.md5.map(Md5::finalize);
-        let is_md5 = self
-            .expected_md5
-            .is_none_or(|expected| md5 == Some(expected));
+        let md5 = self.md5.finalize();
+        let is_md5 = self.expected_md5.is_none_or(|expected| md5 == expected);
         if !is_equal || !is_md5 {
             return Err(S3Error::with_message(
                 S3ErrorCode::BadDigest,
@@ -163,4 +165,50 @@ impl BodyChecksums {
 /// Decodes the value of `Content-MD5`.
 fn decode_md5(text: &str) -> Option<[u8; 16]> {
     BASE64_STANDARD.decode(text).ok()?.try_into().ok()
+}
+
+/// Returns the field of each algorithm, with its name.
+pub(crate) fn fields(
+    all: &mut Checksum,
+) -> impl Iterator<Item = (&'static str, &mut Option<String>)> {
+    ALGORITHMS.into_iter().zip([
+        &mut all.checksum_crc32,
+        &mut all.checksum_crc32c,
+        &mut all.checksum_crc64nvme,
+        &mut all.checksum_sha1,
+        &mut all.checksum_sha256,
+    ])
+}
+
+/// Returns checksums with `text` for the algorithm `name`, and no others.
+pub(crate) fn only(name: &str, text: String) -> Checksum {
+    let mut all = Checksum::default();
+    if let Some((_, field)) = fields(&mut all).find(|(own, _)| *own == name) {
+        *field = Some(text);
+    }
+    all
+}
+
+/// Returns the algorithm and the value of the first checksum in `all`.
+pub(crate) fn first_of(mut all: Checksum) -> Option<(String, String)> {
+    fields(&mut all).find_map(|(name, value)| Some((name.to_owned(), value.take()?)))
+}
+
+/// Returns the type of an object's checksum. One of the parts' checksums ends with their number.
+pub(crate) fn type_of(value: &str) -> &'static str {
+    match value.contains('-') {
+        true => ChecksumType::COMPOSITE,
+        false => ChecksumType::FULL_OBJECT,
+    }
+}
+
+/// Returns the checksum in `digest` with its type, in the form of responses.
+pub(crate) fn of_digest(digest: &ContentDigest) -> Checksum {
+    let Some((name, value)) = &digest.checksum else {
+        return Checksum::default();
+    };
+    Checksum {
+        checksum_type: Some(ChecksumType::from_static(type_of(value))),
+        ..only(name, value.clone())
+    }
 }

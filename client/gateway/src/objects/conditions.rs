@@ -7,9 +7,10 @@ use millpond_proto::{ErrorKind, Refusal};
 use s3s::dto::{ETagCondition, Timestamp};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
-use crate::error::{not_implemented, read_error, s3_error};
+use crate::error::{is_missing, not_implemented, read_error, s3_error};
 use crate::objects::facts::ObjectFacts;
 use crate::objects::headers::validators;
+use crate::objects::lookup;
 
 /// The conditions of a read. Those that are `None` were not sent.
 #[derive(Debug, Default)]
@@ -103,6 +104,8 @@ pub(crate) enum WriteCondition {
     Absent,
     /// The object must have this ETag, which has no quotes. `*` stands for any.
     Matches(String),
+    /// There must be no object with this ETag.
+    Differs(String),
 }
 
 impl WriteCondition {
@@ -116,9 +119,10 @@ impl WriteCondition {
         match (text(IF_MATCH), text(IF_NONE_MATCH)) {
             (None, None) => Ok(Self::None),
             (None, Some(any)) if any == "*" => Ok(Self::Absent),
+            (None, Some(etag)) => Ok(Self::Differs(etag.trim_matches('"').to_owned())),
             (Some(etag), None) => Ok(Self::Matches(etag.trim_matches('"').to_owned())),
             _ => Err(not_implemented(
-                "other conditions of writes than If-Match or If-None-Match: *",
+                "writes with both If-Match and If-None-Match",
             )),
         }
     }
@@ -128,17 +132,25 @@ impl WriteCondition {
     /// # Errors
     /// `PreconditionFailed` or `NoSuchKey` if the file has another ETag now.
     pub(crate) async fn for_store(&self, fs: &FileSystem, path: &str) -> S3Result<Condition> {
-        let etag = match self {
+        let (etag, must_match) = match self {
             Self::None => return Ok(Condition::Any),
             Self::Absent => return Ok(Condition::Absent),
-            Self::Matches(etag) => etag,
+            Self::Matches(etag) => (etag, true),
+            Self::Differs(etag) => (etag, false),
         };
         // The client may know of a later version than the caches do.
         fs.refresh(path, false).await.map_err(read_error)?;
-        let attr = fs.stat(path).await.map_err(read_error)?;
-        let is_same = etag == "*" || *etag == ObjectFacts::of_file(&attr).etag_text();
+        let (attr, info) = match lookup::describe_file(fs, path).await {
+            Err(error) if !must_match && is_missing(&error) => return Ok(Condition::Absent),
+            found => found.map_err(read_error)?,
+        };
+        let is_same = etag == "*"
+            || lists(
+                etag,
+                &ObjectFacts::of_file(&attr).with_info(&info).etag_text(),
+            );
         attr.version
-            .filter(|_| is_same)
+            .filter(|_| is_same == must_match)
             .map(Condition::Version)
             .ok_or_else(precondition_failed)
     }
@@ -146,8 +158,12 @@ impl WriteCondition {
     /// Returns the answer for a write under this condition that failed with `error`.
     pub(crate) fn explain(&self, error: ClientError) -> S3Error {
         match self {
-            Self::Absent if error.refusal() == Some(Refusal::Exists) => precondition_failed(),
-            Self::Matches(_) if error.kind() == ErrorKind::Stale => precondition_failed(),
+            Self::Absent | Self::Differs(_) if error.refusal() == Some(Refusal::Exists) => {
+                precondition_failed()
+            }
+            Self::Matches(_) | Self::Differs(_) if error.kind() == ErrorKind::Stale => {
+                precondition_failed()
+            }
             _ => s3_error(error),
         }
     }

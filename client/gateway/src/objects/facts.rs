@@ -7,6 +7,8 @@ use hyper::header::HeaderValue;
 use millpond_client::Attr;
 use millpond_proto::{FileId, FileVersion};
 use millpond_ufs::Metadata;
+use millpond_ufs::digest::{ContentDigest, etag_of_id};
+use millpond_ufs::object_call::{ObjectInfo, STORAGE_CLASS};
 use s3s::dto::{ETag, Timestamp};
 
 /// Size, ETag and time of an object. Small, since listings hold one for each key.
@@ -18,12 +20,14 @@ pub(crate) struct ObjectFacts {
     tag: Option<ObjectTag>,
     /// `None` if the store keeps no time.
     pub(crate) modified: Option<SystemTime>,
+    /// `None` for the standard storage class.
+    class: Option<Box<str>>,
 }
 
 /// The source of an ETag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ObjectTag {
-    /// The ETag of the store, with its quotes.
+    /// The ETag of the store or the digest, with its quotes.
     Store(Arc<str>),
     /// The identity of the content, for stores without ETags.
     Content(FileId),
@@ -52,6 +56,7 @@ impl ObjectFacts {
             size: attr.size,
             tag,
             modified: attr.mtime,
+            class: None,
         }
     }
 
@@ -65,7 +70,52 @@ impl ObjectFacts {
             size: metadata.size,
             tag,
             modified: metadata.mtime,
+            class: None,
         }
+    }
+
+    /// Returns the facts about the directory marker with the description `info`.
+    pub(crate) fn of_stored_marker(info: &ObjectInfo) -> Self {
+        Self {
+            size: ContentDigest::of(&info.headers)
+                .unwrap_or_default()
+                .marker_content
+                .len() as u64,
+            // Programs expect a time for each object.
+            modified: Some(info.metadata.mtime.unwrap_or(SystemTime::UNIX_EPOCH)),
+            ..Self::of_marker()
+        }
+        .with_info(info)
+    }
+
+    /// Adds the storage class from the object's description, and the ETag of its digest.
+    pub(crate) fn with_info(mut self, info: &ObjectInfo) -> Self {
+        self.class = info
+            .headers
+            .standard
+            .get(STORAGE_CLASS)
+            .map(|class| class.as_str().into());
+        match ContentDigest::etag_in(&info.headers, self.size) {
+            Some(etag) => self.with_etag(etag),
+            None => self,
+        }
+    }
+
+    /// Replaces the ETag by `etag`, which has no quotes.
+    pub(crate) fn with_etag(self, etag: &str) -> Self {
+        Self {
+            tag: Some(ObjectTag::Store(["\"", etag, "\""].concat().into())),
+            ..self
+        }
+    }
+
+    /// Returns the storage class, in one of the S3 library's types for it.
+    pub(crate) fn class<T: From<String>>(&self) -> T {
+        self.class
+            .as_deref()
+            .unwrap_or("STANDARD")
+            .to_owned()
+            .into()
     }
 
     /// Returns the ETag as the value of a header.
@@ -83,16 +133,17 @@ impl ObjectFacts {
             .unwrap_or_default()
     }
 
-    /// Returns the facts about the empty object that marks an empty directory. Stores keep no time for it.
+    /// Returns the facts about the empty object that marks a directory, without a time.
     pub(crate) const fn of_marker() -> Self {
         Self {
             size: 0,
             tag: Some(ObjectTag::Marker),
             modified: None,
+            class: None,
         }
     }
 
-    /// Returns the ETag: that of the store, if it has one.
+    /// Returns the ETag.
     pub(crate) fn etag(&self) -> Option<ETag> {
         Some(match self.tag.as_ref()? {
             ObjectTag::Store(tag) => match ETag::parse_http_header(tag.as_bytes()) {
@@ -100,8 +151,7 @@ impl ObjectFacts {
                 // A store without quotes around its ETags.
                 Err(_) => ETag::Strong(tag.trim_matches('"').to_owned()),
             },
-            // Clients take 32 digits alone for the MD5 of the content.
-            ObjectTag::Content(id) => ETag::Strong(format!("{id}-1")),
+            ObjectTag::Content(id) => ETag::Strong(etag_of_id(*id)),
             ObjectTag::Marker => ETag::Strong(EMPTY.to_owned()),
         })
     }
@@ -146,6 +196,7 @@ mod tests {
             size: 1,
             tag: Some(tag),
             modified: Some(modified),
+            class: None,
         }
     }
 

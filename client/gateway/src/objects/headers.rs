@@ -1,18 +1,38 @@
 //! The headers, user metadata and tags of objects, in requests and responses.
 
 use hyper::HeaderMap;
+use hyper::header::CONTENT_SECURITY_POLICY;
 use hyper::header::{
     ACCEPT_RANGES, AsHeaderName, CONTENT_TYPE, ETAG, HeaderName, HeaderValue, LAST_MODIFIED,
 };
+use millpond_ufs::digest::{ContentDigest, DIGEST};
+use millpond_ufs::object_call::{AES256, STORAGE_CLASS, STORE_ENCRYPTION, TAG_COUNT};
 use millpond_ufs::object_call::{ObjectHeaders, ObjectInfo, ObjectTags, STANDARD_HEADERS};
 use s3s::dto::{Metadata, Timestamp, TimestampFormat};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
-use crate::error::invalid;
+use crate::error::{invalid, not_implemented};
 use crate::objects::facts::{ObjectFacts, content_type};
 
 /// Most bytes of the names and values of user metadata, as in S3.
-const MOST_METADATA: usize = 2 << 10;
+const MAX_METADATA: usize = 2 << 10;
+
+/// Bytes of a store's metadata that are left for the name of a digest and for POSIX attributes.
+const RESERVED_METADATA: usize = 200;
+
+/// The storage classes of S3 beside `STANDARD`.
+const CLASSES: [&str; 10] = [
+    "DEEP_ARCHIVE",
+    "EXPRESS_ONEZONE",
+    "GLACIER",
+    "GLACIER_IR",
+    "INTELLIGENT_TIERING",
+    "ONEZONE_IA",
+    "OUTPOSTS",
+    "REDUCED_REDUNDANCY",
+    "SNOW",
+    "STANDARD_IA",
+];
 
 /// Returns the headers that the input of a request gives to a new object.
 macro_rules! headers_of {
@@ -34,6 +54,8 @@ macro_rules! headers_of {
             ],
             $input.metadata.clone().unwrap_or_default(),
             $input.tagging.as_deref().unwrap_or_default(),
+            $input.storage_class.as_ref().map(|class| class.as_str()),
+            $input.server_side_encryption.as_ref().map(|it| it.as_str()),
         )
     };
 }
@@ -43,13 +65,33 @@ pub(crate) use headers_of;
 /// Returns the headers of a new object. `standard` has the values of [`STANDARD_HEADERS`], and `tagging` is a URL query.
 ///
 /// # Errors
-/// `MetadataTooLarge`, `InvalidTag`, `InvalidArgument`.
+/// `MetadataTooLarge`, `InvalidTag`, `InvalidStorageClass`, `InvalidArgument`, `NotImplemented`.
 pub(crate) fn from_request(
     standard: [Option<String>; 6],
     user: Metadata,
     tagging: &str,
+    class: Option<&str>,
+    encryption: Option<&str>,
 ) -> S3Result<ObjectHeaders> {
-    let standard = STANDARD_HEADERS.into_iter().zip(standard);
+    let class = class.filter(|class| *class != "STANDARD");
+    if class.is_some_and(|class| !CLASSES.contains(&class)) {
+        return Err(S3Error::with_message(
+            S3ErrorCode::InvalidStorageClass,
+            "S3 has no such storage class.",
+        ));
+    }
+    match encryption {
+        None | Some(AES256) => {}
+        Some("aws:kms" | "aws:kms:dsse") => {
+            return Err(not_implemented(
+                "KMS by request; set it as the default of the store's bucket",
+            ));
+        }
+        Some(_) => return Err(invalid("The encryption by the server is AES256.")),
+    }
+    let storage = [(STORAGE_CLASS, class), (STORE_ENCRYPTION, encryption)]
+        .map(|(name, value)| (name, value.map(str::to_owned)));
+    let standard = STANDARD_HEADERS.into_iter().zip(standard).chain(storage);
     checked(ObjectHeaders {
         standard: standard
             .filter_map(|(name, value)| Some((name.to_owned(), value?)))
@@ -60,14 +102,10 @@ pub(crate) fn from_request(
 }
 
 /// Returns `headers` if S3 would accept them.
-pub(crate) fn checked(headers: ObjectHeaders) -> S3Result<ObjectHeaders> {
-    if headers
-        .user
-        .iter()
-        .map(|(name, value)| name.len() + value.len())
-        .sum::<usize>()
-        > MOST_METADATA
-    {
+pub(crate) fn checked(mut headers: ObjectHeaders) -> S3Result<ObjectHeaders> {
+    // Programs that copy from the store itself bring it along.
+    headers.user.remove(DIGEST);
+    if metadata_len(&headers) > MAX_METADATA {
         return Err(S3Error::with_message(
             S3ErrorCode::MetadataTooLarge,
             "User metadata has at most 2 KiB.",
@@ -83,6 +121,24 @@ pub(crate) fn checked(headers: ObjectHeaders) -> S3Result<ObjectHeaders> {
         }
     }
     Ok(headers)
+}
+
+/// Adds `digest` to the headers of a new object, as far as it fits beside their metadata.
+pub(crate) fn add_digest(headers: &mut ObjectHeaders, digest: &ContentDigest) {
+    headers.user.remove(DIGEST);
+    let room = MAX_METADATA.saturating_sub(metadata_len(headers) + RESERVED_METADATA);
+    // With encryption or compression it is stored in Base64.
+    headers
+        .user
+        .insert(DIGEST.to_owned(), digest.to_text(room / 4 * 3));
+}
+
+fn metadata_len(headers: &ObjectHeaders) -> usize {
+    headers
+        .user
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum()
 }
 
 /// Collects tags within the limits of S3.
@@ -119,6 +175,8 @@ pub(crate) fn for_response(
 ) -> HeaderMap {
     let mut headers = validators(facts);
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    // A browser gives a stored page an origin of its own then, and runs none of its scripts.
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
     let mut add = |name: &str, value: &str| {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
             headers.insert(name, value);
@@ -131,14 +189,15 @@ pub(crate) fn for_response(
     }) = info
     {
         // In a local directory, every writer of the file can store any name.
-        let standard = stored
-            .standard
-            .iter()
-            .filter(|(name, _)| STANDARD_HEADERS.contains(&name.as_str()));
+        let standard = stored.standard.iter().filter(|(name, _)| {
+            STANDARD_HEADERS.contains(&name.as_str())
+                || [STORAGE_CLASS, STORE_ENCRYPTION, TAG_COUNT].contains(&name.as_str())
+        });
         standard.for_each(|(name, value)| add(name, value));
         stored
             .user
             .iter()
+            .filter(|(name, _)| *name != DIGEST)
             .for_each(|(name, value)| add(&format!("x-amz-meta-{name}"), value));
         version_id.iter().for_each(|id| add("x-amz-version-id", id));
     } else {

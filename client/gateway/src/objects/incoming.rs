@@ -6,11 +6,10 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
-use hyper::HeaderMap;
+use hyper::{HeaderMap, Method};
 use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
 use s3s::dto::StreamingBlob;
@@ -22,15 +21,14 @@ use crate::objects::checksums::{BodyChecksums, VerifiedChecksums};
 use crate::objects::headers::header_text;
 use crate::s3::corrections;
 use crate::s3::unsigned_chunks;
+use crate::server::connections::READ_BUFFER;
+use crate::server::memory::{MemoryPool, SMALL_BODY};
 
 /// Most bytes of an object that waits in memory. Longer ones wait in a file.
 const MOST_IN_MEMORY: u64 = 256 << 10;
 
 /// Most bytes of all objects that wait in memory. Further ones wait in files.
 const MEMORY_LIMIT: u64 = 16 << 20;
-
-/// Longest time in which a client may send nothing of an object that it uploads.
-const SILENCE: Duration = Duration::from_secs(60);
 
 /// The place for objects that did not arrive completely, or wait for others. Clones share the limit.
 // An upload to the store takes memory and connections from all others. So it begins only when the object is complete,
@@ -110,8 +108,17 @@ impl UploadSpace {
         body: Option<StreamingBlob>,
         length: Option<i64>,
         checksums: BodyChecksums,
+        memory: &Arc<MemoryPool>,
     ) -> S3Result<(IncomingObject, VerifiedChecksums)> {
         let body = body.ok_or(S3ErrorCode::IncompleteBody)?;
+        // The S3 library takes an empty header for none.
+        if request
+            .headers
+            .get("content-md5")
+            .is_some_and(|value| value.is_empty())
+        {
+            return Err(S3ErrorCode::InvalidDigest.into());
+        }
         // The S3 library has trailers only for the bodies that it decodes itself.
         if let (Some(size), None) = (
             header_text(&request.headers, "x-amz-decoded-content-length"),
@@ -123,11 +130,21 @@ impl UploadSpace {
             let trailers = Arc::<Mutex<HeaderMap>>::default();
             let body = unsigned_chunks::decode(body, Arc::clone(&trailers));
             return self
-                .receive(body, size, checksums, || Some(trailers.lock().clone()))
+                .receive(body, size, checksums, Some(memory), || {
+                    Some(trailers.lock().clone())
+                })
                 .await;
         }
         let length = length.and_then(|len| u64::try_from(len).ok());
-        let known = body.remaining_length().exact().map(|len| len as u64);
+        // S3 always needs the length. `curl -X PUT` sends neither that nor a signature, and is served.
+        let needs_length = request.credentials.is_some()
+            && request.method == Method::PUT
+            && request.trailing_headers.is_none();
+        let known = body
+            .remaining_length()
+            .exact()
+            .filter(|_| !needs_length)
+            .map(|len| len as u64);
         let size = length.or(known).ok_or(S3ErrorCode::MissingContentLength)?;
         let trailers = || {
             request
@@ -135,19 +152,22 @@ impl UploadSpace {
                 .as_ref()
                 .and_then(TrailingHeaders::take)
         };
-        self.receive(body, size, checksums, trailers).await
+        self.receive(body, size, checksums, Some(memory), trailers)
+            .await
     }
 
     /// Receives an object of `size` bytes, and verifies its checksums with those in `trailers`. Returns them, too.
+    /// The buffers of the connection and the file take memory of `pool` when they begin to fill.
     ///
     /// # Errors
-    /// `IncompleteBody`, `BadDigest`; `RequestTimeout` if the client stops sending; `EntityTooLarge` or `SlowDown` if
+    /// `IncompleteBody`, `BadDigest`; `EntityTooLarge` or `SlowDown` if
     /// there is no space.
     pub(crate) async fn receive(
         &self,
         mut body: impl Stream<Item = Result<Bytes, StdError>> + Unpin,
         size: u64,
         mut checksums: BodyChecksums,
+        mut pool: Option<&Arc<MemoryPool>>,
         trailers: impl FnOnce() -> Option<HeaderMap>,
     ) -> S3Result<(IncomingObject, VerifiedChecksums)> {
         let space = self.reserve(size)?;
@@ -159,16 +179,15 @@ impl UploadSpace {
             Some(_) => PartialObject::Memory(BytesMut::with_capacity(size as usize)),
             None => PartialObject::File(self.create_file().await.map_err(disk_error)?),
         };
-        let mut len = 0;
-        loop {
-            let next = tokio::time::timeout(SILENCE, body.next()).await;
-            let Some(data) = next.map_err(|_| S3ErrorCode::RequestTimeout)? else {
-                break;
-            };
+        let (mut len, mut _buffers) = (0, None);
+        while let Some(data) = body.next().await {
             let data = data.map_err(corrections::body_error)?;
             len += data.len() as u64;
             if len > size {
                 break;
+            }
+            if let Some(pool) = pool.take_if(|_| len > SMALL_BODY as u64) {
+                _buffers = Some(pool.take(2 * READ_BUFFER).await?);
             }
             checksums.update(&data);
             received.write(&data).await.map_err(disk_error)?;
@@ -270,7 +289,9 @@ mod tests {
     async fn receive(space: &UploadSpace, size: usize) -> S3Result<IncomingObject> {
         let body = s3s::Body::from(vec![7; size]);
         let checksums = BodyChecksums::new(Checksum::default(), None, None).unwrap();
-        let received = space.receive(body, size as u64, checksums, || None).await;
+        let received = space
+            .receive(body, size as u64, checksums, None, || None)
+            .await;
         received.map(|(object, _)| object)
     }
 

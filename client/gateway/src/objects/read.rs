@@ -2,35 +2,34 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use futures::TryStreamExt as _;
-use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE};
+use bytes::Bytes;
+use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
 use millpond_client::{CachedObject, ClientError, FileHandle, FileSystem};
 use millpond_proto::{ErrorKind, FileVersion};
-use millpond_ufs::Metadata;
-use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
+use millpond_ufs::digest::ContentDigest;
+use millpond_ufs::object_call::ObjectInfo;
 use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result, dto};
 
 use crate::access::rights::{NEEDS_KEY, denied};
-use crate::error::{no_such_key, read_error, with_header};
-use crate::listing::is_listed;
+use crate::error::{no_such_key, other_error, read_error, with_header};
 use crate::objects::body::ObjectBody;
-use crate::objects::changes::object_call;
 use crate::objects::conditions::{ReadConditions, precondition_failed};
 use crate::objects::facts::ObjectFacts;
-use crate::objects::headers;
 use crate::objects::key_path::KeyPath;
+use crate::objects::{checksums, headers, lookup};
 use crate::s3::versions;
-use crate::served::is_marker;
+use crate::served::{ServedFiles, is_marker};
+use crate::server::memory::{SMALL_BODY, guarded};
 
 /// Attempts to open an object whose version is replaced meanwhile.
 const ATTEMPTS: usize = 8;
 
 /// Longest time that the first bytes of an object wait for its headers.
 // Cached data must stay readable while the store is down.
-const HEADERS_PATIENCE: Duration = Duration::from_secs(3);
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request for an object or its description.
 #[derive(Debug)]
@@ -41,8 +40,11 @@ pub(crate) struct ObjectRead {
     /// False if the request has no access key, and so must not see versions that were replaced or deleted.
     pub(crate) may_read_old: bool,
     pub(crate) range: Option<dto::Range>,
+    /// The index of the part that is wanted in place of a range, from 0.
+    pub(crate) part: Option<usize>,
     pub(crate) conditions: ReadConditions,
     pub(crate) wants_body: bool,
+    pub(crate) wants_checksum: bool,
 }
 
 /// The answer to an [`ObjectRead`].
@@ -51,6 +53,8 @@ pub(crate) struct FoundObject {
     pub(crate) facts: ObjectFacts,
     /// `None` if the store did not describe this version in time.
     pub(crate) info: Option<Arc<ObjectInfo>>,
+    /// True if the store has described a later version.
+    is_replaced: bool,
     /// `None` for a directory marker.
     pub(crate) file: Option<Arc<FileHandle>>,
     pub(crate) selection: Range<u64>,
@@ -65,56 +69,95 @@ impl ObjectRead {
             version_id: None,
             may_read_old: false,
             range: None,
+            part: None,
             conditions: ReadConditions::default(),
             wants_body: false,
+            wants_checksum: false,
         }
     }
 
     /// Finds the object, checks the conditions, and reads the first bytes.
-    pub(crate) async fn run(&self, fs: &FileSystem) -> S3Result<FoundObject> {
-        let mut attempt = 1;
-        loop {
-            let mut found = self.find(fs).await?;
-            self.conditions.check(&found.facts)?;
-            found.selection = selected(self.range, found.facts.size)?;
-            match self.fetch(fs, &mut found).await {
-                Ok(()) if !found.is_replaced() => return Ok(found),
-                Ok(()) if attempt == ATTEMPTS => {
-                    return Ok(FoundObject {
-                        info: None,
-                        ..found
-                    });
-                }
-                // The store has only the headers of the new version, so that one is sent.
-                Ok(()) => {
-                    fs.refresh(self.place.path(), false)
+    pub(crate) async fn run(&self, served: &ServedFiles) -> S3Result<FoundObject> {
+        let (fs, path) = (&served.fs, self.place.path());
+        for attempt in 1..=ATTEMPTS {
+            let mut found = match self.find(fs).await {
+                Err(error) if *error.code() == S3ErrorCode::NoSuchKey => {
+                    return Box::pin(served.require_bucket_of(path))
                         .await
-                        .map_err(read_error)?;
-                    attempt += 1;
+                        .and(Err(error));
                 }
-                // The next attempt finds the new version, since the failed read has made the client forget the old one.
-                Err(error) if error.kind() == ErrorKind::Stale && attempt < ATTEMPTS => {
-                    attempt += 1
-                }
-                Err(error) => return Err(read_error(error)),
+                found => found?,
+            };
+            // ETag and parts may be in the description. Other cold reads request it beside their bytes.
+            let needs_info = !self.conditions.is_empty() || self.part.is_some();
+            if let (true, None, Some(file)) = (needs_info, &found.info, &found.file) {
+                found.set_info(Box::pin(describe(fs, path, file)).await);
             }
+            if !found.is_replaced {
+                found.selection = self.select(&found)?;
+                match self.fetch(served, &mut found, !needs_info).await {
+                    Err(error) if error.kind() == ErrorKind::Stale => {}
+                    Err(error) => return Err(read_error(error)),
+                    // The store has only the headers of the new version, so that one is sent.
+                    Ok(()) if found.is_replaced && attempt < ATTEMPTS => {}
+                    Ok(()) => return Ok(found),
+                }
+            }
+            fs.refresh(path, false).await.map_err(read_error)?;
+        }
+        Err(S3Error::with_message(
+            S3ErrorCode::ServiceUnavailable,
+            "The object is replaced faster than it can be read.",
+        ))
+    }
+
+    /// Checks the conditions for `found`, and returns the bytes that are wanted of it.
+    fn select(&self, found: &FoundObject) -> S3Result<Range<u64>> {
+        let checked = self.conditions.check(&found.facts);
+        let is_refused =
+            matches!(&checked, Err(error) if *error.code() == S3ErrorCode::PreconditionFailed);
+        if is_refused || self.part.is_some() {
+            found.require_info()?;
+        }
+        checked?;
+        let Some(index) = self.part else {
+            return selected(self.range, found.facts.size);
+        };
+        let sizes = found.digest().unwrap_or_default().part_sizes;
+        let start = sizes.iter().take(index).sum();
+        match sizes.get(index) {
+            Some(size) => Ok(start..start + size),
+            None if index == 0 => Ok(0..found.facts.size),
+            None => Err(other_error(
+                StatusCode::RANGE_NOT_SATISFIABLE,
+                "InvalidPartNumber",
+                "The object has fewer parts.",
+            )),
         }
     }
 
     /// Does the same as [`run`](Self::run) for the source of a copy, which has no answer 304.
-    pub(crate) async fn run_for_copy(&self, fs: &FileSystem) -> S3Result<FoundObject> {
-        self.run(fs).await.map_err(|error| match error.code() {
+    pub(crate) async fn run_for_copy(&self, served: &ServedFiles) -> S3Result<FoundObject> {
+        self.run(served).await.map_err(|error| match error.code() {
             S3ErrorCode::NotModified => precondition_failed(),
             _ => error,
         })
     }
 
     /// Returns the response to a request without conditions for the latest version, if memory has all of it.
-    pub(crate) fn cached_response(&self, fs: &FileSystem) -> Option<HttpResponse> {
+    pub(crate) fn cached_response(&self, served: &ServedFiles) -> Option<HttpResponse> {
         let (KeyPath::File(path), None, true) = (&self.place, self.range, self.wants_body) else {
             return None;
         };
-        let CachedObject { attr, info, data } = fs.read_object_cached(path)?;
+        let CachedObject {
+            attr,
+            info,
+            mut data,
+        } = served.fs.read_object_cached(path)?;
+        if data.len() > SMALL_BODY {
+            let memory = served.memory.pieces.try_take(data.len())?;
+            data = guarded(data, memory);
+        }
         let found = FoundObject::new(ObjectFacts::of_file(&attr), Some(info), None);
         Some(self.response(found).map(|_| data.into()))
     }
@@ -133,7 +176,12 @@ impl ObjectRead {
             headers::for_response(self.place.path(), &found.facts, found.info.as_deref());
         let Range { start, end } = found.selection;
         headers.insert(CONTENT_LENGTH, (end - start).into());
-        if self.range.is_none() {
+        if (self.wants_checksum || self.part.is_some())
+            && let Some(digest) = found.digest()
+        {
+            self.add_digest_headers(&digest, &mut headers);
+        }
+        if (self.range.is_none() && self.part.is_none()) || start == end {
             return (StatusCode::OK, headers);
         }
         let range = format!("bytes {start}-{}/{}", end - 1, found.facts.size);
@@ -144,22 +192,52 @@ impl ObjectRead {
         (StatusCode::PARTIAL_CONTENT, headers)
     }
 
+    /// Adds the number of parts, and the checksum of exactly the bytes that are sent.
+    fn add_digest_headers(&self, digest: &ContentDigest, headers: &mut HeaderMap) -> Option<()> {
+        let part = self.part.filter(|_| !digest.part_sizes.is_empty());
+        if part.is_some() {
+            headers.insert("x-amz-mp-parts-count", digest.part_sizes.len().into());
+        }
+        let (name, whole) = digest.checksum.as_ref().filter(|_| self.range.is_none())?;
+        let value = part.map_or(Some(whole), |index| digest.part_checksums.get(index))?;
+        headers.insert(
+            HeaderName::try_from(format!("x-amz-checksum-{name}")).ok()?,
+            value.try_into().ok()?,
+        );
+        headers.insert(
+            "x-amz-checksum-type",
+            HeaderValue::from_static(checksums::type_of(whole)),
+        );
+        Some(())
+    }
+
     /// Finds the requested version, with its description if that is cached.
     async fn find(&self, fs: &FileSystem) -> S3Result<FoundObject> {
         let path = match (&self.place, self.version_id.as_deref()) {
             (KeyPath::File(path), _) => path,
             (KeyPath::Marker(path), None | Some("null")) => {
-                return Box::pin(marker(fs, path)).await;
+                let info = Box::pin(lookup::describe_marker(fs, path))
+                    .await
+                    .map_err(read_error)?;
+                return Ok(FoundObject::new(
+                    ObjectFacts::of_stored_marker(&info),
+                    Some(Arc::new(info)),
+                    None,
+                ));
             }
             (KeyPath::Marker(_), Some(_)) => return Err(is_marker()),
         };
         // Programs that synchronize send a HEAD for each object in order, and read none. Readers of ranges skip most bytes.
-        let opening = if self.wants_body && self.range.is_none() {
+        let opening = if self.wants_body && self.range.is_none() && self.part.is_none() {
             fs.open(path)
         } else {
             fs.open_without_prefetch(path)
         };
-        let latest = opening.await.map_err(read_error).map(|file| {
+        let opened = match opening.await {
+            Err(ClientError::NotAFile { .. }) => Box::pin(lookup::open_hidden(fs, path)).await,
+            opened => opened,
+        };
+        let latest = opened.map_err(read_error).map(|file| {
             let info = fs
                 .object_info_cached(path, file.attr())
                 .filter(|info| describes(info, &file));
@@ -186,7 +264,7 @@ impl ObjectRead {
             && describes(&info, file)
             && info.version_id.as_deref().unwrap_or("null") == id
         {
-            latest.info = Some(info);
+            latest.set_info(Some(info));
             return Ok(latest);
         }
         if !self.may_read_old {
@@ -209,60 +287,101 @@ impl ObjectRead {
         ))
     }
 
-    /// Adds the first bytes and the description to `found`. A cold read requests both at the same time.
-    async fn fetch(&self, fs: &FileSystem, found: &mut FoundObject) -> Result<(), ClientError> {
+    /// Adds the first bytes to `found`, and at the same time a missing description if it `may_describe`.
+    async fn fetch(
+        &self,
+        served: &ServedFiles,
+        found: &mut FoundObject,
+        may_describe: bool,
+    ) -> Result<(), ClientError> {
+        let (fs, path, Range { start, end }) =
+            (&served.fs, self.place.path(), found.selection.clone());
         let Some(file) = &found.file else {
+            let headers = found.info.as_ref().map(|info| &info.headers);
+            let content = Bytes::from(
+                headers
+                    .and_then(ContentDigest::of)
+                    .unwrap_or_default()
+                    .marker_content,
+            );
+            found.body = self
+                .wants_body
+                .then(|| content.slice(start as usize..end as usize).into());
             return Ok(());
         };
         let body = async {
             match self.wants_body {
-                true => ObjectBody::open(Arc::clone(file), found.selection.clone())
+                true => ObjectBody::open(Arc::clone(file), start..end, &served.memory)
                     .await
                     .map(Some),
                 false => Ok(None),
             }
         };
-        if found.info.is_some() {
-            found.body = body.await?;
-            return Ok(());
+        found.body = if found.info.is_none() && may_describe {
+            let (body, info) =
+                Box::pin(futures::future::join(body, describe(fs, path, file))).await;
+            found.set_info(info);
+            body?
+        } else {
+            body.await?
+        };
+        if let Some(body) = &mut found.body {
+            body.follow(fs, path, &found.facts);
         }
-        let (body, info) = Box::pin(futures::future::join(
-            body,
-            describe(fs, self.place.path(), file),
-        ))
-        .await;
-        (found.body, found.info) = (body?, info);
         Ok(())
     }
 }
 
 impl FoundObject {
-    /// Reports whether the description is that of a later version than the bytes.
-    fn is_replaced(&self) -> bool {
-        let is_latest =
-            |file: &&Arc<FileHandle>| !matches!(file.attr().version, Some(FileVersion::Id(_)));
-        let both = self.info.as_ref().zip(self.file.as_ref().filter(is_latest));
-        both.is_some_and(|(info, file)| !describes(info, file))
-    }
-
-    const fn new(
-        facts: ObjectFacts,
+    fn new(
+        mut facts: ObjectFacts,
         info: Option<Arc<ObjectInfo>>,
         file: Option<Arc<FileHandle>>,
     ) -> Self {
+        if let Some(info) = &info {
+            facts = facts.with_info(info);
+        }
         Self {
             selection: 0..facts.size,
             facts,
             info,
+            is_replaced: false,
             file,
             body: None,
+        }
+    }
+
+    /// Returns the digest of the content, if the object has one.
+    pub(crate) fn digest(&self) -> Option<ContentDigest> {
+        ContentDigest::of(&self.info.as_ref()?.headers)
+            .filter(|digest| digest.size == self.facts.size)
+    }
+
+    /// Returns the description, or `ServiceUnavailable`.
+    pub(crate) fn require_info(&self) -> S3Result<&ObjectInfo> {
+        let message = "The metadata of the object cannot be read from the store.";
+        self.info
+            .as_deref()
+            .ok_or_else(|| S3Error::with_message(S3ErrorCode::ServiceUnavailable, message))
+    }
+
+    /// Takes over `info`, unless it is that of a later version than the bytes.
+    fn set_info(&mut self, info: Option<Arc<ObjectInfo>>) {
+        let (Some(info), Some(file)) = (info, &self.file) else {
+            return;
+        };
+        self.is_replaced =
+            !matches!(file.attr().version, Some(FileVersion::Id(_))) && !describes(&info, file);
+        if !self.is_replaced {
+            self.facts = self.facts.clone().with_info(&info);
+            self.info = Some(info);
         }
     }
 }
 
 /// Returns the description of the version that `file` reads, or of a later one; `None` if the store does not tell it.
 async fn describe(fs: &FileSystem, path: &str, file: &FileHandle) -> Option<Arc<ObjectInfo>> {
-    let described = tokio::time::timeout(HEADERS_PATIENCE, fs.object_info(path, file.attr()))
+    let described = tokio::time::timeout(HEADERS_TIMEOUT, fs.object_info(path, file.attr()))
         .await
         .ok()?;
     let described = described.inspect_err(
@@ -274,38 +393,6 @@ async fn describe(fs: &FileSystem, path: &str, file: &FileHandle) -> Option<Arc<
 /// Reports whether `info` belongs to the version that `file` reads, and not to a later one.
 fn describes(info: &ObjectInfo, file: &FileHandle) -> bool {
     info.metadata.version == file.attr().version
-}
-
-/// Returns the object that marks the directory at `path`: the store's, or a made-up one if the directory is empty.
-async fn marker(fs: &FileSystem, path: &str) -> S3Result<FoundObject> {
-    if !fs.stat(path).await.map_err(read_error)?.is_dir() {
-        return Err(no_such_key());
-    }
-    let headers = match object_call::<ObjectInfo>(fs, path, ObjectCall::DescribeMarker).await {
-        Ok(stored) => stored.headers,
-        Err(_) if is_empty(fs, path).await.map_err(read_error)? => Default::default(),
-        Err(_) => return Err(no_such_key()),
-    };
-    let info = ObjectInfo {
-        metadata: Metadata::directory(),
-        headers,
-        version_id: None,
-    };
-    let mut facts = ObjectFacts::of_marker();
-    // As in listings. Programs expect a time for each object.
-    facts.modified = Some(SystemTime::UNIX_EPOCH);
-    Ok(FoundObject::new(facts, Some(Arc::new(info)), None))
-}
-
-/// Reports whether the directory at `path` has no objects.
-async fn is_empty(fs: &FileSystem, path: &str) -> Result<bool, ClientError> {
-    let mut pages = fs.pages(path);
-    while let Some(page) = pages.try_next().await? {
-        if page.entries().iter().any(is_listed) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 /// Returns the bytes that a `Range` header selects in an object of `size` bytes, or all without the header.

@@ -21,6 +21,8 @@ pub(crate) enum ObjectSource {
     Received(IncomingObject),
     /// These bytes of one version of a stored object.
     Stored(Arc<FileHandle>, Range<u64>),
+    /// The content of a directory marker.
+    Marker(Bytes),
 }
 
 /// The error of a source or its upload.
@@ -56,6 +58,7 @@ impl UploadSource for ObjectSource {
     fn size(&self) -> u64 {
         match self {
             Self::Received(object) => object.size(),
+            Self::Marker(content) => content.len() as u64,
             Self::Stored(_, range) => range.end - range.start,
         }
     }
@@ -63,6 +66,7 @@ impl UploadSource for ObjectSource {
     async fn read(&self, range: Range<u64>) -> Result<Bytes, UploadError> {
         match self {
             Self::Received(object) => object.read(range).await.map_err(UploadError::Disk),
+            Self::Marker(content) => Ok(content.slice(range.start as usize..range.end as usize)),
             Self::Stored(file, within) => {
                 let range = within.start + range.start..within.start + range.end;
                 Ok(read_file(file, range).await?)

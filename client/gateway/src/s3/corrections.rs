@@ -1,30 +1,91 @@
 //! Corrects responses and errors where the HTTP and S3 libraries differ from S3.
 
 use hyper::body::Body;
-use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, EXPECT, HeaderValue};
+use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, EXPECT, HeaderValue, LOCATION};
 use hyper::{Method, Request, StatusCode, Version};
 use s3s::{HttpResponse, S3Error, S3ErrorCode, StdError};
 
+use crate::error::other_error;
 use crate::objects::headers::header_text;
 
-/// Corrects the status and the body of the response to a request with a range.
-pub(crate) fn complete_ranged(response: &mut HttpResponse) {
-    let Some(range) = header_text(response.headers(), CONTENT_RANGE) else {
-        return;
-    };
-    let Some(size) = range.strip_prefix("bytes */") else {
+/// The beginnings of messages of the S3 library, each with the code that S3 has for that mistake.
+const CODES: [(&str, S3ErrorCode); 6] = [
+    ("Policy condition ", S3ErrorCode::AccessDenied),
+    ("Bucket in form field", S3ErrorCode::AccessDenied),
+    ("missing header: x-amz-date", S3ErrorCode::AccessDenied),
+    ("invalid header: x-amz-date", S3ErrorCode::AccessDenied),
+    (
+        "invalid header: authorization",
+        S3ErrorCode::InvalidArgument,
+    ),
+    (
+        "missing presigned url v4 fields",
+        S3ErrorCode::AuthorizationQueryParametersError,
+    ),
+];
+
+/// Returns the response for an error that the S3 library has not seen.
+pub(crate) fn error_response(error: S3Error) -> HttpResponse {
+    let mut response = error.to_http_response().unwrap_or_else(|_| {
+        let mut response = HttpResponse::default();
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        response
+    });
+    correct("", &mut response);
+    response
+}
+
+/// Makes the library's `response` to `operation` the one of S3.
+pub(crate) fn correct(operation: &str, response: &mut HttpResponse) {
+    let id = rand::random::<u64>();
+    response.headers_mut().insert("x-amz-request-id", id.into());
+    if response.status().is_client_error() || response.status().is_server_error() {
+        correct_error(response, id);
+    } else if response.headers().contains_key(CONTENT_RANGE) {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-        return;
-    };
-    // By this element, the AWS Common Runtime, and with it PyTorch's connector, recognizes an empty object.
-    let end = format!("<ActualObjectSize>{size}</ActualObjectSize></Error>");
-    let document = response.body().bytes().unwrap_or_default();
-    *response.body_mut() = String::from_utf8_lossy(&document)
-        .replace("</Error>", &end)
-        .into();
+    } else if operation == "GetObjectAttributes" {
+        // Only here an ETag has no quotes.
+        let document = document_of(response).replace("&quot;", "\"");
+        *response.body_mut() = document
+            .replace("<ETag>\"", "<ETag>")
+            .replace("\"</ETag>", "</ETag>")
+            .into();
+    } else if operation == "PostObject"
+        && let Some((url, etag)) =
+            header_text(response.headers(), LOCATION).and_then(|url| url.rsplit_once("&etag="))
+        && let Ok(quoted) = format!("{url}&etag=%22{etag}%22").try_into()
+    {
+        response.headers_mut().insert(LOCATION, quoted);
+    }
+}
+
+fn correct_error(response: &mut HttpResponse, id: u64) {
+    let mut document = document_of(response);
+    if let Some((start, rest)) = document.split_once("<Code>")
+        && let Some((_, rest)) = rest.split_once("</Code><Message>")
+        && let Some((_, code)) = CODES
+            .into_iter()
+            .find(|(message, _)| rest.starts_with(message))
+    {
+        *response.status_mut() = code.status_code().unwrap_or(StatusCode::BAD_REQUEST);
+        document = format!("{start}<Code>{}</Code><Message>{rest}", code.as_str());
+    }
+    let mut end = format!("<RequestId>{id}</RequestId></Error>");
+    if let Some(size) = header_text(response.headers(), CONTENT_RANGE)
+        .and_then(|range| range.strip_prefix("bytes */"))
+    {
+        // By this element, the AWS Common Runtime, and with it PyTorch's connector, recognizes an empty object.
+        end = format!("<ActualObjectSize>{size}</ActualObjectSize>{end}");
+    }
+    tracing::debug!(id, document, "a request is refused");
+    *response.body_mut() = document.replace("</Error>", &end).into();
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+}
+
+fn document_of(response: &HttpResponse) -> String {
+    String::from_utf8_lossy(&response.body().bytes().unwrap_or_default()).into_owned()
 }
 
 /// Reports whether the connection has to end after the response to `request`.
@@ -47,8 +108,9 @@ pub(crate) fn body_error(error: StdError) -> S3Error {
     if !text.ends_with("Sha256Mismatch") {
         return S3Error::with_source(S3ErrorCode::IncompleteBody, error);
     }
-    let code = S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into());
-    let mut mismatch = S3Error::with_message(code, "The body does not match x-amz-content-sha256.");
-    mismatch.set_status_code(StatusCode::BAD_REQUEST);
-    mismatch
+    other_error(
+        StatusCode::BAD_REQUEST,
+        "XAmzContentSHA256Mismatch",
+        "The body does not match x-amz-content-sha256.",
+    )
 }

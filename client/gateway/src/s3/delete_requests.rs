@@ -105,13 +105,13 @@ async fn delete(
         versions::stored_id(fs, place.path(), id.as_deref()).await?,
     ) {
         (KeyPath::File(path), None) => {
-            changes::delete(fs, path).await?;
+            changes::delete(&served, &place).await?;
             return Ok(served.versioned.id_of_delete_marker(path).await);
         }
         (KeyPath::File(path), Some(id)) => object_call(fs, path, ObjectCall::RemoveVersion(id))
             .await
             .map_err(s3_error)?,
-        (KeyPath::Marker(path), None) => changes::delete_marker(fs, path).await?,
+        (KeyPath::Marker(_), None) => changes::delete(&served, &place).await?,
         (KeyPath::Marker(_), Some(_)) => return Err(is_marker()),
     }
     Ok(None)

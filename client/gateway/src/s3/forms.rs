@@ -1,59 +1,151 @@
-//! Prepares POST forms for the S3 library, which holds them in memory and does not know the variable `${filename}`.
-
-use std::time::Duration;
+//! Prepares POST forms for the S3 library. It holds them in memory before it knows their rights, and knows neither
+//! `${filename}` nor the field `tagging`.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::Request;
-use hyper::header::CONTENT_LENGTH;
-use s3s::dto::StreamingBlob;
-use s3s::{Body, S3Error, S3ErrorCode, S3Result};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use hyper::header::CONTENT_TYPE;
+use mime_guess::Mime;
+use s3s::dto::{PostObjectInput, StreamingBlob, Tagging};
+use s3s::post_policy::{PostPolicy, PostPolicyCondition};
+use s3s::xml::{Deserialize as _, Deserializer};
+use s3s::{Body, S3Error, S3ErrorCode, S3Request, S3Result};
 
+use crate::access::login::Login;
+use crate::access::rights::denied;
+use crate::error::invalid;
 use crate::objects::headers::header_text;
-
-/// Most bytes of all forms that are received at a time.
-pub(crate) const FORM_MEMORY: u32 = 256 << 20;
+use crate::served::ServedFiles;
+use crate::server::request_body::{max_held, too_large};
 
 /// Bytes of a form in which its file must begin. S3 allows 20 KB.
 const HEAD: usize = 32 << 10;
 
-/// Longest time for these bytes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Most bytes of a form that are copied in search of its fields.
+pub(super) const MAX_BUFFERED: usize = 256 << 10;
 
-/// Expands `${filename}` in the form of `request`, and takes one permit of `memory` for each of its bytes.
-///
-/// # Errors
-/// `RequestTimeout`, `IncompleteBody`; `SlowDown` if other forms have the permits.
-pub(crate) async fn prepare<'a>(
-    request: &mut Request<Body>,
-    memory: &'a Semaphore,
-) -> S3Result<SemaphorePermit<'a>> {
+/// The tags of a form as a URL query. They are among the request's extensions.
+#[derive(Debug, Clone)]
+struct FormTags(String);
+
+/// Reads the fields of the form in `request`, and refuses it before its file if it cannot succeed.
+pub(super) async fn prepare(served: &ServedFiles, request: &mut Request<Body>) -> S3Result<()> {
+    let memory = &served.memory.bodies;
+    if hyper::body::Body::size_hint(request.body()).lower() > max_held(memory) as u64 {
+        return Err(too_large(memory));
+    }
+    // Only the signature of a form may be days old, so the library must take the request for one.
+    let kind =
+        header_text(request.headers(), CONTENT_TYPE).and_then(|kind| kind.parse::<Mime>().ok());
+    if kind.is_none_or(|kind| kind.essence_str() != "multipart/form-data") {
+        return Err(S3ErrorCode::MalformedPOSTRequest.into());
+    }
     let (mut body, mut head) = (std::mem::take(request.body_mut()).fuse(), Vec::new());
-    let read_head = async {
-        while head.len() < HEAD
-            && let Some(piece) = body.next().await
-        {
-            head.extend_from_slice(&piece.map_err(|_| S3ErrorCode::IncompleteBody)?);
-        }
-        S3Result::<()>::Ok(())
+    while head.len() < HEAD
+        && let Some(piece) = body.next().await
+    {
+        head.extend_from_slice(&piece.map_err(|_| S3ErrorCode::IncompleteBody)?);
+    }
+    let mut head = expand_file_name(&head).unwrap_or(head);
+    let fields = fields(&head);
+    let field = |name: &str| {
+        fields
+            .iter()
+            .find(|field| field.name.eq_ignore_ascii_case(name))
     };
-    tokio::time::timeout(PATIENCE, read_head)
-        .await
-        .map_err(|_| S3ErrorCode::RequestTimeout)??;
-    let head = Bytes::from(expand_file_name(&head).unwrap_or(head));
-    *request.body_mut() =
-        StreamingBlob::wrap(stream::iter([Ok(head)]).chain(body.map_err(std::io::Error::other)))
-            .into();
+    let signature = field("x-amz-signature")
+        .or_else(|| field("signature"))
+        .map(|field| field.name_at);
+    if let Some(policy) = field("policy") {
+        signature.ok_or_else(|| invalid("A form with a policy needs a signature."))?;
+        check_policy(policy.value)?;
+    }
+    if let Some(tagging) = field("tagging") {
+        request.extensions_mut().insert(parse_tags(tagging.value)?);
+    }
+    if signature.is_none() || !served.admission.has_keys() {
+        let login = request.extensions().get().map(|Login(id)| &**id);
+        served
+            .scope_of_key(login, request.headers())
+            .require_key()?;
+        // A gateway without keys cannot verify it.
+        if let Some(at) = signature {
+            head.splice(at..at, *b"x-ignore-");
+        }
+    }
+    let whole = stream::iter([Ok(Bytes::from(head))]).chain(body.map_err(std::io::Error::other));
+    *request.body_mut() = StreamingBlob::wrap(whole).into();
+    Ok(())
+}
 
-    let length = header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
-    let permits = memory.try_acquire_many(length.unwrap_or(FORM_MEMORY).min(FORM_MEMORY));
-    permits.map_err(|_| {
-        S3Error::with_message(
-            S3ErrorCode::SlowDown,
-            "Other forms take all memory for forms.",
-        )
-    })
+/// Adds what [`prepare`] has found to the form that the library has parsed.
+pub(super) fn complete(request: &mut S3Request<PostObjectInput>) {
+    if let Some(FormTags(tags)) = request.extensions.remove() {
+        request.input.tagging = Some(tags);
+    }
+}
+
+/// A field of a form.
+struct FormField<'a> {
+    name: &'a str,
+    /// The offset of the name in the form.
+    name_at: usize,
+    value: &'a str,
+}
+
+/// Returns the fields before the file, from the beginning of a form.
+fn fields(head: &[u8]) -> Vec<FormField<'_>> {
+    let text = head.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let boundary = text.trim_start().lines().next().unwrap_or("--");
+    let all = text.split(boundary).skip(1).map_while(|part| {
+        let (headers, value) = part.split_once("\r\n\r\n")?;
+        let name = headers
+            .split_once("name=")?
+            .1
+            .trim_start_matches('"')
+            .split(['"', ';', '\r'])
+            .next()?;
+        Some(FormField {
+            name,
+            name_at: name.as_ptr().addr() - head.as_ptr().addr(),
+            value: value.trim_end(),
+        })
+    });
+    all.take_while(|field| !field.name.eq_ignore_ascii_case("file"))
+        .collect()
+}
+
+/// Refuses a policy that would let its holder write to every bucket.
+fn check_policy(encoded: &str) -> S3Result<()> {
+    let policy = PostPolicy::from_base64(encoded)
+        .ok()
+        .filter(|policy| !policy.conditions.is_empty());
+    let message = "A policy is JSON in Base64, with an expiration and conditions.";
+    let policy =
+        policy.ok_or_else(|| S3Error::with_message(S3ErrorCode::InvalidPolicyDocument, message))?;
+    let names_bucket = policy.conditions.iter().any(|condition| match condition {
+        PostPolicyCondition::Eq { field, .. } | PostPolicyCondition::StartsWith { field, .. } => {
+            field == "bucket"
+        }
+        PostPolicyCondition::ContentLengthRange { .. } => false,
+    });
+    names_bucket
+        .then_some(())
+        .ok_or_else(|| denied("The policy needs a condition on the bucket."))
+}
+
+fn parse_tags(xml: &str) -> S3Result<FormTags> {
+    let tagging = Tagging::deserialize(&mut Deserializer::new(xml.as_bytes()))
+        .map_err(|_| S3ErrorCode::MalformedXML)?;
+    let pairs = tagging
+        .tag_set
+        .into_iter()
+        .map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default()));
+    Ok(FormTags(
+        url::form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(pairs)
+            .finish(),
+    ))
 }
 
 /// Returns the beginning of a form with `${filename}` replaced in the fields before the file; `None` if that has no name.

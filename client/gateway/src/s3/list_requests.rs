@@ -4,11 +4,12 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::S3Result;
 use s3s::dto::{
     CommonPrefix, EncodingType, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input,
-    ListObjectsV2Output, Object, ObjectStorageClass, Owner,
+    ListObjectsV2Output, Object,
 };
 
 use crate::error::{invalid, s3_error};
 use crate::listing::{KeyListings, KeyPage, ListQuery, ListedItem};
+use crate::s3::acl::owner;
 
 /// Most keys in a page, as in S3.
 const MOST_KEYS: i32 = 1000;
@@ -60,9 +61,7 @@ impl NameEncoding {
                     owner: with_owner.then(owner),
                     // Programs expect a time for each object.
                     last_modified: Some(facts.modified().unwrap_or_default()),
-                    storage_class: Some(ObjectStorageClass::from_static(
-                        ObjectStorageClass::STANDARD,
-                    )),
+                    storage_class: Some(facts.class()),
                     ..Object::default()
                 }),
                 ListedItem::CommonPrefix(prefix) => prefixes.push(CommonPrefix {
@@ -105,7 +104,10 @@ pub(crate) async fn version_1(
         name: Some(input.bucket),
         prefix: Some(encoding.encode(input.prefix.unwrap_or_default())),
         marker: Some(encoding.encode(input.marker.unwrap_or_default())),
-        delimiter: input.delimiter.map(|text| encoding.encode(text)),
+        delimiter: input
+            .delimiter
+            .filter(|text| !text.is_empty())
+            .map(|text| encoding.encode(text)),
         encoding_type: input.encoding_type,
         max_keys: Some(most),
         is_truncated: Some(is_truncated),
@@ -146,7 +148,10 @@ pub(crate) async fn version_2(
     Ok(ListObjectsV2Output {
         name: Some(input.bucket),
         prefix: Some(encoding.encode(input.prefix.unwrap_or_default())),
-        delimiter: input.delimiter.map(|text| encoding.encode(text)),
+        delimiter: input
+            .delimiter
+            .filter(|text| !text.is_empty())
+            .map(|text| encoding.encode(text)),
         start_after: input.start_after.map(|text| encoding.encode(text)),
         encoding_type: input.encoding_type,
         max_keys: Some(most),
@@ -158,15 +163,6 @@ pub(crate) async fn version_2(
         common_prefixes: Some(common_prefixes),
         ..ListObjectsV2Output::default()
     })
-}
-
-/// Returns the owner of all buckets and objects. Millpond has no accounts.
-pub(crate) fn owner() -> Owner {
-    let name = Some("millpond".to_owned());
-    Owner {
-        id: name.clone(),
-        display_name: name,
-    }
 }
 
 /// Returns the number of keys in a page for which `requested` were asked.

@@ -3,31 +3,24 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hyper::{HeaderMap, StatusCode};
-use millpond_ufs::object_call::{ObjectCall, ObjectTags, STANDARD_HEADERS, Versioning};
+use millpond_ufs::object_call::{ObjectCall, ObjectTags, Versioning};
 use s3s::dto::{self, BucketVersioningStatus};
-use s3s::{S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
+use s3s::{S3, S3ErrorCode, S3Request, S3Response, S3Result};
 
+use super::acl::{self, check_acl};
+use super::bucket_requests::{self, REGION};
+use super::part_requests::{self, upload_of};
+use super::{
+    completion, delete_requests, list_requests, part_listings, read_requests, versions,
+    write_requests,
+};
 use crate::access::rights::PathUse;
-use crate::error::{invalid, no_such_key, not_implemented, read_error, s3_error};
-use crate::objects::body::ObjectBody;
+use crate::error::{read_error, s3_error};
 use crate::objects::changes::object_call;
-use crate::objects::conditions::ReadConditions;
-use crate::objects::headers::{checked_tags, http_date};
-use crate::objects::read::ObjectRead;
-use crate::s3::delete_requests;
-use crate::s3::list_requests;
-use crate::s3::part_listings;
-use crate::s3::part_requests;
-use crate::s3::part_requests::upload_of;
-use crate::s3::unsupported::refuse;
-use crate::s3::versions;
-use crate::s3::write_requests;
+use crate::objects::headers::checked_tags;
+use crate::objects::lookup;
 use crate::served::ServedFiles;
 use crate::server::web::WebOptions;
-
-/// The region of all buckets. S3 calls it by no name in `GetBucketLocation`.
-const REGION: &str = "us-east-1";
 
 type Answer<T> = S3Result<S3Response<T>>;
 
@@ -38,88 +31,15 @@ pub(crate) struct Gateway {
     pub(crate) web: WebOptions,
 }
 
-/// Answers a GET or HEAD, whose inputs have the same fields. Returns the headers and the body.
-macro_rules! read {
-    ($gateway:ident, $request:ident, $wants_body:expr) => {{
-        let (scope, input) = ($gateway.served.scope(&$request), $request.input);
-        let mut read = scope.read(&input.bucket, &input.key, input.version_id.as_deref())?;
-        refuse(&[(
-            input.sse_customer_key.is_some(),
-            "keys for encrypted objects",
-        )])?;
-        (read.range, read.wants_body) = (input.range, $wants_body);
-        read.conditions = ReadConditions {
-            if_match: input.if_match,
-            if_none_match: input.if_none_match,
-            if_modified_since: input.if_modified_since,
-            if_unmodified_since: input.if_unmodified_since,
-        };
-        let overrides = [
-            input.response_cache_control,
-            input.response_content_disposition,
-            input.response_content_encoding,
-            input.response_content_language,
-            input.response_content_type,
-            input.response_expires.as_ref().and_then(http_date),
-        ];
-        if overrides.iter().any(Option::is_some) {
-            // A link could otherwise make a browser run any public file as a web page.
-            scope.require_key()?;
-        }
-        $gateway.read(read, input.part_number, overrides).await?
-    }};
-}
-
 impl Gateway {
-    /// Runs `read`, or reads its `part`. `overrides` has the values of [`STANDARD_HEADERS`] that the request wants.
-    async fn read(
-        &self,
-        mut read: ObjectRead,
-        part: Option<i32>,
-        overrides: [Option<String>; 6],
-    ) -> S3Result<(HeaderMap, Option<ObjectBody>)> {
-        if part.is_some_and(|number| number != 1 || read.range.is_some()) {
-            let message = "Every object has one part here, which cannot be combined with a range.";
-            let mut error =
-                S3Error::with_message(S3ErrorCode::Custom("InvalidPartNumber".into()), message);
-            error.set_status_code(StatusCode::RANGE_NOT_SATISFIABLE);
-            return Err(error);
-        }
-        let found = read.run(&self.served.fs).await?;
-        if part.is_some() && found.facts.size > 0 {
-            read.range = Some(dto::Range::Int {
-                first: 0,
-                last: None,
-            });
-        }
-        let (_, mut headers) = read.response_head(&found);
-        for (name, value) in STANDARD_HEADERS.into_iter().zip(overrides) {
-            if let Some(value) = value {
-                headers.insert(
-                    name,
-                    value
-                        .try_into()
-                        .map_err(|_| invalid("A header of the response cannot have this value."))?,
-                );
-            }
-        }
-        Ok((headers, found.body))
-    }
-
     /// Returns the store's id of the version whose tags a request names; `None` for the latest.
     async fn tagged_version(&self, path: &str, id: Option<&str>) -> S3Result<Option<String>> {
         let id = versions::stored_id(&self.served.fs, path, id).await?;
         // For the tags of a missing object, SeaweedFS gives an answer that is repeated until the time is up.
-        if id.is_none()
-            && !self
-                .served
-                .fs
-                .stat(path)
+        if id.is_none() {
+            lookup::describe_file(&self.served.fs, path)
                 .await
-                .map_err(read_error)?
-                .is_file()
-        {
-            return Err(no_such_key());
+                .map_err(read_error)?;
         }
         Ok(id)
     }
@@ -139,48 +59,26 @@ impl S3 for Gateway {
         &self,
         request: S3Request<dto::ListBucketsInput>,
     ) -> Answer<dto::ListBucketsOutput> {
-        let (scope, input) = (self.served.scope(&request), request.input);
-        scope.require_key()?;
-        let prefix = input.prefix.as_deref().unwrap_or_default();
-        let after = input.continuation_token.as_deref().unwrap_or_default();
-        let mut names = self.served.buckets.names(&self.served.fs.view().mounts);
-        names.retain(|name| {
-            name.starts_with(prefix) && name.as_str() > after && scope.bucket(name).is_ok()
-        });
-        let most = input.max_buckets.map(|most| most.max(1) as usize);
-        let mut next = None;
-        if let Some(most) = most.filter(|most| names.len() > *most) {
-            names.truncate(most);
-            next = names.last().cloned();
-        }
-        let bucket = |name| dto::Bucket {
-            name: Some(name),
-            bucket_region: Some(REGION.to_owned()),
-            // The mount table has no times, and programs expect one.
-            creation_date: Some(dto::Timestamp::default()),
-        };
-        Ok(S3Response::new(dto::ListBucketsOutput {
-            buckets: Some(names.into_iter().map(bucket).collect()),
-            continuation_token: next,
-            prefix: input.prefix,
-            owner: Some(list_requests::owner()),
-        }))
+        bucket_requests::list(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
-    // rclone and others try to create the bucket before they write to it.
     async fn create_bucket(
         &self,
         request: S3Request<dto::CreateBucketInput>,
     ) -> Answer<dto::CreateBucketOutput> {
-        Err(
-            match self.served.scope(&request).bucket(&request.input.bucket) {
-                Ok(_) => S3ErrorCode::BucketAlreadyOwnedByYou.into(),
-                Err(error) if *error.code() == S3ErrorCode::NoSuchBucket => {
-                    not_implemented("new buckets; `millpond mounts add` makes one")
-                }
-                Err(error) => error,
-            },
-        )
+        bucket_requests::create(&self.served, request)
+            .await
+            .map(S3Response::new)
+    }
+
+    async fn delete_bucket(
+        &self,
+        request: S3Request<dto::DeleteBucketInput>,
+    ) -> Answer<dto::DeleteBucketOutput> {
+        bucket_requests::delete(&self.served, request).await?;
+        Ok(S3Response::new(Default::default()))
     }
 
     async fn head_bucket(
@@ -232,24 +130,102 @@ impl S3 for Gateway {
         }))
     }
 
+    async fn get_bucket_policy(
+        &self,
+        request: S3Request<dto::GetBucketPolicyInput>,
+    ) -> Answer<dto::GetBucketPolicyOutput> {
+        self.served
+            .scope(&request)
+            .by_key_alone()
+            .bucket(&request.input.bucket)?;
+        Err(S3ErrorCode::NoSuchBucketPolicy.into())
+    }
+
+    async fn get_bucket_tagging(
+        &self,
+        request: S3Request<dto::GetBucketTaggingInput>,
+    ) -> Answer<dto::GetBucketTaggingOutput> {
+        self.served
+            .scope(&request)
+            .by_key_alone()
+            .bucket(&request.input.bucket)?;
+        Err(S3ErrorCode::NoSuchTagSet.into())
+    }
+
+    async fn get_bucket_acl(
+        &self,
+        request: S3Request<dto::GetBucketAclInput>,
+    ) -> Answer<dto::GetBucketAclOutput> {
+        self.served
+            .scope(&request)
+            .by_key_alone()
+            .bucket(&request.input.bucket)?;
+        Ok(S3Response::new(dto::GetBucketAclOutput {
+            owner: Some(acl::owner()),
+            grants: Some(acl::grants()),
+        }))
+    }
+
+    async fn put_bucket_acl(
+        &self,
+        request: S3Request<dto::PutBucketAclInput>,
+    ) -> Answer<dto::PutBucketAclOutput> {
+        self.served
+            .scope(&request)
+            .own_bucket(&request.input.bucket)?;
+        check_acl!(request.input, grant_write)?;
+        acl::check_policy(request.input.access_control_policy)?;
+        Ok(S3Response::new(Default::default()))
+    }
+
+    async fn get_object_acl(
+        &self,
+        request: S3Request<dto::GetObjectAclInput>,
+    ) -> Answer<dto::GetObjectAclOutput> {
+        let (scope, input) = (self.served.scope(&request).by_key_alone(), request.input);
+        let read = scope.read(&input.bucket, &input.key, input.version_id.as_deref())?;
+        read.run(&self.served).await?;
+        Ok(S3Response::new(dto::GetObjectAclOutput {
+            owner: Some(acl::owner()),
+            grants: Some(acl::grants()),
+            request_charged: None,
+        }))
+    }
+
+    async fn put_object_acl(
+        &self,
+        request: S3Request<dto::PutObjectAclInput>,
+    ) -> Answer<dto::PutObjectAclOutput> {
+        let (scope, input) = (self.served.scope(&request), request.input);
+        scope.object(&input.bucket, &input.key, PathUse::Change)?;
+        let read = scope.read(&input.bucket, &input.key, input.version_id.as_deref())?;
+        read.run(&self.served).await?;
+        check_acl!(input, grant_write)?;
+        acl::check_policy(input.access_control_policy)?;
+        Ok(S3Response::new(Default::default()))
+    }
+
     async fn head_object(
         &self,
         request: S3Request<dto::HeadObjectInput>,
     ) -> Answer<dto::HeadObjectOutput> {
-        let (headers, _) = read!(self, request, false);
-        Ok(S3Response::with_headers(Default::default(), headers))
+        read_requests::head(&self.served, request).await
     }
 
     async fn get_object(
         &self,
         request: S3Request<dto::GetObjectInput>,
     ) -> Answer<dto::GetObjectOutput> {
-        let (headers, body) = read!(self, request, true);
-        let output = dto::GetObjectOutput {
-            body: body.map(Into::into),
-            ..Default::default()
-        };
-        Ok(S3Response::with_headers(output, headers))
+        read_requests::get(&self.served, request).await
+    }
+
+    async fn get_object_attributes(
+        &self,
+        request: S3Request<dto::GetObjectAttributesInput>,
+    ) -> Answer<dto::GetObjectAttributesOutput> {
+        read_requests::attributes(&self.served, request)
+            .await
+            .map(S3Response::new)
     }
 
     async fn get_object_tagging(
@@ -397,7 +373,7 @@ impl S3 for Gateway {
         &self,
         request: S3Request<dto::CompleteMultipartUploadInput>,
     ) -> Answer<dto::CompleteMultipartUploadOutput> {
-        part_requests::complete(&self.served, request)
+        completion::complete(&self.served, request)
             .await
             .map(S3Response::new)
     }

@@ -3,11 +3,13 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use crc_fast::{CrcAlgorithm, checksum_combine};
+use millpond_ufs::digest::ContentDigest;
 use millpond_ufs::shared_upload::StoredPart;
+use s3s::crypto::{Checksum as _, Md5};
 use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
-use crate::objects::checksums::{ALGORITHMS, BodyChecksums, VerifiedChecksums};
+use crate::objects::checksums::{BodyChecksums, VerifiedChecksums, fields, first_of, only};
 
 /// The ETag and checksum of a part. They are kept in its label: `MD5` or `MD5.ALGORITHM.CHECKSUM`, in hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +38,7 @@ impl PartSums {
         };
         let sum = fields(&mut verified.sent).find_map(decode);
         Self {
-            etag: hex::encode(verified.md5.unwrap_or_default()),
+            etag: hex::encode(verified.md5),
             sum,
         }
     }
@@ -115,8 +117,34 @@ impl UploadChecksum {
             .map(|_| ChecksumType::from_static(kind))
     }
 
+    /// Returns the digest of the object that consists of `parts`.
+    pub(crate) fn digest(&self, parts: &[StoredPart]) -> ContentDigest {
+        let sums: Vec<_> = parts
+            .iter()
+            .map(|part| PartSums::from_label(&part.label))
+            .collect();
+        let md5s: Vec<u8> = sums
+            .iter()
+            .flat_map(|sums| hex::decode(&sums.etag).unwrap_or_default())
+            .collect();
+        let checksum = self.of_object(parts).and_then(first_of);
+        let part_checksums = sums
+            .iter()
+            .filter_map(|sums| checksum.as_ref().and(sums.sum.as_ref()));
+        ContentDigest {
+            etag: format!("{}-{}", hex::encode(Md5::checksum(&md5s)), parts.len()),
+            size: parts.iter().map(|part| part.size).sum(),
+            part_sizes: parts.iter().map(|part| part.size).collect(),
+            part_checksums: part_checksums
+                .map(|(_, sum)| BASE64_STANDARD.encode(sum))
+                .collect(),
+            checksum,
+            ..ContentDigest::default()
+        }
+    }
+
     /// Returns the checksum of the object that consists of `parts`; `None` if the upload or a part has none.
-    pub(crate) fn of_object(&self, parts: &[StoredPart]) -> Option<Checksum> {
+    fn of_object(&self, parts: &[StoredPart]) -> Option<Checksum> {
         let name = self.algorithm.as_ref()?.as_str();
         let sum_of = |part: &StoredPart| {
             PartSums::from_label(&part.label)
@@ -157,26 +185,6 @@ pub(crate) fn confirms(mut actual: Checksum, mut claimed: Checksum) -> bool {
     }
     let mut pairs = fields(&mut actual).zip(fields(&mut claimed));
     pairs.all(|((_, actual), (_, claimed))| claimed.is_none() || bare(claimed) == bare(actual))
-}
-
-/// Returns the field of each algorithm, with its name.
-fn fields(all: &mut Checksum) -> impl Iterator<Item = (&'static str, &mut Option<String>)> {
-    ALGORITHMS.into_iter().zip([
-        &mut all.checksum_crc32,
-        &mut all.checksum_crc32c,
-        &mut all.checksum_crc64nvme,
-        &mut all.checksum_sha1,
-        &mut all.checksum_sha256,
-    ])
-}
-
-/// Returns checksums with `text` for the algorithm `name`, and no others.
-fn only(name: &str, text: String) -> Checksum {
-    let mut all = Checksum::default();
-    if let Some((_, field)) = fields(&mut all).find(|(own, _)| *own == name) {
-        *field = Some(text);
-    }
-    all
 }
 
 /// Returns the CRC called `name`, and the bytes of its checksums.

@@ -11,7 +11,8 @@ use s3s::{S3Request, S3Result};
 use crate::error::s3_error;
 use crate::objects::checksums::copy_checksums;
 use crate::objects::facts::length;
-use crate::s3::list_requests::{NameEncoding, owner, page_size};
+use crate::s3::acl::{initiator, owner};
+use crate::s3::list_requests::{NameEncoding, page_size};
 use crate::s3::part_checksums::{PartSums, UploadChecksum};
 use crate::s3::part_requests::upload_of;
 use crate::served::ServedFiles;
@@ -41,6 +42,8 @@ pub(crate) async fn list_parts(
         next_part_number_marker: parts.last().and_then(|last| last.part_number),
         is_truncated: Some(most > 0 && later.len() > parts.len()),
         parts: Some(parts),
+        owner: Some(owner()),
+        initiator: Some(initiator()),
         checksum_type: checksum.kind(),
         checksum_algorithm: checksum.algorithm,
         ..ListPartsOutput::default()
@@ -102,6 +105,7 @@ pub(crate) async fn list_uploads(
                     upload_id: Some(upload.id().to_owned()),
                     initiated: Some(upload.started().into()),
                     owner: Some(owner()),
+                    initiator: Some(initiator()),
                     ..MultipartUpload::default()
                 }),
         }

@@ -48,6 +48,7 @@ pub(crate) fn recognize<B>(
         .read(bucket, key, None)
         .ok()?;
     read.wants_body = request.method() == Method::GET;
+    read.wants_checksum = headers.contains_key("x-amz-checksum-mode");
     // S3 sends the whole object for what is not one valid range.
     read.range = header_text(headers, RANGE).and_then(|range| Range::parse(range).ok());
     Some(read)

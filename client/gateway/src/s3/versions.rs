@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use s3s::S3Result;
 use s3s::dto::{
     CommonPrefix, DeleteMarkerEntry, ListObjectVersionsInput, ListObjectVersionsOutput,
-    ObjectVersion, ObjectVersionStorageClass,
+    ObjectVersion,
 };
 
 use crate::error::{invalid, s3_error};
@@ -18,6 +18,7 @@ use crate::listing::{KeyListings, ListQuery, ListedItem};
 use crate::objects::changes::object_call;
 use crate::objects::facts::ObjectFacts;
 use crate::objects::key_path::{KeyPath, is_name};
+use crate::s3::acl::owner;
 use crate::s3::list_requests::{NameEncoding, page_size};
 
 /// Time for which writes rely on what they know of a store's versioning.
@@ -188,7 +189,7 @@ impl VersionsResponse {
                     version_id: Some(version.id),
                     is_latest: Some(version.is_latest),
                     last_modified: facts.modified(),
-                    owner: None,
+                    owner: Some(owner()),
                 });
         }
         let prefixes = page.prefixes.into_iter();
@@ -245,9 +246,8 @@ impl VersionsResponse {
                 size: Some(facts.length()),
                 e_tag: facts.etag(),
                 last_modified: Some(facts.modified().unwrap_or_default()),
-                storage_class: Some(ObjectVersionStorageClass::from_static(
-                    ObjectVersionStorageClass::STANDARD,
-                )),
+                storage_class: Some(facts.class()),
+                owner: Some(owner()),
                 ..ObjectVersion::default()
             });
     }

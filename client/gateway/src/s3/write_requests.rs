@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millpond_ufs::object_call::STANDARD_HEADERS;
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, PutObjectInput,
     PutObjectOutput,
@@ -10,16 +11,17 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
 
 use crate::access::rights::PathUse;
 use crate::error::{invalid, not_implemented, s3_error};
-use crate::objects::changes::{self, ObjectCopy};
-use crate::objects::checksums::{checksums_of, copy_checksums};
+use crate::objects::changes::NewObject;
+use crate::objects::checksums::{self, checksums_of, copy_checksums};
 use crate::objects::conditions::{ReadConditions, WriteCondition, copy_conditions};
-use crate::objects::facts::ObjectFacts;
+use crate::objects::copy::{CopyChanges, ObjectCopy};
+
 use crate::objects::headers::headers_of;
 use crate::objects::key_path::KeyPath;
 use crate::objects::read::ObjectRead;
 use crate::objects::source::ObjectSource;
-use crate::s3::unsupported::{check_copy, check_put};
-use crate::served::{RequestScope, ServedFiles, is_marker};
+use crate::s3::unsupported::{check_new_object, refuse};
+use crate::served::{RequestScope, ServedFiles};
 
 /// Stores an object.
 pub(crate) async fn put_object(
@@ -31,41 +33,38 @@ pub(crate) async fn put_object(
     let place = served
         .scope(&request)
         .object(&input.bucket, &input.key, PathUse::Change)?;
-    check_put(input)?;
+    check_new_object!(input);
+    refuse(&[(input.write_offset_bytes.is_some(), "appending to objects")])?;
     served
         .fs
         .check_writable(place.path())
         .await
         .map_err(s3_error)?;
     let (headers, condition) = (headers_of!(input)?, write_condition(&request, &place)?);
-    let received =
-        served
-            .space
-            .receive_body(&request, body, input.content_length, checksums_of!(input)?);
+    let received = served.space.receive_body(
+        &request,
+        body,
+        input.content_length,
+        checksums_of!(input)?,
+        &served.memory.bodies,
+    );
     let (object, checksums) = received.await?;
 
+    let object = NewObject {
+        digest: checksums.digest(object.size()),
+        source: ObjectSource::Received(object),
+        headers,
+        condition,
+    };
     let shared = Arc::clone(served);
-    let stored = served.finish(async move {
-        match place {
-            KeyPath::File(path) => {
-                let source = ObjectSource::Received(object);
-                let attr = changes::put(&shared.fs, &path, &source, headers, &condition).await?;
-                Ok((
-                    ObjectFacts::of_file(&attr),
-                    shared.versioned.id_of_new(&path, &attr).await,
-                ))
-            }
-            KeyPath::Marker(path) if object.size() == 0 => {
-                changes::put_marker(&shared.fs, &path, headers).await?;
-                Ok((ObjectFacts::of_marker(), None))
-            }
-            KeyPath::Marker(_) => Err(is_marker()),
-        }
-    });
-    let (facts, version_id) = stored.await?;
+    let stored = served
+        .finish(async move { object.store(&shared, &place).await })
+        .await?;
     let output = PutObjectOutput {
-        e_tag: facts.etag(),
-        version_id,
+        e_tag: stored.facts.etag(),
+        version_id: stored.version_id,
+        checksum_type: checksums::of_digest(&stored.digest).checksum_type,
+        server_side_encryption: request.input.server_side_encryption,
         ..PutObjectOutput::default()
     };
     Ok(copy_checksums!(checksums.sent, output))
@@ -79,34 +78,52 @@ pub(crate) async fn copy_object(
     let scope = served.scope(&request);
     let to = scope.object(&request.input.bucket, &request.input.key, PathUse::Change)?;
     let (condition, input) = (write_condition(&request, &to)?, request.input);
-    check_copy(&input)?;
+    check_new_object!(input);
+    refuse(&[(
+        input.copy_source_sse_customer_algorithm.is_some(),
+        "keys for encrypted objects",
+    )])?;
     let mut given = headers_of!(input)?;
-    let tags = std::mem::take(&mut given.tags);
-    let copy = ObjectCopy {
+    let (tags, mut storage) = (std::mem::take(&mut given.tags), given.standard.clone());
+    storage.retain(|name, _| !STANDARD_HEADERS.contains(&name.as_str()));
+    let changes = CopyChanges {
         tags: is_replaced(input.tagging_directive.as_ref().map(|how| how.as_str()))?
             .then_some(tags),
         headers: is_replaced(input.metadata_directive.as_ref().map(|how| how.as_str()))?
             .then_some(given),
-        source: copy_source(&scope, &input.copy_source, copy_conditions!(input))?,
-        condition,
+        storage,
+        algorithm: input.checksum_algorithm,
     };
-    let copy_source_version_id = copy.source.version_id.clone();
-    if copy.source.place == to && copy.headers.is_none() && copy_source_version_id.is_none() {
+    let source = copy_source(&scope, &input.copy_source, copy_conditions!(input))?;
+    let copy_source_version_id = source.version_id.clone();
+    let is_unchanged = changes == CopyChanges::default() && input.storage_class.is_none();
+    if source.place == to && is_unchanged && copy_source_version_id.is_none() {
         let message = "An object is copied to itself only with new metadata: set the metadata directive to REPLACE.";
         return Err(S3Error::with_message(S3ErrorCode::InvalidRequest, message));
     }
-    let (facts, version_id) = served
-        .finish(run_copy(Arc::clone(served), copy, to))
+    let (copy, shared) = (
+        ObjectCopy {
+            source,
+            changes,
+            condition,
+        },
+        Arc::clone(served),
+    );
+    let stored = served
+        .finish(async move { Box::pin(copy.run(&shared, &to)).await })
         .await?;
+    let checksum = checksums::of_digest(&stored.digest);
     let result = CopyObjectResult {
-        e_tag: facts.etag(),
-        last_modified: facts.modified(),
+        e_tag: stored.facts.etag(),
+        last_modified: Some(stored.facts.modified().unwrap_or_default()),
+        checksum_type: checksum.checksum_type.clone(),
         ..CopyObjectResult::default()
     };
     Ok(CopyObjectOutput {
-        copy_object_result: Some(result),
+        copy_object_result: Some(copy_checksums!(checksum, result)),
         copy_source_version_id,
-        version_id,
+        version_id: stored.version_id,
+        server_side_encryption: input.server_side_encryption,
         ..CopyObjectOutput::default()
     })
 }
@@ -129,29 +146,6 @@ pub(crate) fn copy_source(
         conditions,
         ..scope.read(bucket, key, version_id.as_deref())?
     })
-}
-
-/// Makes `copy` at `to`. Returns the facts about the new object, and its version id.
-async fn run_copy(
-    served: Arc<ServedFiles>,
-    copy: ObjectCopy,
-    to: KeyPath,
-) -> S3Result<(ObjectFacts, Option<String>)> {
-    let fs = &served.fs;
-    if let KeyPath::File(path) = &to {
-        let attr = copy.run(fs, path).await?;
-        return Ok((
-            ObjectFacts::of_file(&attr),
-            served.versioned.id_of_new(path, &attr).await,
-        ));
-    }
-    let found = copy.source.run_for_copy(fs).await?;
-    if found.facts.size > 0 {
-        return Err(is_marker());
-    }
-    let headers = copy.headers.or_else(|| Some(found.info?.headers.clone()));
-    changes::put_marker(fs, to.path(), headers.unwrap_or_default()).await?;
-    Ok((ObjectFacts::of_marker(), None))
 }
 
 /// Returns the condition of `request`, which writes to `place`.

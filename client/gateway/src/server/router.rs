@@ -1,70 +1,75 @@
-//! Passes each request to its API: gRPC, `/v1/files` or S3.
+//! Passes each request to its API, gRPC, `/v1/files` or S3, and counts it.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
+use futures::FutureExt as _;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request};
-use s3s::config::{S3Config, StaticConfigProvider};
-use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::validation::NameValidation;
-use s3s::{Body, HttpError, HttpResponse, S3Error};
-use tokio::sync::Semaphore;
+use millpond_process::SharedRegistry;
+use s3s::{Body, HttpResponse, S3Result};
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-use crate::files_api;
-use crate::grpc_api;
-use crate::objects::headers::header_text;
-use crate::s3::corrections;
-use crate::s3::forms::{self, FORM_MEMORY};
-use crate::s3::operations::Gateway;
-use crate::s3::plain_reads;
+use super::memory::{SMALL_BODY, guarded, no_memory};
+use super::metrics::RequestMetrics;
+use super::probes;
+use super::request_body::{RequestBody, RequestProgress};
+use super::web::WebOptions;
+use crate::access::login;
+
+use crate::s3::service::S3Api;
+use crate::s3::{corrections, plain_reads};
 use crate::served::ServedFiles;
-use crate::server::request_body::RequestBody;
-use crate::server::web::WebOptions;
+use crate::{files_api, grpc_api};
 
 /// The APIs of a gateway.
 #[derive(Debug)]
 pub(crate) struct ApiRouter {
     served: Arc<ServedFiles>,
     web: WebOptions,
-    s3: S3Service,
+    s3: S3Api,
     grpc: Routes,
-    /// One permit for each byte of a form.
-    forms: Semaphore,
+    metrics: RequestMetrics,
+    registry: SharedRegistry,
+}
+
+/// The way that a request has taken.
+struct Route {
+    /// The name in the metrics, unless `progress` has one.
+    operation: &'static str,
+    progress: Option<Arc<RequestProgress>>,
 }
 
 impl ApiRouter {
-    pub(crate) async fn new(served: Arc<ServedFiles>, web: WebOptions) -> Self {
-        let mut limits = S3Config::default();
-        limits.post_object_max_file_size = FORM_MEMORY.into();
-        let mut s3 = S3ServiceBuilder::new(Gateway {
-            served: Arc::clone(&served),
-            web: web.clone(),
-        });
-        s3.set_config(Arc::new(StaticConfigProvider::new(Arc::new(limits))));
-        s3.set_auth(served.admission.clone());
-        s3.set_access(served.admission.clone());
-        s3.set_host(web.clone());
-        s3.set_validation(AnyName);
-        let grpc = grpc_api::routes(Arc::clone(&served)).await;
+    pub(crate) async fn new(
+        served: Arc<ServedFiles>,
+        web: WebOptions,
+        registry: SharedRegistry,
+    ) -> Self {
+        let metrics = RequestMetrics::register(&mut registry.lock());
         Self {
+            s3: S3Api::new(&served, &web),
+            grpc: grpc_api::routes(Arc::clone(&served)).await,
             served,
             web,
-            s3: s3.build(),
-            grpc,
-            forms: Semaphore::new(FORM_MEMORY as usize),
+            metrics,
+            registry,
         }
     }
 
-    /// Answers `request`.
+    /// Answers `request`. `is_private` is true if it came over TLS or the loopback device.
     // The span has neither query nor headers, which carry signatures.
     #[tracing::instrument(name = "request", level = "debug", skip_all, fields(method = %request.method(), path = request.uri().path()))]
     pub(crate) async fn answer(
         self: Arc<Self>,
         mut request: Request<Incoming>,
-    ) -> Result<HttpResponse, HttpError> {
+        is_private: bool,
+    ) -> Result<HttpResponse, Infallible> {
+        let started = Instant::now();
         // HTTP/2 has the host in the URI.
         if let Some(Ok(host)) = request.uri().authority().map(|host| host.as_str().parse()) {
             request.headers_mut().entry(HOST).or_insert(host);
@@ -72,48 +77,99 @@ impl ApiRouter {
         let is_head = request.method() == Method::HEAD;
         let is_last = corrections::spoils_connection(&request);
         let origin = self.web.allowed_origin(request.headers());
-        let mut response = if request.method() == Method::OPTIONS {
-            self.web.preflight(request.headers())
-        } else if posts(&request, "application/grpc") && request.uri().query().is_none() {
-            let Ok(response) = Box::pin(self.grpc.clone().oneshot(request)).await;
-            response.map(Body::http_body_unsync)
-        } else if self.is_for_files(&request) {
-            Box::pin(files_api::answer(&self.served, &request.into_parts().0)).await
-        } else if let Some(read) = plain_reads::recognize(&self.served, &self.web, &request) {
-            match read.cached_response(&self.served.fs) {
-                Some(response) => response,
-                None => match Box::pin(read.run(&self.served.fs)).await {
-                    Ok(found) => read.response(found),
-                    Err(error) => error_response(error)?,
-                },
-            }
-        } else {
-            // Boxed like the others, because this future is moved several times, and theirs take kilobytes.
-            Box::pin(self.answer_s3(request)).await?
+        let mut route = Route {
+            operation: "Unknown",
+            progress: None,
         };
+        let answered = self.dispatch(request, is_private, &mut route).await;
+        let mut response = answered.unwrap_or_else(corrections::error_response);
         // hyper drops the body of such a response only in HTTP/1.
         if is_head {
             *response.body_mut() = Body::empty();
         }
         if is_last {
-            let close = HeaderValue::from_static("close");
-            response.headers_mut().insert(CONNECTION, close);
+            response
+                .headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static("close"));
         }
         self.web.add_cors_headers(origin, response.headers_mut());
+
+        let progress = route.progress.as_deref();
+        let operation = progress.and_then(|progress| progress.operation.get());
+        let received = progress.map_or(0, |progress| progress.received.load(Relaxed));
+        let operation = operation.map_or(route.operation, String::as_str);
+        self.metrics
+            .count(operation, started.elapsed(), received as u64, &mut response);
         Ok(response)
     }
 
-    async fn answer_s3(&self, request: Request<Incoming>) -> Result<HttpResponse, HttpError> {
-        let is_form = posts(&request, "multipart/form-data");
-        let (mut request, mut _memory) = (RequestBody::wrap(request), None);
-        if is_form {
-            match forms::prepare(&mut request, &self.forms).await {
-                Ok(permits) => _memory = Some(permits),
-                Err(refusal) => return error_response(refusal),
-            }
+    // The APIs are boxed, because this future is moved several times, and theirs take kilobytes.
+    async fn dispatch(
+        &self,
+        mut request: Request<Incoming>,
+        is_private: bool,
+        route: &mut Route,
+    ) -> S3Result<HttpResponse> {
+        let served = &*self.served;
+        if login::is_needed(&served.admission, &request) {
+            Box::pin(login::settle(&served.admission, &mut request, is_private)).await?;
         }
-        let mut response = self.s3.call(request).await?;
-        corrections::complete_ranged(&mut response);
+        if request.method() == Method::OPTIONS {
+            route.operation = "Preflight";
+            return self.web.preflight(request.headers());
+        }
+        if probes::is_probe(&request) && !self.web.names_bucket(request.headers()) {
+            route.operation = "Probe";
+            return Box::pin(probes::answer(served, &self.registry, request.map(drop))).await;
+        }
+        if self.is_for_files(&request) {
+            route.operation = "Files";
+            return Ok(files_api::answer(served, &request.into_parts().0)
+                .boxed()
+                .await);
+        }
+        if let Some(read) = plain_reads::recognize(served, &self.web, &request) {
+            route.operation = if read.wants_body {
+                "GetObject"
+            } else {
+                "HeadObject"
+            };
+            return match read.cached_response(served) {
+                Some(response) => Ok(response),
+                None => Ok(read.response(read.run(served).boxed().await?)),
+            };
+        }
+        Box::pin(self.pass_to_library(request, route)).await
+    }
+
+    /// Answers a request of gRPC, or one that the S3 library has to parse.
+    async fn pass_to_library(
+        &self,
+        request: Request<Incoming>,
+        route: &mut Route,
+    ) -> S3Result<HttpResponse> {
+        let (request, progress) = RequestBody::wrap(request, &self.served.memory.bodies);
+        let progress = route.progress.insert(progress);
+        if posts(&request, "application/grpc") && request.uri().query().is_none() {
+            route.operation = "Grpc";
+            let Ok(response) = self.grpc.clone().oneshot(request).await;
+            return Ok(response.map(Body::http_body_unsync));
+        }
+        let answered = match posts(&request, "multipart/form-data") {
+            true => self.s3.answer_form(&self.served, request).boxed().await,
+            false => self.s3.answer(request).boxed().await,
+        };
+        let mut response = progress.refusal.lock().take().map_or(answered, Err)?;
+        if progress
+            .operation
+            .get()
+            .is_some_and(|name| name.starts_with("List"))
+            && let Some(listing) = response.body().bytes().filter(|xml| xml.len() > SMALL_BODY)
+        {
+            let pools = [&self.served.memory.bodies, &self.served.memory.pieces];
+            let memory = pools.iter().find_map(|pool| pool.try_take(listing.len()));
+            *response.body_mut() = guarded(listing, memory.ok_or_else(no_memory)?).into();
+        }
         Ok(response)
     }
 
@@ -121,8 +177,7 @@ impl ApiRouter {
     fn is_for_files(&self, request: &Request<Incoming>) -> bool {
         let rest = request.uri().path().strip_prefix(files_api::PREFIX);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            && header_text(request.headers(), HOST)
-                .is_none_or(|host| self.web.bucket_in(host).is_none())
+            && !self.web.names_bucket(request.headers())
             && self
                 .served
                 .buckets
@@ -131,17 +186,8 @@ impl ApiRouter {
     }
 }
 
-/// Returns the response for an error that the S3 library has not seen.
-fn error_response(error: S3Error) -> Result<HttpResponse, HttpError> {
-    let mut response = error
-        .to_http_response()
-        .map_err(|error| HttpError::new(Box::new(error)))?;
-    corrections::complete_ranged(&mut response);
-    Ok(response)
-}
-
 /// Reports whether `request` is a POST whose `Content-Type` begins with `kind`.
-fn posts(request: &Request<Incoming>, kind: &str) -> bool {
+fn posts(request: &Request<Body>, kind: &str) -> bool {
     let start = || {
         request
             .headers()
@@ -151,15 +197,4 @@ fn posts(request: &Request<Incoming>, kind: &str) -> bool {
     };
     request.method() == Method::POST
         && start().is_some_and(|start| start.eq_ignore_ascii_case(kind.as_bytes()))
-}
-
-/// Accepts every name of a bucket. Names that lead to none are then answered as such.
-// Paths of mounts may be shorter than the names that S3 allows.
-#[derive(Debug)]
-struct AnyName;
-
-impl NameValidation for AnyName {
-    fn validate_bucket_name(&self, name: &str) -> bool {
-        !name.is_empty()
-    }
 }

@@ -7,6 +7,9 @@ use s3s::host::{S3Host, VirtualHost};
 use s3s::{HttpResponse, S3Result};
 use url::{Host, Url};
 
+use crate::error::other_error;
+use crate::objects::headers::header_text;
+
 /// The methods that web pages may use.
 const METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
 
@@ -71,6 +74,11 @@ impl WebOptions {
         rest?.strip_suffix('.')
     }
 
+    /// Reports whether the host in `headers` names a bucket, so that the path is a key.
+    pub(crate) fn names_bucket(&self, headers: &HeaderMap) -> bool {
+        header_text(headers, header::HOST).is_some_and(|host| self.bucket_in(host).is_some())
+    }
+
     /// Returns the origin of a request with `headers`, if its pages may use the gateway.
     pub(crate) fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let origin = headers.get(header::ORIGIN)?;
@@ -81,13 +89,22 @@ impl WebOptions {
     }
 
     /// Answers the preflight request with `headers`, by which a browser asks whether it may send a request.
-    pub(crate) fn preflight(&self, headers: &HeaderMap) -> HttpResponse {
-        let mut response = HttpResponse::default();
-        if self.allowed_origin(headers).is_none() {
-            *response.status_mut() = StatusCode::FORBIDDEN;
-            let error = "<Error><Code>AccessForbidden</Code><Message>Start the gateway with --cors-origin for this origin.</Message></Error>";
-            return response.map(|_| error.to_owned().into());
+    pub(crate) fn preflight(&self, headers: &HeaderMap) -> S3Result<HttpResponse> {
+        if !headers.contains_key(header::ORIGIN) {
+            return Err(other_error(
+                StatusCode::BAD_REQUEST,
+                "BadRequest",
+                "An OPTIONS request needs the header Origin.",
+            ));
         }
+        if self.allowed_origin(headers).is_none() {
+            return Err(other_error(
+                StatusCode::FORBIDDEN,
+                "AccessForbidden",
+                "Start the gateway with --cors-origin for this origin.",
+            ));
+        }
+        let mut response = HttpResponse::default();
         let answer = response.headers_mut();
         answer.insert(
             header::ACCESS_CONTROL_ALLOW_METHODS,
@@ -97,7 +114,7 @@ impl WebOptions {
         if let Some(wanted) = headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
             answer.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
         }
-        response
+        Ok(response)
     }
 
     /// Adds the headers that let a page of `origin` read a response.

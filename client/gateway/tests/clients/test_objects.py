@@ -45,8 +45,8 @@ def test_tags_are_stored_changed_and_deleted(s3: Any, bucket: str) -> None:
 def test_conditional_writes_lose_no_update(s3: Any, bucket: str) -> None:
     at = {"Bucket": bucket, "Key": "commit"}
     first = s3.put_object(**at, Body=b"1", IfNoneMatch="*")["ETag"]
-    s3.put_object(**at, Body=b"22", IfMatch=first)
-    for condition in ({"IfNoneMatch": "*"}, {"IfMatch": first}):
+    second = s3.put_object(**at, Body=b"22", IfMatch=first)["ETag"]
+    for condition in ({"IfNoneMatch": "*"}, {"IfMatch": first}, {"IfNoneMatch": second}):
         with refused("PreconditionFailed"):
             s3.put_object(**at, Body=b"lost", **condition)
     assert read(s3, bucket, "commit") == b"22"
@@ -93,7 +93,7 @@ def test_many_objects_are_listed_and_deleted(s3: Any, bucket: str, pytestconfig:
         assert "Errors" not in s3.delete_objects(
             Bucket=bucket, Delete={"Objects": [{"Key": name} for name in names[start : start + 1000]]}
         )
-    assert keys(s3, bucket, "many/") == (["many/0/", "many/1/", "many/2/"] if bucket == "local" else [])
+    assert keys(s3, bucket, "many/") == []
 
 
 def test_all_checksums_are_verified(s3: Any, plain: str) -> None:
@@ -131,7 +131,7 @@ def test_unsupported_requests_change_nothing(s3: Any, plain: str) -> None:
     with refused("InvalidArgument"):
         s3.delete_object(**at, VersionId="other")
     with refused("NotImplemented"):
-        s3.put_object(**at, ServerSideEncryption="AES256")
+        s3.put_object(**at, ServerSideEncryption="aws:kms")
     with refused("NotImplemented"):
         s3.put_object_acl(**at, ACL="public-read")
     assert read(s3, plain, "kept", VersionId="null") == b"kept"

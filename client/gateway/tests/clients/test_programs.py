@@ -52,8 +52,6 @@ def test_rclone(cluster: Cluster, bucket: str, tree: Path) -> None:
     assert run(*rclone, "lsl", f"{remote}/rclone/empty") == run(*rclone, "lsl", tree / "empty")
 
 
-# s3cmd takes the ETags of Azure for wrong MD5 sums.
-@pytest.mark.parametrize("bucket", ["plain", "sealed", "local", "versioned"], indirect=True)
 def test_s3cmd(cluster: Cluster, bucket: str, tree: Path) -> None:
     s3cmd = ("s3cmd", "--no-ssl", f"--host={cluster.address}", f"--host-bucket={cluster.address}", "--max-retries=0")
     run(*s3cmd, "sync", f"{tree}/", f"s3://{bucket}/s3cmd/")

@@ -37,7 +37,7 @@ async fn only_requests_with_an_accepted_key_are_served() {
 }
 
 #[tokio::test]
-async fn without_keys_a_gateway_serves_unsigned_requests_of_this_host() {
+async fn without_keys_a_gateway_serves_all_programs_of_this_host() {
     let cluster = Cluster::start().await;
     cluster.store.put("lake", "k", "content");
     let open = GatewayOptions {
@@ -53,7 +53,7 @@ async fn without_keys_a_gateway_serves_unsigned_requests_of_this_host() {
         "content"
     );
     let signed = client.request("GET", "/lake/k", "", &[], b"").await;
-    assert!(signed.text().contains("--role s3"), "{}", signed.text());
+    assert_eq!(signed.text(), "content");
     gateway.shutdown().await;
 
     // Checked before the address is used, which is one for documentation.

@@ -1,4 +1,4 @@
-//! KeyListings, compared with those of the store itself.
+//! Listings, compared with those of the store itself.
 
 use millpond_s3_fixture::{HttpReply, S3Client};
 
@@ -68,8 +68,6 @@ async fn five_thousand_names_are_listed_as_the_store_lists_them() {
     ] {
         cluster.store.put("lake", key, "x");
     }
-    // The directory hides this object, so the store must not show it either.
-    cluster.store.delete("lake", "a");
     let (gateway, store) = (cluster.client(), cluster.store.client());
     for query in [
         "encoding-type=url&list-type=2",
@@ -91,9 +89,10 @@ async fn five_thousand_names_are_listed_as_the_store_lists_them() {
         assert!(found == expected, "{query}:\n{found:?}\n{expected:?}");
     }
     let (keys, _, pages) = list(&gateway, "list-type=2").await;
-    assert_eq!((keys.len(), pages), (5009, 6));
+    assert_eq!((keys.len(), pages), (5010, 6));
 
-    // The directory is known completely, so no page asks the store.
+    // A listing that is repeated within the TTL asks the store nothing.
+    list(&gateway, "list-type=2&prefix=train%2F").await;
     cluster.store.reset_counters();
     list(&gateway, "list-type=2&prefix=train%2F").await;
     assert_eq!(cluster.store.counters().requests, 0);
@@ -121,11 +120,15 @@ async fn version_1_continues_after_a_marker() {
     let page = cluster.get("/lake", "marker=a%2F1&max-keys=2", &[]).await;
     assert_eq!(page.elements("Key"), ["a/2", "b"]);
     assert!(page.elements("NextMarker").is_empty());
+    let client = cluster.client();
+    client.request("PUT", "/lake/bb", "", &[], b"x").await;
+    let page = cluster.get("/lake", "marker=b&max-keys=2", &[]).await;
+    assert_eq!(page.elements("Key"), ["bb", "c/1"]);
     cluster.end().await;
 }
 
 #[tokio::test]
-async fn an_empty_directory_is_an_empty_object() {
+async fn markers_are_listed() {
     let cluster = Cluster::start().await;
     cluster.store.put("lake", "d/empty/", "");
     cluster.store.put("lake", "d/full/", "");
@@ -134,11 +137,11 @@ async fn an_empty_directory_is_an_empty_object() {
         let page = cluster.get("/lake", query, &[]).await;
         page.elements("Key").join(" ")
     };
-    assert_eq!(keys("list-type=2").await, "d/empty/ d/full/x");
+    assert_eq!(keys("list-type=2").await, "d/empty/ d/full/ d/full/x");
     assert_eq!(keys("list-type=2&prefix=d%2Fempty%2F").await, "d/empty/");
     assert_eq!(
         keys("list-type=2&start-after=d%2Fempty%2F").await,
-        "d/full/x"
+        "d/full/ d/full/x"
     );
     cluster.end().await;
 }
@@ -160,5 +163,42 @@ async fn wrong_parameters_are_refused() {
     }
     let none = cluster.get("/lake", "list-type=2&max-keys=0", &[]).await;
     assert_eq!(none.elements("IsTruncated"), ["false"]);
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_listing_costs_what_it_costs_the_store() {
+    let cluster = Cluster::start().await;
+    for n in 0..2500 {
+        cluster
+            .store
+            .put("lake", &format!("flat/{}-{n:04}", n / 2400), "x");
+        cluster.store.put("lake", &format!("tree/{n:04}/a"), "x");
+    }
+    for (query, items, requests) in [
+        ("list-type=2&max-keys=1&prefix=flat%2F0-0007", 1, 1),
+        ("list-type=2&prefix=flat%2F&start-after=flat%2F1-2497", 2, 1),
+        ("list-type=2&prefix=tree%2F", 2500, 3),
+        ("delimiter=%2F&list-type=2&prefix=tree%2F", 2500, 3),
+        ("delimiter=-&list-type=2&prefix=flat%2F", 2, 2),
+    ] {
+        cluster.store.reset_counters();
+        let (keys, prefixes, _) = list(&cluster.client(), query).await;
+        assert_eq!(
+            (
+                keys.len() + prefixes.len(),
+                cluster.store.counters().requests
+            ),
+            (items, requests),
+            "{query}"
+        );
+    }
+    cluster.store.reset_counters();
+    assert_eq!(cluster.head("/lake/tree/0007/a").await.status, 200);
+    assert_eq!(
+        cluster.store.counters().lists,
+        0,
+        "a listed key needs no look-up"
+    );
     cluster.end().await;
 }

@@ -149,7 +149,7 @@ async fn each_mount_is_a_bucket() {
     assert_eq!(location.status, 200, "{}", location.text());
     let other = cluster.get("/other/k", "", &[]).await;
     assert_eq!(other.elements("Code"), ["NoSuchBucket"]);
-    let unsupported = cluster.get("/lake", "policy=", &[]).await;
+    let unsupported = cluster.get("/lake", "website=", &[]).await;
     assert_eq!(unsupported.elements("Code"), ["NotImplemented"]);
     cluster.end().await;
 }

@@ -79,10 +79,8 @@ async fn a_damaged_or_conflicting_object_is_not_stored() {
     .await;
     refused("/lake/k", &[("x-amz-acl", "public-read")], "NotImplemented").await;
     refused("/lake/d/x", &[("if-none-match", "*")], "PreconditionFailed").await;
-    refused("/lake/d", &[], "InvalidRequest").await;
-    refused("/lake/d/x/y", &[], "InvalidRequest").await;
     refused("/lake/a//b", &[], "InvalidArgument").await;
-    assert!(cluster.stored("k").is_none() && cluster.stored("d").is_none());
+    assert!(cluster.stored("k").is_none());
 
     let sums = [("content-md5", md5), ("x-amz-checksum-crc32", crc32)];
     let put = cluster.send("PUT", "/lake/k", &sums, b"hello").await;
@@ -195,6 +193,11 @@ async fn an_upload_in_parts_is_stored_when_it_is_complete() {
     let completed = complete(&[first, third]).await;
     assert_eq!(completed.status, 200, "{}", completed.text());
     assert!(cluster.stored("big").unwrap() == [&data[..PART], b"234"].concat());
+    let repeated = complete(&[first, third]).await;
+    assert_eq!(
+        (repeated.status, repeated.elements("ETag")),
+        (200, completed.elements("ETag"))
+    );
     assert_eq!(complete(&[first]).await.elements("Code"), ["NoSuchUpload"]);
 
     let begun = client

@@ -1,0 +1,313 @@
+//! The settings of `millpond gateway`: defaults, overridden by a file, the environment and the flags.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::ops::Not;
+use std::path::PathBuf;
+
+use millpond_client::ClientConfig;
+use millpond_gateway::{AccessKeys, Bucket, Buckets, CertificateFiles, GatewayOptions, WebOptions};
+use millpond_process::config::{self, ENV_PREFIX};
+use millpond_process::logging::{LogArgs, LogConfig};
+use millpond_process::{Size, UsageError, admin_address, default_data_dir};
+use millpond_proto::MountPath;
+use millpond_proto::error::error_chain;
+use serde::{Deserialize, Serialize};
+
+use super::GatewayArgs;
+use crate::mount;
+use crate::options::option_map;
+
+/// The flags that set the key of the same name in `[gateway]`.
+#[derive(Debug, Serialize, clap::Args)]
+pub(super) struct GatewayFlags {
+    /// Store to serve without a cluster: file:///dir, s3://bucket/prefix, memory://, … [default: the cluster's mounts]
+    ///
+    /// The directories in it are the buckets.
+    #[arg(value_name = "URI")]
+    uri: Option<String>,
+    /// Address to listen on [default: 127.0.0.1:9000]
+    #[arg(long, value_name = "HOST:PORT")]
+    listen: Option<String>,
+    /// Directory of the namespace to serve as the bucket NAME; may be repeated [default: all mounts]
+    #[arg(long = "bucket", value_name = "NAME=/PATH")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    buckets: Vec<String>,
+    /// Directory whose subdirectories are buckets, which clients may create and delete [default: / with a URI, else none]
+    #[arg(long, value_name = "/PATH")]
+    buckets_in: Option<String>,
+    /// File with further access keys, which may do everything, one ACCESS_KEY:SECRET_KEY a line
+    ///
+    /// It is read again when it changes. Keys from `millpond token create --role s3` need no file. The
+    /// variable MILLPOND_GATEWAY_KEYS can have the same lines.
+    #[arg(long, value_name = "FILE")]
+    keys: Option<PathBuf>,
+    /// File with the certificate of the gateway in PEM, for HTTPS
+    #[arg(long, value_name = "FILE")]
+    tls_certificate: Option<PathBuf>,
+    /// File with the private key of --tls-certificate
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+    /// Let --listen and --admin use plain HTTP where other hosts reach it
+    #[arg(long)]
+    #[serde(skip_serializing_if = "Not::not")]
+    insecure_plaintext: bool,
+    /// Host name whose subdomains are buckets, as in data.s3.example.com; may be repeated [default: localhost]
+    #[arg(long = "domain", value_name = "NAME")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    domains: Vec<String>,
+    /// Origin whose web pages may send requests, as SCHEME://HOST, or *; may be repeated [default: none]
+    #[arg(long = "cors-origin", value_name = "ORIGIN")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    cors_origins: Vec<String>,
+    /// Refuse every change
+    #[arg(long)]
+    #[serde(skip_serializing_if = "Not::not")]
+    read_only: bool,
+    /// Hold no store credentials: cache nodes access the stores for this gateway
+    #[arg(long)]
+    #[serde(skip_serializing_if = "Not::not")]
+    nodes_only: bool,
+
+    /// Memory limit of the gateway [default: 1/8 of the host's memory, 64MiB to 1GiB]
+    #[arg(long, value_name = "SIZE")]
+    memory_limit: Option<Size>,
+    /// Directory for a disk cache [default: none]
+    #[arg(long, value_name = "DIR")]
+    cache_dir: Option<PathBuf>,
+    /// Size limit of --cache-dir [default: 10GiB]
+    #[arg(long, value_name = "SIZE")]
+    cache_size: Option<Size>,
+    /// Directory for objects that are uploaded, until they are complete [default: staging in the state directory]
+    #[arg(long, value_name = "DIR")]
+    staging_dir: Option<PathBuf>,
+    /// Size limit of --staging-dir [default: 16GiB]
+    #[arg(long, value_name = "SIZE")]
+    staging_size: Option<Size>,
+    /// Directory for the certificate and the last view of the cluster [default: one per address]
+    ///
+    /// The default is below /var/lib/millpond/gateway for root, else below ~/.local/share/millpond/gateway.
+    #[arg(long, value_name = "DIR")]
+    state_dir: Option<PathBuf>,
+    /// Address for metrics and health checks (HTTP), or none [default: none]
+    ///
+    /// Serves /metrics, /healthz and /readyz.
+    #[arg(long, value_name = "HOST:PORT|none")]
+    admin: Option<String>,
+    /// Coordinators of the cluster [default: 127.0.0.1:7000]
+    #[arg(
+        long = "coordinator",
+        value_name = "HOST:PORT,…",
+        env = "MILLPOND_COORDINATOR",
+        value_delimiter = ','
+    )]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    coordinators: Vec<String>,
+    /// File with a token of the role client, for coordinators on other hosts
+    #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
+    token_file: Option<PathBuf>,
+}
+
+/// All settings, as they are written in a file.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct GatewaySettings {
+    pub(super) otlp_endpoint: Option<String>,
+    pub(super) gateway: GatewaySection,
+    pub(super) log: LogConfig,
+}
+
+/// The section `[gateway]`. [`GatewayFlags`] describes its keys.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct GatewaySection {
+    pub(super) uri: Option<String>,
+    pub(super) options: BTreeMap<String, String>,
+    listen: String,
+    buckets: Vec<String>,
+    buckets_in: Option<String>,
+    keys: Option<PathBuf>,
+    tls_certificate: Option<PathBuf>,
+    tls_key: Option<PathBuf>,
+    insecure_plaintext: bool,
+    domains: Vec<String>,
+    cors_origins: Vec<String>,
+    read_only: bool,
+    nodes_only: bool,
+    label: String,
+    memory_limit: Size,
+    cache_dir: Option<PathBuf>,
+    cache_size: Size,
+    staging_dir: Option<PathBuf>,
+    staging_size: Size,
+    state_dir: Option<PathBuf>,
+    admin: String,
+    coordinators: Vec<String>,
+    token_file: Option<PathBuf>,
+}
+
+impl Default for GatewaySection {
+    fn default() -> Self {
+        Self {
+            uri: None,
+            options: BTreeMap::new(),
+            listen: "127.0.0.1:9000".to_owned(),
+            buckets: Vec::new(),
+            buckets_in: None,
+            keys: None,
+            tls_certificate: None,
+            tls_key: None,
+            insecure_plaintext: false,
+            domains: Vec::new(),
+            cors_origins: Vec::new(),
+            read_only: false,
+            nodes_only: false,
+            label: String::new(),
+            memory_limit: mount::default_limit(),
+            cache_dir: None,
+            cache_size: Size::gib(10),
+            staging_dir: None,
+            staging_size: Size::gib(16),
+            state_dir: None,
+            admin: "none".to_owned(),
+            coordinators: vec!["127.0.0.1:7000".to_owned()],
+            token_file: None,
+        }
+    }
+}
+
+impl GatewaySettings {
+    /// Reads the settings from all layers.
+    pub(super) fn load(args: &GatewayArgs, log: &LogArgs) -> anyhow::Result<Self> {
+        let flags = serde_json::json!({ "otlp_endpoint": args.otlp_endpoint, "gateway": serde_json::to_value(&args.flags)?, "log": log });
+        let mut settings: Self = config::load(args.config.as_deref(), ENV_PREFIX, &flags)?;
+        settings
+            .gateway
+            .options
+            .extend(option_map(args.options.clone())?);
+        if let Some(label) = args.label.joined() {
+            settings.gateway.label = label;
+        }
+        Ok(settings)
+    }
+}
+
+impl GatewaySection {
+    /// Returns the settings of the server, as far as they can be checked without the cluster.
+    pub(super) fn server(
+        &self,
+        keys_of_environment: Option<&str>,
+    ) -> Result<GatewayOptions, UsageError> {
+        let keys = match (&self.keys, keys_of_environment) {
+            (Some(file), _) => Some(AccessKeys::read(file)),
+            (None, Some(text)) => Some(AccessKeys::parse(text)),
+            (None, None) => None,
+        };
+        if self.tls_certificate.is_some() != self.tls_key.is_some() {
+            return Err(UsageError::new(
+                "--tls-certificate and --tls-key need each other",
+            ));
+        }
+        let certificate = self.tls_certificate.clone().zip(self.tls_key.clone());
+        let options = GatewayOptions {
+            listen: self.address()?,
+            buckets: self.buckets()?,
+            keys: keys.transpose().map_err(usage_error)?,
+            certificate: certificate
+                .map(|(certificate, key)| CertificateFiles { certificate, key }),
+            insecure_plaintext: self.insecure_plaintext,
+            staging_dir: self
+                .staging_dir
+                .clone()
+                .unwrap_or_else(|| self.state_dir().join("staging")),
+        };
+        options.check().map_err(usage_error)?;
+        Ok(options)
+    }
+
+    pub(super) fn web(&self) -> Result<WebOptions, UsageError> {
+        WebOptions::new(&self.domains, &self.cors_origins).map_err(usage_error)
+    }
+
+    pub(super) fn admin(&self) -> Result<Option<SocketAddr>, UsageError> {
+        admin_address(&self.admin, self.insecure_plaintext)
+            .map_err(|why| UsageError(format!("--admin {why}")))
+    }
+
+    fn buckets(&self) -> Result<Buckets, UsageError> {
+        let named: Result<Vec<Bucket>, _> = self.buckets.iter().map(|text| text.parse()).collect();
+        let buckets = named.and_then(Buckets::new).map_err(usage_error)?;
+        let whole_store = (self.uri.is_some() && self.buckets.is_empty()).then_some("/");
+        match self
+            .buckets_in
+            .as_deref()
+            .or(whole_store)
+            .map(MountPath::parse)
+        {
+            Some(Ok(parent)) => Ok(buckets.with_parent(parent)),
+            Some(Err(error)) => Err(UsageError(format!("--buckets-in: {error}"))),
+            None => Ok(buckets),
+        }
+    }
+
+    /// Returns the address of `--listen`.
+    fn address(&self) -> Result<SocketAddr, UsageError> {
+        let found = self.listen.to_socket_addrs().ok();
+        found.and_then(|mut all| all.next()).ok_or_else(|| {
+            UsageError(format!(
+                "--listen {:?} is not an address: write HOST:PORT like 127.0.0.1:9000",
+                self.listen
+            ))
+        })
+    }
+
+    /// Returns the state directory. By default, each address has its own, so that gateways do not share a certificate.
+    fn state_dir(&self) -> PathBuf {
+        let default = || default_data_dir("gateway").join(self.listen.replace([':', '/'], "-"));
+        self.state_dir.clone().unwrap_or_else(default)
+    }
+
+    /// Returns the settings of the client library.
+    pub(super) fn client(&self) -> Result<ClientConfig, UsageError> {
+        let coordinators = match self.uri {
+            Some(_) if self.nodes_only => {
+                return Err(UsageError::new(
+                    "--nodes-only needs a cluster: leave out the flag or the URI",
+                ));
+            }
+            Some(_) => Vec::new(),
+            None if self.options.is_empty() => self.coordinators.clone(),
+            None => {
+                return Err(UsageError::new(
+                    "--option needs the URI of a store; in a cluster, use `millpond mounts update`",
+                ));
+            }
+        };
+        // Unlike a mount, a gateway also caches headers and listings of keys, each with as many bytes as attributes.
+        let data = mount::data_limit(self.memory_limit)?;
+        let metadata_memory = (data / 16).clamp(1 << 20, ClientConfig::default().metadata_memory);
+        let config = ClientConfig {
+            coordinators,
+            token_file: self.token_file.clone(),
+            state_dir: self.state_dir(),
+            memory: (data - 2 * metadata_memory).max(ClientConfig::MIN_MEMORY),
+            metadata_memory,
+            disk: self
+                .cache_dir
+                .clone()
+                .map(|dir| (dir, self.cache_size.bytes())),
+            nodes_only: self.nodes_only,
+            label: self.label.clone(),
+            read_only: self.read_only,
+            staging_size: self.staging_size.bytes(),
+            ..ClientConfig::default()
+        };
+        config.validate().map_err(usage_error)?;
+        Ok(config)
+    }
+}
+
+/// Makes an error in the settings one of the user.
+fn usage_error(error: impl std::error::Error) -> UsageError {
+    UsageError(error_chain(&error))
+}

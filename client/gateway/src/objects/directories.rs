@@ -1,0 +1,182 @@
+//! The directories that come and go with objects.
+//!
+//! In S3, a prefix exists as long as a key has it. A file system needs a directory before its first
+//! file, keeps it after the last, and cannot have a file of the same name.
+
+use std::sync::Arc;
+
+use millpond_client::{Attr, Attributes, FileSystem};
+use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::object_call::{ObjectCall, ObjectHeaders};
+use s3s::{S3Error, S3ErrorCode, S3Result};
+
+use crate::error::{is_missing, s3_error};
+use crate::objects::conditions::WriteCondition;
+use crate::objects::source::UploadError;
+use crate::served::ServedFiles;
+
+/// Attempts to write into a directory that deletes of other objects remove meanwhile.
+const MAX_ATTEMPTS: usize = 16;
+
+/// The place of a new object.
+#[derive(Debug)]
+pub(crate) struct NewPlace<'a> {
+    /// The directory that the object needs.
+    dir: &'a str,
+    /// The paths that the caches will be wrong about afterwards, the outermost last.
+    outdated: Vec<&'a str>,
+}
+
+impl<'a> NewPlace<'a> {
+    /// Returns the place for a file at `path`, or `InvalidRequest` if its store cannot have one there.
+    pub(crate) async fn of_file(fs: &FileSystem, path: &'a str) -> S3Result<Self> {
+        let dir = parent(path);
+        match attr_of(fs, path).await?.filter(|attr| attr.is_dir()) {
+            Some(attr) if is_inode(&attr) => Err(conflict(path, "directory")),
+            Some(_) => Ok(Self {
+                dir,
+                outdated: vec![path],
+            }),
+            None => Self::in_directory(fs, dir).await,
+        }
+    }
+
+    /// Does the same for the marker of `dir`, or anything else in it.
+    pub(crate) async fn in_directory(fs: &FileSystem, dir: &'a str) -> S3Result<Self> {
+        let mut outdated = Vec::new();
+        for dir in ancestors(dir) {
+            match attr_of(fs, dir).await? {
+                // Everything above a directory is a directory, too.
+                Some(attr) if attr.is_dir() => break,
+                Some(attr) if is_inode(&attr) => return Err(conflict(dir, "file")),
+                _ => outdated.push(dir),
+            }
+        }
+        Ok(Self { dir, outdated })
+    }
+
+    /// Runs `write`, which has `condition`, so that the directories exist afterwards and all clients know it.
+    pub(crate) async fn write<T, E, F>(
+        self,
+        fs: &FileSystem,
+        condition: &WriteCondition,
+        write: impl Fn() -> F,
+    ) -> S3Result<T>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: Into<UploadError>,
+    {
+        let mut written = write().await.map_err(E::into);
+        let mut made = Vec::new();
+        for _ in 1..MAX_ATTEMPTS {
+            let lacks_directory = matches!(&written, Err(UploadError::Client(error)) if error.kind() == ErrorKind::NotFound);
+            if !lacks_directory || !has_directories(fs, self.dir).await {
+                break;
+            }
+            made.extend(make_directories(fs, self.dir).await?);
+            written = write().await.map_err(E::into);
+        }
+        if written.is_err() {
+            while let Some(dir) = made.pop()
+                && fs.rmdir(dir).await.is_ok()
+            {}
+        }
+        for path in self.outdated.into_iter().rev() {
+            fs.refresh(path, false).await.map_err(s3_error)?;
+        }
+        written.map_err(|error| match error {
+            UploadError::Client(error) => condition.explain(error),
+            error => error.into(),
+        })
+    }
+}
+
+/// Makes `dir` and the directories above it. Returns those that were missing, the outermost first.
+async fn make_directories<'a>(fs: &FileSystem, dir: &'a str) -> S3Result<Vec<&'a str>> {
+    let mut missing = Vec::new();
+    for dir in ancestors(dir) {
+        fs.refresh(dir, false).await.map_err(s3_error)?;
+        if attr_of(fs, dir).await?.is_some() {
+            break;
+        }
+        missing.insert(0, dir);
+    }
+    for dir in &missing {
+        match fs.mkdir(dir, &Attributes::default()).await {
+            // Another request was faster, and the caches may not know it yet.
+            Err(error) if error.refusal() == Some(Refusal::Exists) => {
+                fs.refresh(dir, false).await.map(drop)
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => break,
+            created => created.map(drop),
+        }
+        .map_err(s3_error)?;
+    }
+    Ok(missing)
+}
+
+/// Ends the prefixes from `dir` upwards that have lost their last object, and keeps their bucket.
+pub(crate) async fn tidy(served: &ServedFiles, dir: &str) -> S3Result<()> {
+    let (fs, bucket) = (&served.fs, served.buckets.child_with(dir));
+    if has_directories(fs, dir).await {
+        for dir in ancestors(dir) {
+            if Some(dir) == bucket || served.buckets.is_named(dir) {
+                break;
+            }
+            let has_marker = fs
+                .object_call(dir, &ObjectCall::DescribeMarker)
+                .await
+                .is_ok();
+            if has_marker || fs.rmdir(dir).await.is_err() {
+                break;
+            }
+        }
+    } else if let Some(bucket) = bucket
+        && attr_of(fs, bucket).await?.is_none()
+    {
+        fs.object_call(bucket, &ObjectCall::PutMarker(ObjectHeaders::default()))
+            .await
+            .map_err(s3_error)?;
+    }
+    Ok(())
+}
+
+/// Reports whether the writable store of `path` is a file system.
+pub(crate) async fn has_directories(fs: &FileSystem, path: &str) -> bool {
+    fs.abilities(path)
+        .await
+        .is_ok_and(|store| store.local_files || store.atomic_rename)
+}
+
+/// Reports whether `attr` is of a file system, and not of an object or a prefix.
+pub(crate) const fn is_inode(attr: &Attr) -> bool {
+    attr.nlink.is_some()
+}
+
+/// Returns the attributes of `path`, if it exists.
+pub(crate) async fn attr_of(fs: &FileSystem, path: &str) -> S3Result<Option<Arc<Attr>>> {
+    match fs.look_up(path).await {
+        Ok(answer) => Ok(answer.attr),
+        Err(error) if is_missing(&error) => Ok(None),
+        Err(error) => Err(s3_error(error)),
+    }
+}
+
+/// Returns the directory that contains the normalized `path`.
+pub(crate) fn parent(path: &str) -> &str {
+    millpond_proto::change::parent(path).unwrap_or("/")
+}
+
+/// Returns `dir` and the directories above it, without the root.
+fn ancestors(dir: &str) -> Vec<&str> {
+    let all = std::iter::successors(Some(dir), |dir| Some(parent(dir)));
+    all.take_while(|dir| *dir != "/").collect()
+}
+
+/// Returns the answer for a key that the file or directory at `path` excludes.
+fn conflict(path: &str, kind: &str) -> S3Error {
+    let message = format!(
+        "This bucket is in a file system, which cannot have both the keys `a` and `a/b`: {path} is a {kind}."
+    );
+    S3Error::with_message(S3ErrorCode::InvalidRequest, message)
+}

@@ -1,0 +1,188 @@
+//! The requests of S3 that list, create and delete buckets.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use futures::TryStreamExt as _;
+use millpond_proto::Refusal;
+use millpond_ufs::object_call::ObjectHeaders;
+use s3s::path::check_bucket_name;
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto};
+
+use super::acl::{check_acl, owner};
+use super::unsupported::refuse;
+use crate::buckets::BucketError;
+use crate::error::{invalid, is_missing, not_implemented, s3_error};
+use crate::listing::ListQuery;
+use crate::objects::changes::{put_marker, remove_marker};
+use crate::objects::directories::{attr_of, has_directories};
+use crate::objects::facts::ObjectFacts;
+use crate::served::ServedFiles;
+
+/// The region of all buckets. S3 calls it by no name in `GetBucketLocation`.
+pub(super) const REGION: &str = "us-east-1";
+
+/// Most buckets that a request may ask for, as in S3.
+const MAX_BUCKETS: i32 = 10_000;
+
+/// Lists the buckets that the sender may know of.
+pub(super) async fn list(
+    served: &ServedFiles,
+    request: S3Request<dto::ListBucketsInput>,
+) -> S3Result<dto::ListBucketsOutput> {
+    let (scope, input) = (served.scope(&request), request.input);
+    scope.require_key()?;
+    let limit = match input.max_buckets {
+        None => usize::MAX,
+        Some(limit @ 1..=MAX_BUCKETS) => limit as usize,
+        Some(_) => return Err(invalid("max-buckets is a number from 1 to 10000.")),
+    };
+    let prefix = input.prefix.as_deref().unwrap_or_default();
+    let after = input.continuation_token.as_deref().unwrap_or_default();
+    let mut all = with_times(served).await?;
+    all.retain(|name, _| {
+        name.starts_with(prefix) && name.as_str() > after && scope.bucket(name).is_ok()
+    });
+    let bucket = |(name, time): (String, Option<SystemTime>)| dto::Bucket {
+        name: Some(name),
+        bucket_region: Some(REGION.to_owned()),
+        // Mounts and prefixes have no times, and programs expect one.
+        creation_date: Some(time.map(Into::into).unwrap_or_default()),
+    };
+    Ok(dto::ListBucketsOutput {
+        continuation_token: all
+            .keys()
+            .nth(limit - 1)
+            .filter(|_| all.len() > limit)
+            .cloned(),
+        buckets: Some(all.into_iter().take(limit).map(bucket).collect()),
+        prefix: input.prefix,
+        owner: Some(owner()),
+    })
+}
+
+/// Returns the names that may be buckets, each with the time of its directory.
+async fn with_times(served: &ServedFiles) -> S3Result<BTreeMap<String, Option<SystemTime>>> {
+    let names = served.buckets.names(&served.fs.view().mounts);
+    let mut all: BTreeMap<_, _> = names.into_iter().map(|name| (name, None)).collect();
+    let Some(parent) = served.buckets.parent() else {
+        return Ok(all);
+    };
+    let mut pages = served.fs.pages(parent);
+    loop {
+        let page = match pages.try_next().await {
+            Ok(Some(page)) => page,
+            Err(error) if !is_missing(&error) => return Err(s3_error(error)),
+            _ => return Ok(all),
+        };
+        for entry in page.entries().iter().filter(|entry| entry.attr.is_dir()) {
+            all.insert(
+                entry.name.to_string(),
+                ObjectFacts::of_file(&entry.attr).modified_second(),
+            );
+        }
+    }
+}
+
+/// Creates a bucket. As in S3's first region, it is no error if it was created before.
+pub(super) async fn create(
+    served: &ServedFiles,
+    request: S3Request<dto::CreateBucketInput>,
+) -> S3Result<dto::CreateBucketOutput> {
+    let (scope, input) = (served.scope(&request), request.input);
+    check_acl!(input, grant_write)?;
+    refuse(&[(
+        input.object_lock_enabled_for_bucket == Some(true),
+        "object locks",
+    )])?;
+    let output = dto::CreateBucketOutput {
+        location: Some(format!("/{}", input.bucket)),
+    };
+    // rclone and others try to create the bucket before they write to it.
+    match scope.bucket(&input.bucket) {
+        Ok(dir) if !is_created_by_clients(served, &dir) => {
+            return Err(S3ErrorCode::BucketAlreadyOwnedByYou.into());
+        }
+        Ok(dir) => match attr_of(&served.fs, &dir).await? {
+            Some(attr) if attr.is_dir() => return Ok(output),
+            Some(_) => {
+                return Err(S3Error::with_message(
+                    S3ErrorCode::BucketAlreadyExists,
+                    "The store has a file of this name.",
+                ));
+            }
+            None => {}
+        },
+        Err(error) if *error.code() != S3ErrorCode::NoSuchBucket => return Err(error),
+        Err(_) => {}
+    }
+    if !check_bucket_name(&input.bucket)
+        || input.bucket.contains("-.")
+        || input.bucket.contains(".-")
+    {
+        let message = BucketError::Name { name: input.bucket }.to_string();
+        return Err(S3Error::with_message(
+            S3ErrorCode::InvalidBucketName,
+            message,
+        ));
+    }
+    if served.buckets.parent().is_none() {
+        return Err(not_implemented(
+            "new buckets without its option --buckets-in; `millpond mounts add` makes one",
+        ));
+    }
+    put_marker(
+        &served.fs,
+        &scope.own_bucket(&input.bucket)?,
+        ObjectHeaders::default(),
+    )
+    .await?;
+    Ok(output)
+}
+
+/// Deletes an empty bucket, with its unfinished uploads.
+pub(super) async fn delete(
+    served: &ServedFiles,
+    request: S3Request<dto::DeleteBucketInput>,
+) -> S3Result<()> {
+    let (fs, dir) = (
+        &served.fs,
+        served.scope(&request).own_bucket(&request.input.bucket)?,
+    );
+    let not_empty = |message| Err(S3Error::with_message(S3ErrorCode::BucketNotEmpty, message));
+    let first = served
+        .listings
+        .page(ListQuery::of_directory(dir.clone(), true), 1);
+    if !first.await.map_err(s3_error)?.items.is_empty() {
+        return not_empty("The bucket has objects. Delete them first.");
+    }
+    if !is_created_by_clients(served, &dir) {
+        return Err(not_implemented(
+            "deleting buckets that are mounts, or are named by --bucket",
+        ));
+    }
+    // In an object store, `rmdir` would also remove the keys that no listing shows.
+    let removed = match has_directories(fs, &dir).await {
+        true => fs.rmdir(&dir).await,
+        false => remove_marker(fs, &dir).await,
+    };
+    if let Err(error) = removed
+        && error.refusal() != Some(Refusal::NotEmpty)
+        && !is_missing(&error)
+    {
+        return Err(s3_error(error));
+    }
+    if attr_of(fs, &dir).await?.is_some() {
+        return not_empty(
+            "The bucket's directory has links or names that are no keys. Remove them in the store.",
+        );
+    }
+    for upload in fs.uploads(&dir).await.map_err(s3_error)? {
+        upload.abort().await.map_err(s3_error)?;
+    }
+    Ok(())
+}
+
+fn is_created_by_clients(served: &ServedFiles, dir: &str) -> bool {
+    served.buckets.child_with(dir) == Some(dir) && !served.buckets.is_named(dir)
+}
