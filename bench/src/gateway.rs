@@ -15,8 +15,9 @@ use crate::limits::http::HttpLimit;
 use crate::measure::{Arm, Sample, interleave};
 use crate::record::{Figure, FigureProof, Row, Status};
 use crate::scenario::{CommonArgs, Context};
+pub(crate) use fixture::BUCKET;
 use fixture::{GatewayFixture, ObjectSet};
-use others::{OtherProduct, OtherServer};
+pub(crate) use others::{OtherProduct, OtherServer};
 
 const SCENARIO: &str = "gateway";
 
@@ -60,7 +61,8 @@ pub fn run(context: &Context, args: &GatewayBenchArgs) -> Result<Vec<Row>> {
     let fixture = GatewayFixture::start(context)?;
     let (mut rows, mut others) = (Vec::new(), Vec::new());
     for product in OtherProduct::ALL.into_iter().filter(|_| args.peers) {
-        match OtherServer::start(&fixture, product)? {
+        let keys = (fixture.store.access_key(), fixture.store.secret_key());
+        match OtherServer::start(context, product, keys)? {
             Some(server) => others.push(server),
             None => rows.push(Row::unmeasured(
                 SCENARIO,

@@ -48,6 +48,7 @@ scenarios! {
     SmallFiles(small_files::SmallFilesArgs),
     Peer(peer::PeerArgs),
     Gateway(gateway::GatewayBenchArgs),
+    Erasure(erasure::ErasureArgs),
     Herd(herd::HerdArgs),
     Epochs(epochs::EpochsArgs),
     Faults(faults::FaultsArgs),

@@ -27,6 +27,7 @@ mod bench {
     mod control_plane;
     mod documented;
     mod epochs;
+    mod erasure;
     mod faults;
     mod field;
     mod gateway;

@@ -100,3 +100,23 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A store refuses the credentials of {{ $labels.instance }}."
+
+      - alert: MillpondErasureDiskFailed
+        expr: millpond_ec_tolerated_failures > 0 and millpond_ec_failed_disks > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A disk of {{ $labels.store }} on {{ $labels.instance }} has failed. {{ $value }} more may fail."
+
+      - alert: MillpondErasureNoRedundancy
+        expr: millpond_ec_tolerated_failures <= 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No more disk of {{ $labels.store }} on {{ $labels.instance }} may fail."
+
+      - alert: MillpondErasureObjectsLost
+        expr: millpond_ec_lost_objects > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} objects of {{ $labels.store }} on {{ $labels.instance }} cannot be read."

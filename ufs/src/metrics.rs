@@ -8,6 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
+use crate::erasure::ErasureMetrics;
 use crate::error::{UfsError, UfsOp};
 use crate::usage::StoreUsage;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use std::time::Duration;
 pub struct UfsMetrics {
     /// The counters of the one store that is opened with this value.
     pub(crate) store: Arc<StoreUsage>,
+    pub(crate) erasure: ErasureMetrics,
     requests: Family<CallLabels, Counter>,
     read_bytes: Counter,
     written_bytes: Counter,
@@ -71,6 +73,7 @@ impl UfsMetrics {
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = Self {
             store: Arc::default(),
+            erasure: ErasureMetrics::new(registry),
             requests: Family::default(),
             read_bytes: Counter::default(),
             written_bytes: Counter::default(),

@@ -8,6 +8,7 @@ use millpond_proto::ErrorKind;
 
 use crate::context::UfsContext;
 use crate::encoded::EncodedUfs;
+use crate::erasure::ErasureBackend;
 use crate::error::{UfsError, UfsOp};
 use crate::http::HttpUfs;
 use crate::layer::{
@@ -67,6 +68,13 @@ pub fn open<'a>(
                 parsed.to_string(),
                 parsed.root(),
                 MemoryStore::named(parsed.authority()),
+                TreeRules::from_options(&options)?,
+                Arc::clone(&context.metrics),
+            )),
+            Scheme::Erasure => Arc::new(ObjectUfs::new(
+                parsed.to_string(),
+                parsed.root(),
+                ErasureBackend::open(&parsed, &options, &context).await?,
                 TreeRules::from_options(&options)?,
                 Arc::clone(&context.metrics),
             )),

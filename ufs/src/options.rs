@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use millpond_proto::ErrorKind;
 
-use self::table::{AZURE, COMMON, ENCODING, GCS, HTTP, KEYED, NETWORK, S3, SHAPE};
+use self::table::{AZURE, COMMON, ENCODING, ERASURE, GCS, HTTP, KEYED, NETWORK, S3, SHAPE};
 use crate::error::{UfsError, UfsOp};
 use crate::uri::Scheme;
 
@@ -46,6 +46,7 @@ pub fn known_options(scheme: Scheme) -> Vec<&'static OptionSpec> {
         Scheme::Azure => &[AZURE, KEYED, NETWORK, COMMON, ENCODING, SHAPE],
         Scheme::Http => &[HTTP, NETWORK, COMMON, ENCODING, SHAPE],
         Scheme::Memory => &[KEYED, COMMON, ENCODING, SHAPE],
+        Scheme::Erasure => &[ERASURE, KEYED, COMMON, ENCODING, SHAPE],
         Scheme::File => &[COMMON, ENCODING, SHAPE],
     };
     groups.iter().flat_map(|group| group.iter()).collect()

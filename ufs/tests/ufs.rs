@@ -14,6 +14,7 @@ mod ufs {
     mod credentials;
     mod documented;
     mod encoded;
+    mod erasure;
     mod gcs;
     mod http;
     mod local;

@@ -17,7 +17,7 @@ use crate::scenario::Context;
 use crate::workload::workers::{WorkerStep, run_threads};
 
 /// The name of the bucket in all servers.
-pub(super) const BUCKET: &str = "bench";
+pub(crate) const BUCKET: &str = "bench";
 
 /// Connections that read at the same time.
 const CONNECTIONS: usize = 4;

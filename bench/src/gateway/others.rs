@@ -8,46 +8,54 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use millpond_s3_fixture::S3Client;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use super::fixture::{BUCKET, GatewayFixture};
+use super::fixture::BUCKET;
 use crate::cluster::{foreign_command, log_tail, wait_until};
+use crate::scenario::Context;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum OtherProduct {
-    SeaweedFs,
+pub(crate) enum OtherProduct {
+    SeaweedFs { copies: usize },
     Rclone,
 }
 
-/// A running server with an empty bucket. It is killed when it is dropped.
-pub(super) struct OtherServer {
+/// A running server with a bucket. It is killed when it is dropped.
+pub(crate) struct OtherServer {
     pub(super) product: OtherProduct,
-    pub(super) addr: SocketAddr,
-    program: Child,
+    pub(crate) addr: SocketAddr,
+    programs: Vec<Child>,
 }
 
 impl OtherProduct {
-    pub(super) const ALL: [Self; 2] = [Self::SeaweedFs, Self::Rclone];
+    pub(super) const ALL: [Self; 2] = [Self::SeaweedFs { copies: 1 }, Self::Rclone];
 
     pub(super) const fn name(self) -> &'static str {
         match self {
-            Self::SeaweedFs => "seaweedfs",
+            Self::SeaweedFs { .. } => "seaweedfs",
             Self::Rclone => "rclone",
         }
     }
 
     /// Returns the note for a product that is not installed.
-    pub(super) fn missing(self) -> String {
+    pub(crate) fn missing(self) -> String {
         format!(
             "it is not installed; conda-forge has the package {}",
             self.name()
         )
     }
 
-    /// Returns the command that serves the working directory at `addr`, for one access key.
-    fn command(self, addr: SocketAddr, access_key: &str, secret_key: &str) -> Result<Command> {
+    /// Returns the commands that serve the working directory at `addr`, for one access key.
+    fn commands(
+        self,
+        addr: SocketAddr,
+        access_key: &str,
+        secret_key: &str,
+    ) -> Result<Vec<Command>> {
         let mut command;
+        let mut further = Vec::new();
         match self {
             Self::Rclone => {
                 command = foreign_command("rclone");
@@ -58,7 +66,7 @@ impl OtherProduct {
                     format!("--auth-key={access_key},{secret_key}"),
                 ]);
             }
-            Self::SeaweedFs => {
+            Self::SeaweedFs { copies } => {
                 command = foreign_command("weed");
                 command.args([
                     "-logtostderr",
@@ -78,9 +86,16 @@ impl OtherProduct {
                     "-s3.port.iceberg=0",
                     &format!("-s3.port={}", addr.port()),
                 ]);
+                let (master, grpc) = (free_address()?.port(), free_address()?.port());
+                command.args([
+                    format!("-master.port={master}"),
+                    format!("-master.port.grpc={grpc}"),
+                    format!("-master.defaultReplication=00{}", copies - 1),
+                ]);
+                for _ in 1..copies {
+                    further.push(seaweed_volume_server(master, grpc)?);
+                }
                 for flag in [
-                    "master.port",
-                    "master.port.grpc",
                     "volume.port",
                     "volume.port.grpc",
                     "filer.port",
@@ -94,42 +109,50 @@ impl OtherProduct {
                     .env("AWS_SECRET_ACCESS_KEY", secret_key);
             }
         }
-        Ok(command)
+        Ok([command].into_iter().chain(further).collect())
     }
 }
 
 impl OtherServer {
     /// Starts the server of `product`; `None` if it is not installed.
-    pub(super) fn start(
-        fixture: &GatewayFixture<'_>,
+    pub(crate) fn start(
+        context: &Context,
         product: OtherProduct,
+        (access_key, secret_key): (&str, &str),
     ) -> Result<Option<Self>> {
         let (name, addr) = (product.name(), free_address()?);
-        fixture.context.step(format!("starting {name}"));
-        let dir = fixture.context.new_dir(name)?;
-        let log = dir.join("log");
-        let mut command =
-            product.command(addr, fixture.store.access_key(), fixture.store.secret_key())?;
-        command
-            .current_dir(dir)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(File::create(&log)?);
-        let server = match command.process_group(0).spawn() {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            program => Self {
-                product,
-                addr,
-                program: program?,
-            },
+        context.step(format!("starting {name}"));
+        let log = context.dir().join(format!("{name}.log"));
+        let output = File::create(&log)?;
+        let mut server = Self {
+            product,
+            addr,
+            programs: Vec::new(),
         };
-        let create_bucket = || {
-            TcpStream::connect(addr).is_ok()
-                && fixture
-                    .send(addr, "PUT", &format!("/{BUCKET}"), "", b"")
-                    .is_ok()
+        for mut command in product.commands(addr, access_key, secret_key)? {
+            command
+                .current_dir(context.new_dir(&format!("{name}-{}", server.programs.len()))?)
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(output.try_clone()?);
+            match command.process_group(0).spawn() {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                program => server.programs.push(program?),
+            }
+        }
+        let client = S3Client::new(addr, access_key, secret_key);
+        let put = |path: String, body: &[u8]| {
+            context
+                .runtime
+                .block_on(client.request("PUT", &path, "", &[], body))
+                .status
+                == 200
         };
+        let create_bucket = || TcpStream::connect(addr).is_ok() && put(format!("/{BUCKET}"), b"");
+        // Objects are refused until all volume servers have joined.
+        let write = || put(format!("/{BUCKET}/ready"), &[0; 4096]);
         wait_until(Duration::from_secs(60), create_bucket)
+            .and_then(|()| wait_until(Duration::from_secs(60), write))
             .with_context(|| format!("{name} did not start{}", log_tail(name, &log)))?;
         Ok(Some(server))
     }
@@ -137,13 +160,30 @@ impl OtherServer {
 
 impl Drop for OtherServer {
     fn drop(&mut self) {
-        // The program may be a script that starts the server.
-        let _ = killpg(
-            Pid::from_raw(self.program.id().cast_signed()),
-            Signal::SIGKILL,
-        );
-        let _ = self.program.wait();
+        for program in &mut self.programs {
+            // The program may be a script that starts the server.
+            let _ = killpg(Pid::from_raw(program.id().cast_signed()), Signal::SIGKILL);
+            let _ = program.wait();
+        }
     }
+}
+
+/// Returns the command of a further volume server for the SeaweedFS master with these ports.
+fn seaweed_volume_server(master: u16, grpc: u16) -> Result<Command> {
+    let mut command = foreign_command("weed");
+    command.args([
+        "-logtostderr",
+        "volume",
+        "-dir=.",
+        "-ip=127.0.0.1",
+        "-max=32",
+    ]);
+    command.args([
+        format!("-master=127.0.0.1:{master}.{grpc}"),
+        format!("-port={}", free_address()?.port()),
+        format!("-port.grpc={}", free_address()?.port()),
+    ]);
+    Ok(command)
 }
 
 fn free_address() -> Result<SocketAddr> {

@@ -193,8 +193,13 @@ pub(crate) fn path_of_file_uri(uri: &str) -> Result<String, UsageError> {
 /// Opens the store at `uri` without a cluster.
 async fn open_store(
     uri: &str,
-    options: BTreeMap<String, String>,
+    mut options: BTreeMap<String, String>,
 ) -> anyhow::Result<FileSystemSession> {
+    if crate::erasure::is_uri(uri) {
+        // A repair on a disk that hangs could keep a command that only reads from exiting.
+        let heal = options.entry("heal".to_owned());
+        heal.or_insert_with(|| "false".to_owned());
+    }
     let config = ClientConfig::default();
     let fs = FileSystem::standalone(uri, options, config, &shared_registry()).await?;
     Ok(FileSystemSession { fs, _state: None })

@@ -14,25 +14,29 @@ use tokio::time::sleep;
 
 use crate::connect::ClusterArgs;
 use crate::coordinators;
+use crate::erasure::{self, DiskFlags};
 use crate::mounts::MountRow;
 use crate::output::{self, PrintArgs, human};
 
-/// Show the state of the cluster, or of a mount on this host
+/// Show the state of the cluster, or of a mount or erasure-coded store on this host
 ///
 /// For the cluster: its epoch, coordinators, cache nodes and mount table. For a mount: its settings, its use of memory,
-/// and features that do not work.
+/// and features that do not work. For ec://NAME: its disks, and how many more may fail.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond status
   millpond status --coordinator 10.0.0.1:7000 -o json
+  millpond status ec://pond
   millpond status /mnt/data")]
 pub(crate) struct StatusArgs {
-    /// Mount point, or any path on a mount of this host
+    /// Mount point, any path on a mount of this host, or ec://NAME
     dir: Option<PathBuf>,
     #[command(flatten)]
     cluster: ClusterArgs,
     #[command(flatten)]
     output: PrintArgs,
+    #[command(flatten)]
+    disks: DiskFlags,
 }
 
 /// Time that coordinators have to elect a leader, before its absence is an error.
@@ -73,6 +77,11 @@ pub(crate) struct NodeRow {
 
 /// Runs `millpond status`.
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
+    let target = args.dir.as_ref().and_then(|dir| dir.to_str());
+    if let Some(uri) = target.filter(|text| erasure::is_uri(text)) {
+        return erasure::status(uri, &args.disks, args.output).await;
+    }
+    erasure::refuse_flags(&args.disks)?;
     if let Some(dir) = &args.dir {
         return mount::show(dir, args.output);
     }

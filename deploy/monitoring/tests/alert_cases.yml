@@ -177,3 +177,36 @@ tests:
     promql_expr_test:
       - <<: *firing
         exp_samples: [{labels: '{alertname="MillpondStoreDeniesAccess"}', value: 1}]
+
+  - name: One disk of 4+2 has failed
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_ec_tolerated_failures', values: 1+0x60}
+      - {series: 'millpond_ec_failed_disks', values: 1+0x60}
+      - {series: 'millpond_ec_lost_objects', values: 0+0x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondErasureDiskFailed"}', value: 1}]
+
+  - name: Two disks of 4+2 have failed
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_ec_tolerated_failures', values: 0+0x60}
+      - {series: 'millpond_ec_failed_disks', values: 2+0x60}
+      - {series: 'millpond_ec_lost_objects', values: 0+0x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondErasureNoRedundancy"}', value: 1}]
+
+  - name: A scrub cannot read some objects
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_ec_tolerated_failures', values: 2+0x60}
+      - {series: 'millpond_ec_failed_disks', values: 0+0x60}
+      - {series: 'millpond_ec_lost_objects', values: 3+0x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondErasureObjectsLost"}', value: 1}]

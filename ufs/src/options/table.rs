@@ -426,6 +426,29 @@ pub(super) const AZURE: &[OptionSpec] = &[
     ENV_FILE,
 ];
 
+pub(super) const ERASURE: &[OptionSpec] = &[
+    plain(
+        "disks",
+        "those that this user gave to millpond format",
+        "Absolute paths of the store's directories, separated by commas, in any order.",
+    ),
+    plain(
+        "heal",
+        "true",
+        "Repairs shards, rebuilds disks and scrubs in the background: true or false.",
+    ),
+    plain(
+        "scrub_interval",
+        "30d",
+        "Time from the end of a scrub, which verifies all shards, to the start of the next.",
+    ),
+    plain(
+        "scrub_bandwidth",
+        "50MB/s",
+        "Most bytes of objects per second that the scrub verifies, or unlimited.",
+    ),
+];
+
 pub(super) const HTTP: &[OptionSpec] = &[
     plain("username", "none", "User name of basic authentication."),
     secret(

@@ -58,7 +58,9 @@ impl InlinePolicy {
     /// Checks that `uri` names neither the host's files nor a server that is not allowed.
     fn check_store(&self, uri: &UfsUri) -> Result<(), Status> {
         match (uri.scheme(), uri.account_host()) {
-            (Scheme::File | Scheme::Memory, _) => Err(denied("mount a directory of the host")),
+            (Scheme::File | Scheme::Erasure | Scheme::Memory, _) => {
+                Err(denied("mount a directory of the host"))
+            }
             (Scheme::Http, _) => self.check_endpoint(uri.authority()),
             (_, Some(host)) => self.check_endpoint(&format!("https://{host}")),
             (Scheme::S3 | Scheme::Gcs | Scheme::Azure, None) => Ok(()),

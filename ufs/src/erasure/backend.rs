@@ -1,0 +1,360 @@
+//! The store as an [`ObjectBackend`].
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::FileVersion;
+use tokio::task::JoinSet;
+
+use super::ErasureStore;
+use super::fault::Fault;
+use super::read::Reader;
+use super::settings::Settings;
+use super::shard::Record;
+use super::upload::ErasureUpload;
+use crate::context::UfsContext;
+use crate::error::{UfsError, UfsOp};
+use crate::metadata::Metadata;
+use crate::object::{
+    ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter, RawPage, RawUploads,
+    TagBackend, relative_batch, tags_from_header, tags_to_header,
+};
+use crate::object_call::{KeyBatch, KeyQuery, KeyState, ObjectInfo, ObjectTags, STANDARD_HEADERS};
+use crate::options::OptionSet;
+use crate::ufs::ByteStream;
+use crate::uri::UfsUri;
+use crate::write::{Abilities, Condition, PartRules, Space, Upload};
+
+/// Name of the header with the tags.
+const TAGS: &str = "tags";
+
+/// Keys on a page of a flat listing.
+const FLAT_PAGE: usize = 1000;
+
+/// An open store, with its background work.
+#[derive(Debug)]
+pub(crate) struct ErasureBackend {
+    store: Arc<ErasureStore>,
+    _background: JoinSet<()>,
+}
+
+impl ErasureBackend {
+    /// Opens the store of `uri`, which must have enough disks to be read.
+    pub(crate) async fn open(
+        uri: &UfsUri,
+        options: &OptionSet<'_>,
+        context: &UfsContext,
+    ) -> Result<Self, UfsError> {
+        let store =
+            ErasureStore::with_settings(Settings::new(uri, options, context)?, context).await?;
+        store
+            .check_readable()
+            .map_err(|fault| fault.at(UfsOp::Open, uri.to_string()))?;
+        let mut background = JoinSet::new();
+        background.spawn(Arc::clone(&store).maintain());
+        Ok(Self {
+            store,
+            _background: background,
+        })
+    }
+
+    /// Returns the function that turns a fault into the error of `op` on `key`.
+    fn failed(&self, op: UfsOp, key: &str) -> impl FnOnce(Fault) -> UfsError {
+        move |fault| self.store.error(op, key, fault)
+    }
+
+    async fn object(&self, key: &str) -> Result<Option<Arc<Record>>, UfsError> {
+        let survey = self.store.look_up(key, false).await;
+        survey
+            .and_then(|survey| survey.object())
+            .map_err(self.failed(UfsOp::Stat, key))
+    }
+}
+
+impl Drop for ErasureBackend {
+    fn drop(&mut self) {
+        self.store.metrics.hide(&self.store.settings.name);
+    }
+}
+
+impl Record {
+    /// Returns a record without content.
+    pub(super) fn new(key: &str, extra: &ExtraHeaders) -> Self {
+        let headers = extra
+            .system
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), value.clone()));
+        Self {
+            key: key.to_owned(),
+            headers: headers.collect(),
+            user: extra.user.clone(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn version(&self) -> FileVersion {
+        FileVersion::ETag(self.etag.as_str().into())
+    }
+
+    pub(super) fn meta(&self) -> ObjectMeta {
+        ObjectMeta {
+            key: self.key.clone(),
+            size: self.size(),
+            version: Some(self.version()),
+            mtime: Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(self.modified)),
+        }
+    }
+
+    fn extra(&self) -> ExtraHeaders {
+        let stored = |name| Some((name, self.headers.get(name)?.clone()));
+        let system = STANDARD_HEADERS
+            .into_iter()
+            .chain([TAGS])
+            .filter_map(stored)
+            .collect();
+        ExtraHeaders {
+            system,
+            user: self.user.clone(),
+        }
+    }
+}
+
+#[async_trait]
+impl ObjectBackend for ErasureBackend {
+    fn uri_of(&self, key: &str) -> String {
+        self.store.uri_of(key)
+    }
+
+    fn pages_show_their_prefix(&self) -> bool {
+        true
+    }
+
+    fn prefers_head(&self) -> bool {
+        true
+    }
+
+    fn space(&self) -> Option<Space> {
+        self.store.space()
+    }
+
+    async fn any_names(&self, below: &str, most: usize) -> Result<Option<RawPage>, UfsError> {
+        let page = self.store.sample(below.to_owned(), most).await;
+        page.map(Some).map_err(self.failed(UfsOp::List, below))
+    }
+
+    async fn page(
+        &self,
+        prefix: &str,
+        token: Option<String>,
+        max: usize,
+    ) -> Result<RawPage, UfsError> {
+        let page = self.store.list(prefix, token, max, false).await;
+        page.map_err(self.failed(UfsOp::List, prefix))
+    }
+
+    async fn flat_page(&self, prefix: &str, token: Option<String>) -> Result<RawPage, UfsError> {
+        let page = self.store.list(prefix, token, FLAT_PAGE, true).await;
+        page.map_err(self.failed(UfsOp::List, prefix))
+    }
+
+    async fn head(&self, key: &str) -> Result<HeadResult, UfsError> {
+        let object = self.object(key).await?;
+        Ok(object.map_or(HeadResult::Nothing, |record| {
+            HeadResult::Object(record.meta())
+        }))
+    }
+
+    async fn get(
+        &self,
+        key: &str,
+        version: &FileVersion,
+        range: Range<u64>,
+    ) -> Result<ByteStream, UfsError> {
+        let reader = Reader::open(&self.store, key, Some(version)).await;
+        let batches = reader
+            .and_then(|reader| reader.stream(range))
+            .map_err(self.failed(UfsOp::Read, key))?;
+        let uri = self.uri_of(key);
+        let batches = batches.map_err(move |fault| fault.at(UfsOp::Read, uri.clone()));
+        Ok(batches
+            .map_ok(|pieces| stream::iter(pieces).map(Ok))
+            .try_flatten()
+            .boxed())
+    }
+
+    fn writer(&self) -> &dyn ObjectWriter {
+        self
+    }
+}
+
+#[async_trait]
+impl ObjectWriter for ErasureBackend {
+    fn abilities(&self) -> Abilities {
+        Abilities {
+            write: true,
+            if_absent: true,
+            if_version: true,
+            copy_parts: true,
+            parts: PartRules {
+                min: 1,
+                ..PartRules::default()
+            },
+            ..Abilities::default()
+        }
+    }
+
+    fn tagging(&self) -> Option<&dyn TagBackend> {
+        Some(self)
+    }
+
+    async fn describe(&self, key: &str) -> Result<Option<(ObjectMeta, ExtraHeaders)>, UfsError> {
+        Ok(self
+            .object(key)
+            .await?
+            .map(|record| (record.meta(), record.extra())))
+    }
+
+    async fn list_keys(&self, below: &str, query: &KeyQuery) -> Result<Option<KeyBatch>, UfsError> {
+        let after = match query.after.split_once('/') {
+            // That directory may have further keys.
+            Some((dir, _)) if query.is_shallow => dir,
+            _ => &query.after,
+        };
+        let after = query
+            .token
+            .clone()
+            .or_else(|| (!after.is_empty()).then(|| [below, after].concat()));
+        let prefix = [below, &query.prefix].concat();
+        let page = self
+            .store
+            .list(&prefix, after, query.limit as usize, !query.is_shallow)
+            .await;
+        let page = page.map_err(self.failed(UfsOp::List, &prefix))?;
+        let objects = page.objects.into_iter().map(|object| match object.version {
+            Some(_) => (object.key, KeyState::Undescribed),
+            // Describing a lost object would make the whole listing fail.
+            None => {
+                let info = ObjectInfo::plain(Metadata::file(object.size, None, None));
+                (object.key, KeyState::Described(Box::new(info)))
+            }
+        });
+        let directories = page
+            .prefixes
+            .into_iter()
+            .map(|key| (key, KeyState::Directory));
+        Ok(Some(relative_batch(
+            below,
+            objects.chain(directories),
+            page.next,
+        )))
+    }
+
+    async fn put_object(
+        &self,
+        op: UfsOp,
+        key: &str,
+        data: Bytes,
+        extra: &ExtraHeaders,
+        condition: &Condition,
+    ) -> Result<ObjectMeta, UfsError> {
+        let written = self
+            .store
+            .write(Record::new(key, extra), data, condition)
+            .await;
+        Ok(written.map_err(self.failed(op, key))?.meta())
+    }
+
+    async fn delete(&self, op: UfsOp, key: &str) -> Result<(), UfsError> {
+        self.store.remove(key).await.map_err(self.failed(op, key))
+    }
+
+    async fn copy(
+        &self,
+        op: UfsOp,
+        from: &ObjectMeta,
+        key: &str,
+        extra: Option<&ExtraHeaders>,
+        condition: &Condition,
+    ) -> Result<ObjectMeta, UfsError> {
+        let source = Reader::open(&self.store, &from.key, from.version.as_ref()).await;
+        let source = source.map_err(self.failed(op, &from.key))?;
+        let record = Record::new(
+            key,
+            &extra.cloned().unwrap_or_else(|| source.record.extra()),
+        );
+        // A copy onto itself must not undo a write that comes in between.
+        let unchanged = Condition::Version(source.record.version());
+        let is_in_place = from.key == key && *condition == Condition::Any;
+        let copied = self
+            .store
+            .copy(
+                source,
+                record,
+                if is_in_place { &unchanged } else { condition },
+            )
+            .await;
+        Ok(copied.map_err(self.failed(op, key))?.meta())
+    }
+
+    async fn upload(&self, key: &str, extra: &ExtraHeaders) -> Result<Box<dyn Upload>, UfsError> {
+        let upload = ErasureUpload::begin(&self.store, Record::new(key, extra)).await;
+        Ok(Box::new(upload.map_err(self.failed(UfsOp::Upload, key))?))
+    }
+
+    async fn uploads(&self, prefix: &str, _: Option<String>) -> Result<RawUploads, UfsError> {
+        let uploads = self
+            .store
+            .uploads(prefix)
+            .await
+            .map_err(self.failed(UfsOp::List, prefix))?;
+        Ok(RawUploads {
+            uploads,
+            next: None,
+        })
+    }
+
+    async fn abort(&self, key: &str, id: &str) -> Result<(), UfsError> {
+        self.store
+            .abort_upload(key, id)
+            .await
+            .map_err(self.failed(UfsOp::Upload, key))
+    }
+}
+
+#[async_trait]
+impl TagBackend for ErasureBackend {
+    fn tags_header(&self) -> &'static str {
+        TAGS
+    }
+
+    async fn tags(&self, key: &str, _: Option<&str>) -> Result<ObjectTags, UfsError> {
+        let record = self.object(key).await?.ok_or(Fault::NotFound);
+        let record = record.map_err(self.failed(UfsOp::GetAttributes, key))?;
+        Ok(tags_from_header(
+            record.headers.get(TAGS).map_or("", String::as_str),
+        ))
+    }
+
+    async fn set_tags(
+        &self,
+        key: &str,
+        _: Option<&str>,
+        tags: &ObjectTags,
+    ) -> Result<(), UfsError> {
+        let rewritten = async {
+            let source = Reader::open(&self.store, key, None).await?;
+            let mut record = Record::clone(&source.record);
+            record.headers.insert(TAGS.to_owned(), tags_to_header(tags));
+            let unchanged = Condition::Version(record.version());
+            self.store.copy(source, record, &unchanged).await
+        };
+        rewritten
+            .await
+            .map(drop)
+            .map_err(self.failed(UfsOp::SetAttributes, key))
+    }
+}

@@ -1,0 +1,165 @@
+//! Makes a staged version the current one of its key.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::disk::{BEHIND, Disk, DiskFile, create_marker};
+use super::fault::Fault;
+use super::lock::KeyLock;
+use super::quorum::Answers;
+use super::read::Reader;
+use super::shard::Record;
+use super::staged::Staged;
+use super::survey::Survey;
+use super::{ErasureStore, since_1970};
+use crate::write::Condition;
+
+impl ErasureStore {
+    /// Writes `data` with the key and headers of `record`.
+    pub(super) async fn write(
+        &self,
+        mut record: Record,
+        data: Bytes,
+        condition: &Condition,
+    ) -> Result<Arc<Record>, Fault> {
+        let staged = Staged::new(self).await?;
+        record.push(self.geometry, staged.append(data).await?);
+        self.publish(&staged, record, condition).await
+    }
+
+    /// Writes the content of `source` with the key and headers of `record`.
+    pub(super) async fn copy(
+        &self,
+        source: Reader,
+        mut record: Record,
+        condition: &Condition,
+    ) -> Result<Arc<Record>, Fault> {
+        let (staged, size) = (Staged::new(self).await?, source.record.size());
+        record.runs.clear();
+        record.push(self.geometry, staged.append_from(source, 0..size).await?);
+        self.publish(&staged, record, condition).await
+    }
+
+    /// Replaces the object at `key` by a tombstone, which goes as soon as all disks have it.
+    pub(super) async fn remove(&self, key: &str) -> Result<(), Fault> {
+        let tombstone = Record {
+            key: key.to_owned(),
+            removed: true,
+            ..Record::default()
+        };
+        self.write(tombstone, Bytes::new(), &Condition::Any)
+            .await
+            .map(drop)
+    }
+
+    /// Commits `staged` as `record` if `condition` holds. A record without an ETag gets a new one,
+    /// and the current time.
+    pub(super) async fn publish(
+        &self,
+        staged: &Staged,
+        record: Record,
+        condition: &Condition,
+    ) -> Result<Arc<Record>, Fault> {
+        staged.sync_early().await?;
+        let lock = self.lock(&record.key, self.geometry.write_quorum()).await?;
+        let published = self.publish_locked(&lock, staged, record, condition).await;
+        self.unlock(&lock.files).await;
+        published
+    }
+
+    async fn publish_locked(
+        &self,
+        lock: &KeyLock<'_>,
+        staged: &Staged,
+        mut record: Record,
+        condition: &Condition,
+    ) -> Result<Arc<Record>, Fault> {
+        // The old shards stay open, so that their blocks are freed after the commit and not in it.
+        let old = self.settle(&record.key, lock, true).await?;
+        check(condition, &old)?;
+        let now = since_1970().as_nanos() as u64;
+        record.id = staged.name;
+        record.sequence = old
+            .latest()
+            .map_or(now, |latest| now.max(latest.sequence + 1));
+        if record.etag.is_empty() {
+            // The hyphen tells clients of S3 that it is no MD5.
+            record.etag = format!("\"{now:016x}{:016x}-1\"", record.id);
+            record.modified = now;
+        }
+        let record = Arc::new(record);
+        staged.seal(&record).await?;
+        // From the first rename on, readers need the shards that are still staged.
+        staged.keep();
+        let need = self.geometry.write_quorum();
+        let committed = self
+            .commit(lock, &staged.disks(), record.id, &record.key, need)
+            .await;
+        let has = |place: &usize| {
+            committed
+                .done
+                .iter()
+                .any(|(file, ())| file.disk.place == *place)
+        };
+        let missed: Vec<_> = (0..self.geometry.disks())
+            .filter(|place| !has(place))
+            .collect();
+        if missed.is_empty() && record.removed {
+            self.erase(lock, &record.key).await;
+        }
+        self.mark_behind(missed).await;
+        committed.enough().map_err(Fault::with_unknown_outcome)?;
+        Ok(record)
+    }
+
+    /// Moves the staged files `name` to `key`, on those of `disks` that `lock` covers.
+    pub(super) async fn commit(
+        &self,
+        lock: &KeyLock<'_>,
+        disks: &[Arc<Disk>],
+        name: u64,
+        key: &str,
+        need: usize,
+    ) -> Answers<DiskFile, ()> {
+        let (mut locked, key) = (lock.files.clone(), key.to_owned());
+        locked.retain(|file| disks.iter().any(|disk| disk.home == file.disk.home));
+        self.writing(need)
+            .each(&locked, move |file| file.disk.commit(name, &key))
+            .await
+    }
+
+    /// Removes the files of `key`, when no disk has a version before its tombstone any more.
+    pub(super) async fn erase(&self, lock: &KeyLock<'_>, key: &str) {
+        let key = key.to_owned();
+        self.writing(0)
+            .each(&lock.files, move |file| file.disk.remove(&key))
+            .await;
+    }
+
+    /// Records that `places` lack a shard. A pass that begins later repairs them.
+    pub(super) async fn mark_behind(&self, places: Vec<usize>) {
+        if places.is_empty() {
+            return;
+        }
+        let mark = move |disk: &Arc<Disk>| {
+            let dir = disk.home.join(BEHIND);
+            places
+                .iter()
+                .try_for_each(|place| create_marker(&dir, &place.to_string()))
+        };
+        self.writing(0).each(&self.members().disks, mark).await;
+    }
+}
+
+fn check(condition: &Condition, survey: &Survey) -> Result<(), Fault> {
+    match condition {
+        Condition::Absent if survey.object()?.is_some() => Err(Fault::Exists),
+        Condition::Version(version)
+            if survey.object()?.is_none_or(|old| old.version() != *version) =>
+        {
+            Err(Fault::Stale)
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,215 @@
+//! The shards of a version while they are written.
+
+use std::io::{self, IoSlice};
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
+use rustix::fs::{Advice, fadvise, fstatvfs};
+
+use super::ErasureStore;
+use super::code::Geometry;
+use super::disk::{Disk, DiskFile, create_staged, free_bytes};
+use super::fault::Fault;
+use super::quorum::Quorum;
+use super::read::Reader;
+use super::shard::{Extent, MAX_FOOTER, PageAddress, Record};
+
+/// Batches that a write has in flight.
+const WRITE_AHEAD: usize = 2;
+
+/// Bytes of a shard above which it is synced before its key is locked.
+const EARLY_SYNC: u64 = 4 << 20;
+
+/// Files in the disks' staging directories. They are removed when this is dropped.
+#[derive(Debug)]
+pub(super) struct Staged {
+    /// Name of the files.
+    pub(super) name: u64,
+    /// Id of the version. It is the name too, except in a repair.
+    id: u64,
+    geometry: Geometry,
+    quorum: Quorum,
+    /// The files for which no call has failed.
+    files: Mutex<Vec<Arc<DiskFile>>>,
+    /// Position behind the last part.
+    end: AtomicU64,
+}
+
+impl Staged {
+    /// Begins a new version on all disks.
+    pub(super) async fn new(store: &ErasureStore) -> Result<Self, Fault> {
+        Self::create(
+            store,
+            &store.members().disks,
+            store.geometry.write_quorum(),
+            None,
+        )
+        .await
+    }
+
+    /// Begins further shards of `version` on `disks`.
+    pub(super) async fn for_repair(
+        store: &ErasureStore,
+        disks: &[Arc<Disk>],
+        version: &Record,
+    ) -> Result<Self, Fault> {
+        Self::create(store, disks, 1, Some(version.id)).await
+    }
+
+    async fn create(
+        store: &ErasureStore,
+        disks: &[Arc<Disk>],
+        need: usize,
+        id: Option<u64>,
+    ) -> Result<Self, Fault> {
+        let (name, quorum) = (rand::random(), store.writing(need));
+        let files = quorum
+            .each(disks, move |disk| create_staged(disk, name))
+            .await;
+        Ok(Self {
+            name,
+            id: id.unwrap_or(name),
+            geometry: store.geometry,
+            quorum,
+            files: Mutex::new(files.enough()?.values()),
+            end: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns the disks that have everything so far.
+    pub(super) fn disks(&self) -> Vec<Arc<Disk>> {
+        self.files
+            .lock()
+            .iter()
+            .map(|file| Arc::clone(&file.disk))
+            .collect()
+    }
+
+    /// Leaves the files on the disks when this is dropped.
+    pub(super) fn keep(&self) {
+        for file in self.files.lock().iter() {
+            file.temporary.lock().take();
+        }
+    }
+
+    /// Writes `data` as a new part.
+    pub(super) async fn append(&self, data: Bytes) -> Result<Extent, Fault> {
+        let (part, step) = (self.reserve(data.len() as u64), self.geometry.batch_len());
+        let writes = stream::iter((0..data.len()).step_by(step)).map(|start| {
+            let position = part.position + self.geometry.shard_len(start as u64);
+            self.write(position, data.slice(start..data.len().min(start + step)))
+        });
+        writes.buffered(WRITE_AHEAD).try_collect::<()>().await?;
+        Ok(part)
+    }
+
+    /// Writes the bytes `range` of `source` as a new part.
+    pub(super) async fn append_from(
+        &self,
+        source: Reader,
+        range: Range<u64>,
+    ) -> Result<Extent, Fault> {
+        let mut batches = source.stream(range.clone())?;
+        let (part, step) = (
+            self.reserve(range.end - range.start),
+            self.geometry.batch_len(),
+        );
+        let (mut position, mut buffer) = (part.position, BytesMut::new());
+        while let Some(pieces) = batches.try_next().await? {
+            for piece in pieces {
+                buffer.extend_from_slice(&piece);
+                if buffer.len() >= step {
+                    self.write(position, buffer.split_to(step).freeze()).await?;
+                    position += self.geometry.shard_len(step as u64);
+                }
+            }
+        }
+        self.write(position, buffer.freeze()).await?;
+        Ok(part)
+    }
+
+    fn reserve(&self, len: u64) -> Extent {
+        let position = self
+            .end
+            .fetch_add(self.geometry.shard_len(len), Ordering::Relaxed);
+        Extent { position, len }
+    }
+
+    /// Encodes one batch, and writes its pages at `position`.
+    pub(super) async fn write(&self, position: u64, data: Bytes) -> Result<(), Fault> {
+        let (id, len) = (self.id, self.geometry.shard_len(data.len() as u64));
+        self.end.fetch_max(position + len, Ordering::Relaxed);
+        let stripes = self.geometry.encode(data);
+        self.each(move |file| {
+            let stats = fstatvfs(&**file)?;
+            if stats.f_blocks > 0 && free_bytes(&stats) < len {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            let place = file.disk.place;
+            let mut address = PageAddress {
+                id,
+                place,
+                position,
+            };
+            let pages = || stripes.iter().map(|stripe| &stripe[place]);
+            let checksums: Vec<_> = pages().map(|page| address.next_checksum(page)).collect();
+            let slices = pages()
+                .zip(&checksums)
+                .flat_map(|(page, sum)| [IoSlice::new(page), IoSlice::new(sum)]);
+            file.write_slices(position, &mut slices.collect::<Vec<_>>())?;
+            // Starts to write the pages back, so that the disk works while the next are encoded.
+            let _ = fadvise(&**file, position, NonZeroU64::new(len), Advice::DontNeed);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Syncs large shards, so that their key is locked only briefly.
+    pub(super) async fn sync_early(&self) -> Result<(), Fault> {
+        match self.end.load(Ordering::Relaxed) > EARLY_SYNC {
+            true => self.each(|file| file.sync_data()).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Ends the shards with `record`, and makes them durable.
+    pub(super) async fn seal(&self, record: &Arc<Record>) -> Result<(), Fault> {
+        let (record, end) = (Arc::clone(record), self.end.load(Ordering::Relaxed));
+        self.each(move |file| {
+            if file.metadata()?.nlink() == 0 {
+                return Err(io::Error::other("the upload was aborted"));
+            }
+            let footer = record.to_footer(file.disk.place);
+            if footer.len() as u64 > MAX_FOOTER {
+                return Err(io::Error::new(
+                    io::ErrorKind::FileTooLarge,
+                    "the headers and tags are too long",
+                ));
+            }
+            file.write_all_at(&footer, end)?;
+            // On ext4, XFS, Btrfs and ZFS this also makes the name of a new file durable.
+            file.sync_all()
+        })
+        .await
+    }
+
+    /// Runs `job` on each file, and goes on without those for which it fails.
+    async fn each(
+        &self,
+        job: impl Fn(&DiskFile) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Result<(), Fault> {
+        let files = self.files.lock().clone();
+        let answers = self.quorum.each(&files, move |file| job(file)).await;
+        for (failed, error) in &answers.failed {
+            tracing::warn!(disk = %failed.disk.drive.path.display(), %error, "cannot write a shard");
+            self.files.lock().retain(|file| !Arc::ptr_eq(file, failed));
+        }
+        answers.enough().map(drop)
+    }
+}
