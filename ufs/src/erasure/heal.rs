@@ -52,7 +52,13 @@ impl ErasureStore {
             ..Health::default()
         };
         let healed = match survey.verdict() {
-            Verdict::Absent => Ok(()),
+            Verdict::Absent => {
+                health.bad = places(&survey.disks(|_, seen| matches!(seen, Seen::Damaged)));
+                if plan.repairs && !health.bad.is_empty() && self.collect(key).await? {
+                    health.repaired = std::mem::take(&mut health.bad);
+                }
+                Ok(())
+            }
             Verdict::Stray | Verdict::Lost => Err(Fault::Lost),
             Verdict::Present(record) | Verdict::Removed(record) => {
                 self.heal_version(&survey, record, plan, &mut health).await
@@ -102,7 +108,7 @@ impl ErasureStore {
             self.mark_behind(health.bad.clone()).await;
         }
         if plan.repairs && record.removed && survey.is_complete() && health.bad.is_empty() {
-            self.collect(&record).await?;
+            self.collect(&record.key).await?;
         }
         Ok(())
     }
@@ -176,16 +182,24 @@ impl ErasureStore {
         Ok(repaired)
     }
 
-    /// Removes `tombstone` if every disk has it or nothing.
-    async fn collect(&self, tombstone: &Record) -> Result<(), Fault> {
-        let lock = self.lock(&tombstone.key, 0).await?;
-        let now = self.survey(&tombstone.key, false).await?;
-        let agreeing = now.disks(|_, seen| is_current(seen, tombstone));
-        if agreeing.len().min(lock.files.len()) == self.geometry.disks() {
-            self.erase(&lock, &tombstone.key).await;
+    /// Removes the files of `key` if all disks agree that it has no object. Returns `false` if not.
+    async fn collect(&self, key: &str) -> Result<bool, Fault> {
+        let lock = self.lock(key, 0).await?;
+        let now = self.survey(key, false).await?;
+        let is_gone = match now.verdict() {
+            Verdict::Absent => true,
+            Verdict::Removed(tombstone) => now
+                .answers
+                .iter()
+                .all(|(_, seen)| is_current(seen, &tombstone)),
+            Verdict::Present(_) | Verdict::Stray | Verdict::Lost => false,
+        };
+        let goes = is_gone && now.is_complete() && lock.files.len() == self.geometry.disks();
+        if goes {
+            self.erase(&lock, key).await;
         }
         self.unlock(&lock.files).await;
-        Ok(())
+        Ok(goes)
     }
 
     /// Removes `key` if it is lost although all disks answer. Returns `false` if it stays.

@@ -30,7 +30,8 @@ pub(super) struct Survey {
 
 /// The state of a key.
 pub(super) enum Verdict {
-    /// No disk has a shard.
+    /// No disk has a shard. As many as may fail can have a damaged file, which was a tombstone or
+    /// the beginning of an interrupted commit.
     Absent,
     /// The latest version is a tombstone.
     Removed(Arc<Record>),
@@ -110,8 +111,10 @@ impl Survey {
             return Verdict::Lost;
         }
         match self.latest() {
-            None if self.count(|_, seen| matches!(seen, Seen::Damaged)) == 0 => Verdict::Absent,
-            None => Verdict::Stray,
+            None if self.count(|_, seen| matches!(seen, Seen::Damaged)) <= self.geometry.parity => {
+                Verdict::Absent
+            }
+            None => Verdict::Lost,
             Some(latest) if latest.removed => Verdict::Removed(Arc::clone(latest)),
             Some(latest) if self.count(|_, seen| seen.has(latest)) >= self.geometry.data => {
                 Verdict::Present(Arc::clone(latest))

@@ -143,7 +143,7 @@ async fn kill_at_every_step(change: &str, (data, parity): (usize, usize), seed: 
         }
         judge(observe(&disks).await);
         disks.check(CheckMode::Repair).await;
-        disks.restore().await;
+        assert_eq!(disks.restore().await.lost, 0);
         judge(observe(&disks).await);
         for file in disks.paths.iter().flat_map(|path| files_below(path)) {
             let is_staged = file.parent().unwrap().ends_with("staging");

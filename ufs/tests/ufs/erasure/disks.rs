@@ -105,8 +105,8 @@ impl Disks {
             .unwrap()
     }
 
-    /// Brings back or replaces all disks, repairs the store, and asserts that it is whole then.
-    pub(super) async fn restore(&self) {
+    /// Brings back or replaces all disks, repairs the store, and asserts that no shard is bad.
+    pub(super) async fn restore(&self) -> Progress {
         self.bring_back();
         let store = self.store().await;
         store.replace(&self.paths).await.unwrap();
@@ -117,6 +117,7 @@ impl Disks {
             status.tolerated_failures, status.parity as i64,
             "{status:?}"
         );
+        found
     }
 
     pub(super) fn unmount(&self, place: usize) {
