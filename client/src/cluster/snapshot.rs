@@ -11,6 +11,7 @@ use millpond_proto::hedge::HedgeLimit;
 use millpond_proto::profile::caches_writes;
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
+use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::remote::RemoteUfs;
 use millpond_ufs::{Ufs, UfsContext, UfsError};
 use parking_lot::Mutex;
@@ -217,7 +218,16 @@ impl LazyStore {
     ) -> Result<Arc<dyn Ufs>, UfsError> {
         let open = || async {
             let Some(mount) = self.reached_through else {
-                return millpond_volume::open(&self.uri, &self.options, context.clone()).await;
+                let mut options = self.options.clone();
+                // Otherwise a volume would compact and delete blocks in the background.
+                if self.uri.starts_with(VOLUME_PREFIX)
+                    && client
+                        .upgrade()
+                        .is_some_and(|client| client.config.read_only)
+                {
+                    options.insert("read_only".to_owned(), "true".to_owned());
+                }
+                return millpond_volume::open(&self.uri, &options, context.clone()).await;
             };
             let nodes = Arc::new(ThroughNodes::new(Weak::clone(client), mount));
             let ufs: Arc<dyn Ufs> = Arc::new(RemoteUfs::open(nodes, &self.uri).await?);

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::checksum::{PAGE_SIZE, crc32c, page_checksums};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
-use millpond_ufs::{Attributes, Condition, Ufs, UfsError};
+use millpond_ufs::{Attributes, Condition, Space, Ufs, UfsError};
 use rusqlite::Row;
+use tokio::sync::OnceCell;
 
 use crate::database::Transaction;
 use crate::failure::{Failure, Result};
@@ -22,6 +23,9 @@ pub(crate) const PAGE: u64 = PAGE_SIZE as u64;
 
 /// Requests for blocks that one call has in flight.
 pub(crate) const PARALLEL_REQUESTS: usize = 16;
+
+/// Bytes that blocks leave free on a local disk. A database on it needs room also to remove files.
+const RESERVE: u64 = 64 << 20;
 
 /// The directory of all blocks. It has one below it for each first byte of a slice id.
 pub(crate) const BLOCKS_DIR: &str = "blocks";
@@ -136,12 +140,15 @@ pub(crate) struct BlockStore {
     pub(crate) ufs: Arc<dyn Ufs>,
     /// True for a local directory, where a block survives a power failure only after a sync.
     pub(crate) is_local: bool,
+    /// The directories that are known to exist there, by their byte.
+    directories: Vec<OnceCell<()>>,
 }
 
 impl BlockStore {
     pub(crate) fn new(ufs: Arc<dyn Ufs>) -> Self {
         Self {
             is_local: ufs.abilities().local_files,
+            directories: vec![OnceCell::new(); 256],
             ufs,
         }
     }
@@ -151,25 +158,38 @@ impl BlockStore {
             .into_iter()
             .flat_map(u32::to_le_bytes)
             .collect();
-        let (path, attributes) = (key.to_string(), private(0o600));
-        let put = || {
-            self.ufs
-                .put(&path, data.clone(), &attributes, &Condition::Any)
-        };
-        let stored = match put().await {
-            Err(error) if error.kind() == ErrorKind::NotFound && self.is_local => {
+        let (path, size, byte) = (key.to_string(), data.len() as u64, key.slice.0[0]);
+        if self.is_local {
+            let make = || async {
                 self.make_directory(BLOCKS_DIR).await?;
-                self.make_directory(&directory(key.slice.0[0])).await?;
-                put().await?
-            }
-            stored => stored?,
-        };
+                self.make_directory(&directory(byte)).await
+            };
+            self.directories[usize::from(byte)]
+                .get_or_try_init(make)
+                .await?;
+        }
+        let stored = self
+            .ufs
+            .put(&path, data, &private(0o600), &Condition::Any)
+            .await?;
+        // Checked afterwards, since other blocks are written at the same time.
+        if self.is_nearly_full(1).await? {
+            self.delete(vec![key]).await?;
+            let cause = "its disk is full; remove files, and run `millpond volume gc`";
+            return Err(Failure::Refused(Refusal::NoSpace, cause.to_owned()));
+        }
         Ok(Block {
             key,
-            size: data.len() as u64,
+            size,
             version: stored.version,
             checksums,
         })
+    }
+
+    /// Reports whether a local directory has less free room than `reserves` times its [`RESERVE`].
+    pub(crate) async fn is_nearly_full(&self, reserves: u64) -> Result<bool> {
+        let is_short = |space: Space| space.free < reserves * RESERVE.min(space.bytes / 4);
+        Ok(self.is_local && self.ufs.space().await?.is_some_and(is_short))
     }
 
     async fn make_directory(&self, path: &str) -> Result<(), UfsError> {

@@ -64,13 +64,17 @@ impl Volume {
     }
 }
 
-/// Deletes the unused data that is older than the retention of the volume.
+/// Deletes the unused data that is older than the retention, or all of it if the disk is full.
 pub(crate) async fn collect_expired(volume: &Volume) -> Result<()> {
     let (now, oldest) = volume
         .database
         .read(|tx| Ok((tx.now, oldest_heartbeat(tx)?)))
         .await?;
-    delete_rows(volume, oldest.min(now - nanos(volume.retention))).await?;
+    let retention = match volume.blocks.is_nearly_full(2).await? {
+        true => 0,
+        false => nanos(volume.retention),
+    };
+    delete_rows(volume, oldest.min(now - retention)).await?;
     // A cancelled request may still bring a block, and a read may still want one.
     delete_blocks(volume, now - nanos(volume.lease))
         .await

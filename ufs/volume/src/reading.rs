@@ -114,6 +114,12 @@ pub(crate) async fn gather(
     fetches: Vec<Fetch>,
     window: &Range<u64>,
 ) -> Result<Vec<u8>> {
+    // Each request brings at least a page. The semaphore is never closed.
+    let pages = fetches.len().min(PARALLEL_REQUESTS) as u64 * PAGE;
+    let _memory = volume
+        .gathering
+        .acquire_many(len(window).max(pages) as u32)
+        .await;
     let data = Mutex::new(vec![0; len(window) as usize]);
     let copies = stream::iter(fetches).map(|fetch| copy_parts(volume, fetch, window.start, &data));
     copies

@@ -72,9 +72,10 @@ impl PendingSlice {
             Ok(slice)
         });
         let mut slice = reserved.await?;
+        // Only the requests keep the bytes, so that an encoded copy takes their place in memory.
         let puts = BlockKey::all(id, size)
             .zip(split(0..size, BLOCK))
-            .map(|(key, at)| {
+            .map(move |(key, at)| {
                 volume
                     .blocks
                     .put(key, data.slice(at.start as usize..at.end as usize))

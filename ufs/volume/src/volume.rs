@@ -9,7 +9,7 @@ use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::{Ufs, UfsContext, UfsError, UfsOp};
 
 use crate::StoreOptions;
-use crate::blocks::BlockStore;
+use crate::blocks::{BLOCK, BlockStore};
 use crate::database::Database;
 use crate::descriptor::{Descriptor, KEY_CHECK, check_format, plain_options, read_short};
 use crate::failure::{Failure, Result};
@@ -30,6 +30,8 @@ pub struct Volume {
     pub(crate) is_writable: bool,
     /// Held during a compaction, which limits the memory of all to a few blocks.
     pub(crate) compacting: tokio::sync::Mutex<()>,
+    /// Bytes of the windows that reads may assemble from several blocks at a time.
+    pub(crate) gathering: tokio::sync::Semaphore,
 }
 
 impl Volume {
@@ -101,6 +103,7 @@ impl Volume {
             lease: Duration::from_nanos(lease),
             retention: Duration::from_nanos(retention),
             compacting: tokio::sync::Mutex::default(),
+            gathering: tokio::sync::Semaphore::new(4 * BLOCK as usize),
         })
     }
 

@@ -63,8 +63,9 @@ impl TestVolume {
     }
 
     fn mount(&self) -> Child {
+        let flags = [&self.flags[..], &["--log-level=warn".to_owned()]].concat();
         self.fixture
-            .foreground(Command::new(MILLPOND), &self.uri, &self.flags)
+            .foreground(Command::new(MILLPOND), &self.uri, &flags)
     }
 
     fn unmount(&self, mut mount: Child) {
@@ -263,6 +264,30 @@ fn takeovers_fail_no_call_and_keep_a_removed_file_readable() {
     assert_eq!(io::read_to_string(removed).unwrap(), "still here");
     mount.assert_nothing_staged();
     volume.check_and_empty();
+}
+
+#[test]
+fn files_can_be_removed_when_the_disk_of_blocks_and_database_is_full() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    if !nix::unistd::geteuid().is_root() {
+        return millpond_s3_fixture::skip("it needs root");
+    }
+    let script = r#"mount -t tmpfs -o size=24M small store
+        trap '$0 umount --lazy mnt && wait; umount --lazy store' EXIT
+        $0 format $PWD/store --lease=1s
+        $0 mount volume+file://$PWD/store mnt --state-dir $PWD/state &
+        timeout 60 sh -c 'until mountpoint -q mnt; do sleep 0.05; done'
+        for size in 1M 64K 4K; do
+            while dd if=/dev/urandom of=mnt/$((++n)) bs=$size count=1 status=none; do :; done
+        done
+        rm mnt/*
+        $0 volume gc $PWD/store
+        head -c 4M /dev/urandom | dd of=mnt/new bs=64K"#;
+    let mut shell = Command::new("bash");
+    shell.args(["-ec", script, MILLPOND]);
+    succeeds(&shell.current_dir(fixture.root()).output().unwrap());
 }
 
 #[test]
