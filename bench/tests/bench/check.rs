@@ -12,7 +12,8 @@ fn stdout(output: &Output) -> String {
 fn all_goals_can_be_listed() {
     let output = bench("check", &["--list"]);
     assert!(output.status.success());
-    assert_eq!(stdout(&output).lines().count(), 88);
+    let goals = include_str!("../../goals.toml").matches("[[goal]]");
+    assert_eq!(stdout(&output).lines().count(), goals.count());
     let some = stdout(&bench("check", &["--list", "herd"]));
     assert_eq!(some.lines().count(), 3, "{some}");
     assert!(

@@ -18,7 +18,8 @@ use super::support::host::{Host, wait_ready};
 use super::support::network::Networks;
 
 /// Beginnings of commands that are not run, with the reason.
-const NOT_RUN: [(&str, &str); 11] = [
+const NOT_RUN: [(&str, &str); 12] = [
+    ("aws ", "`.ci/clients` installs and runs it"),
     ("cargo ", "builds and tests this very workspace"),
     (".ci/", "tests this very workspace"),
     ("MILLPOND_TEST_", "runs tests of this workspace for long"),

@@ -119,7 +119,7 @@ fn a_gateway_refuses_wrong_settings_before_it_joins_the_cluster() {
             ["--keys", "/nonexistent-millpond"],
             ["/nonexistent-millpond", "No such file"],
         ),
-        (["--tls-key", "k"], ["--tls-certificate", "required"]),
+        (["--tls-key", "k"], ["--tls-certificate", "each other"]),
         (["--memory-limit", "1MiB"], ["memory", "40MiB"]),
     ] {
         fails(&["gateway", args[0], args[1]], 2, &words);

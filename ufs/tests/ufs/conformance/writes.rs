@@ -478,7 +478,11 @@ pub(crate) async fn headers_are_kept_by_puts_uploads_and_copies(store: &dyn Stor
         .unwrap()
     };
     for path in ["put", "uploaded", "copied"] {
-        let info = describe(path).await;
+        let mut info = describe(path).await;
+        // GCS and Azure encrypt every object, and say so.
+        info.headers
+            .standard
+            .remove(millpond_ufs::object_call::STORE_ENCRYPTION);
         assert_eq!(info.headers, headers, "{path}");
         assert_eq!(
             (info.metadata.size, info.metadata.version.unwrap()),
