@@ -24,7 +24,7 @@ use millpond_net::tls::TlsIdentity;
 use millpond_process::{AdminServer, Readiness, shared_registry};
 use millpond_proto::{ClusterView, MetadataOptions, NodeId, NodeStats, PathChange};
 use millpond_ufs::remote::CallServer;
-use millpond_ufs::trial::try_out;
+use millpond_ufs::trial::try_out_opened;
 use millpond_ufs::{UfsContext, UfsMetrics};
 
 use crate::agent::{AgentHost, TrialReporter};
@@ -412,7 +412,8 @@ impl AgentHost for NodeHost {
             info!(ufs = trial.ufs, "trying a store that is to be mounted");
             let attempt = async {
                 let options = MetadataOptions::driver_options(&trial.options);
-                let findings = try_out(&trial.ufs, &options, context).await;
+                let opening = millpond_volume::open(&trial.ufs, &options, context);
+                let findings = try_out_opened(&trial.ufs, opening).await;
                 report.send(findings).await;
             };
             end.run_until_cancelled(attempt).await;

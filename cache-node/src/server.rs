@@ -31,7 +31,7 @@ use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::local::LocalRequest;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
-use millpond_proto::{Epoch, ErrorKind, FileId, Mount, MountId, NodeId};
+use millpond_proto::{Epoch, ErrorKind, Mount, MountId, NodeId};
 use millpond_store::BlockStore;
 use millpond_ufs::Ufs;
 use millpond_ufs::remote::CallServer;
@@ -366,7 +366,7 @@ impl NodeService {
         let mount = self.known_mount(*mount).await?;
         let ufs = self.open_ufs(&mount).await?;
         // The id is derived from what this node itself would read, not taken from the request.
-        let derived = FileId::derive(&ufs.object_uri(path), version, request.file_size);
+        let derived = ufs.file_id(&ufs.object_uri(path), version, request.file_size);
         if derived != request.block.file {
             let message = format!(
                 "block {} is not of {} in {version} with {} bytes",

@@ -45,14 +45,14 @@ impl UfsTable {
     /// next call tries again.
     ///
     /// # Errors
-    /// As [`millpond_ufs::open()`].
+    /// As [`millpond_volume::open()`].
     pub async fn get(&self, mount: &Mount) -> Result<Arc<dyn Ufs>, UfsError> {
         let key = key_of(mount);
         let (uri, options) = key.clone();
         // The table is locked only for this look-up. Opening a UFS may take long.
         let slot = Arc::clone(self.opened.lock().entry(key).or_default());
         let open = async || {
-            let ufs = millpond_ufs::open(
+            let ufs = millpond_volume::open(
                 &uri,
                 &options,
                 self.context.counted_in(self.accounts.of(mount.id)),

@@ -27,7 +27,7 @@ pub(crate) struct ChangeService {
     cluster: Arc<ClusterService>,
     metadata: Arc<MetadataService>,
     data: Arc<DataService>,
-    reading: Arc<ReadService>,
+    pub(crate) reading: Arc<ReadService>,
     /// The files that are being written.
     pub(crate) drafts: Drafts,
     /// Disk space and memory for their bytes.

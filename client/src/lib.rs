@@ -61,6 +61,7 @@ pub use changing::write::{
 };
 pub use cluster::locks::{ClusterLocks, LockError, LockGrant};
 pub use config::ClientConfig;
+pub use data::block_names::{BlockName, BlockNames};
 pub use data::disk::Backing;
 pub use data::load::LoadSummary;
 pub use data::location::{BlockLocation, BlockReport, CachedAt, FileLocation, LocationReport};

@@ -34,6 +34,8 @@ pub enum FileVersion {
         generation: u64,
         /// Random, so that a database that was set back repeats no version.
         stamp: i64,
+        /// True if it may share blocks with earlier versions, under which caches then have them.
+        is_patched: bool,
     },
 }
 
@@ -96,6 +98,7 @@ impl FileVersion {
                 number,
                 generation,
                 stamp,
+                ..
             } => {
                 hasher.update(&[5]);
                 hasher.update(&number.to_le_bytes());
@@ -123,6 +126,7 @@ impl fmt::Display for FileVersion {
                 number,
                 generation,
                 stamp,
+                ..
             } => write!(f, "inode:{number}.{generation}.{stamp:016x}"),
         }
     }

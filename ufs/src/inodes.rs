@@ -1,12 +1,15 @@
 //! Calls of stores whose files are inodes, which keep their identity under all names: formatted
 //! volumes. No layer wraps such a store; the layers are around the store of its blocks.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use millpond_proto::FileVersion;
+use serde::{Deserialize, Serialize};
 
 use crate::error::UfsError;
 use crate::metadata::Metadata;
@@ -19,7 +22,7 @@ pub const VOLUME_PREFIX: &str = "volume+";
 pub type VersionHold = Arc<()>;
 
 /// The calls that [`Ufs::inodes`](crate::Ufs::inodes) adds. All entries of such a store, not only
-/// files, have a [`FileVersion::Inode`](millpond_proto::FileVersion::Inode).
+/// files, have a [`FileVersion::Inode`].
 #[async_trait]
 pub trait InodeStore: Send + Sync {
     /// Keeps `generation` of the inode `number` readable, also if it is replaced or removed.
@@ -31,11 +34,20 @@ pub trait InodeStore: Send + Sync {
     /// `NotFound` if it is gone; the kinds of [`Ufs::stat`](crate::Ufs::stat).
     async fn stat_inode(&self, number: u64) -> Result<Metadata, UfsError>;
 
-    /// Returns another path of the file at `path`, if it has one.
+    /// Returns up to two paths of the inode `number`.
     ///
     /// # Errors
     /// The errors of [`Ufs::stat`](crate::Ufs::stat).
-    async fn other_name(&self, path: &str) -> Result<Option<String>, UfsError>;
+    async fn paths_of(&self, number: u64) -> Result<Vec<String>, UfsError>;
+
+    /// Returns the map of the file `number` as it is now.
+    ///
+    /// # Errors
+    /// The errors of [`stat_inode`](Self::stat_inode).
+    async fn block_map(&self, number: u64) -> Result<BlockMap, UfsError>;
+
+    /// Returns the attributes of `path`, if the answer to a change has brought them `since` then.
+    fn seen_since(&self, path: &str, since: Instant) -> Option<Metadata>;
 
     /// Ends the background work of this process, so that others need not wait for its lease.
     async fn close(&self);
@@ -59,7 +71,7 @@ pub trait PatchUpload: Send + Sync {
 }
 
 /// A change of some bytes of a file. Applying it twice has the same result as once.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Patch {
     /// Number of the file's inode.
     pub inode: u64,
@@ -76,10 +88,46 @@ pub struct Patch {
 }
 
 /// A file after a [`Patch`].
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Patched {
     /// Its attributes.
     pub metadata: Metadata,
     /// The path of the upload if that still names the file, else any other that does.
     pub path: Option<String>,
+}
+
+/// A version of a file with its size.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SizedVersion {
+    /// The version.
+    pub version: FileVersion,
+    /// Its bytes.
+    pub size: u64,
+}
+
+/// The versions that last changed the parts of a file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockMap {
+    /// The version of all parts that were not patched. The file has not shrunk since.
+    pub base: SizedVersion,
+    /// The other parts, by their position divided by [`STEP`](Self::STEP).
+    pub patched: BTreeMap<u64, SizedVersion>,
+}
+
+impl BlockMap {
+    /// Bytes of a part. Stored volumes depend on it.
+    pub const STEP: u64 = 4 << 20;
+
+    /// Returns the version since which `range` has had the bytes that it has in `version`; `None` if
+    /// it was changed after `version`, or was beyond the end of the file at its last write.
+    pub fn origin(&self, version: &FileVersion, range: &Range<u64>) -> Option<&SizedVersion> {
+        let parts = self
+            .patched
+            .range(range.start / Self::STEP..range.end.div_ceil(Self::STEP));
+        let last = parts
+            .map(|(_, part)| part)
+            .max_by_key(|part| part.version.inode());
+        let last = last.unwrap_or(&self.base);
+        (last.version.inode() <= version.inode() && last.size >= range.end).then_some(last)
+    }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use millpond_proto::ErrorKind;
 
+pub use self::table::VOLUME_OPTIONS;
 use self::table::{AZURE, COMMON, ENCODING, ERASURE, GCS, HTTP, KEYED, NETWORK, S3, SHAPE};
 use crate::error::{UfsError, UfsOp};
 use crate::uri::Scheme;

@@ -1,6 +1,7 @@
 //! Tests a store before it is mounted: whether it can be listed, read and written.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, Finding};
@@ -23,8 +24,16 @@ pub fn try_out<'a>(
     options: &'a BTreeMap<String, String>,
     context: UfsContext,
 ) -> BoxFuture<'a, Vec<Finding>> {
+    try_out_opened(uri, open(uri, options, context))
+}
+
+/// Does the same with the store that `opening` returns for `uri`.
+pub fn try_out_opened<'a>(
+    uri: &'a str,
+    opening: BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>>,
+) -> BoxFuture<'a, Vec<Finding>> {
     Box::pin(async move {
-        let ufs = match open(uri, options, context).await {
+        let ufs = match opening.await {
             Ok(ufs) => ufs,
             Err(error) => return vec![fatal_finding("open", &error)],
         };
@@ -45,6 +54,9 @@ pub fn try_out<'a>(
             if is_written {
                 findings.extend(try_conditions(&*ufs).await);
             }
+        }
+        if let Some(volume) = ufs.inodes() {
+            volume.close().await;
         }
         findings
     })

@@ -60,7 +60,12 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     /// Returns the id under which `version` of the file with this [URI](Self::object_uri) is
     /// cached. A volume leaves the path out, so that a renamed file stays cached.
     fn file_id(&self, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
-        FileId::derive(object_uri, version, size)
+        let uri = if version.inode().is_some() {
+            self.uri()
+        } else {
+            object_uri
+        };
+        FileId::derive(uri, version, size)
     }
 
     /// Returns the attributes of what is at `path`. A symbolic link is described, not followed.

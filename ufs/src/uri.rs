@@ -107,7 +107,7 @@ impl UfsUri {
             "file" => Self::file_uri(rest),
             "memory" => Self::memory(rest),
             volume if volume.starts_with(crate::inodes::VOLUME_PREFIX) => Err(parse_error(
-                "a volume cannot be used here; `millpond mount` mounts it on the host of its database",
+                "a volume cannot be used here; mount it, or use `millpond volume`",
             )),
             scheme @ ("http" | "https") => Self::http(scheme, rest),
             other => Err(parse_error(&format!(

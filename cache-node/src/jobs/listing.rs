@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use millpond_client::{Attr, ClientError, FileKind, WalkStep, WalkedFiles};
+use millpond_client::{Attr, BlockNames, ClientError, FileKind, WalkStep, WalkedFiles};
 use millpond_proto::change::parent;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::JobKind;
@@ -82,7 +82,8 @@ impl JobRun {
             });
             if bytes > 0 {
                 let path = found.path_of(entry);
-                match manifest_file(&view, &path, &entry.attr) {
+                let names = self.files.block_names(&path, &entry.attr).await;
+                match names.and_then(|names| manifest_file(&view, &path, &entry.attr, names)) {
                     Some(file) => manifest.add(file).await?,
                     None => self.progress.fail(
                         &path,
@@ -150,7 +151,12 @@ impl JobRun {
 }
 
 /// Returns the entry of the manifest for the file at `path`.
-fn manifest_file(view: &ClusterView, path: &str, attr: &Attr) -> Option<ManifestFile> {
+fn manifest_file(
+    view: &ClusterView,
+    path: &str,
+    attr: &Attr,
+    names: BlockNames,
+) -> Option<ManifestFile> {
     let mount = view.mounts.by_id(attr.mount?)?;
     let source = BlockSource {
         mount: mount.id,
@@ -161,7 +167,7 @@ fn manifest_file(view: &ClusterView, path: &str, attr: &Attr) -> Option<Manifest
         path: path.to_owned(),
         source,
         size: attr.size,
-        id: attr.file_id?,
+        names,
     })
 }
 

@@ -10,7 +10,7 @@ use futures::TryStreamExt as _;
 use futures::future::join_all;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::JobPhase;
-use millpond_proto::wire::frame::Tier;
+use millpond_proto::wire::frame::{BlockSource, Tier};
 use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence};
 use millpond_proto::{BlockId, ErrorKind, NodeId};
 use parking_lot::Mutex;
@@ -291,10 +291,16 @@ impl<'a> Loader<'a> {
             self.wait_for_rate(block.len).await;
         }
         let file = &block.of.file;
+        let name = file
+            .names
+            .get(self.job.nodes.view.load().view().block_size, block.id.index);
         let call = CacheCall::Fill {
             block: block.id,
-            source: file.source.clone(),
-            file_size: file.size,
+            source: BlockSource {
+                version: name.version.clone(),
+                ..file.source.clone()
+            },
+            file_size: name.file_size,
             pin: self.job.spec.pin,
             holder,
         };

@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use millpond_client::BlockNames;
 use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::wire::manage::MAX_CALL_BLOCKS;
-use millpond_proto::{BlockId, BlockSize, FileId};
+use millpond_proto::{BlockId, BlockSize};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
@@ -25,7 +26,7 @@ pub(super) struct ManifestFile {
     pub(super) path: String,
     pub(super) source: BlockSource,
     pub(super) size: u64,
-    pub(super) id: FileId,
+    pub(super) names: BlockNames,
 }
 
 /// A file during one pass.
@@ -116,14 +117,14 @@ fn batches(
     block_size: BlockSize,
 ) -> impl Iterator<Item = Vec<BlockInPass>> {
     let blocks = files.into_iter().flat_map(move |file| {
-        let (id, size, count) = (file.id, file.size, block_size.count(file.size));
+        let (size, count) = (file.size, block_size.count(file.size));
         let of = Arc::new(FileInPass {
             file,
             blocks_left: count.into(),
             has_failed: false.into(),
         });
         (0..count).map(move |index| BlockInPass {
-            id: BlockId::new(id, index),
+            id: of.file.names.get(block_size, index).id,
             len: block_size.block_len(index, size).into(),
             of: Arc::clone(&of),
         })

@@ -11,12 +11,13 @@ use crate::volume::{self, VolumeFormatFlags};
 /// ec://NAME is an object store on the disks of this host that survives the loss of some.
 ///
 /// Any other empty bucket, prefix or directory becomes a volume: a complete POSIX file system.
-/// Its names are kept in a SQLite database on this host, and its bytes in the store. The options
+/// Its names are kept in SQLite or PostgreSQL, and its bytes in the store. The options
 /// encryption and compression cannot be changed later.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond format ec://pond --disks /mnt/d1,/mnt/d2,/mnt/d3 --parity 1
   millpond format s3://bucket/vol
+  millpond format s3://bucket/shared --database postgres://pond@db/shared
   millpond format /srv/vol --option compression=zstd")]
 pub(crate) struct FormatArgs {
     #[command(flatten)]

@@ -317,7 +317,10 @@ impl StoreTrialArgs {
     ) -> anyhow::Result<ControlClient> {
         // Options about the freshness of metadata are for clients. The driver of the store does not know them.
         let own = MetadataOptions::driver_options(options);
-        let opened = millpond_ufs::open(uri, &own, crate::connect::ufs_context()).await;
+        let opened = millpond_volume::open(uri, &own, crate::connect::ufs_context()).await;
+        if let Some(volume) = opened.as_ref().ok().and_then(|ufs| ufs.inodes()) {
+            volume.close().await;
+        }
         // A malformed URI or unknown option would be refused by every node, too.
         let is_wrong = matches!(&opened, Err(error) if error.kind() == ErrorKind::Invalid);
         if !is_wrong && (self.no_check || has_nodes(control, uri).await?) {

@@ -1,12 +1,13 @@
 //! `millpond volume`, and `format` and `fsck` for volumes.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use millpond_process::UsageError;
-use millpond_volume::{CheckOptions, FormatOptions, Volume, VolumeStatus};
+use millpond_volume::{
+    CheckOptions, DatabaseAddress, FormatOptions, RestoreOptions, Volume, VolumeStatus,
+};
 
 use crate::connect::{classify_ufs_error, ufs_context};
 use crate::options::StoreArgs;
@@ -14,9 +15,10 @@ use crate::output::{self, human, printable};
 
 const HEADING: &str = "Volumes";
 
-/// Show a volume, or free room in it
+/// Show a volume, free room in it, or back it up
 ///
-/// The volume may be mounted meanwhile. Mounts also compact and collect garbage by themselves.
+/// The volume may be mounted meanwhile. Mounts also compact, collect garbage and make backups by
+/// themselves.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond volume status volume+s3://bucket/vol
@@ -41,15 +43,39 @@ enum VolumeCommand {
     /// The next garbage collection deletes their old blocks.
     #[command(after_help = "Examples:\n  millpond volume compact volume+s3://bucket/vol")]
     Compact(StoreArgs),
+    /// Copy the database into the store, beside the blocks
+    #[command(after_help = "Examples:\n  millpond volume backup volume+s3://bucket/vol")]
+    Backup(StoreArgs),
+    /// Load a backup into a new database
+    ///
+    /// Changes after the backup are lost. This also moves a volume between SQLite and PostgreSQL.
+    #[command(after_help = "Examples:
+  millpond volume restore volume+s3://bucket/vol --database postgres://pond@db/vol")]
+    Restore(RestoreArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct RestoreArgs {
+    #[command(flatten)]
+    store: StoreArgs,
+    /// The new database: a postgres:// URL, or a new SQLite file [default: the place of the old one]
+    #[arg(long, value_name = "DATABASE")]
+    database: Option<String>,
+    /// Name of the backup [default: the last one]
+    #[arg(long, value_name = "NAME")]
+    from: Option<String>,
+    /// Restore although the volume is still mounted
+    #[arg(long)]
+    force: bool,
 }
 
 /// The flags of `millpond format` for a volume.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 pub(crate) struct VolumeFormatFlags {
-    /// New SQLite file for the names, on a local disk
+    /// Place of the names: postgres://USER@HOST/DATABASE for many hosts, or a new SQLite file
     ///
     /// The default is volume.db in a local directory, else below ~/.local/share/millpond/volumes.
-    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    #[arg(long, value_name = "DATABASE", help_heading = HEADING)]
     database: Option<String>,
     /// Time without a heartbeat after which a mount counts as dead [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = HEADING)]
@@ -57,6 +83,9 @@ pub(crate) struct VolumeFormatFlags {
     /// Time after which mounts delete replaced and removed data [default: 10min]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = HEADING)]
     retention: Option<Duration>,
+    /// Time between the backups that mounts make of the database; 0s for none [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = HEADING)]
+    backup_interval: Option<Duration>,
 }
 
 /// Runs `millpond volume`.
@@ -75,6 +104,15 @@ pub(crate) async fn run(args: VolumeArgs) -> Result<()> {
                 format!("deleted {blocks} blocks, {bytes}; ended {sessions} dead sessions"),
             )
         }
+        VolumeCommand::Backup(store) => {
+            let backup = open(&store).await?.back_up().await?;
+            print(
+                &store,
+                &backup,
+                format!("stored the backup {}, {}", backup.name, human(backup.bytes)),
+            )
+        }
+        VolumeCommand::Restore(args) => restore(args).await,
         VolumeCommand::Compact(store) => {
             let done = open(&store).await?.compact().await?;
             print(
@@ -86,17 +124,35 @@ pub(crate) async fn run(args: VolumeArgs) -> Result<()> {
     }
 }
 
+async fn restore(args: RestoreArgs) -> Result<()> {
+    let (store, options) = (&args.store, args.store.options()?);
+    let settings = RestoreOptions {
+        database: args.database.as_deref().map(parse_database).transpose()?,
+        from: args.from,
+        force: args.force,
+    };
+    let restored = millpond_volume::restore(&store.uri, &options, settings, ufs_context()).await;
+    let (volume, backup) = restored.map_err(classify_ufs_error)?;
+    let status = describe(&volume.status().await?);
+    print(
+        store,
+        &backup,
+        format!("restored the backup {}\n{status}", printable(&backup.name)),
+    )
+}
+
 /// Runs `millpond format` for a volume.
 pub(crate) async fn format(store: &StoreArgs, flags: VolumeFormatFlags) -> Result<()> {
     let (defaults, options) = (FormatOptions::default(), store.options()?);
     let settings = FormatOptions {
-        database: flags.database.as_deref().map(database_path).transpose()?,
+        database: flags.database.as_deref().map(parse_database).transpose()?,
         lease: flags.lease.unwrap_or(defaults.lease),
         retention: flags.retention.unwrap_or(defaults.retention),
+        backup_interval: flags.backup_interval.unwrap_or(defaults.backup_interval),
     };
     let volume = millpond_volume::format(&store.uri, &options, settings, ufs_context()).await;
     let status = volume.map_err(classify_ufs_error)?.status().await?;
-    let (uri, database) = (&status.uri, status.database.display());
+    let (uri, database) = (&status.uri, &status.database);
     let more = if options.is_empty() {
         ""
     } else {
@@ -110,14 +166,12 @@ pub(crate) async fn format(store: &StoreArgs, flags: VolumeFormatFlags) -> Resul
     print(store, &status, text)
 }
 
-fn database_path(text: &str) -> Result<PathBuf> {
-    // The message does not repeat a URL, which may have a password.
-    if text.is_empty() || text.contains("://") {
-        bail!(UsageError::new(
-            "--database takes the path of a new SQLite file"
-        ));
-    }
-    Ok(std::path::absolute(text)?)
+// Not a parser of clap, whose errors repeat the text. That may have a password.
+fn parse_database(text: &str) -> Result<DatabaseAddress> {
+    let address: DatabaseAddress = text
+        .parse()
+        .map_err(|why| UsageError(format!("--database: {why}")))?;
+    Ok(address.relative_to(&std::env::current_dir()?))
 }
 
 /// Runs `millpond fsck` for a volume. Fails if a problem remains.
@@ -177,7 +231,7 @@ fn describe(status: &VolumeStatus) -> String {
     } = status;
     let mut rows = vec![
         ("volume", format!("{uri}, format {format}")),
-        ("database", status.database.display().to_string()),
+        ("database", status.database.clone()),
         ("encrypted", status.encrypted.to_string()),
         ("compression", status.compression.clone()),
         (
@@ -189,7 +243,17 @@ fn describe(status: &VolumeStatus) -> String {
         ),
         (
             "stored",
-            format!("{blocks} blocks, {}", human(status.stored_bytes)),
+            format!(
+                "{blocks} blocks, {}, of which {} in the database",
+                human(status.stored_bytes),
+                human(status.inline_bytes)
+            ),
+        ),
+        (
+            "backup",
+            status
+                .backup_age_seconds
+                .map_or_else(|| "none".to_owned(), |age| format!("{age} s ago")),
         ),
     ];
     for session in &status.sessions {

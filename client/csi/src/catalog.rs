@@ -75,7 +75,7 @@ impl Catalogs {
         }
         let (registry, name) = (shared_registry(), access.source.to_string());
         let (opening, root) = match &access.source {
-            VolumeSource::Store(_) => {
+            VolumeSource::Store(_) | VolumeSource::Formatted(_) => {
                 let options = access.store_options.clone();
                 (
                     FileSystem::standalone(&name, options, config, &registry),

@@ -9,6 +9,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use millpond_client::{ClientConfig, ClientError, FileSystem, SourceBytes};
 use millpond_proto::ErrorKind;
 use millpond_ufs::UfsUri;
+use millpond_ufs::inodes::VOLUME_PREFIX;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 
@@ -105,7 +106,7 @@ impl Connections {
                 .lock()
                 .contains_key(&(settings.fingerprint, root(*end)))
         };
-        let mut denied = None;
+        let (mut denied, mut missing) = (None, None);
         for end in ends
             .iter()
             .copied()
@@ -116,10 +117,16 @@ impl Connections {
             match self.store(settings, &root(end)).await {
                 Ok(client) => return Ok((client, url::join("/", &path[end..]))),
                 Err(error) if error.kind() == ErrorKind::Denied => denied = denied.or(Some(error)),
+                // The volume may begin further down.
+                Err(error)
+                    if store.starts_with(VOLUME_PREFIX) && error.kind() == ErrorKind::NotFound =>
+                {
+                    missing = Some(error)
+                }
                 Err(error) => return Err(error),
             }
         }
-        Err(denied.unwrap_or(ClientError::ShutDown))
+        Err(denied.or(missing).unwrap_or(ClientError::ShutDown))
     }
 
     /// Returns the client that has the store `uri` at its root.
@@ -172,9 +179,15 @@ impl Connections {
 
 /// Returns the path in the namespace of `cluster` at which `path` of `store` appears, if a mount holds it.
 fn mounted_path(cluster: &FileSystem, store: &str, path: &str) -> Option<String> {
-    let (store, view) = (UfsUri::parse(&format!("{store}/")).ok()?, cluster.view());
+    let kind = if store.starts_with(VOLUME_PREFIX) {
+        VOLUME_PREFIX
+    } else {
+        ""
+    };
+    let parse = |uri: &str| UfsUri::parse(uri.strip_prefix(kind)?).ok();
+    let (store, view) = (parse(&format!("{store}/"))?, cluster.view());
     let candidates = view.mounts.iter().filter_map(|mount| {
-        let mounted = UfsUri::parse(&mount.ufs).ok()?;
+        let mounted = parse(&mount.ufs)?;
         let is_same_account = store.account().is_none() || store.account() == mounted.account();
         if !is_same_account
             || (mounted.scheme(), mounted.authority()) != (store.scheme(), store.authority())

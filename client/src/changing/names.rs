@@ -30,11 +30,13 @@ mod rename;
 pub(crate) mod validation;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use millpond_proto::PathChange;
 use millpond_ufs::UfsError;
 pub use remove_all::Removal;
 
+use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
@@ -54,7 +56,19 @@ impl ChangeService {
                 Err(_) => Err(self.cluster.timeout_error(action, &target.path)),
             }
         };
-        self.make_long_change(changes, limited).await
+        let (seq, begun) = (self.metadata.cache.seq(), Instant::now());
+        let done = self.make_long_change(changes, limited).await?;
+        // The commit of a volume returns the changed inodes, for which the kernel asks next.
+        for PathChange { path, .. } in changes {
+            if let Some(volume) = target.ufs.inodes()
+                && let Some(below) = target.below_of(path)
+                && let Some(found) = volume.seen_since(below, begun)
+            {
+                let attr = Attr::from_metadata(found, target.mount, &*target.ufs, below);
+                self.metadata.cache_written(path, Arc::new(attr), seq);
+            }
+        }
+        Ok(done)
     }
 
     /// Makes `changes` by `call`, in which the store moves data. That takes as long as the store needs.

@@ -31,8 +31,19 @@ pub(crate) struct Target {
 impl Target {
     /// Returns the path in the namespace of `below`, another path in the same mount.
     pub(crate) fn path_of(&self, below: &str) -> String {
-        let root = self.path[..self.path.len() - self.below.len()].trim_end_matches('/');
-        format!("{root}/{below}")
+        format!("{}/{below}", self.mount_path())
+    }
+
+    /// Undoes [`path_of`](Self::path_of).
+    pub(crate) fn below_of<'a>(&self, path: &'a str) -> Option<&'a str> {
+        Some(
+            path.strip_prefix(self.mount_path())?
+                .trim_start_matches('/'),
+        )
+    }
+
+    fn mount_path(&self) -> &str {
+        self.path[..self.path.len() - self.below.len()].trim_end_matches('/')
     }
 
     /// Reports whether the store is a local directory or a volume. Their directories have times,

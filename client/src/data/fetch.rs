@@ -29,11 +29,13 @@ use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{BlockId, ErrorKind, FileId, FileVersion, MountId, PathChange};
 use millpond_ufs::Ufs;
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::accounts::ReadAccount;
 use crate::cluster::pace::Pace;
 use crate::data::DataService;
+use crate::data::block_names::BlockNames;
 use crate::data::disk::LocalDisk;
 use crate::data::memory::{Extent, PieceData, StreamId, TierReservation};
 use crate::data::readahead::PAGE;
@@ -67,15 +69,17 @@ pub(crate) struct OpenFile {
     pub(crate) pace: Arc<Mutex<Pace>>,
     /// The bytes of this version on local disk, if the store was about to lose them.
     pub(crate) retained: OnceLock<Arc<dyn RetainedVersion>>,
+    /// Asked for when the first block is, if earlier versions may have some.
+    pub(crate) block_names: OnceCell<BlockNames>,
 }
 
 impl OpenFile {
-    /// Returns the object that a node reads to fill the file's blocks.
-    pub(crate) fn source(&self) -> BlockSource {
+    /// Returns the object that a node reads to fill a block of `version`.
+    pub(crate) fn source(&self, version: &FileVersion) -> BlockSource {
         BlockSource {
             mount: self.mount,
             path: self.below.clone(),
-            version: self.version.clone(),
+            version: version.clone(),
         }
     }
 }

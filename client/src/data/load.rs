@@ -142,17 +142,18 @@ impl DataService {
         let snapshot = self.cluster.snapshot();
         let epoch = snapshot.view().epoch;
         let last = self.layout.block_size().block_len(block.index, file.size) - 1;
+        let name = file.block_name(self.layout.block_size(), block.index).await;
         let request = |op| NodeRequest {
             // When the last byte is there, the whole block is.
             offset: last,
             len: 1,
-            file_size: file.size,
-            source: Some(file.source()),
+            file_size: name.file_size,
+            source: Some(file.source(name.version)),
             cached_only: op == NodeOp::Peek,
-            ..NodeRequest::new(op, epoch, block)
+            ..NodeRequest::new(op, epoch, name.id)
         };
         let mut failed = no_nodes(file);
-        for owner in snapshot.owners(&block, OWNERS) {
+        for owner in snapshot.owners(&name.id, OWNERS) {
             // If this node hangs, the next one still has half of the time.
             let until = deadline.min(Instant::now() + self.cluster.config.deadline / 2);
             let ask = |op| ask(peers, &owner, request(op), until);

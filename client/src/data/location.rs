@@ -83,14 +83,17 @@ impl DataService {
         index: u64,
     ) -> BlockLocation {
         // All nodes are asked, and not only the owners: after a change of the ring, other nodes still hold the block.
-        let (block, size) = (BlockId::new(file.id, index), file.size);
+        let name = file.block_name(self.layout.block_size(), index).await;
+        let (block, size) = (name.id, name.file_size);
         let owners = snapshot.owners(&block, OWNERS);
         let mut location = BlockLocation {
             block,
             len: self.layout.block_size().block_len(block.index, size),
             owners: owners.iter().map(|peer| peer.id).collect(),
             cached: Vec::new(),
-            local: self.local_tier(block, size).await,
+            local: self
+                .local_tier(BlockId::new(file.id, index), file.size)
+                .await,
             silent: Vec::new(),
         };
         let Some(peers) = &self.cluster.peers else {
@@ -101,7 +104,7 @@ impl DataService {
             let request = NodeRequest {
                 len: location.len,
                 file_size: size,
-                source: Some(file.source()),
+                source: Some(file.source(name.version)),
                 ..NodeRequest::new(NodeOp::Probe, snapshot.view().epoch, block)
             };
             probe(peers, peer, request)

@@ -7,17 +7,32 @@ use millpond_ufs::inodes::VOLUME_PREFIX;
 
 use super::FileSystem;
 use crate::attr::Attr;
-use crate::cluster::namespace;
+use crate::cluster::namespace::{self, MountedPath};
+use crate::data::block_names::BlockNames;
+
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
 impl FileSystem {
-    /// Reports whether `path` is the root of a formatted volume.
+    /// Reports whether `path` and all that is below it are in one formatted volume.
     pub fn is_volume(&self, path: &str) -> bool {
         let view = self.view();
-        let mut mounts = view.mounts.iter();
-        mounts.any(|mount| mount.path.as_str() == path && mount.ufs.starts_with(VOLUME_PREFIX))
+        let is_volume = view
+            .mounts
+            .resolve(path)
+            .is_some_and(|(mount, _)| mount.ufs.starts_with(VOLUME_PREFIX));
+        is_volume && MountedPath::of(&view.mounts, path).children.is_empty()
+    }
+
+    /// Returns the names under which cache nodes keep the blocks of the file `attr` at the normalized
+    /// `path`; `None` if it has no version.
+    pub fn block_names<'a>(
+        &'a self,
+        path: &'a str,
+        attr: &'a Attr,
+    ) -> BoxFuture<'a, Option<BlockNames>> {
+        Box::pin(self.services.reading.block_names(|| path.to_owned(), attr))
     }
 
     /// Returns the present attributes of the [inode](Attr::inode) `number`, which has or had the
@@ -59,18 +74,23 @@ impl FileSystem {
         })
     }
 
-    /// Returns another path of the file at `path` in a volume, if it has one.
+    /// Returns a path other than `path` of the inode `number`, which has or had that name.
     ///
     /// # Errors
     /// The errors of [`stat_inode`](Self::stat_inode).
     pub fn other_name<'a>(
         &'a self,
         path: &'a str,
+        number: u64,
     ) -> BoxFuture<'a, Result<Option<String>, ClientError>> {
         Box::pin(async move {
             let target = self.target(path).await?;
             let volume = target.ufs.inodes().ok_or_else(|| not_found(path))?;
-            let other = volume.other_name(&target.below).await?;
+            let other = volume
+                .paths_of(number)
+                .await?
+                .into_iter()
+                .find(|below| *below != target.below);
             Ok(other.map(|below| target.path_of(&below)))
         })
     }

@@ -443,6 +443,19 @@ impl MetadataCache {
     // A program that creates many files there would otherwise ask the store for each name.
     pub(crate) fn forget_own_change(&self, change: PathChange, now: Instant) {
         self.log_change(&change);
+        self.mark_in_parent(&change, now);
+        self.forget_entries(change);
+    }
+
+    /// Does the same for a directory whose attributes changed, and keeps what is known of its names.
+    pub(crate) fn forget_own_times(&self, change: &PathChange, now: Instant) {
+        self.number_change(change);
+        self.mark_in_parent(change, now);
+        self.entries.invalidate(attr_key(&change.path));
+    }
+
+    /// Keeps the listing of its directory from answering for the path of `change`.
+    fn mark_in_parent(&self, change: &PathChange, now: Instant) {
         if let Some(parent) = change::parent(&change.path) {
             let key = directory_key(parent);
             let name = change.path.rsplit('/').next().unwrap_or_default();
@@ -454,19 +467,20 @@ impl MetadataCache {
                 self.entries.invalidate(&*key);
             }
         }
-        self.forget_entries(change);
     }
 
     /// Logs `change`, so that answers to earlier questions are not cached.
     fn log_change(&self, change: &PathChange) {
-        {
-            let mut changes = self.changes.lock();
-            let seq = changes.push(change.clone());
-            // This happens under the lock, so that of two changes at once the later number remains.
-            self.seq.store(seq, Ordering::Release);
-        }
+        self.number_change(change);
         self.bursts.forget(change);
         self.infos.forget(change);
+    }
+
+    fn number_change(&self, change: &PathChange) {
+        let mut changes = self.changes.lock();
+        let seq = changes.push(change.clone());
+        // This happens under the lock, so that of two changes at once the later number remains.
+        self.seq.store(seq, Ordering::Release);
     }
 
     /// Removes the entries for the path of `change`, and those below it if it is recursive.

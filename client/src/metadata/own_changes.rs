@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use millpond_proto::change::is_below;
+use millpond_proto::change::{is_below, parent};
 use millpond_proto::lease::{LEASE, PENDING, WRITER_PATIENCE};
 use millpond_proto::{MetadataMode, PathChange};
 use tokio::time::{sleep, timeout};
@@ -79,7 +79,17 @@ impl MetadataService {
     /// Forgets the paths of `changes` in the local cache, but not the other names in their directories.
     fn forget_own_changes(&self, changes: &[PathChange]) {
         for change in changes {
-            self.cache.forget_own_change(change.clone(), Instant::now());
+            // A directory that is named beside one of its entries has only got new times.
+            let is_parent = || {
+                changes
+                    .iter()
+                    .take(2)
+                    .any(|entry| parent(&entry.path) == Some(&change.path))
+            };
+            match !change.recursive && is_parent() {
+                true => self.cache.forget_own_times(change, Instant::now()),
+                false => self.cache.forget_own_change(change.clone(), Instant::now()),
+            }
         }
     }
 

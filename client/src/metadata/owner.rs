@@ -11,6 +11,7 @@ use millpond_proto::wire::query::{
     self, ListAnswer, MAX_ANSWER_LEN, MaxAge, PathInMount, PathQuery, StatAnswer,
 };
 use millpond_proto::{BlockId, FileId, MetadataMode, MountId};
+use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::{Metadata, UfsEntry};
 use serde::de::DeserializeOwned;
 
@@ -55,6 +56,10 @@ impl MetadataService {
             below: below.to_owned(),
         };
         let uri = &snapshot.view().mounts.by_id(mount)?.ufs;
+        // Its database answers as fast as a node, and with all the times that nodes do not keep.
+        if uri.starts_with(VOLUME_PREFIX) {
+            return None;
+        }
         let mut owners = snapshot.owners(&at.ring_key(uri), OWNERS);
         owners.retain(|peer| !peers.client.is_down(peer.id));
         if owners.is_empty() {

@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use millpond_proto::{FileId, FileVersion, MountId};
+use millpond_proto::{FileId, FileVersion, MetadataMode, MountId};
 use millpond_ufs::Ufs;
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
 use tokio::time::timeout;
@@ -11,6 +12,7 @@ use tokio::time::timeout;
 use crate::attr::{Attr, FileKind};
 use crate::cluster::namespace::{self, MountedPath};
 use crate::cluster::target::Target;
+use crate::data::block_names::{BlockNames, shares_blocks};
 use crate::data::fetch::OpenFile;
 use crate::data::load::LoadSummary;
 use crate::data::location::FileLocation;
@@ -20,7 +22,35 @@ use crate::metrics::CacheOutcome;
 use crate::reading::ReadService;
 use crate::reading::file::FileHandle;
 
+/// Longest time that opening a cached file waits for the database of its volume.
+const REVALIDATE_TIMEOUT: Duration = Duration::from_secs(5);
+
 impl ReadService {
+    /// Returns the names of the blocks of the file at the normalized `path`, in the version `attr`.
+    pub(crate) async fn block_names(
+        &self,
+        path: impl FnOnce() -> String,
+        attr: &Attr,
+    ) -> Option<BlockNames> {
+        let (id, version) = (attr.file_id?, attr.version.clone()?);
+        if shares_blocks(&version, attr.size, self.data.layout.block_size())
+            && let Ok(Some(target)) = self.cluster.find_target(&path()).await
+        {
+            return Some(
+                self.file_at_target(&target, attr)
+                    .ok()?
+                    .ask_for_block_names()
+                    .await,
+            );
+        }
+        Some(BlockNames::own(id, version, attr.size))
+    }
+
+    /// Reports whether other hosts may have changed the volume at `path`, with no cluster to tell this one.
+    fn misses_changes(&self, path: &str) -> bool {
+        self.cluster.peers.is_none() && self.metadata.trust_of(path).mode == MetadataMode::Ttl
+    }
+
     /// Returns the identity of the content of `attr` at `path`, another name of the same file.
     pub(crate) fn identity_at(&self, path: &str, attr: &Attr) -> Option<FileId> {
         let snapshot = self.cluster.snapshot();
@@ -158,6 +188,16 @@ impl ReadService {
             Some(PathState::Present(attr)) if attr.has_other_names() => {
                 Box::pin(self.metadata.look_up_fresh(path)).await
             }
+            // What another host has closed, the next open must see.
+            Some(PathState::Present(attr))
+                if attr.inode().is_some() && self.misses_changes(path) =>
+            {
+                let fresh = Box::pin(timeout(
+                    REVALIDATE_TIMEOUT,
+                    self.metadata.look_up_fresh(path),
+                ));
+                fresh.await.unwrap_or(Ok(attr))
+            }
             Some(known) => {
                 self.cluster.metrics.count_metadata(CacheOutcome::Hit);
                 known.attr_of(path)
@@ -209,6 +249,7 @@ impl ReadService {
             version,
             id,
             retained: OnceLock::new(),
+            block_names: Default::default(),
         })
     }
 }

@@ -106,10 +106,13 @@ pub(crate) async fn measure(
                 Some(WalkStep::Failed(path, error)) => { tally.add_failure(path, &error); continue }
             },
         };
-        for (id, size) in found
-            .files()
-            .filter_map(|file| Some((file.attr.file_id?, file.attr.size)))
-        {
+        for file in found.files().collect::<Vec<_>>() {
+            let names = files
+                .reading
+                .block_names(|| found.path_of(file), &file.attr);
+            let (Some(names), size) = (names.await, file.attr.size) else {
+                continue;
+            };
             is_cut = query
                 .max_files
                 .is_some_and(|most| tally.report.files >= most);
@@ -119,7 +122,7 @@ pub(crate) async fn measure(
             tally.add_file(size);
             let count = block_size.count(size);
             for index in 0..count {
-                batch.blocks.push(BlockId::new(id, index));
+                batch.blocks.push(names.get(block_size, index).id);
                 batch
                     .parts
                     .push((block_size.block_len(index, size), index + 1 == count));

@@ -282,7 +282,10 @@ fn check_ufs_uri(text: &str) -> Result<String, CallFailure> {
     let Some((scheme, rest)) = text.split_once("://") else {
         return Err(bad("it is neither a URI nor an absolute path".to_owned()));
     };
-    let scheme = scheme.to_ascii_lowercase();
+    let scheme = scheme
+        .strip_prefix("volume+")
+        .unwrap_or(scheme)
+        .to_ascii_lowercase();
     if !UFS_SCHEMES.contains(&scheme.as_str()) {
         let known = UFS_SCHEMES.join(", ");
         return Err(bad(format!(

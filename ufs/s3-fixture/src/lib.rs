@@ -22,6 +22,8 @@
 //!
 //! Bucket names have at least three letters, as in S3: a shorter one is refused before any
 //! handler runs.
+//!
+//! For volumes there is also a real PostgreSQL ([`PostgresFixture`]), and a [`Relay`] to put before it.
 
 mod backend;
 mod client;
@@ -32,7 +34,9 @@ mod fixture;
 mod google;
 mod headers;
 mod listing;
+mod postgres;
 mod quirks;
+mod relay;
 mod respond;
 mod server;
 mod service;
@@ -46,5 +50,7 @@ pub use faults::{CUT, FailurePoint, Faults, RequestHold, S3Op, SILENCE};
 pub use fixture::{FixtureConfig, S3Fixture};
 pub use headers::ObjectHeaders;
 pub use listing::{ListRequest, ListedPage};
+pub use postgres::{DATABASE_PASSWORD, PostgresFixture};
 pub use quirks::{Quirk, Quirks};
+pub use relay::Relay;
 pub use skip::{mount_or_skip, skip};

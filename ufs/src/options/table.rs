@@ -35,6 +35,25 @@ const STORE_CREDENTIALS: OptionSpec = plain(
      signed) or auto (the first of these that has keys).",
 );
 
+/// Options of a formatted volume, beside those of its store.
+pub const VOLUME_OPTIONS: &[OptionSpec] = &[
+    plain(
+        "database",
+        "the one in volume.json",
+        "URL or path of the database as this host reaches it, without a password.",
+    ),
+    secret(
+        "database_password",
+        "PGPASSWORD",
+        "Password for PostgreSQL.",
+    ),
+    plain(
+        "database_password_file",
+        "none",
+        "Path of a file with that password.",
+    ),
+];
+
 /// Options of all schemes.
 pub(super) const COMMON: &[OptionSpec] = &[
     plain(

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{UfsError, UfsOp};
 use crate::info_cache::ObjectStamp;
+use crate::inodes::{BlockMap, Patch, Patched};
 use crate::metadata::{Metadata, NamePage, UfsEntry};
 use crate::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders};
 use crate::write::{
@@ -165,6 +166,18 @@ pub enum RemoteCall {
         attributes: Attributes,
         headers: Box<ObjectHeaders>,
     },
+    /// [`RemoteAnswer::Metadata`]. Only volumes answer this call and the following ones.
+    StatInode { number: u64 },
+    /// [`RemoteAnswer::Paths`]
+    PathsOf { number: u64 },
+    /// [`RemoteAnswer::BlockMap`]
+    BlockMap { number: u64 },
+    /// Ends an upload: [`RemoteAnswer::Patched`].
+    Patch {
+        upload: u64,
+        patch: Box<Patch>,
+        condition: Condition,
+    },
 }
 
 impl RemoteCall {
@@ -186,6 +199,9 @@ impl RemoteCall {
                 | Self::CheckAttributes { .. }
                 | Self::Names { .. }
                 | Self::DescribeCached { .. }
+                | Self::StatInode { .. }
+                | Self::PathsOf { .. }
+                | Self::BlockMap { .. }
         )
     }
 }
@@ -237,6 +253,12 @@ pub enum RemoteAnswer {
     Names(NamePage),
     /// The result of an [`ObjectCall`].
     Object(ObjectAnswer),
+    /// Paths of an inode.
+    Paths(Vec<String>),
+    /// The map of a file in a volume.
+    BlockMap(BlockMap),
+    /// A file after its patch.
+    Patched(Patched),
 }
 
 /// Properties of an open store.

@@ -1,5 +1,7 @@
 //! Access to a store for which this process has no credentials: other processes run its calls.
 
+mod volume;
+
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use millpond_proto::{ErrorKind, FileVersion, SpecialFile};
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
 use super::{CallCarrier, MAX_DATA};
 use crate::error::{UfsError, UfsOp};
+use crate::inodes::{InodeStore, PatchUpload, VOLUME_PREFIX};
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, Ufs};
@@ -170,6 +173,10 @@ impl CarrierLink {
 
 #[async_trait]
 impl Ufs for RemoteUfs {
+    fn inodes(&self) -> Option<&dyn InodeStore> {
+        self.uri().starts_with(VOLUME_PREFIX).then_some(self as _)
+    }
+
     fn uri(&self) -> &str {
         &self.opened.uri
     }
@@ -527,6 +534,10 @@ impl RemoteUpload {
 
 #[async_trait]
 impl Upload for RemoteUpload {
+    fn as_patch(&self) -> Option<&dyn PatchUpload> {
+        self.uri.starts_with(VOLUME_PREFIX).then_some(self as _)
+    }
+
     fn id(&self) -> &str {
         &self.id
     }

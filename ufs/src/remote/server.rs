@@ -120,6 +120,7 @@ impl RunningCall {
     /// Runs the call, and returns the answer with its data.
     async fn run(self, call: RemoteCall, data: Bytes) -> Result<(RemoteAnswer, Bytes), UfsError> {
         let ufs = &*self.ufs;
+        let volume = || ufs.inodes().ok_or_else(|| no_pending_error(ufs));
         let answer = match with_all_attributes(call) {
             RemoteCall::Open => RemoteAnswer::Opened(store_info(ufs)),
             RemoteCall::Stat { path } => RemoteAnswer::Metadata(ufs.stat(&path).await?),
@@ -246,6 +247,28 @@ impl RunningCall {
             RemoteCall::DescribeCached { path, .. } => {
                 RemoteAnswer::Object(ufs.object_call(&path, &ObjectCall::Describe(None)).await?)
             }
+            RemoteCall::StatInode { number } => {
+                RemoteAnswer::Metadata(volume()?.stat_inode(number).await?)
+            }
+            RemoteCall::PathsOf { number } => {
+                RemoteAnswer::Paths(volume()?.paths_of(number).await?)
+            }
+            RemoteCall::BlockMap { number } => {
+                RemoteAnswer::BlockMap(volume()?.block_map(number).await?)
+            }
+            RemoteCall::Patch {
+                upload,
+                patch,
+                condition,
+            } => {
+                let (_, begun) = self.pending.upload(ufs, upload)?;
+                let begun = begun.as_patch().ok_or_else(|| no_pending_error(ufs))?;
+                let patched = begun.apply(*patch, &condition).await?;
+                self.pending.0.lock().remove(&upload);
+                self.sync_if_local(patched.path.as_deref().unwrap_or_default())
+                    .await?;
+                RemoteAnswer::Patched(patched)
+            }
             RemoteCall::Await { .. }
             | RemoteCall::PutObject { .. }
             | RemoteCall::UploadObject { .. }
@@ -258,7 +281,7 @@ impl RunningCall {
     /// Flushes a local file before its writer gets the answer.
     // The writer has no way to ask for a flush later.
     async fn sync_if_local(&self, path: &str) -> Result<(), UfsError> {
-        match self.ufs.abilities().local_files {
+        match self.ufs.abilities().local_files || self.ufs.inodes().is_some() {
             true => self.ufs.sync(path).await,
             false => Ok(()),
         }

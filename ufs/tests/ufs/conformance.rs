@@ -80,17 +80,23 @@ over!(local:
     object_uris_are_the_same_through_two_mounts,
 );
 
-// Replaced and removed versions stay readable, and only a whole volume can be mounted.
-over!(volume:
-    whole_files_and_ranges_read_exactly,
-    ranges_beyond_the_end_are_invalid,
-    missing_paths_are_not_found,
-    odd_names_are_kept_byte_for_byte,
-    malformed_paths_are_invalid,
-    directories_need_no_object,
-    listings_agree_with_stat,
-    long_listings_have_pages_with_each_name_once,
-);
+// Replaced and removed versions stay readable.
+macro_rules! over_volumes {
+    ($($backend:ident),+) => {$(
+        over!($backend:
+            whole_files_and_ranges_read_exactly,
+            ranges_beyond_the_end_are_invalid,
+            missing_paths_are_not_found,
+            odd_names_are_kept_byte_for_byte,
+            malformed_paths_are_invalid,
+            directories_need_no_object,
+            listings_agree_with_stat,
+            long_listings_have_pages_with_each_name_once,
+        );
+    )+};
+}
+
+over_volumes!(volume, postgres_volume);
 
 macro_rules! over_writable {
     ($backend:ident as $name:ident) => {
@@ -113,6 +119,7 @@ macro_rules! over_writable {
 over_writable!(memory as memory_written);
 over_writable!(local as local_written);
 over_writable!(volume as volume_written);
+over_writable!(postgres_volume as postgres_volume_written);
 over_writable!(erasure as erasure_written);
 over_writable!(s3 as s3_written);
 over_writable!(remote as remote_written);

@@ -8,10 +8,9 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::checksum::{PAGE_SIZE, crc32c, page_checksums};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use millpond_ufs::{Attributes, Condition, Space, Ufs, UfsError};
-use rusqlite::Row;
 use tokio::sync::OnceCell;
 
-use crate::database::Transaction;
+use crate::database::{FromRow, Row, Transaction};
 use crate::failure::{Failure, Result};
 use crate::slices::SliceId;
 
@@ -78,33 +77,44 @@ pub(crate) fn directory(byte: u8) -> String {
     format!("{BLOCKS_DIR}/{byte:02x}")
 }
 
-/// A row of `blocks`.
+/// A row of `blocks`, or an inline slice.
 #[derive(Debug, Clone)]
 pub(crate) struct Block {
     pub(crate) key: BlockKey,
     pub(crate) size: u64,
     /// Only a hint: a copy of the object has another version, and serves as well.
     pub(crate) version: Option<FileVersion>,
-    checksums: Vec<u8>,
+    checksums: Bytes,
+    /// The bytes, if there is no object.
+    pub(crate) inline: Option<Bytes>,
 }
 
-impl Block {
-    pub(crate) fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
+impl FromRow for Block {
+    fn from_row(row: &Row) -> Result<Self> {
         Ok(Self {
             key: BlockKey {
                 slice: row.get(0)?,
                 number: row.get(1)?,
             },
             size: row.get(2)?,
-            version: serde_json::from_str(row.get_ref(3)?.as_str()?).ok(),
+            version: serde_json::from_str(&row.get::<String>(3)?).ok(),
             checksums: row.get(4)?,
+            inline: None,
         })
     }
+}
 
-    pub(crate) fn get(tx: &Transaction<'_>, key: BlockKey) -> Result<Self> {
-        let sql = "SELECT * FROM blocks WHERE slice = ?1 AND number = ?2";
-        let found = tx.rows(sql, (key.slice, key.number), Self::from_row)?.pop();
-        found.ok_or_else(|| key.corrupt("not in the database"))
+impl Block {
+    /// Converts the column `inline` of `slice`.
+    pub(crate) fn of_inline(slice: SliceId, mut stored: Bytes) -> Self {
+        let checksums = stored.split_off(stored.len().saturating_sub(4));
+        Self {
+            key: BlockKey { slice, number: 0 },
+            size: stored.len() as u64,
+            version: None,
+            checksums,
+            inline: Some(stored),
+        }
     }
 
     pub(crate) fn save(&self, tx: &Transaction<'_>) -> Result<()> {
@@ -117,10 +127,9 @@ impl Block {
                 self.key.number,
                 self.size,
                 version,
-                &self.checksums,
+                self.checksums.clone(),
             ),
         )
-        .map(drop)
     }
 
     /// Verifies `pages`, which begin at `offset` of the block.
@@ -183,6 +192,7 @@ impl BlockStore {
             size,
             version: stored.version,
             checksums,
+            inline: None,
         })
     }
 
@@ -192,7 +202,7 @@ impl BlockStore {
         Ok(self.is_local && self.ufs.space().await?.is_some_and(is_short))
     }
 
-    async fn make_directory(&self, path: &str) -> Result<(), UfsError> {
+    pub(crate) async fn make_directory(&self, path: &str) -> Result<(), UfsError> {
         match self.ufs.create_dir(path, &private(0o700)).await {
             Err(error) if error.refusal() == Some(Refusal::Exists) => Ok(()),
             Err(error) => Err(error),
@@ -233,7 +243,7 @@ where
 }
 
 /// Other users of a local directory must not get around the permissions of the files.
-fn private(mode: u32) -> Attributes {
+pub(crate) fn private(mode: u32) -> Attributes {
     Attributes {
         mode: Some(mode),
         ..Attributes::default()

@@ -10,7 +10,7 @@ use millpond_ufs::{UfsError, UfsOp};
 use serde::Serialize;
 
 use crate::Volume;
-use crate::database::Transaction;
+use crate::database::{Access, Transaction};
 use crate::failure::Result;
 use crate::inodes::ROOT;
 
@@ -49,7 +49,7 @@ pub struct Problem {
 
 impl Problem {
     fn of_inode(tx: &Transaction<'_>, number: u64, fault: String, repaired: bool) -> Result<Self> {
-        let subject = match crate::names::paths_of(tx, number, 1)?.pop() {
+        let subject = match crate::lookup::paths_of(tx, number, 1)?.pop() {
             Some(path) => format!("/{path}"),
             None if number == ROOT => "/".to_owned(),
             None => format!("inode {number}"),
@@ -77,7 +77,14 @@ impl Volume {
             UfsOp::Read
         };
         Box::pin(self.call(op, "", async move {
-            let problems = self.database.read(tables::check_file).await?;
+            let problems = match self.database.address.is_server() {
+                true => Vec::new(),
+                false => {
+                    self.database
+                        .transact(Access::Survey, tables::check_file)
+                        .await?
+                }
+            };
             if !problems.is_empty() {
                 // A repair by wrong rows would do more harm.
                 return Ok(CheckReport {
@@ -85,10 +92,16 @@ impl Volume {
                     ..CheckReport::default()
                 });
             }
-            let mut report = self.database.read(|tx| tables::check(tx, false)).await?;
+            let mut report = self
+                .database
+                .transact(Access::Survey, |tx| tables::check(tx, false))
+                .await?;
             // Mounts wait for a repair, so it runs only if it is needed.
             if options.repair && !report.problems.is_empty() {
-                report = self.database.write(|tx| tables::check(tx, true)).await?;
+                report = self
+                    .database
+                    .transact(Access::Repair, |tx| tables::check(tx, true))
+                    .await?;
                 self.database.sync().await?;
             }
             objects::check(self, options.read_data, &mut report).await?;

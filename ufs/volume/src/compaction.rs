@@ -14,18 +14,19 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::blocks::BLOCK;
-use crate::database::{Transaction, nanos};
+use crate::database::{Access, Transaction, nanos};
 use crate::extents::{self, CHUNK, ExtentMap, len, split, within};
 use crate::failure::Result;
 use crate::inodes::Inode;
 use crate::session::SessionTasks;
-use crate::slices::{self, PendingSlice, SliceId};
-use crate::{Volume, reading};
+use crate::slices::{PendingSlice, SliceId};
+use crate::{Volume, packing, reading};
 
 /// Most slices that a window of one block's length keeps. A read needs a request for each.
 const MAX_SLICES: usize = 16;
 
-/// Patches of a chunk after which its writer compacts it, although the file is not quiet.
+/// Patches of a file after which its writer compacts the chunks that have had half as many, although
+/// they are not quiet.
 const MAX_PATCHES: u64 = 256;
 
 /// The result of a compaction.
@@ -61,9 +62,8 @@ impl Volume {
 
 /// Records the chunks that `patch` is about to change. Returns those that its writer must compact.
 pub(crate) fn note_patch(tx: &Transaction<'_>, inode: &Inode, patch: &Patch) -> Result<Vec<u64>> {
-    let mut overdue = Vec::new();
     if inode.size == 0 || patch.cut == Some(0) {
-        return Ok(overdue);
+        return Ok(Vec::new());
     }
     let written = patch
         .written
@@ -74,18 +74,20 @@ pub(crate) fn note_patch(tx: &Transaction<'_>, inode: &Inode, patch: &Patch) -> 
         .map(|position| position / CHUNK)
         .collect::<BTreeSet<_>>()
     {
-        let patches = tx.value::<u64>(
+        tx.run(
             "INSERT INTO patched_chunks VALUES (?1, ?2, 1, ?3) ON CONFLICT (inode, chunk)
-             DO UPDATE SET patches = patched_chunks.patches + 1, patched_at = ?3 RETURNING patches",
+             DO UPDATE SET patches = patched_chunks.patches + 1, patched_at = ?3",
             (inode.number, chunk, tx.now),
         )?;
-        overdue.extend(
-            patches
-                .filter(|count| count % MAX_PATCHES == 0)
-                .map(|_| chunk),
-        );
     }
-    Ok(overdue)
+    let overdue = tx.rows_of_each(
+        "SELECT chunk FROM patched_chunks WHERE inode = ?1 AND patches >= ?2",
+        inode
+            .generation
+            .is_multiple_of(MAX_PATCHES)
+            .then_some((inode.number, MAX_PATCHES / 2)),
+    )?;
+    Ok(overdue.into_iter().map(|(chunk,)| chunk).collect())
 }
 
 /// Compacts the chunks that were not patched for a lease, during at most half of the time.
@@ -101,14 +103,15 @@ async fn compact_patched(volume: &Arc<Volume>, in_background: bool) -> Result<Co
     };
     let (mut done, mut failed, mut last) = (Compacted::default(), None, (0, 0));
     loop {
-        let next = volume.database.read(move |tx| {
-            tx.tuples::<(u64, u64)>(
+        let next = volume.database.transact(Access::Snapshot, move |tx| {
+            tx.rows::<(u64, u64)>(
                 "SELECT inode, chunk FROM patched_chunks
                  WHERE (inode, chunk) > (?1, ?2) AND patched_at <= ?3 ORDER BY inode, chunk LIMIT 1",
                 (last.0, last.1, tx.now - quiet),
             )
         });
         let Some((inode, chunk)) = next.await?.pop() else {
+            done += packing::pack_all(volume, in_background).await?;
             return failed.map_or(Ok(done), Err);
         };
         last = (inode, chunk);
@@ -134,7 +137,7 @@ pub(crate) fn compact_chunk(
         let _turn = volume.compacting.lock().await;
         let range = chunk * CHUNK..(chunk + 1) * CHUNK;
         let windows = split(range.clone(), BLOCK);
-        let found = volume.database.read(move |tx| {
+        let found = volume.database.transact(Access::Snapshot, move |tx| {
             let extents = match Inode::find(tx, number)?.filter(|inode| inode.links > 0) {
                 Some(inode) => extents::load(tx, &inode, inode.generation, &range)?,
                 None => ExtentMap::new(),
@@ -153,7 +156,7 @@ pub(crate) fn compact_chunk(
                 done += rewrite(volume, number, window, chosen).await?;
             }
         }
-        let marked = volume.database.write(move |tx| {
+        let marked = volume.database.transact(Access::Change, move |tx| {
             tx.run(
                 "DELETE FROM patched_chunks WHERE inode = ?1 AND chunk = ?2 AND patches = ?3",
                 (number, chunk, patches),
@@ -173,13 +176,11 @@ fn bytes_by_slice(extents: &ExtentMap) -> HashMap<SliceId, u64> {
 
 /// Returns the slices of which `extents` use less than half.
 fn mostly_unused(tx: &Transaction<'_>, extents: &ExtentMap) -> Result<HashSet<SliceId>> {
-    let mut found = HashSet::new();
-    for (id, used) in bytes_by_slice(extents) {
-        if slices::size_of(tx, id)?.is_some_and(|size| used * 2 < size) {
-            found.insert(id);
-        }
-    }
-    Ok(found)
+    let found = tx.rows_of_each(
+        "SELECT id FROM slices WHERE id = ?1 AND ?2 * 2 < size",
+        bytes_by_slice(extents),
+    )?;
+    Ok(found.into_iter().map(|(id,)| id).collect())
 }
 
 /// Returns the extents of one window that are to be rewritten.
@@ -213,7 +214,9 @@ async fn rewrite(
     let wanted = old.clone();
     let fetches = volume
         .database
-        .read(move |tx| reading::plan(tx, wanted))
+        .transact(Access::Snapshot, move |tx| {
+            reading::plan(tx, wanted.clone())
+        })
         .await?;
     let mut data = reading::gather(volume, fetches, &window).await?;
     let ranges: Vec<_> = old.iter().map(|(range, _)| range.clone()).collect();
@@ -224,10 +227,11 @@ async fn rewrite(
         packed += len(range) as usize;
     }
     data.truncate(packed);
-    let (slice, new) = PendingSlice::write(volume, &ranges, data.into()).await?;
+    let slice = PendingSlice::store(volume, data.into()).await?;
+    let new = slice.extents(&ranges);
     volume.blocks.sync(slice.keys().collect()).await?;
 
-    let swapped = volume.database.write(move |tx| {
+    let swapped = volume.database.transact(Access::Change, move |tx| {
         let Some(inode) = Inode::find(tx, number)? else {
             return Ok(());
         };
@@ -242,9 +246,8 @@ async fn rewrite(
         if !unchanged.is_empty() {
             slice.commit(tx)?;
         }
-        unchanged
-            .iter()
-            .try_for_each(|range| extents::replace(tx, &inode, range, &new))
+        extents::replace(tx, &inode, &unchanged, &new)?;
+        inode.save(tx)
     });
     swapped.await?;
     Ok(Compacted {

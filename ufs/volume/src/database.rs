@@ -1,190 +1,164 @@
-//! Transactions on the SQLite database of a volume.
+//! Transactions on the database of a volume, with the same SQL for SQLite and PostgreSQL.
 //!
 //! Statements are `'static` texts, so names can reach SQL only as parameters.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `address` | the path or URL of a database, and its password |
+//! | `transaction`, `value` | statements, their parameters and their rows |
+//! | `plan` | cached rows, and what a change assumes of them |
+//! | `sqlite`, `postgres` | the two kinds of databases |
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
+mod address;
+mod plan;
+mod postgres;
+mod sqlite;
+mod transaction;
+mod value;
+
+use std::fmt::Debug;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use millpond_proto::ErrorKind;
-use parking_lot::Mutex;
-use rusqlite::types::FromSql;
-use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Params, Row};
 use tokio::sync::Semaphore;
 
 use crate::failure::{Failure, Result};
+use crate::inodes::ROOT;
 
-/// Connections that only read. Each has a page cache of 2 MB.
-const READERS: usize = 3;
+pub use address::DatabaseAddress;
+use address::Place;
+pub(crate) use plan::RowCache;
+use postgres::Postgres;
+use sqlite::Sqlite;
+pub(crate) use transaction::Transaction;
+pub(crate) use value::{FromRow, FromValue, Row, Value};
 
-/// Longest wait for a transaction of another process.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
+const SCHEMA: &str = include_str!("schema.sql");
+
+/// Most connections of a process to the database of one volume.
+const CONNECTIONS: usize = 4;
+
+/// What a transaction may do, and what it may rely on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Reads. Each query may see a later state than the one before.
+    LookUp,
+    /// Reads one consistent state.
+    Snapshot,
+    /// Reads one consistent state of whole tables, for as long as that takes.
+    Survey,
+    /// Writes beside other changes, and must not read what it has written. It counts only if the
+    /// paths that it has resolved, and the inodes that it saves, have stayed as it saw them.
+    Change,
+    /// Writes beside changes, but not beside other housekeeping.
+    Housekeeping,
+    /// Writes as the only writer, for as long as that takes.
+    Repair,
+}
+
+impl Access {
+    const fn writes(self) -> bool {
+        matches!(self, Self::Change | Self::Housekeeping | Self::Repair)
+    }
+}
+
+/// The statements of a transaction. They are run again after a conflict or a broken connection.
+type Work<'a> = &'a mut dyn FnMut(&mut Transaction<'_>) -> Result<()>;
+
+/// A kind of database. Its calls block the thread.
+trait Engine: Debug + Send + Sync {
+    /// Returns the permits of which a transaction with `access` needs one.
+    fn slots(&self, access: Access) -> Arc<Semaphore>;
+
+    /// Runs `work`, for which its caller has been waiting `since` then.
+    fn transact(&self, access: Access, since: Instant, work: Work<'_>) -> Result<()>;
+
+    fn sync(&self) -> Result<()>;
+
+    /// Returns the rows that were last seen, if the database is a server.
+    fn cache(&self) -> Option<&RowCache>;
+}
 
 /// An open database. A commit survives the death of the process at once, and a power failure after
 /// [`sync`](Self::sync). A transaction that has begun ends also if its future is dropped.
 #[derive(Debug)]
 pub(crate) struct Database {
-    path: PathBuf,
-    writer: Arc<tokio::sync::Mutex<Connection>>,
-    idle_readers: Arc<Mutex<Vec<Connection>>>,
-    reader_slots: Arc<Semaphore>,
-}
-
-/// A transaction in progress.
-pub(crate) struct Transaction<'a> {
-    connection: &'a Connection,
-    /// The time of the database at its beginning.
-    pub(crate) now: i64,
+    engine: Arc<dyn Engine>,
+    pub(crate) address: DatabaseAddress,
+    /// The directory at which paths begin.
+    pub(crate) root: u64,
 }
 
 impl Database {
-    /// Opens the existing database at `path`, and changes nothing in it.
-    pub(crate) async fn open(path: PathBuf) -> Result<Self> {
+    /// Opens the existing database at `address`, and changes nothing in it.
+    pub(crate) async fn open(address: DatabaseAddress) -> Result<Self> {
         blocking(move || {
-            // SQLite puts its log beside the file that a link leads to.
-            let path = path.canonicalize()?;
-            let readers = (0..READERS).map(|_| connect(&path));
+            let engine: Arc<dyn Engine> = match &address.0 {
+                Place::File(path) => Arc::new(Sqlite::open(path)?),
+                Place::Server(server) => Arc::new(Postgres::open(server)?),
+            };
             Ok(Self {
-                writer: Arc::new(connect(&path)?.into()),
-                idle_readers: Arc::new(Mutex::new(readers.collect::<Result<_>>()?)),
-                reader_slots: Arc::new(Semaphore::new(READERS)),
-                path,
+                engine,
+                address,
+                root: ROOT,
             })
         })
         .await
     }
 
-    /// Makes the tables in the empty file at `path`, and fills them. Blocks the thread.
-    pub(crate) fn create(
-        path: &Path,
-        fill: impl FnOnce(&Transaction<'_>) -> Result<()>,
+    /// Makes the tables at `address`, and fills them. Refuses a database that is in use.
+    pub(crate) async fn create(
+        address: DatabaseAddress,
+        mut fill: impl FnMut(&Transaction<'_>) -> Result<()> + Send + 'static,
     ) -> Result<()> {
-        let connection = connect(path)?;
-        connection.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL")?;
-        transact(&connection, "BEGIN IMMEDIATE", |tx| {
-            connection.execute_batch(include_str!("schema.sql"))?;
-            fill(tx)
-        })
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Runs `work` on one consistent state. It does not wait for writers.
-    pub(crate) async fn read<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Transaction<'_>) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        // The semaphore is never closed.
-        let slot = Arc::clone(&self.reader_slots).acquire_owned().await;
-        let idle = Arc::clone(&self.idle_readers);
-        blocking(move || {
-            let _slot = slot;
-            let connection = idle.lock().pop().ok_or_else(interrupted)?;
-            let result = transact(&connection, "BEGIN", work);
-            idle.lock().push(connection);
-            result
+        blocking(move || match &address.0 {
+            Place::File(path) => Sqlite::create(path, &mut |tx| fill(tx)),
+            Place::Server(server) => Postgres::create(server, &mut |tx| fill(tx)),
         })
         .await
     }
 
-    /// Runs `work` as the only writer of all processes. An error undoes its changes.
-    pub(crate) async fn write<T: Send + 'static>(
+    /// Undoes [`create`](Self::create).
+    pub(crate) async fn destroy(address: DatabaseAddress) -> Result<()> {
+        blocking(move || match &address.0 {
+            Place::File(path) => Ok(std::fs::remove_file(path)?),
+            Place::Server(server) => Postgres::destroy(server),
+        })
+        .await
+    }
+
+    /// Runs `work` as one transaction, again if need be. An error undoes its changes.
+    pub(crate) async fn transact<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Transaction<'_>) -> Result<T> + Send + 'static,
+        access: Access,
+        work: impl Fn(&Transaction<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let connection = Arc::clone(&self.writer).lock_owned().await;
-        // A transaction that begins as a reader fails, without waiting, if another process writes.
-        blocking(move || transact(&connection, "BEGIN IMMEDIATE", work)).await
+        let (engine, root, since) = (Arc::clone(&self.engine), self.root, Instant::now());
+        // The semaphore is never closed.
+        let slot = engine.slots(access).acquire_owned().await;
+        blocking(move || {
+            let (_slot, mut result) = (slot, None);
+            engine.transact(access, since, &mut |tx| {
+                tx.root = root;
+                result = Some(work(tx)?);
+                Ok(())
+            })?;
+            result.ok_or_else(interrupted)
+        })
+        .await
     }
 
     /// Makes all commits so far survive a power failure. Other transactions go on meanwhile.
     pub(crate) async fn sync(&self) -> Result<()> {
-        // SQLite syncs the main file before it reuses the log. It has no lock on the log, so
-        // closing this descriptor releases none.
-        let mut log = self.path.clone().into_os_string();
-        log.push("-wal");
-        blocking(move || Ok(File::open(log)?.sync_data()?)).await
-    }
-}
-
-impl Transaction<'_> {
-    /// Runs a statement, and returns the number of changed rows.
-    pub(crate) fn run(&self, sql: &'static str, params: impl Params) -> Result<usize> {
-        Ok(self.connection.prepare_cached(sql)?.execute(params)?)
+        let engine = Arc::clone(&self.engine);
+        blocking(move || engine.sync()).await
     }
 
-    /// Returns all rows of a query.
-    pub(crate) fn rows<T>(
-        &self,
-        sql: &'static str,
-        params: impl Params,
-        convert: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
-    ) -> Result<Vec<T>> {
-        let mut statement = self.connection.prepare_cached(sql)?;
-        let rows = statement.query_map(params, convert)?;
-        Ok(rows.collect::<Result<_, _>>()?)
+    /// Returns the rows that were last seen, if the database is a server.
+    pub(crate) fn cache(&self) -> Option<&RowCache> {
+        self.engine.cache()
     }
-
-    /// Returns all rows of a query as tuples.
-    pub(crate) fn tuples<T>(&self, sql: &'static str, params: impl Params) -> Result<Vec<T>>
-    where
-        T: for<'r> TryFrom<&'r Row<'r>, Error = rusqlite::Error>,
-    {
-        self.rows(sql, params, |row| row.try_into())
-    }
-
-    /// Returns the first value of a query; `None` if it has no row, or the value is `NULL`.
-    pub(crate) fn value<T: FromSql>(
-        &self,
-        sql: &'static str,
-        params: impl Params,
-    ) -> Result<Option<T>> {
-        let mut statement = self.connection.prepare_cached(sql)?;
-        let value = statement.query_row(params, |row| row.get(0));
-        Ok(value.optional()?.flatten())
-    }
-
-    /// Reports whether a query has a row.
-    pub(crate) fn exists(&self, sql: &'static str, params: impl Params) -> Result<bool> {
-        Ok(self.connection.prepare_cached(sql)?.exists(params)?)
-    }
-}
-
-impl Drop for Transaction<'_> {
-    fn drop(&mut self) {
-        if !self.connection.is_autocommit() {
-            // The caller has the error that led here.
-            let _ = self.run("ROLLBACK", ());
-        }
-    }
-}
-
-fn connect(path: &Path) -> Result<Connection> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags(path, flags)?;
-    connection.busy_timeout(BUSY_TIMEOUT)?;
-    connection.set_prepared_statement_cache_capacity(128);
-    connection.execute_batch(
-        "PRAGMA foreign_keys = ON; PRAGMA synchronous = NORMAL;
-         PRAGMA journal_size_limit = 67108864",
-    )?;
-    Ok(connection)
-}
-
-fn transact<T>(
-    connection: &Connection,
-    begin: &'static str,
-    work: impl FnOnce(&Transaction<'_>) -> Result<T>,
-) -> Result<T> {
-    connection.prepare_cached(begin)?.execute(())?;
-    let now = pack_time(SystemTime::now());
-    let tx = Transaction { connection, now };
-    let value = work(&tx)?;
-    tx.run("COMMIT", ())?;
-    Ok(value)
 }
 
 /// Runs `work` on a thread that may block.

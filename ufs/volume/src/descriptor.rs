@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use millpond_proto::ErrorKind;
+use millpond_ufs::options::VOLUME_OPTIONS;
 use millpond_ufs::{Scheme, Ufs, UfsUri, read_to_bytes};
 use serde::{Deserialize, Serialize};
 
@@ -34,15 +35,15 @@ pub(crate) struct Descriptor {
     pub(crate) format: u64,
     /// Random. Only the database with the same id may change the blocks.
     pub(crate) id: String,
-    /// Absolute, or relative to the local directory that has the descriptor.
-    pub(crate) database: PathBuf,
+    /// A URL, or a path: absolute, or relative to the local directory that has the descriptor.
+    pub(crate) database: String,
     pub(crate) encrypted: bool,
     /// The [`FIXED_OPTIONS`] with which the volume was formatted.
     pub(crate) options: StoreOptions,
 }
 
 impl Descriptor {
-    pub(crate) fn new(id: String, database: PathBuf, options: &StoreOptions) -> Self {
+    pub(crate) fn new(id: String, database: String, options: &StoreOptions) -> Self {
         let mut fixed = options.clone();
         fixed.retain(|key, _| is_fixed(key));
         Self {
@@ -72,10 +73,8 @@ impl Descriptor {
         serde_json::from_value(value).map_err(damaged)
     }
 
-    pub(crate) fn database_path(&self, store: &dyn Ufs) -> PathBuf {
-        local_directory(store.uri())
-            .unwrap_or_default()
-            .join(&self.database)
+    pub(crate) fn text(&self) -> Result<String> {
+        Ok(serde_json::to_string_pretty(self)? + "\n")
     }
 
     /// Adds the options of the volume to the `given` ones, which must not contradict them.
@@ -93,8 +92,7 @@ impl Descriptor {
                 return Err(Failure::invalid(cause));
             }
         }
-        Ok(given
-            .clone()
+        Ok(store_options(given)
             .into_iter()
             .chain(self.options.clone())
             .collect())
@@ -111,9 +109,20 @@ pub(crate) fn check_format(format: u64) -> Result<()> {
     Err(Failure::new(ErrorKind::Unsupported, cause))
 }
 
-/// Returns `options` without encryption and compression.
+pub(crate) fn new_id() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
+/// Returns `options` without those of the database.
+pub(crate) fn store_options(options: &StoreOptions) -> StoreOptions {
+    let mut options = options.clone();
+    options.retain(|key, _| VOLUME_OPTIONS.iter().all(|spec| spec.key != key));
+    options
+}
+
+/// Returns the options of the store without encryption and compression.
 pub(crate) fn plain_options(options: &StoreOptions) -> StoreOptions {
-    let mut plain = options.clone();
+    let mut plain = store_options(options);
     plain.retain(|key, _| key != "encryption" && !is_fixed(key));
     plain
 }

@@ -2,28 +2,30 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_proto::{FileId, FileVersion, Refusal, SpecialFile};
-use millpond_ufs::inodes::{InodeStore, VersionHold};
-use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo, answer_for_plain_files};
+use millpond_proto::{FileVersion, Refusal, SpecialFile};
+use millpond_ufs::inodes::{BlockMap, InodeStore, VersionHold};
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
 use millpond_ufs::ufs::{ByteStream, EntryStream};
 use millpond_ufs::write::UnfinishedStream;
 use millpond_ufs::{
-    Abilities, AttributeChange, Attributes, Condition, EntryKind, Metadata, PartRules, RenameMode,
-    Space, Ufs, UfsError, UfsOp, Upload,
+    Abilities, AttributeChange, Attributes, Condition, EntryKind, Metadata, NamePage, PartRules,
+    RenameMode, Space, Ufs, UfsEntry, UfsError, UfsOp, Upload,
 };
 
-use crate::database::Transaction;
+use crate::database::{Access, Transaction};
 use crate::extents::MAX_FILE_SIZE;
 use crate::failure::{Failure, Result};
 use crate::inodes::{Inode, check_xattrs};
-use crate::names::{self, Entry, PAGE_LEN, resolve};
+use crate::lookup::{self, Listed, PAGE_LEN, resolve};
+use crate::names::{self, Entry};
 use crate::session::SessionTasks;
 use crate::upload::{VolumeUpload, sync_blocks};
-use crate::{Volume, reading};
+use crate::{Volume, block_map, objects, reading};
 
 /// The files of a volume. Unlike in other stores, a version stays readable while it is held or
 /// retained, and a replaced file keeps all its names.
@@ -49,14 +51,18 @@ impl VolumeUfs {
         &self,
         op: UfsOp,
         path: &str,
-        work: impl FnOnce(&Transaction<'_>, &str) -> Result<T> + Send + 'static,
+        work: impl Fn(&Transaction<'_>, &str) -> Result<T> + Send + 'static,
     ) -> Result<T, UfsError> {
         let (database, owned) = (&self.volume.database, path.to_owned());
         let work = move |tx: &Transaction<'_>| work(tx, &owned);
-        match op.changes() {
-            true => self.volume.call(op, path, database.write(work)).await,
-            false => self.volume.call(op, path, database.read(work)).await,
-        }
+        let access = if op.changes() {
+            Access::Change
+        } else {
+            Access::LookUp
+        };
+        self.volume
+            .call(op, path, database.transact(access, work))
+            .await
     }
 
     async fn create(
@@ -69,8 +75,8 @@ impl VolumeUfs {
         let attributes = attributes.clone();
         self.transact(op, path, move |tx, path| {
             Entry::free(tx, path)?
-                .create(tx, kind, &attributes)?
-                .save(tx)
+                .create(tx, kind, &attributes)
+                .map(drop)
         })
         .await
     }
@@ -88,10 +94,6 @@ impl Ufs for VolumeUfs {
 
     fn inodes(&self) -> Option<&dyn InodeStore> {
         Some(self)
-    }
-
-    fn file_id(&self, _: &str, version: &FileVersion, size: u64) -> FileId {
-        FileId::derive(&self.volume.descriptor.id, version, size)
     }
 
     fn abilities(&self) -> Abilities {
@@ -133,26 +135,33 @@ impl Ufs for VolumeUfs {
                     return Ok(None);
                 };
                 let path = Arc::clone(&dir);
-                let page = volume.database.read(move |tx| {
+                let page = volume.database.transact(Access::LookUp, move |tx| {
                     let number = match number {
                         Some(number) => number,
-                        None => {
-                            Some(resolve(tx, &path)?)
-                                .filter(Inode::is_dir)
-                                .ok_or_else(Failure::not_found)?
-                                .number
-                        }
+                        None => lookup::directory(tx, &path)?.number,
                     };
-                    let page = names::page(tx, number, &after)?;
+                    let page = lookup::page(tx, number, &after, PAGE_LEN)?;
                     let next = page
                         .get(PAGE_LEN - 1)
                         .map(|last| (Some(number), last.name.clone()));
-                    Ok(Some((page, next)))
+                    let entry = |Listed { name, inode, .. }| UfsEntry {
+                        name,
+                        metadata: inode.metadata(),
+                    };
+                    Ok(Some((page.into_iter().map(entry).collect(), next)))
                 });
                 volume.call(UfsOp::List, &dir, page).await
             }
         });
         pages.boxed()
+    }
+
+    async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {
+        let start = start.to_owned();
+        self.transact(UfsOp::List, dir, move |tx, dir| {
+            lookup::names_beginning(tx, dir, &start, most)
+        })
+        .await
     }
 
     async fn read(
@@ -189,9 +198,14 @@ impl Ufs for VolumeUfs {
     }
 
     async fn sync(&self, path: &str) -> Result<(), UfsError> {
-        let inode = self.transact(UfsOp::Sync, path, resolve).await?;
         let work = async {
-            sync_blocks(&self.volume, inode).await?;
+            if self.volume.blocks.is_local {
+                sync_blocks(
+                    &self.volume,
+                    self.transact(UfsOp::Stat, path, resolve).await?,
+                )
+                .await?;
+            }
             self.volume.database.sync().await
         };
         self.volume.call(UfsOp::Sync, path, work).await
@@ -234,10 +248,10 @@ impl Ufs for VolumeUfs {
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        let found = self.transact(UfsOp::Copy, from, |tx, from| {
+        let found = self.transact(UfsOp::Stat, from, |tx, from| {
             let file = Some(resolve(tx, from)?).filter(|inode| inode.kind == EntryKind::File);
             let file = file.ok_or_else(Failure::not_found)?;
-            let headers = Some(Box::new(file.headers(tx)?));
+            let headers = Some(Box::new(file.headers(tx)?.unwrap_or_default()));
             Ok((
                 Attributes {
                     headers,
@@ -293,7 +307,7 @@ impl Ufs for VolumeUfs {
             link.size = target.len() as u64;
             tx.run(
                 "UPDATE inodes SET target = ?2 WHERE number = ?1",
-                (link.number, target),
+                (link.number, &*target),
             )?;
             link.save(tx)
         })
@@ -354,30 +368,16 @@ impl Ufs for VolumeUfs {
     }
 
     async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
-        use ObjectCall::{Describe, SetTags, Tags};
-        if !matches!(call, Describe(None) | Tags(None) | SetTags(None, _)) {
-            return answer_for_plain_files(self, path, call).await;
-        }
-        let call = call.clone();
-        self.transact(call.op(), path, move |tx, path| {
-            let inode = resolve(tx, path)?;
-            let mut headers = inode.headers(tx)?;
-            let tags = std::mem::take(&mut headers.tags);
-            Ok(match call {
-                Tags(_) => ObjectAnswer::Tags(tags),
-                SetTags(_, new) => {
-                    headers.tags = new;
-                    inode.set_headers(tx, &headers)?;
-                    ObjectAnswer::Done
-                }
-                _ => ObjectAnswer::Info(Box::new(ObjectInfo {
-                    metadata: inode.metadata(),
-                    headers,
-                    version_id: None,
-                })),
+        let owned = call.clone();
+        match self
+            .transact(call.op(), path, move |tx, path| {
+                objects::answer(tx, path, &owned)
             })
-        })
-        .await
+            .await?
+        {
+            Some(answer) => Ok(answer),
+            None => answer_for_plain_files(self, path, call).await,
+        }
     }
 }
 
@@ -392,12 +392,27 @@ impl InodeStore for VolumeUfs {
         Ok(inode.await?.metadata())
     }
 
-    async fn other_name(&self, path: &str) -> Result<Option<String>, UfsError> {
-        self.transact(UfsOp::Stat, path, |tx, path| {
-            let paths = names::paths_of(tx, resolve(tx, path)?.number, 2)?;
-            Ok(paths.into_iter().find(|other| other != path))
+    async fn paths_of(&self, number: u64) -> Result<Vec<String>, UfsError> {
+        self.transact(UfsOp::Stat, "", move |tx, _| {
+            lookup::paths_of(tx, number, 2)
         })
         .await
+    }
+
+    async fn block_map(&self, number: u64) -> Result<BlockMap, UfsError> {
+        let map = self.volume.database.transact(Access::Snapshot, move |tx| {
+            block_map::load(tx, &Inode::get(tx, number)?, 0..MAX_FILE_SIZE)
+        });
+        self.volume.call(UfsOp::Stat, "", map).await
+    }
+
+    fn seen_since(&self, path: &str, since: Instant) -> Option<Metadata> {
+        let database = &self.volume.database;
+        let (inode, asked) = lookup::end_of(
+            lookup::walk_cached(database.cache()?, database.root, path),
+            path,
+        )?;
+        (asked >= since).then(|| inode.metadata())
     }
 
     async fn close(&self) {

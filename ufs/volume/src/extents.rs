@@ -2,8 +2,7 @@
 
 use std::ops::Range;
 
-use rangemap::RangeMap;
-use rusqlite::Row;
+use rangemap::{RangeMap, RangeSet};
 
 use crate::database::Transaction;
 use crate::failure::Result;
@@ -78,54 +77,58 @@ pub(crate) fn load(
     if range.is_empty() {
         return Ok(ExtentMap::new());
     }
-    let first = first_start(tx, inode, range.start)?;
-    let found = tx.rows(
-        "SELECT start, stop, slice, skip FROM extents WHERE inode = ?1 AND dropped IS NULL
-            AND start >= ?5 AND start < ?4 AND stop > ?3 AND added <= ?2
-         UNION ALL
-         SELECT start, stop, slice, skip FROM extents WHERE inode = ?1 AND dropped > ?2
-            AND start < ?4 AND stop > ?3 AND added <= ?2",
-        (inode.number, generation, range.start, range.end, first),
-        from_row,
-    )?;
-    Ok(found
-        .into_iter()
-        .map(|(at, source)| (overlap(&at, range), source))
-        .collect())
+    let mut rows = present(tx, inode, generation, [range.clone()])?;
+    if generation < inode.generation {
+        rows.extend(tx.rows::<ExtentRow>(
+            "SELECT start, stop, slice, skip FROM extents
+             WHERE inode = ?1 AND dropped > ?2 AND start < ?4 AND stop > ?3 AND added <= ?2",
+            (inode.number, generation, range.start, range.end),
+        )?);
+    }
+    Ok(within(&to_map(rows), range.clone()).collect())
 }
 
-/// Gives `range` of `inode` the extents that `new` has there, from its present generation on.
+/// Gives `ranges` of `inode` the extents that `new` has there, from its present generation on. The
+/// inode must still have its old size, and a transaction may do this only once for it.
 pub(crate) fn replace(
     tx: &Transaction<'_>,
     inode: &Inode,
-    range: &Range<u64>,
+    ranges: &RangeSet<u64>,
     new: &ExtentMap,
 ) -> Result<()> {
-    if range.is_empty() {
-        return Ok(());
+    let stored = || ranges.iter().filter(|range| range.start < inode.size);
+    // Extents that reach beyond the ends of a range stay in part. An append needs no query.
+    let ends = stored().flat_map(|range| [range.start, range.end]);
+    let ends = ends
+        .filter(|end| (1..inode.size).contains(end))
+        .map(|end| end..end);
+    let cut = present(tx, inode, inode.generation, ends)?;
+    let dropped = cut
+        .iter()
+        .map(|&(start, stop, ..)| start..stop)
+        .chain(stored().cloned());
+    for range in dropped.collect::<RangeSet<_>>() {
+        tx.run(
+            "UPDATE extents SET dropped = ?2, dropped_at = ?5
+             WHERE inode = ?1 AND dropped = 0 AND start >= ?3 AND start < ?4",
+            (
+                inode.number,
+                inode.generation,
+                range.start,
+                range.end,
+                tx.now,
+            ),
+        )?;
     }
-    let first = first_start(tx, inode, range.start)?;
-    let dropped = tx.rows(
-        "UPDATE extents SET dropped = ?2, dropped_at = ?6
-         WHERE inode = ?1 AND dropped IS NULL AND start >= ?5 AND start < ?4 AND stop > ?3
-         RETURNING start, stop, slice, skip",
-        (
-            inode.number,
-            inode.generation,
-            range.start,
-            range.end,
-            first,
-            tx.now,
-        ),
-        from_row,
-    )?;
-    let mut added: ExtentMap = dropped.into_iter().collect();
-    added.remove(range.clone());
-    added.extend(within(new, range.clone()));
+    let mut added = to_map(cut);
+    for range in ranges.iter() {
+        added.remove(range.clone());
+        added.extend(within(new, range.clone()));
+    }
     for (at, source) in added {
         let skip = source.offset_of(at.start);
         tx.run(
-            "INSERT INTO extents VALUES (?1, ?2, ?3, ?4, ?5, ?6, NULL, NULL)",
+            "INSERT INTO extents VALUES (?1, ?2, ?3, ?4, ?5, ?6, 0, NULL)",
             (
                 inode.number,
                 at.start,
@@ -139,17 +142,30 @@ pub(crate) fn replace(
     Ok(())
 }
 
-/// Returns the start of the last present extent that begins at or before `position`. Searches
-/// begin there, so that they cost the same at each place of a file.
-fn first_start(tx: &Transaction<'_>, inode: &Inode, position: u64) -> Result<u64> {
-    let start = tx.value(
-        "SELECT max(start) FROM extents WHERE inode = ?1 AND dropped IS NULL AND start <= ?2",
-        (inode.number, position),
-    )?;
-    Ok(start.unwrap_or(position))
+/// The columns `start`, `stop`, `slice` and `skip`.
+type ExtentRow = (u64, u64, SliceId, u64);
+
+/// Returns the present extents up to `generation` that begin before the end of one of `ranges`,
+/// and end after its start. That costs the same at each place of a file.
+fn present(
+    tx: &Transaction<'_>,
+    inode: &Inode,
+    generation: u64,
+    ranges: impl IntoIterator<Item = Range<u64>>,
+) -> Result<Vec<ExtentRow>> {
+    tx.rows_of_each(
+        "SELECT start, stop, slice, skip FROM extents
+         WHERE inode = ?1 AND dropped = 0 AND start < ?4 AND stop > ?3 AND added <= ?2
+            AND start >= coalesce((
+                SELECT start FROM extents WHERE inode = ?1 AND dropped = 0 AND start <= ?3
+                ORDER BY start DESC LIMIT 1), 0)",
+        ranges
+            .into_iter()
+            .map(|range| (inode.number, generation, range.start, range.end)),
+    )
 }
 
-fn from_row(row: &Row<'_>) -> rusqlite::Result<Extent> {
-    let (start, stop, slice, skip) = row.try_into()?;
-    Ok((start..stop, Source::new(slice, start, skip)))
+fn to_map(rows: Vec<ExtentRow>) -> ExtentMap {
+    let extent = |(start, stop, slice, skip)| (start..stop, Source::new(slice, start, skip));
+    rows.into_iter().map(extent).collect()
 }

@@ -4,7 +4,6 @@ use std::io;
 
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::{UfsError, UfsOp};
-use rusqlite::ErrorCode;
 
 pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
 
@@ -31,6 +30,11 @@ impl Failure {
 
     pub(crate) fn stale() -> Self {
         Self::new(ErrorKind::Stale, "the file is not in this version any more")
+    }
+
+    /// Appends `text` to the cause.
+    pub(crate) fn with_hint(self, text: &str) -> Self {
+        Self::new(self.kind(), format!("{self}; {text}"))
     }
 
     pub(crate) fn kind(&self) -> ErrorKind {
@@ -69,21 +73,6 @@ impl From<UfsError> for Failure {
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal, refusal.to_string())
-    }
-}
-
-impl From<rusqlite::Error> for Failure {
-    fn from(error: rusqlite::Error) -> Self {
-        let cause = format!("its database reports: {error}");
-        let kind = match error.sqlite_error_code() {
-            Some(ErrorCode::DiskFull) => return Self::Refused(Refusal::NoSpace, cause),
-            Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => ErrorKind::Busy,
-            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => ErrorKind::Corrupt,
-            Some(ErrorCode::PermissionDenied | ErrorCode::ReadOnly) => ErrorKind::Denied,
-            Some(ErrorCode::SystemIoFailure | ErrorCode::CannotOpen) => ErrorKind::Unavailable,
-            _ => ErrorKind::Internal,
-        };
-        Self::Other(kind, cause)
     }
 }
 

@@ -1,35 +1,35 @@
 //! Makes a new volume.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::Refusal;
 use millpond_ufs::{Attributes, Condition, EntryKind, Ufs, UfsContext, UfsError, UfsOp};
 
-use crate::database::{Database, blocking, nanos};
+use crate::database::{Database, DatabaseAddress, blocking, nanos};
 use crate::descriptor::{
-    DESCRIPTOR, Descriptor, FORMAT, KEY_CHECK, local_directory, plain_options,
+    DESCRIPTOR, Descriptor, FORMAT, KEY_CHECK, local_directory, new_id, plain_options,
+    store_options,
 };
 use crate::failure::{Failure, Result};
 use crate::inodes::Inode;
-use crate::volume::store_uri;
+use crate::volume::{Stores, store_uri};
 use crate::{StoreOptions, Volume};
 
 /// The settings of a new volume.
 #[derive(Debug, Clone)]
 pub struct FormatOptions {
-    /// Absolute path of the database. By default, that of a local directory is in the directory,
+    /// The database. By default it is a SQLite file: that of a local directory is in the directory,
     /// and others are in `~/.local/share/millpond/volumes`.
-    pub database: Option<PathBuf>,
+    pub database: Option<DatabaseAddress>,
     /// Time without a heartbeat after which a session counts as dead, from 1 s to 1 h.
     pub lease: Duration,
     /// Time for which mounts keep replaced and removed data that nobody has open.
     pub retention: Duration,
+    /// Time between the backups that mounts make; zero for none.
+    pub backup_interval: Duration,
 }
 
 impl Default for FormatOptions {
@@ -38,6 +38,7 @@ impl Default for FormatOptions {
             database: None,
             lease: Duration::from_secs(30),
             retention: Duration::from_secs(600),
+            backup_interval: Duration::from_secs(3600),
         }
     }
 }
@@ -63,30 +64,38 @@ pub fn format<'a>(
                 .map_err(|failure| failure.at(UfsOp::CreateDir, uri))?;
         }
         let plain = millpond_ufs::open(uri, &plain_options(options), context.clone()).await?;
-        let encoded = millpond_ufs::open(uri, options, context.clone()).await?;
-        let home = context.environment.home();
-        let made = make(&*plain, &*encoded, options, settings, home).await;
-        made.map_err(|failure| failure.at(UfsOp::Put, plain.uri()))?;
-        Volume::open(uri, options, context).await
+        let encoded = millpond_ufs::open(uri, &store_options(options), context.clone()).await?;
+        let (shown, database) = (plain.uri().to_owned(), settings.database.clone());
+        let stores = make(plain, encoded, options, settings, &context).await;
+        let stores = stores.map_err(|failure| failure.at(UfsOp::Put, &shown))?;
+        stores
+            .connect(database, options, &context)
+            .await
+            .map(Arc::new)
     })
 }
 
 async fn make(
-    plain: &dyn Ufs,
-    encoded: &dyn Ufs,
+    plain: Arc<dyn Ufs>,
+    encoded: Arc<dyn Ufs>,
     options: &StoreOptions,
     settings: FormatOptions,
-    home: Option<&Path>,
-) -> Result<()> {
+    context: &UfsContext,
+) -> Result<Stores> {
     if !(1..=3600).contains(&settings.lease.as_secs()) {
         return Err(Failure::invalid("the lease must be from 1s to 1h"));
     }
-    check_empty(plain).await?;
-    let id = format!("{:032x}", rand::random::<u128>());
+    check_empty(&*plain).await?;
+    let (id, home) = (new_id(), context.environment.home());
     let database = match (&settings.database, local_directory(plain.uri()), home) {
-        (Some(path), ..) => path.clone(),
+        (Some(address), ..) => address.to_string(),
+        _ if options.contains_key("database") => {
+            return Err(Failure::invalid("name the database with --database"));
+        }
         (None, Some(_), _) => "volume.db".into(),
-        (None, None, Some(home)) => home.join(format!(".local/share/millpond/volumes/{id}.db")),
+        (None, None, Some(home)) => {
+            format!("{}/.local/share/millpond/volumes/{id}.db", home.display())
+        }
         (None, None, None) => {
             return Err(Failure::invalid(
                 "there is no home directory; give --database",
@@ -94,25 +103,47 @@ async fn make(
         }
     };
     let descriptor = Descriptor::new(id.clone(), database, options);
-    let text = serde_json::to_string_pretty(&descriptor)? + "\n";
-    let path = descriptor.database_path(plain);
-    let path = blocking(move || create_database(&path, &id, &settings).map(|()| path)).await?;
+    let stores = Stores {
+        descriptor,
+        plain,
+        encoded,
+    };
+    let database = stores.address(settings.database, options, context).await?;
+    let filled = Database::create(database.clone(), move |tx| {
+        let [lease, retention, interval] =
+            [settings.lease, settings.retention, settings.backup_interval].map(nanos);
+        tx.run(
+            "INSERT INTO volume VALUES (?1, ?2, ?3, ?4, ?5, 0, ?6, NULL, NULL, 0)",
+            (&*id, FORMAT, lease, retention, interval, tx.now),
+        )?;
+        Inode::create(tx, EntryKind::Directory, &Attributes::default()).map(drop)
+    });
+    filled.await?;
 
     // The descriptor comes last, so that it never names half a volume.
-    let published = async {
-        if descriptor.encrypted {
-            put_new(encoded, KEY_CHECK, descriptor.id).await?;
+    let publish = async {
+        if stores.descriptor.encrypted {
+            put_new(&*stores.encoded, KEY_CHECK, stores.descriptor.id.clone()).await?;
         }
-        put_new(plain, DESCRIPTOR, text).await
+        put_new(&*stores.plain, DESCRIPTOR, stores.descriptor.text()?).await
     };
-    match published.await {
-        // After a transient failure the descriptor may be there, and then needs its database.
-        Err(failure) if !failure.kind().is_transient() => {
-            blocking(move || Ok(fs::remove_file(path)?)).await?;
-            Err(failure)
-        }
-        published => published,
+    undo_if_refused(publish.await, database).await?;
+    Ok(stores)
+}
+
+/// Removes the new `database` if the store has refused the descriptor that names it.
+pub(crate) async fn undo_if_refused(
+    published: Result<()>,
+    database: DatabaseAddress,
+) -> Result<()> {
+    // After a transient failure the descriptor may be there, and then needs its database.
+    if let Err(Failure::Store(error)) = &published
+        && error.op() == UfsOp::Put
+        && !error.kind().is_transient()
+    {
+        Database::destroy(database).await?;
     }
+    published
 }
 
 async fn check_empty(store: &dyn Ufs) -> Result<()> {
@@ -134,36 +165,4 @@ async fn put_new(store: &dyn Ufs, key: &str, text: String) -> Result<()> {
         .put(key, text.into(), &Attributes::default(), &Condition::Absent)
         .await?;
     Ok(store.sync(key).await?)
-}
-
-/// Makes the database of the volume `id` with an empty root directory. Blocks the thread.
-fn create_database(path: &Path, id: &str, settings: &FormatOptions) -> Result<()> {
-    let shown = path.display();
-    create_file(path).map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => Failure::Refused(
-            Refusal::Exists,
-            format!("the database {shown} exists already; name a new file with --database"),
-        ),
-        _ => Failure::new(ErrorKind::Denied, format!("cannot create {shown}: {error}")),
-    })?;
-    let filled = Database::create(path, |tx| {
-        tx.run(
-            "INSERT INTO volume (id, format, lease, retention, last_inode)
-             VALUES (?1, ?2, ?3, ?4, 0)",
-            (id, FORMAT, nanos(settings.lease), nanos(settings.retention)),
-        )?;
-        Inode::create(tx, EntryKind::Directory, &Attributes::default())?.save(tx)
-    });
-    filled.inspect_err(|_| drop(fs::remove_file(path)))
-}
-
-fn create_file(path: &Path) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(path);
-    fs::create_dir_all(dir)?;
-    File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    File::open(dir)?.sync_all()
 }

@@ -1,12 +1,14 @@
 //! The rows of inodes, with their attributes and versions.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use millpond_proto::{FileVersion, Refusal, SpecialFile};
+use millpond_ufs::digest::DIGEST;
 use millpond_ufs::object_call::ObjectHeaders;
 use millpond_ufs::{AttributeChange, Attributes, EntryKind, Metadata};
-use rusqlite::Row;
 
-use crate::database::{Transaction, pack_time, unpack_time};
+use crate::database::{FromRow, Row, Transaction, pack_time, unpack_time};
 use crate::failure::{Failure, Result};
 
 /// Number of the root directory.
@@ -14,6 +16,9 @@ pub(crate) const ROOT: u64 = 1;
 
 /// Most bytes of all extended attributes of an inode, with their names.
 const MAX_XATTR_BYTES: usize = 1 << 20;
+
+/// Numbers of inodes that a process takes from a server at a time.
+const RESERVED_NUMBERS: u64 = 4096;
 
 /// A row of `inodes`. Changes reach the table by [`save`](Self::save).
 #[derive(Debug, Clone)]
@@ -29,17 +34,22 @@ pub(crate) struct Inode {
     pub(crate) mtime: i64,
     pub(crate) ctime: i64,
     pub(crate) generation: u64,
-    stamp: i64,
+    pub(crate) stamp: i64,
     pub(crate) unsynced: bool,
+    /// As it was read; `None` in the transaction that has made the inode.
+    pub(crate) revision: Option<u64>,
+    pub(crate) base: Generation,
 }
 
-impl Inode {
-    /// Converts a row that begins with the columns of `inodes`.
-    pub(crate) fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
-        let device = row.get::<_, i64>(2)?.cast_unsigned();
+/// The number, the stamp and the size of one version of a file.
+pub(crate) type Generation = (u64, i64, u64);
+
+impl FromRow for Inode {
+    fn from_row(row: &Row) -> Result<Self> {
+        let device = row.get::<i64>(2)?.cast_unsigned();
         Ok(Self {
             number: row.get(0)?,
-            kind: match row.get_ref(1)?.as_str()? {
+            kind: match row.get::<String>(1)?.as_str() {
                 "d" => EntryKind::Directory,
                 "l" => EntryKind::Symlink,
                 "p" => EntryKind::Special(SpecialFile::Pipe),
@@ -59,17 +69,24 @@ impl Inode {
             generation: row.get(11)?,
             stamp: row.get(12)?,
             unsynced: row.get(13)?,
+            revision: row.get(14)?,
+            base: (row.get(15)?, row.get(16)?, row.get(17)?),
         })
     }
+}
 
+impl Inode {
     pub(crate) fn find(tx: &Transaction<'_>, number: u64) -> Result<Option<Self>> {
-        Ok(tx
-            .rows(
-                "SELECT * FROM inodes WHERE number = ?1",
-                [number],
-                Self::from_row,
-            )?
-            .pop())
+        if let Some((inode, _)) = tx.guesses().and_then(|cache| cache.inode(number)) {
+            return Ok(Some(inode));
+        }
+        let found = tx
+            .rows("SELECT * FROM inodes WHERE number = ?1", [number])?
+            .pop();
+        if let (Some(cache), Some(inode)) = (tx.cache, &found) {
+            cache.put_inode(inode, tx.begun);
+        }
+        Ok(found)
     }
 
     pub(crate) fn get(tx: &Transaction<'_>, number: u64) -> Result<Self> {
@@ -85,12 +102,13 @@ impl Inode {
             number,
             generation,
             stamp,
+            ..
         } = version
         else {
             return Err(Failure::stale());
         };
         let inode = Self::get(tx, number)?;
-        let size = match inode.version() == *version {
+        let size = match (inode.generation, inode.stamp) == (generation, stamp) {
             true => Some(inode.size),
             false => tx.value(
                 "SELECT size FROM versions WHERE inode = ?1 AND generation = ?2 AND stamp = ?3",
@@ -100,7 +118,7 @@ impl Inode {
         Ok((inode, generation, size.ok_or_else(Failure::stale)?))
     }
 
-    /// Adds an inode that counts one name. The caller has to save it, and to make that entry.
+    /// Adds an inode that counts one name. The caller has to make that entry.
     pub(crate) fn create(
         tx: &Transaction<'_>,
         kind: EntryKind,
@@ -115,57 +133,66 @@ impl Inode {
             EntryKind::Special(SpecialFile::BlockDevice(device)) => ("b", device, 0o644),
             EntryKind::Special(SpecialFile::CharDevice(device)) => ("c", device, 0o644),
         };
-        let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
-        let links = if kind == EntryKind::Directory { 2 } else { 1 };
-        let stamp = rand::random::<i64>();
-        tx.run("UPDATE volume SET last_inode = last_inode + 1", ())?;
-        let mut rows = tx.rows(
-            "INSERT INTO inodes
-             SELECT last_inode, ?1, ?2, ?3, ?4, ?5, ?6, 0, ?7, ?7, ?7, 0, ?8, FALSE, NULL, NULL
-             FROM volume RETURNING *",
-            (
-                letter,
-                device.cast_signed(),
-                mode,
-                uid.as_raw(),
-                gid.as_raw(),
-                links,
-                tx.now,
-                stamp,
-            ),
-            Self::from_row,
-        )?;
-        let mut inode = rows.pop().ok_or_else(Failure::not_found)?;
+        let stamp = rand::random();
+        let mut inode = Self {
+            number: next_number(tx)?,
+            kind,
+            mode,
+            uid: rustix::process::geteuid().as_raw(),
+            gid: rustix::process::getegid().as_raw(),
+            links: if kind == EntryKind::Directory { 2 } else { 1 },
+            size: 0,
+            atime: tx.now,
+            mtime: tx.now,
+            ctime: tx.now,
+            generation: 1,
+            stamp,
+            unsynced: false,
+            revision: None,
+            base: (1, stamp, 0),
+        };
+        inode.change_columns(&as_change(attributes));
+        let mut row = inode.changing_columns();
+        row.0.extend([letter.into(), device.cast_signed().into()]);
+        tx.run("INSERT INTO inodes VALUES (?1, ?16, ?17, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12,
+                0, ?13, ?14, ?15, NULL, NULL, NULL)", row)?;
+        tx.plan(|plan| plan.new_inodes.push(inode.number));
         inode.set_all(tx, attributes)?;
         Ok(inode)
     }
 
+    /// Writes the row. Each change of what belongs to the inode needs this, to exclude other ones.
     pub(crate) fn save(&self, tx: &Transaction<'_>) -> Result<()> {
-        let &Self {
-            number,
-            mode,
-            uid,
-            gid,
-            links,
-            size,
-            atime,
-            mtime,
-            ctime,
-            generation,
-            stamp,
-            unsynced,
-            kind: _,
-        } = self;
+        if self.revision.is_some() {
+            tx.plan(|plan| plan.locked.extend([(self.number, self.revision)]));
+        }
         tx.run(
             "UPDATE inodes SET mode = ?2, uid = ?3, gid = ?4, links = ?5, size = ?6, atime = ?7,
-                mtime = ?8, ctime = ?9, generation = ?10, stamp = ?11, unsynced = ?12
+                mtime = ?8, ctime = ?9, generation = ?10, stamp = ?11, unsynced = ?12,
+                base_generation = ?13, base_stamp = ?14, base_size = ?15, revision = revision + 1
              WHERE number = ?1",
-            (
-                number, mode, uid, gid, links, size, atime, mtime, ctime, generation, stamp,
-                unsynced,
-            ),
+            self.changing_columns(),
         )
-        .map(drop)
+    }
+
+    fn changing_columns(&self) -> Row {
+        Row(vec![
+            self.number.into(),
+            self.mode.into(),
+            self.uid.into(),
+            self.gid.into(),
+            self.links.into(),
+            self.size.into(),
+            self.atime.into(),
+            self.mtime.into(),
+            self.ctime.into(),
+            self.generation.into(),
+            self.stamp.into(),
+            self.unsynced.into(),
+            self.base.0.into(),
+            self.base.1.into(),
+            self.base.2.into(),
+        ])
     }
 
     /// Begins the next generation. The present one stays readable until it is collected.
@@ -185,49 +212,46 @@ impl Inode {
     /// Sets the attributes that are given, and keeps the others.
     pub(crate) fn set_all(&mut self, tx: &Transaction<'_>, given: &Attributes) -> Result<()> {
         if let Some(headers) = &given.headers {
-            self.set_headers(tx, headers)?;
+            self.set_headers(tx, Some(headers))?;
         }
-        let xattrs = given.xattrs.clone().into_iter();
-        let change = AttributeChange {
-            mode: given.mode,
-            uid: given.uid,
-            gid: given.gid,
-            mtime: given.mtime,
-            atime: given.atime,
-            xattrs: xattrs.map(|(name, value)| (name, Some(value))).collect(),
-        };
-        self.change(tx, &change)
+        self.change(tx, &as_change(given))
     }
 
-    pub(crate) fn change(&mut self, tx: &Transaction<'_>, change: &AttributeChange) -> Result<()> {
+    fn change_columns(&mut self, change: &AttributeChange) {
         self.mode = change.mode.unwrap_or(self.mode) & 0o7777;
         self.uid = change.uid.unwrap_or(self.uid);
         self.gid = change.gid.unwrap_or(self.gid);
         self.atime = change.atime.map_or(self.atime, pack_time);
         self.mtime = change.mtime.map_or(self.mtime, pack_time);
-        for (name, value) in &change.xattrs {
+    }
+
+    pub(crate) fn change(&mut self, tx: &Transaction<'_>, change: &AttributeChange) -> Result<()> {
+        self.change_columns(change);
+        if change.xattrs.is_empty() {
+            return Ok(());
+        }
+        let mut all = self.attributes(tx)?;
+        all.apply(change);
+        check_xattrs(&all)?;
+        for (name, value) in change.xattrs.clone() {
             tx.run(
                 "DELETE FROM xattrs WHERE inode = ?1 AND name = ?2",
-                (self.number, name),
+                (self.number, &*name),
             )?;
             if let Some(value) = value {
                 tx.run(
                     "INSERT INTO xattrs VALUES (?1, ?2, ?3)",
-                    (self.number, name, &value[..]),
+                    (self.number, name, value),
                 )?;
             }
         }
-        match change.xattrs.is_empty() {
-            true => Ok(()),
-            false => check_xattrs(&self.attributes(tx)?),
-        }
+        Ok(())
     }
 
     pub(crate) fn attributes(&self, tx: &Transaction<'_>) -> Result<Attributes> {
-        let xattrs = tx.rows(
+        let xattrs: Vec<(String, Bytes)> = tx.rows(
             "SELECT name, value FROM xattrs WHERE inode = ?1",
             [self.number],
-            |row| Ok((row.get(0)?, Bytes::from(row.get::<_, Vec<u8>>(1)?))),
         )?;
         Ok(Attributes {
             mode: Some(self.mode),
@@ -235,30 +259,42 @@ impl Inode {
             gid: Some(self.gid),
             mtime: Some(unpack_time(self.mtime)),
             atime: Some(unpack_time(self.atime)),
-            xattrs: xattrs.into_iter().collect(),
+            xattrs: BTreeMap::from_iter(xattrs),
             ..Attributes::default()
         })
     }
 
-    pub(crate) fn headers(&self, tx: &Transaction<'_>) -> Result<ObjectHeaders> {
-        let text = tx.value::<String>(
-            "SELECT headers FROM inodes WHERE number = ?1",
-            [self.number],
-        )?;
-        Ok(text
-            .as_deref()
-            .map(serde_json::from_str)
-            .transpose()?
-            .unwrap_or_default())
+    /// Returns the headers of a file, or of the marker of a directory.
+    pub(crate) fn headers(&self, tx: &Transaction<'_>) -> Result<Option<ObjectHeaders>> {
+        let sql = "SELECT headers, headers_stamp FROM inodes WHERE number = ?1";
+        let (text, stamp) = tx.rows(sql, [self.number])?.pop().unwrap_or_default();
+        self.parse_headers(text, stamp)
     }
 
-    pub(crate) fn set_headers(&self, tx: &Transaction<'_>, headers: &ObjectHeaders) -> Result<()> {
-        let text = serde_json::to_string(headers)?;
+    /// Leaves out the digest if the content has changed since the headers were set.
+    pub(crate) fn parse_headers(
+        &self,
+        text: Option<String>,
+        stamp: Option<i64>,
+    ) -> Result<Option<ObjectHeaders>> {
+        let Some(text) = text else { return Ok(None) };
+        let mut headers: ObjectHeaders = serde_json::from_str(&text)?;
+        if stamp != Some(self.stamp) {
+            headers.user.remove(DIGEST);
+        }
+        Ok(Some(headers))
+    }
+
+    pub(crate) fn set_headers(
+        &self,
+        tx: &Transaction<'_>,
+        headers: Option<&ObjectHeaders>,
+    ) -> Result<()> {
+        let text = headers.map(serde_json::to_string).transpose()?;
         tx.run(
-            "UPDATE inodes SET headers = ?2 WHERE number = ?1",
-            (self.number, text),
+            "UPDATE inodes SET headers = ?2, headers_stamp = ?3 WHERE number = ?1",
+            (self.number, text, self.stamp),
         )
-        .map(drop)
     }
 
     pub(crate) fn is_dir(&self) -> bool {
@@ -270,6 +306,7 @@ impl Inode {
             number: self.number,
             generation: self.generation,
             stamp: self.stamp,
+            is_patched: self.generation != self.base.0,
         }
     }
 
@@ -300,4 +337,34 @@ pub(crate) fn check_xattrs(attributes: &Attributes) -> Result<()> {
     }
     let cause = "the extended attributes of a file have at most 1 MiB";
     Err(Failure::Refused(Refusal::NoSpace, cause.to_owned()))
+}
+
+fn as_change(given: &Attributes) -> AttributeChange {
+    let xattrs = given.xattrs.clone().into_iter();
+    AttributeChange {
+        mode: given.mode,
+        uid: given.uid,
+        gid: given.gid,
+        mtime: given.mtime,
+        atime: given.atime,
+        xattrs: xattrs.map(|(name, value)| (name, Some(value))).collect(),
+    }
+}
+
+fn next_number(tx: &Transaction<'_>) -> Result<u64> {
+    let reserve = |count: u64| {
+        let sql = "UPDATE volume SET last_inode = last_inode + ?1 RETURNING last_inode - ?1 + 1";
+        tx.value::<u64>(sql, [count])?
+            .ok_or_else(Failure::not_found)
+    };
+    let Some(cache) = tx.cache else {
+        return reserve(1);
+    };
+    if let Some(number) = cache.free_numbers.lock().next() {
+        return Ok(number);
+    }
+    // The queries of a planned change are no part of its commit, so this counts also if that fails.
+    let first = reserve(RESERVED_NUMBERS)?;
+    *cache.free_numbers.lock() = first + 1..first + RESERVED_NUMBERS;
+    Ok(first)
 }

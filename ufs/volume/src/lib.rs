@@ -8,10 +8,11 @@
 //! |---|---|
 //! | `descriptor`, `format`, `volume` | `volume.json`; making a volume; opening it |
 //! | `database`, `schema.sql` | connections and transactions; the tables |
-//! | `inodes`, `names`, `extents`, `slices` | the rows, and their changes within a transaction |
+//! | `inodes`, `lookup`, `names`, `extents`, `slices` | the rows, and their changes within a transaction |
 //! | `blocks`, `reading`, `upload` | the objects; reads of a version; new versions |
-//! | `driver` | the calls of [`Ufs`] |
-//! | `session`, `collection`, `compaction` | heartbeats and holds; the background work |
+//! | `driver`, `objects`, `block_map` | the calls of [`Ufs`], of gateways, and of cache nodes |
+//! | `session`, `collection`, `compaction`, `packing` | heartbeats and holds; the background work |
+//! | `backup` | copies of the database in the store |
 //! | `check`, `status` | reports for operators |
 //!
 //! # Invariants
@@ -19,8 +20,11 @@
 //! - One transaction makes the extents, the size and the name of a version visible.
 //! - Only blocks of slices in `garbage` are deleted. A slice gets there by the deletion of its row,
 //!   which a foreign key refuses while an extent uses it.
+//! - A change saves each inode whose extents or attributes it writes, which excludes other changes.
 //! - No byte is returned before its checksum is verified.
 
+mod backup;
+mod block_map;
 mod blocks;
 mod check;
 mod collection;
@@ -32,7 +36,10 @@ mod extents;
 mod failure;
 mod format;
 mod inodes;
+mod lookup;
 mod names;
+mod objects;
+mod packing;
 mod reading;
 mod session;
 mod slices;
@@ -47,17 +54,20 @@ use futures::future::BoxFuture;
 use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::{Ufs, UfsContext, UfsError};
 
+pub use backup::{Backup, RestoreOptions, restore};
 pub use check::{CheckOptions, CheckReport, Problem};
 pub use collection::Collected;
 pub use compaction::Compacted;
+pub use database::DatabaseAddress;
 pub use format::{FormatOptions, format};
 pub use status::{SessionStatus, VolumeStatus};
 pub use volume::Volume;
 
-/// Options of the store that holds the blocks.
+/// Options of the store that holds the blocks, and of the database.
 pub type StoreOptions = BTreeMap<String, String>;
 
-/// Opens the volume at `uri` if that begins with `volume+`, and otherwise the plain store.
+/// Opens the volume at `uri` if that begins with `volume+`, and otherwise the plain store. The URI
+/// may also name a directory in a volume.
 ///
 /// # Errors
 /// The errors of [`millpond_ufs::open()`] and [`Volume::open`].
@@ -70,7 +80,7 @@ pub fn open<'a>(
         return millpond_ufs::open(uri, options, context);
     }
     Box::pin(async move {
-        let volume = Volume::open(uri, options, context).await?;
+        let volume = Arc::new(Volume::open_directory(uri, options, &context).await?);
         Ok(Arc::new(driver::VolumeUfs::start(volume).await?) as _)
     })
 }

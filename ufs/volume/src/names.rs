@@ -1,17 +1,13 @@
-//! Directory entries: finding, making, removing and renaming them within a transaction.
-
-use std::collections::HashSet;
+//! Directory entries: making, removing and renaming them within a transaction.
 
 use millpond_proto::Refusal;
 use millpond_ufs::name::{MAX_NAME, UNFINISHED, is_well_formed};
-use millpond_ufs::{Attributes, EntryKind, RenameMode, UfsEntry};
+use millpond_ufs::{Attributes, EntryKind, RenameMode};
 
 use crate::database::Transaction;
 use crate::failure::{Failure, Result};
-use crate::inodes::{Inode, ROOT};
-
-/// Most entries in a page of a listing.
-pub(crate) const PAGE_LEN: usize = 1000;
+use crate::inodes::Inode;
+use crate::lookup::{resolve, walk};
 
 /// A name in an existing directory, which may be free.
 pub(crate) struct Entry<'a> {
@@ -28,16 +24,17 @@ impl<'a> Entry<'a> {
             return Err(if_root.into());
         }
         check_name(path)?;
-        let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let parent = resolve(tx, dir)?;
+        let (inodes, depth) = (walk(tx, path)?, path.split('/').count());
+        let inode = inodes.get(depth).cloned();
+
+        let parent = inodes.get(depth - 1).ok_or_else(Failure::not_found)?;
         if !parent.is_dir() {
             return Err(Refusal::NotADirectory.into());
         }
-        let inode = child(tx, parent.number, name)?.map(|number| Inode::get(tx, number));
         Ok(Self {
             parent: parent.number,
-            name,
-            inode: inode.transpose()?,
+            name: path.rsplit('/').next().unwrap_or(path),
+            inode,
         })
     }
 
@@ -54,7 +51,7 @@ impl<'a> Entry<'a> {
         self.inode.clone().ok_or_else(Failure::not_found)
     }
 
-    /// Gives the free name a new inode, which the caller has to save.
+    /// Gives the free name a new inode.
     pub(crate) fn create(
         &self,
         tx: &Transaction<'_>,
@@ -72,7 +69,7 @@ impl<'a> Entry<'a> {
             "INSERT INTO entries VALUES (?1, ?2, ?3)",
             (self.parent, self.name, inode.number),
         )?;
-        self.touch_parent(tx, inode.is_dir().into())
+        self.touch_parent(tx, Some(inode.number), inode.is_dir().into())
     }
 
     /// Removes the entry, and leaves the row of `inode` as it is.
@@ -81,15 +78,26 @@ impl<'a> Entry<'a> {
             "DELETE FROM entries WHERE parent = ?1 AND name = ?2",
             (self.parent, self.name),
         )?;
-        self.touch_parent(tx, -i64::from(inode.is_dir()))
+        self.touch_parent(tx, None, -i64::from(inode.is_dir()))
     }
 
-    fn touch_parent(&self, tx: &Transaction<'_>, new_subdirectories: i64) -> Result<()> {
+    /// Records that the name leads to `inode` now. Changes of other names are no conflict for this.
+    fn touch_parent(
+        &self,
+        tx: &Transaction<'_>,
+        inode: Option<u64>,
+        new_subdirectories: i64,
+    ) -> Result<()> {
+        tx.plan(|plan| {
+            plan.locked.entry(self.parent).or_default();
+            plan.written_names
+                .push((self.parent, self.name.to_owned(), inode));
+        });
         tx.run(
-            "UPDATE inodes SET mtime = ?2, ctime = ?2, links = links + ?3 WHERE number = ?1",
+            "UPDATE inodes SET mtime = ?2, ctime = ?2, links = links + ?3, revision = revision + 1
+             WHERE number = ?1",
             (self.parent, tx.now, new_subdirectories),
         )
-        .map(drop)
     }
 
     /// Removes the name, which must be that of an empty directory if `is_dir`, else of none.
@@ -99,7 +107,10 @@ impl<'a> Entry<'a> {
             (true, false) => return Err(Refusal::NotADirectory.into()),
             (false, true) => return Err(Refusal::IsADirectory.into()),
             (true, true)
-                if tx.exists("SELECT 1 FROM entries WHERE parent = ?1", [inode.number])? =>
+                if tx.exists(
+                    "SELECT 1 FROM entries WHERE parent = ?1 LIMIT 1",
+                    [inode.number],
+                )? =>
             {
                 return Err(Refusal::NotEmpty.into());
             }
@@ -128,66 +139,6 @@ pub(crate) fn check_name(path: &str) -> Result<()> {
     }
 }
 
-fn child(tx: &Transaction<'_>, parent: u64, name: &str) -> Result<Option<u64>> {
-    tx.value(
-        "SELECT inode FROM entries WHERE parent = ?1 AND name = ?2",
-        (parent, name),
-    )
-}
-
-/// Returns the number of the inode at `path`. Symbolic links are not followed.
-pub(crate) fn number_at(tx: &Transaction<'_>, path: &str) -> Result<Option<u64>> {
-    let mut number = ROOT;
-    for name in path.split_terminator('/') {
-        let Some(next) = child(tx, number, name)? else {
-            return Ok(None);
-        };
-        number = next;
-    }
-    Ok(Some(number))
-}
-
-pub(crate) fn resolve(tx: &Transaction<'_>, path: &str) -> Result<Inode> {
-    Inode::get(tx, number_at(tx, path)?.ok_or_else(Failure::not_found)?)
-}
-
-/// Returns up to `most` paths of the inode `number`.
-pub(crate) fn paths_of(tx: &Transaction<'_>, number: u64, most: u32) -> Result<Vec<String>> {
-    let names_of = |number: u64, most: u32| {
-        tx.tuples::<(u64, String)>(
-            "SELECT parent, name FROM entries WHERE inode = ?1 LIMIT ?2",
-            (number, most),
-        )
-    };
-    let mut paths = Vec::new();
-    for (mut dir, mut path) in names_of(number, most)? {
-        // In a damaged database, directories may form a loop.
-        let mut seen = HashSet::new();
-        while seen.insert(dir)
-            && let Some((parent, name)) = names_of(dir, 1)?.pop()
-        {
-            (dir, path) = (parent, format!("{name}/{path}"));
-        }
-        paths.extend((dir == ROOT).then_some(path));
-    }
-    Ok(paths)
-}
-
-/// Returns the next page of the directory `dir`, in the order of the names.
-pub(crate) fn page(tx: &Transaction<'_>, dir: u64, after: &str) -> Result<Vec<UfsEntry>> {
-    tx.rows(
-        "SELECT inodes.*, name FROM entries JOIN inodes ON number = inode
-         WHERE parent = ?1 AND name > ?2 ORDER BY name LIMIT ?3",
-        (dir, after, PAGE_LEN),
-        |row| {
-            Ok(UfsEntry {
-                name: row.get(row.as_ref().column_count() - 1)?,
-                metadata: Inode::from_row(row)?.metadata(),
-            })
-        },
-    )
-}
-
 pub(crate) fn hard_link(tx: &Transaction<'_>, from: &str, to: &str) -> Result<()> {
     let (mut inode, entry) = (resolve(tx, from)?, Entry::free(tx, to)?);
     if inode.is_dir() {
@@ -202,7 +153,9 @@ pub(crate) fn rename(tx: &Transaction<'_>, from: &str, to: &str, mode: RenameMod
     let source = Entry::at(tx, from, Refusal::InUse)?;
     let target = Entry::at(tx, to, Refusal::InUse)?;
     let moved = source.existing()?;
-    // A directory has one path, and no other writer runs, so the texts show every loop.
+    let moves_directory = moved.is_dir() || target.inode.as_ref().is_some_and(Inode::is_dir);
+    tx.plan(|plan| plan.is_exclusive |= moves_directory && source.parent != target.parent);
+    // A directory has one path, and no other one moves meanwhile, so the texts show every loop.
     let is_below = |path: &str, dir| {
         path.strip_prefix(dir)
             .is_some_and(|rest| rest.starts_with('/'))

@@ -13,11 +13,11 @@ use millpond_ufs::ufs::ByteStream;
 use parking_lot::Mutex;
 
 use crate::blocks::{BLOCK, Block, BlockKey, PAGE, PARALLEL_REQUESTS};
-use crate::database::Transaction;
+use crate::database::{Access, FromRow, Row, Transaction};
 use crate::extents::{self, Extent, len, overlap, split};
 use crate::failure::{Failure, Result};
 use crate::inodes::Inode;
-use crate::{Volume, slices};
+use crate::{Volume, block_map, slices};
 
 type Pieces = BoxStream<'static, Result<Bytes>>;
 
@@ -27,6 +27,32 @@ pub(crate) struct Fetch {
     block: Block,
     /// Ranges of the block, each with its position in the file.
     parts: Vec<(Range<u64>, u64)>,
+}
+
+/// The place of one block's length of a slice.
+struct Located {
+    key: BlockKey,
+    block: Block,
+    /// The position of the slice in its pack, else 0.
+    offset: u64,
+}
+
+impl FromRow for Located {
+    fn from_row(row: &Row) -> Result<Self> {
+        let key = BlockKey {
+            slice: row.get(5)?,
+            number: row.get(6)?,
+        };
+        let block = match row.get(8)? {
+            Some(inline) => Block::of_inline(key.slice, inline),
+            None => Block::from_row(row).map_err(|_| key.corrupt("not in the database"))?,
+        };
+        Ok(Self {
+            key,
+            block,
+            offset: row.get(7)?,
+        })
+    }
 }
 
 /// Returns the requests for `extents`, in the order of the file.
@@ -49,16 +75,27 @@ pub(crate) fn plan(
                 .push((start..start + len(&part), position));
         }
     }
-    let fetch = |(key, parts)| {
-        Ok(Fetch {
-            block: Block::get(tx, key)?,
-            parts,
-        })
-    };
-    let mut fetches = by_block
-        .into_iter()
-        .map(fetch)
-        .collect::<Result<Vec<_>>>()?;
+    let located = tx.rows_of_each(
+        "SELECT blocks.*, id, ?2, coalesce(pack_offset, 0), inline
+         FROM slices LEFT JOIN blocks ON slice = coalesce(pack, id) AND number = ?2 WHERE id = ?1",
+        by_block.keys().map(|key| (key.slice, key.number)),
+    )?;
+    let mut fetches = BTreeMap::new();
+    for Located { key, block, offset } in located {
+        let moved = by_block.remove(&key).into_iter().flatten();
+        let moved =
+            moved.map(|(part, position)| (part.start + offset..part.end + offset, position));
+        let parts = Vec::new();
+        fetches
+            .entry(block.key)
+            .or_insert(Fetch { block, parts })
+            .parts
+            .extend(moved);
+    }
+    if let Some(key) = by_block.keys().next() {
+        return Err(key.corrupt("not in the database"));
+    }
+    let mut fetches: Vec<_> = fetches.into_values().collect();
     fetches.sort_by_key(|fetch| fetch.parts[0].1);
     Ok(fetches)
 }
@@ -87,8 +124,13 @@ async fn read_window(
     end: u64,
 ) -> Result<Pieces> {
     let range = window.clone();
-    let fetches = volume.database.read(move |tx| {
-        let (inode, generation, size) = Inode::of_version(tx, &version)?;
+    let fetches = volume.database.transact(Access::Snapshot, move |tx| {
+        let (inode, generation, size) = match Inode::of_version(tx, &version) {
+            Err(gone) if gone.kind() == ErrorKind::Stale => {
+                block_map::if_unchanged(tx, &version, &range)?
+            }
+            found => found?,
+        };
         if end > size {
             return Err(Failure::invalid("the range ends beyond the file"));
         }
@@ -170,7 +212,7 @@ pub(crate) async fn read_block(
             let key = block.key;
             let size = volume
                 .database
-                .read(move |tx| slices::size_of(tx, key.slice));
+                .transact(Access::Snapshot, move |tx| slices::size_of(tx, key.slice));
             return Err(match size.await? {
                 Some(_) => key.corrupt("missing"),
                 // The next attempt finds the new extents.
@@ -190,6 +232,9 @@ pub(crate) async fn read_block(
 }
 
 async fn request(volume: &Volume, block: &Block, pages: Range<u64>) -> Result<ByteStream> {
+    if let Some(bytes) = &block.inline {
+        return Ok(stream::iter([Ok(bytes.clone())]).boxed());
+    }
     let (ufs, path) = (&volume.blocks.ufs, block.key.to_string());
     if let Some(version) = &block.version {
         match begin(ufs.read(&path, version, pages.clone()).await).await {
@@ -202,7 +247,11 @@ async fn request(volume: &Volume, block: &Block, pages: Range<u64>) -> Result<By
     let version = version.ok_or_else(|| block.key.corrupt("damaged"))?;
     let mut updated = block.clone();
     updated.version = Some(version.clone());
-    if let Err(error) = volume.database.write(move |tx| updated.save(tx)).await {
+    if let Err(error) = volume
+        .database
+        .transact(Access::Change, move |tx| updated.save(tx))
+        .await
+    {
         tracing::debug!(path, %error, "the new version of a block was not saved");
     }
     Ok(begin(ufs.read(&path, &version, pages).await).await?)

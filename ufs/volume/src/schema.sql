@@ -1,25 +1,30 @@
 -- The tables of format 1. Times and durations are nanoseconds, times since the Unix epoch.
+-- PostgreSQL gets them with its own names of types.
 
 -- Processes that have the volume open.
 CREATE TABLE sessions (
     id          BIGINT PRIMARY KEY,
     host        TEXT   NOT NULL,
     process     BIGINT NOT NULL,
-    heartbeat   BIGINT NOT NULL,
-    -- Reserved for databases on other hosts, whose answer to a commit can be lost.
-    last_commit BIGINT NOT NULL DEFAULT 0
+    heartbeat   BIGINT NOT NULL
 ) WITHOUT ROWID;
 
 -- Exactly one row.
 CREATE TABLE volume (
-    id         TEXT   NOT NULL,
-    format     BIGINT NOT NULL,
-    lease      BIGINT NOT NULL,
-    retention  BIGINT NOT NULL,
-    last_inode BIGINT NOT NULL,
-    worker     BIGINT REFERENCES sessions ON DELETE SET NULL,
-    -- Reserved for the time of the last backup.
-    backed_up  BIGINT
+    id              TEXT   NOT NULL,
+    format          BIGINT NOT NULL,
+    lease           BIGINT NOT NULL,
+    retention       BIGINT NOT NULL,
+    -- Zero if the worker makes no backups.
+    backup_interval BIGINT NOT NULL,
+    last_inode      BIGINT NOT NULL,
+    created         BIGINT NOT NULL,
+    -- The beginning of the last backup, which may need the garbage since then. Zero while the
+    -- first one is being made.
+    backed_up       BIGINT,
+    worker          BIGINT REFERENCES sessions ON DELETE SET NULL,
+    -- As the worker last counted them.
+    inline_bytes    BIGINT NOT NULL DEFAULT 0
 );
 
 -- An inode without links stays until nobody can have it open. Its ctime is that of its removal.
@@ -38,11 +43,18 @@ CREATE TABLE inodes (
     generation BIGINT  NOT NULL,
     stamp      BIGINT  NOT NULL,
     -- Some of its blocks are in a local directory, and may not have reached the disk.
-    unsynced   BOOLEAN NOT NULL,
+    unsynced   BIGINT  NOT NULL,
+    -- Counts the changes of the row, and of the inode's entries, extents and extended attributes.
+    revision   BIGINT  NOT NULL,
+    -- The version since which the file has only grown, and changed in `patched_blocks`.
+    base_generation BIGINT NOT NULL,
+    base_stamp      BIGINT NOT NULL,
+    base_size       BIGINT NOT NULL,
     -- The target of a symbolic link.
     target     TEXT,
-    -- The headers, user metadata and tags of an object, as JSON.
-    headers    TEXT
+    -- The headers, user metadata and tags of an object, as JSON, and the stamp when they were set.
+    headers       TEXT,
+    headers_stamp BIGINT
 ) WITHOUT ROWID;
 CREATE INDEX removed_inodes ON inodes (ctime) WHERE links = 0;
 
@@ -61,15 +73,24 @@ CREATE TABLE entries (
 ) WITHOUT ROWID;
 CREATE INDEX entries_by_inode ON entries (inode);
 
--- A slice is pending while it has a session, and committed after that.
+-- A slice is pending while it has a session, and committed after that. Its bytes are in its own
+-- blocks, inline, or in a pack: a slice of one block that short slices share.
 CREATE TABLE slices (
-    id      BLOB   PRIMARY KEY,
-    size    BIGINT NOT NULL,
-    session BIGINT REFERENCES sessions,
-    -- Reserved for the bytes of short slices without blocks.
-    inline  BLOB
-) WITHOUT ROWID;
+    id          BLOB   PRIMARY KEY,
+    size        BIGINT NOT NULL,
+    session     BIGINT REFERENCES sessions,
+    pack        BLOB   REFERENCES slices,
+    pack_offset BIGINT,
+    -- Of a pack: the bytes that no slice has any more.
+    unused      BIGINT,
+    -- Of an inline slice: its time, and its bytes followed by their little-endian CRC32C.
+    inlined_at  BIGINT,
+    inline      BLOB
+);
 CREATE INDEX pending_slices ON slices (session) WHERE session IS NOT NULL;
+CREATE INDEX inline_slices ON slices (inlined_at, id, size) WHERE inlined_at IS NOT NULL;
+CREATE INDEX packed_slices ON slices (pack) WHERE pack IS NOT NULL;
+CREATE INDEX sparse_packs ON slices (unused) WHERE unused * 2 > size;
 
 CREATE TABLE blocks (
     slice     BLOB   NOT NULL REFERENCES slices ON DELETE CASCADE,
@@ -91,7 +112,8 @@ CREATE TABLE extents (
     slice      BLOB   NOT NULL REFERENCES slices,
     skip       BIGINT NOT NULL,
     added      BIGINT NOT NULL,
-    dropped    BIGINT,
+    -- Zero for those of the present generation. Generations begin at 1.
+    dropped    BIGINT NOT NULL,
     dropped_at BIGINT
 );
 CREATE INDEX extents_by_inode ON extents (inode, dropped, start);
@@ -116,6 +138,17 @@ CREATE TABLE holds (
     session    BIGINT NOT NULL REFERENCES sessions ON DELETE CASCADE,
     PRIMARY KEY (inode, generation, session)
 ) WITHOUT ROWID;
+CREATE INDEX holds_by_session ON holds (session);
+
+-- The version that last wrote each 4 MiB of a file since its base. Caches name bytes by it.
+CREATE TABLE patched_blocks (
+    inode      BIGINT NOT NULL REFERENCES inodes ON DELETE CASCADE,
+    number     BIGINT NOT NULL,
+    generation BIGINT NOT NULL,
+    stamp      BIGINT NOT NULL,
+    size       BIGINT NOT NULL,
+    PRIMARY KEY (inode, number)
+) WITHOUT ROWID;
 
 -- Chunks that were patched since compaction last looked at them.
 CREATE TABLE patched_chunks (
@@ -132,3 +165,4 @@ CREATE TABLE garbage (
     size  BIGINT NOT NULL,
     since BIGINT NOT NULL
 ) WITHOUT ROWID;
+CREATE INDEX garbage_by_age ON garbage (since);

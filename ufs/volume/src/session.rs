@@ -1,20 +1,24 @@
 //! The session of a process: its heartbeats, the versions that it holds, and its turn as worker.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::database::{Transaction, nanos};
+use crate::database::{Access, Transaction, nanos};
 use crate::failure::Result;
 use crate::slices::{self, SliceId};
-use crate::{Volume, collection, compaction};
+use crate::{Volume, backup, collection, compaction};
 
 pub(crate) const HEARTBEATS_PER_LEASE: u32 = 10;
+
+/// Bytes of all inline slices, beyond which short writes go to the store too.
+const MAX_INLINE_BYTES: u64 = 1 << 30;
 
 /// The state that heartbeats bring into the database. So opening a file writes nothing.
 #[derive(Debug)]
@@ -24,6 +28,10 @@ pub(crate) struct Session {
     holds: Mutex<HashMap<(u64, u64), Weak<()>>>,
     /// Slices that nobody will commit any more, with their sizes.
     finished: Mutex<Vec<(SliceId, u64)>>,
+    /// Bytes of the inline slices at the last heartbeat, and of those written here since.
+    inline_bytes: AtomicU64,
+    /// Heartbeats in a row that were stored in time.
+    steady_beats: AtomicU32,
 }
 
 impl Session {
@@ -32,6 +40,8 @@ impl Session {
             id: rand::random(),
             holds: Mutex::default(),
             finished: Mutex::default(),
+            inline_bytes: AtomicU64::default(),
+            steady_beats: AtomicU32::default(),
         }
     }
 
@@ -47,29 +57,32 @@ impl Session {
         self.finished.lock().push((id, size));
     }
 
+    /// Counts `size` more inline bytes, and reports whether the database has room for them.
+    pub(crate) fn take_inline_room(&self, size: u64) -> bool {
+        self.inline_bytes.fetch_add(size, Relaxed) < MAX_INLINE_BYTES
+    }
+
     /// Adds the row of the session, if it is new or was taken for dead.
     pub(crate) fn register(&self, tx: &Transaction<'_>) -> Result<()> {
-        match tx.exists("SELECT 1 FROM sessions WHERE id = ?1", [self.id])? {
-            true => Ok(()),
-            false => self.renew(tx),
-        }
+        let host = rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned();
+        tx.run(
+            "INSERT INTO sessions VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO NOTHING",
+            (self.id, host, std::process::id(), tx.now),
+        )
     }
 
     /// Renews the lease, and makes the holds in the database those of this moment.
     fn renew(&self, tx: &Transaction<'_>) -> Result<()> {
-        let system = rustix::system::uname();
+        self.register(tx)?;
         tx.run(
-            "INSERT INTO sessions (id, host, process, heartbeat) VALUES (?1, ?2, ?3, ?4)
-             ON CONFLICT (id) DO UPDATE SET heartbeat = ?4",
-            (
-                self.id,
-                system.nodename().to_string_lossy(),
-                std::process::id(),
-                tx.now,
-            ),
+            "UPDATE sessions SET heartbeat = ?2 WHERE id = ?1",
+            (self.id, tx.now),
         )?;
         let mut new = self.held();
-        let stored = tx.tuples(
+        let stored = tx.rows(
             "SELECT inode, generation FROM holds WHERE session = ?1",
             [self.id],
         )?;
@@ -118,11 +131,17 @@ impl SessionTasks {
         Ok(tasks)
     }
 
-    /// Collects garbage and compacts from now on, whenever no other session does.
+    /// Collects garbage, compacts and makes backups from now on, whenever no other session does.
     pub(crate) fn start_worker(&self) {
         self.repeat("garbage collection", 3, |volume| async move {
             if become_worker(&volume).await? {
                 collection::collect_expired(&volume).await?;
+            }
+            Ok(())
+        });
+        self.repeat("backup", 1, |volume| async move {
+            if become_worker(&volume).await? {
+                backup::make_if_due(&volume).await?;
             }
             Ok(())
         });
@@ -158,13 +177,12 @@ impl SessionTasks {
         self.tasks.close();
         self.tasks.wait().await;
         let session = Arc::clone(&self.volume.session);
-        let ended = self
-            .volume
-            .database
-            .write(move |tx| match session.held().is_empty() {
+        let ended = self.volume.database.transact(Access::Change, move |tx| {
+            match session.held().is_empty() {
                 true => end(tx, session.id),
                 false => session.renew(tx),
-            });
+            }
+        });
         ended.await?;
         self.volume.database.sync().await
     }
@@ -177,36 +195,60 @@ impl Drop for SessionTasks {
 }
 
 async fn heartbeat(volume: Arc<Volume>) -> Result<()> {
-    let session = Arc::clone(&volume.session);
-    let beat = volume.database.write(move |tx| {
+    let (session, begun) = (Arc::clone(&volume.session), Instant::now());
+    // If this fails, they stay pending until the session ends.
+    let finished = std::mem::take(&mut *session.finished.lock());
+    // While a beat is on its way, it is unknown whether the database is up.
+    let steady = session.steady_beats.swap(0, Relaxed);
+    let beat = volume.database.transact(Access::Change, move |tx| {
         session.renew(tx)?;
-        // If this fails, they stay pending until the session ends.
-        let finished = std::mem::take(&mut *session.finished.lock());
-        finished
-            .into_iter()
-            .try_for_each(|(id, size)| slices::discard_if_unused(tx, id, size))
+        for &(id, size) in &finished {
+            slices::discard_pending(tx, id, size)?;
+        }
+        tx.value("SELECT inline_bytes FROM volume", ())
     });
-    beat.await
+    let (inline_bytes, session) = (beat.await?, &volume.session);
+    session
+        .inline_bytes
+        .store(inline_bytes.unwrap_or_default(), Relaxed);
+    if begun.elapsed() < volume.lease / 2 {
+        session
+            .steady_beats
+            .store(steady.saturating_add(1), Relaxed);
+    }
+    Ok(())
 }
 
 /// Ends dead sessions, and reports whether this one is the worker of the volume. That only saves
 /// work: each step is safe beside the same step of another process.
 async fn become_worker(volume: &Volume) -> Result<bool> {
     let (session, lease) = (Arc::clone(&volume.session), nanos(volume.lease));
-    let elected = volume.database.write(move |tx| {
-        session.renew(tx)?;
-        end_dead(tx, lease)?;
-        tx.run(
-            "UPDATE volume SET worker = ?1 WHERE worker IS NULL OR worker = ?1",
+    let found = volume.database.transact(Access::LookUp, move |tx| {
+        tx.rows(
+            "SELECT worker, EXISTS (SELECT 1 FROM sessions WHERE heartbeat < ?1) FROM volume",
+            [tx.now - lease],
+        )
+    });
+    if let Some((Some::<i64>(worker), false)) = found.await?.pop() {
+        return Ok(worker == session.id);
+    }
+    let elected = volume.database.transact(Access::Housekeeping, move |tx| {
+        // After an outage of the database all sessions look dead, until they had time for a beat.
+        if session.steady_beats.load(Relaxed) >= HEARTBEATS_PER_LEASE / 2 {
+            end_dead(tx, lease)?;
+        }
+        session.register(tx)?;
+        tx.exists(
+            "UPDATE volume SET worker = ?1 WHERE worker IS NULL OR worker = ?1 RETURNING 1",
             [session.id],
         )
     });
-    Ok(elected.await? > 0)
+    elected.await
 }
 
 /// Ends the sessions whose `lease` has run out, and returns their number.
 pub(crate) fn end_dead(tx: &Transaction<'_>, lease: i64) -> Result<u64> {
-    let dead: Vec<(i64,)> = tx.tuples(
+    let dead: Vec<(i64,)> = tx.rows(
         "SELECT id FROM sessions WHERE heartbeat < ?1",
         [tx.now - lease],
     )?;
@@ -216,9 +258,8 @@ pub(crate) fn end_dead(tx: &Transaction<'_>, lease: i64) -> Result<u64> {
 
 /// Removes a session with its holds, and makes its pending slices garbage.
 fn end(tx: &Transaction<'_>, session: i64) -> Result<()> {
-    for (id, size) in tx.tuples("SELECT id, size FROM slices WHERE session = ?1", [session])? {
-        slices::discard_if_unused(tx, id, size)?;
+    for (id, size) in tx.rows("SELECT id, size FROM slices WHERE session = ?1", [session])? {
+        slices::discard_pending(tx, id, size)?;
     }
     tx.run("DELETE FROM sessions WHERE id = ?1", [session])
-        .map(drop)
 }

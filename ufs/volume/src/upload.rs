@@ -11,15 +11,16 @@ use millpond_proto::{FileVersion, Refusal};
 use millpond_ufs::inodes::{Patch, PatchUpload, Patched};
 use millpond_ufs::{Attributes, Condition, EntryKind, Metadata, UfsError, UfsOp, Upload};
 use parking_lot::Mutex;
+use rangemap::RangeSet;
 
 use crate::blocks::{BlockKey, PARALLEL_REQUESTS};
-use crate::database::{Transaction, pack_time};
+use crate::database::{Access, Transaction, pack_time};
 use crate::extents::{self, CHUNK, ExtentMap, MAX_FILE_SIZE, Source, len, split, within};
 use crate::failure::{Failure, Result};
 use crate::inodes::Inode;
 use crate::names::{self, Entry};
 use crate::slices::PendingSlice;
-use crate::{Volume, compaction};
+use crate::{Volume, block_map, compaction, lookup};
 
 /// Slices for one file. They become visible together, or garbage when this is dropped.
 #[derive(Debug)]
@@ -83,11 +84,11 @@ impl VolumeUpload {
                 .for_each(|range| self.sent.lock().extents.remove(range.clone()));
             return Ok(());
         }
-        let (slice, extents) = PendingSlice::write(&self.volume, ranges, data).await?;
+        let slice = PendingSlice::write(&self.volume, data).await?;
         let mut sent = self.sent.lock();
+        sent.extents.extend(slice.extents(ranges));
+        sent.unsynced |= self.volume.blocks.is_local && slice.keys().next().is_some();
         sent.slices.push(Arc::new(slice));
-        sent.extents.extend(extents);
-        sent.unsynced = self.volume.blocks.is_local;
         Ok(())
     }
 
@@ -97,9 +98,9 @@ impl VolumeUpload {
     /// and a power failure must not leave it with neither the old bytes nor the new ones.
     async fn prepare(&self, number: Option<u64>) -> Result<Sent> {
         let (mut sent, path) = (self.sent.lock().clone(), self.path.clone());
-        let has_bytes = self.volume.database.read(move |tx| {
+        let has_bytes = self.volume.database.transact(Access::Snapshot, move |tx| {
             let number = match number {
-                None => names::number_at(tx, &path)?,
+                None => lookup::number_at(tx, &path)?,
                 known => known,
             };
             tx.exists(
@@ -117,17 +118,25 @@ impl VolumeUpload {
 }
 
 impl Sent {
-    /// Gives `ranges` of `inode` the sent bytes, and commits the slices that have them.
+    /// Cuts `inode` to `cut`, gives `ranges` the sent bytes, and commits the slices that have them.
+    /// The caller sets the new size.
     fn lay_over(
         &self,
         tx: &Transaction<'_>,
         inode: &mut Inode,
+        cut: u64,
         ranges: &[Range<u64>],
     ) -> Result<()> {
-        let extents = ranges
+        let mut ranges: RangeSet<_> = ranges
             .iter()
-            .flat_map(|range| within(&self.extents, range.clone()));
-        let used: HashSet<_> = extents.map(|(_, source)| source.slice).collect();
+            .filter(|range| !range.is_empty())
+            .cloned()
+            .collect();
+        let extents: ExtentMap = ranges
+            .iter()
+            .flat_map(|range| within(&self.extents, range.clone()))
+            .collect();
+        let used: HashSet<_> = extents.iter().map(|(_, source)| source.slice).collect();
         for slice in self
             .slices
             .iter()
@@ -136,9 +145,8 @@ impl Sent {
             slice.commit(tx)?;
         }
         inode.unsynced |= self.unsynced;
-        ranges
-            .iter()
-            .try_for_each(|range| extents::replace(tx, inode, range, &self.extents))
+        ranges.extend((cut < inode.size).then_some(cut..inode.size));
+        extents::replace(tx, inode, &ranges, &extents)
     }
 }
 
@@ -168,7 +176,7 @@ impl Upload for VolumeUpload {
     ) -> Result<(), UfsError> {
         let work = async {
             let (version, wanted) = (version.clone(), range.clone());
-            let found = self.volume.database.read(move |tx| {
+            let found = self.volume.database.transact(Access::Snapshot, move |tx| {
                 let (inode, generation, size) = Inode::of_version(tx, &version)?;
                 if wanted.end > size {
                     return Err(Failure::invalid("the range ends beyond the file"));
@@ -198,12 +206,16 @@ impl Upload for VolumeUpload {
         let work = async {
             check_size(size)?;
             let sent = self.prepare(None).await?;
-            let commit = self.volume.database.write(move |tx| {
-                let mut inode = emptied_file(tx, &path, &attributes, &condition)?;
-                let all = Some(0..size).filter(|all| !all.is_empty());
-                sent.lay_over(tx, &mut inode, all.as_slice())?;
-                inode.size = size;
-                inode.save(tx).map(|()| inode.metadata())
+            let commit = self.volume.database.transact(Access::Change, move |tx| {
+                let mut inode = file_to_replace(tx, &path, &attributes, &condition)?;
+                // A new file that stays empty has its final row already.
+                if size > 0 || inode.revision.is_some() {
+                    sent.lay_over(tx, &mut inode, 0, std::slice::from_ref(&(0..size)))?;
+                    inode.size = size;
+                    block_map::start_anew(tx, &mut inode)?;
+                    inode.save(tx)?;
+                }
+                Ok(inode.metadata())
             });
             commit.await
         };
@@ -228,14 +240,16 @@ impl PatchUpload for VolumeUpload {
         let (path, condition, number) = (self.path.clone(), condition.clone(), patch.inode);
         let work = async {
             let sent = self.prepare(Some(number)).await?;
-            let commit = self.volume.database.write(move |tx| {
-                let mut inode = Inode::find(tx, number)?.ok_or_else(Failure::stale)?;
+            let commit = self.volume.database.transact(Access::Change, move |tx| {
+                let mut inode = Inode::find(tx, number)?
+                    .filter(|inode| inode.kind == EntryKind::File)
+                    .ok_or_else(Failure::stale)?;
                 check_condition(Some(&inode), &condition)?;
                 let overdue = compaction::note_patch(tx, &inode, &patch)?;
                 apply_patch(tx, &mut inode, &patch, &sent)?;
-                let path = match names::number_at(tx, &path)? == Some(number) {
-                    true => Some(path),
-                    false => names::paths_of(tx, number, 1)?.pop(),
+                let path = match lookup::number_at(tx, &path)? == Some(number) {
+                    true => Some(path.clone()),
+                    false => lookup::paths_of(tx, number, 1)?.pop(),
                 };
                 Ok((
                     Patched {
@@ -260,11 +274,12 @@ impl PatchUpload for VolumeUpload {
 
 fn apply_patch(tx: &Transaction<'_>, inode: &mut Inode, patch: &Patch, sent: &Sent) -> Result<()> {
     inode.next_generation(tx)?;
-    cut(tx, inode, patch.cut.unwrap_or(u64::MAX))?;
+    let (old_size, cut) = (inode.size, patch.cut.unwrap_or(u64::MAX));
+    sent.lay_over(tx, inode, cut, &patch.written)?;
     let ends = patch.written.iter().map(|range| range.end);
-    inode.size = ends.fold(inode.size.max(patch.min_size), u64::max);
+    inode.size = ends.fold(old_size.min(cut).max(patch.min_size), u64::max);
     check_size(inode.size)?;
-    sent.lay_over(tx, inode, &patch.written)?;
+    block_map::note_patch(tx, inode, old_size, patch)?;
     // These are the times that the writer has shown since its last write.
     inode.mtime = pack_time(patch.modified);
     inode.ctime = inode.ctime.max(inode.mtime);
@@ -272,8 +287,8 @@ fn apply_patch(tx: &Transaction<'_>, inode: &mut Inode, patch: &Patch, sent: &Se
     inode.save(tx)
 }
 
-/// Returns the file at `path` in a new generation without bytes. It is made if there is none.
-fn emptied_file(
+/// Returns the file at `path` in a new generation. It is made if there is none.
+fn file_to_replace(
     tx: &Transaction<'_>,
     path: &str,
     attributes: &Attributes,
@@ -284,7 +299,7 @@ fn emptied_file(
     match entry.inode.clone() {
         Some(mut inode) if inode.kind == EntryKind::File => {
             inode.next_generation(tx)?;
-            cut(tx, &mut inode, 0)?;
+
             (inode.mtime, inode.ctime) = (tx.now, tx.now);
             inode.set_all(tx, attributes)?;
             return Ok(inode);
@@ -293,12 +308,6 @@ fn emptied_file(
         None => {}
     }
     entry.create(tx, EntryKind::File, attributes)
-}
-
-fn cut(tx: &Transaction<'_>, inode: &mut Inode, size: u64) -> Result<()> {
-    extents::replace(tx, inode, &(size..inode.size), &ExtentMap::new())?;
-    inode.size = inode.size.min(size);
-    Ok(())
 }
 
 fn check_condition(inode: Option<&Inode>, condition: &Condition) -> Result<()> {
@@ -323,10 +332,10 @@ pub(crate) async fn sync_blocks(volume: &Volume, inode: Inode) -> Result<()> {
     if !inode.unsynced {
         return Ok(());
     }
-    let slices = volume.database.read(move |tx| {
-        tx.tuples(
+    let slices = volume.database.transact(Access::Snapshot, move |tx| {
+        tx.rows(
             "SELECT DISTINCT id, size FROM extents JOIN slices ON id = slice
-             WHERE inode = ?1 AND dropped IS NULL",
+             WHERE inode = ?1 AND dropped = 0 AND inlined_at IS NULL AND pack IS NULL",
             [inode.number],
         )
     });
@@ -336,11 +345,12 @@ pub(crate) async fn sync_blocks(volume: &Volume, inode: Inode) -> Result<()> {
         .flat_map(|(id, size)| BlockKey::all(id, size))
         .collect();
     volume.blocks.sync(keys).await?;
-    let marked = volume.database.write(move |tx| {
+    let marked = volume.database.transact(Access::Change, move |tx| {
         tx.run(
-            "UPDATE inodes SET unsynced = FALSE WHERE number = ?1 AND generation = ?2",
+            "UPDATE inodes SET unsynced = 0, revision = revision + 1
+             WHERE number = ?1 AND generation = ?2",
             (inode.number, inode.generation),
         )
     });
-    marked.await.map(drop)
+    marked.await
 }

@@ -6,14 +6,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use millpond_proto::ErrorKind;
 use millpond_ufs::inodes::VOLUME_PREFIX;
-use millpond_ufs::{Ufs, UfsContext, UfsError, UfsOp};
+use millpond_ufs::{Ufs, UfsContext, UfsError, UfsOp, UfsUri};
 
-use crate::StoreOptions;
 use crate::blocks::{BLOCK, BlockStore};
-use crate::database::Database;
-use crate::descriptor::{Descriptor, KEY_CHECK, check_format, plain_options, read_short};
+use crate::database::{Access, Database, DatabaseAddress};
+use crate::descriptor::{
+    Descriptor, KEY_CHECK, check_format, local_directory, plain_options, read_short,
+};
 use crate::failure::{Failure, Result};
 use crate::session::Session;
+use crate::{StoreOptions, lookup};
 
 /// An open volume, for its administration. [`open`](crate::open) gives access to its files.
 #[derive(Debug)]
@@ -46,65 +48,62 @@ impl Volume {
         context: UfsContext,
     ) -> BoxFuture<'a, Result<Arc<Self>, UfsError>> {
         Box::pin(async move {
-            let without_encoding = plain_options(options);
-            let plain = millpond_ufs::open(store_uri(uri), &without_encoding, context.clone());
-            let plain = plain.await?;
-            let uri = format!("{VOLUME_PREFIX}{}", plain.uri());
-            let opened = Self::open_in(plain, &uri, options, context).await;
-            opened
-                .map(Arc::new)
-                .map_err(|failure| failure.at(UfsOp::Open, &uri))
+            let stores = Stores::open(store_uri(uri), options, &context).await?;
+            stores.connect(None, options, &context).await.map(Arc::new)
         })
     }
 
-    async fn open_in(
-        plain: Arc<dyn Ufs>,
+    /// Opens the volume at or above `uri`, with the directory that `uri` names as its root.
+    pub(crate) async fn open_directory(
         uri: &str,
         options: &StoreOptions,
-        context: UfsContext,
-    ) -> Result<Self> {
-        let descriptor = Descriptor::read(&*plain).await?;
-        let options = descriptor.block_options(options)?;
-        let encoded = match options == plain_options(&options) {
-            true => Arc::clone(&plain),
-            false => millpond_ufs::open(plain.uri(), &options, context).await?,
-        };
-        if descriptor.encrypted {
-            check_keys(&*encoded).await?;
+        context: &UfsContext,
+    ) -> Result<Self, UfsError> {
+        let uri = store_uri(uri);
+        let (mut top, mut found) = (
+            uri.trim_end_matches('/'),
+            Stores::open(uri, options, context).await,
+        );
+        while found
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+            && let Some((parent, _)) = top
+                .rsplit_once('/')
+                .filter(|(parent, _)| !parent.ends_with('/'))
+        {
+            top = parent;
+            found = match Stores::open(top, options, context).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => found,
+                above => above,
+            };
         }
-        let path = descriptor.database_path(&*plain);
-        let unusable = |failure: Failure| {
-            let cause = format!(
-                "{failure}; volume.json names {}, which must be on this host, and writable",
-                path.display()
-            );
-            Failure::new(failure.kind(), cause)
+        let mut volume = found?.connect(None, options, context).await?;
+        let root_of = |uri| {
+            UfsUri::parse(uri)
+                .map(|uri| uri.root().to_owned())
+                .unwrap_or_default()
         };
-        let database = Database::open(path.clone()).await.map_err(unusable)?;
-        let id = descriptor.id.clone();
-        let settings = database.read(move |tx| {
-            check_format(
-                tx.value("SELECT format FROM volume", ())?
-                    .unwrap_or_default(),
-            )?;
-            let mut rows = tx.tuples("SELECT lease, retention FROM volume WHERE id = ?1", [id])?;
-            rows.pop()
-                .ok_or_else(|| Failure::invalid("its database belongs to another volume"))
-        });
-        let (lease, retention): (u64, u64) = settings.await.map_err(unusable)?;
-        Ok(Self {
-            uri: uri.to_owned(),
-            is_writable: plain.abilities().write,
-            descriptor,
-            plain,
-            blocks: BlockStore::new(encoded),
-            database,
-            session: Arc::new(Session::new()),
-            lease: Duration::from_nanos(lease),
-            retention: Duration::from_nanos(retention),
-            compacting: tokio::sync::Mutex::default(),
-            gathering: tokio::sync::Semaphore::new(4 * BLOCK as usize),
-        })
+        let path = root_of(uri)
+            .strip_prefix(&root_of(top))
+            .unwrap_or_default()
+            .trim_start_matches('/')
+            .to_owned();
+        volume.uri = volume.uri_of(&path);
+        let root = volume
+            .database
+            .transact(Access::LookUp, move |tx| lookup::directory(tx, &path));
+        volume.database.root = volume.call(UfsOp::Open, "", root).await?.number;
+        Ok(volume)
+    }
+
+    /// Fails if a backup was restored into another database, which then owns the blocks.
+    pub(crate) async fn check_ownership(&self) -> Result<()> {
+        if Descriptor::read(&*self.plain).await? == self.descriptor {
+            return Ok(());
+        }
+        let cause =
+            "volume.json has changed, so no block is deleted and no backup made; mount it again";
+        Err(Failure::new(ErrorKind::Stale, cause))
     }
 
     /// Returns the URI by which the volume is mounted.
@@ -135,6 +134,133 @@ impl Volume {
             work.await
         };
         result.map_err(|failure| failure.at(op, &self.uri_of(path)))
+    }
+}
+
+/// The part of a volume that is in its store.
+pub(crate) struct Stores {
+    pub(crate) descriptor: Descriptor,
+    pub(crate) plain: Arc<dyn Ufs>,
+    pub(crate) encoded: Arc<dyn Ufs>,
+}
+
+impl Stores {
+    pub(crate) async fn open(
+        uri: &str,
+        options: &StoreOptions,
+        context: &UfsContext,
+    ) -> Result<Self, UfsError> {
+        let plain = millpond_ufs::open(uri, &plain_options(options), context.clone()).await?;
+        let shown = format!("{VOLUME_PREFIX}{}", plain.uri());
+        let opened = async {
+            let descriptor = Descriptor::read(&*plain).await?;
+            let options = descriptor.block_options(options)?;
+            let encoded = match options == plain_options(&options) {
+                true => Arc::clone(&plain),
+                false => millpond_ufs::open(uri, &options, context.clone()).await?,
+            };
+            if descriptor.encrypted {
+                check_keys(&*encoded).await?;
+            }
+            Ok(Self {
+                descriptor,
+                plain,
+                encoded,
+            })
+        };
+        opened
+            .await
+            .map_err(|failure: Failure| failure.at(UfsOp::Open, &shown))
+    }
+
+    pub(crate) fn uri(&self) -> String {
+        format!("{VOLUME_PREFIX}{}", self.plain.uri())
+    }
+
+    /// Returns the database with its password: `given`, else that of the options or the descriptor.
+    pub(crate) async fn address(
+        &self,
+        given: Option<DatabaseAddress>,
+        options: &StoreOptions,
+        context: &UfsContext,
+    ) -> Result<DatabaseAddress> {
+        let named = options.get("database").unwrap_or(&self.descriptor.database);
+        let named: DatabaseAddress = named
+            .parse()
+            .map_err(|why| Failure::invalid(format!("its database: {why}")))?;
+        if named.has_password() {
+            return Err(Failure::invalid(
+                "move the password from the URL to the option database_password",
+            ));
+        }
+        let password = match (
+            options.get("database_password"),
+            options.get("database_password_file"),
+        ) {
+            (Some(password), _) => Some(password.clone()),
+            (None, Some(path)) => {
+                let text = tokio::fs::read_to_string(path).await;
+                let text = text.map_err(|error| {
+                    Failure::new(ErrorKind::Denied, format!("cannot read {path}: {error}"))
+                })?;
+                text.trim_start_matches('\u{feff}')
+                    .lines()
+                    .next()
+                    .map(str::to_owned)
+            }
+            (None, None) => context.environment.get("PGPASSWORD").map(str::to_owned),
+        };
+        let dir = local_directory(self.plain.uri()).unwrap_or_default();
+        Ok(given
+            .unwrap_or(named)
+            .relative_to(&dir)
+            .or_password(password.as_deref()))
+    }
+
+    /// Opens the database that [`address`](Self::address) returns.
+    pub(crate) async fn connect(
+        self,
+        given: Option<DatabaseAddress>,
+        options: &StoreOptions,
+        context: &UfsContext,
+    ) -> Result<Volume, UfsError> {
+        let (uri, id) = (self.uri(), self.descriptor.id.clone());
+        let failed = |failure: Failure| failure.at(UfsOp::Open, &uri);
+        let address = self
+            .address(given, options, context)
+            .await
+            .map_err(failed)?;
+        let hint = match address.is_server() {
+            true => format!("the database is {address}"),
+            false => {
+                format!("volume.json names {address}, which must be on this host, and writable")
+            }
+        };
+        let unusable = |failure: Failure| failed(failure.with_hint(&hint));
+        let database = Database::open(address).await.map_err(unusable)?;
+        let settings = database.transact(Access::LookUp, move |tx| {
+            check_format(
+                tx.value("SELECT format FROM volume", ())?
+                    .unwrap_or_default(),
+            )?;
+            let mut rows = tx.rows("SELECT lease, retention FROM volume WHERE id = ?1", [&*id])?;
+            rows.pop()
+                .ok_or_else(|| Failure::invalid("its database belongs to another volume"))
+        });
+        let (lease, retention): (u64, u64) = settings.await.map_err(unusable)?;
+        Ok(Volume {
+            uri,
+            is_writable: self.plain.abilities().write,
+            descriptor: self.descriptor,
+            plain: self.plain,
+            blocks: BlockStore::new(self.encoded),
+            database,
+            session: Arc::new(Session::new()),
+            lease: Duration::from_nanos(lease),
+            retention: Duration::from_nanos(retention),
+            compacting: tokio::sync::Mutex::default(),
+            gathering: tokio::sync::Semaphore::new(4 * BLOCK as usize),
+        })
     }
 }
 

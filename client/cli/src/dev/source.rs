@@ -55,7 +55,7 @@ pub(crate) async fn open_store(
     uri: &str,
     options: &BTreeMap<String, String>,
 ) -> anyhow::Result<(DatasetSource, Vec<SourceFile>)> {
-    let ufs = millpond_ufs::open(uri, options, crate::connect::ufs_context()).await;
+    let ufs = millpond_volume::open(uri, options, crate::connect::ufs_context()).await;
     let ufs = ufs.map_err(crate::connect::classify_ufs_error)?;
     let mut files = Vec::new();
     let mut dirs = vec![String::new()];

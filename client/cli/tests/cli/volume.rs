@@ -1,5 +1,7 @@
 //! Formatted volumes through the program: real programs on a mount, and kills of its process.
 
+mod hosts;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -8,7 +10,7 @@ use std::process::{Child, Command};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use millpond_s3_fixture::{S3Fixture, pattern};
+use millpond_s3_fixture::{DATABASE_PASSWORD, S3Fixture, pattern};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
@@ -22,11 +24,15 @@ struct TestVolume {
     fixture: MountFixture,
     uri: String,
     flags: Vec<String>,
-    _s3: Option<(S3Fixture, Runtime)>,
+    s3: Option<(S3Fixture, Runtime)>,
 }
 
 impl TestVolume {
     fn format(in_s3: bool) -> Option<Self> {
+        Self::with_database(in_s3, None)
+    }
+
+    fn with_database(in_s3: bool, url: Option<String>) -> Option<Self> {
         let fixture = MountFixture::new()?;
         let (mut uri, mut flags) = (format!("volume+{}/vol", fixture.uri()), Vec::new());
         let s3 = in_s3.then(|| {
@@ -41,15 +47,22 @@ impl TestVolume {
             );
             (s3, runtime)
         });
-        let database = format!("--database={}/db", fixture.root().display());
+        flags.push(format!("--option=database_password={DATABASE_PASSWORD}"));
+        let database = url.unwrap_or_else(|| format!("{}/db", fixture.root().display()));
         let volume = Self {
             fixture,
             uri,
             flags,
-            _s3: s3,
+            s3,
         };
         // So the workers are busy, and are killed too.
-        volume.run(&["format", &database, "--lease=2s", "--retention=0s"]);
+        volume.run(&[
+            "format",
+            "--database",
+            &database,
+            "--lease=2s",
+            "--retention=0s",
+        ]);
         Some(volume)
     }
 

@@ -45,6 +45,8 @@ impl InlinePolicy {
                 self.check_store(uri)?;
                 self.restrict_options(uri.scheme(), &mut access.store_options)
             }
+            // Its volume.json could name any server, or a file of the host.
+            VolumeSource::Formatted(_) => Err(denied("mount a formatted volume")),
             VolumeSource::Cluster { coordinators, .. } if !coordinators.is_empty() => Err(denied(
                 "name coordinators; write the source as a /PATH of the driver's cluster",
             )),

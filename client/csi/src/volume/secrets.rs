@@ -3,6 +3,7 @@
 use std::fmt;
 
 use millpond_proto::credentials::is_secret_option;
+use millpond_ufs::options::VOLUME_OPTIONS;
 use millpond_ufs::{all_options, known_options};
 use tonic::Status;
 
@@ -37,7 +38,13 @@ impl Secrets {
         store_options: &TextMap,
     ) -> Result<SourceAccess, Status> {
         // A misspelt key must not make the mount fall back to the credentials of the host.
-        let is_known = |key: &str| key == TOKEN || all_options().any(|(_, spec)| spec.key == key);
+        let is_known = |key: &str| {
+            key == TOKEN
+                || all_options()
+                    .map(|(_, spec)| spec)
+                    .chain(VOLUME_OPTIONS)
+                    .any(|spec| spec.key == key)
+        };
         if let Some(key) = self.0.keys().find(|key| !is_known(key)) {
             return Err(Status::invalid_argument(format!(
                 "the secret has the unknown key {key:?}; expected token, or options of the store such as \
@@ -46,12 +53,21 @@ impl Secrets {
         }
         let (known, token) = match source {
             VolumeSource::Store(uri) => (known_options(uri.scheme()), None),
+            VolumeSource::Formatted(uri) => (
+                VOLUME_OPTIONS
+                    .iter()
+                    .chain(known_options(uri.scheme()))
+                    .collect(),
+                None,
+            ),
             VolumeSource::Cluster { .. } => (Vec::new(), self.0.get(TOKEN).cloned()),
         };
         let applies = |key: &str| known.iter().any(|spec| spec.key == key);
         if let Some(key) = store_options.keys().find(|key| !applies(key)) {
             return Err(Status::invalid_argument(match source {
-                VolumeSource::Store(_) => format!("option.{key} is no option of {source}"),
+                VolumeSource::Store(_) | VolumeSource::Formatted(_) => {
+                    format!("option.{key} is no option of {source}")
+                }
                 VolumeSource::Cluster { .. } => format!(
                     "option.{key} needs a store as source; for the stores of a cluster, use `millpond mounts \
                      update`"

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::{Scheme, UfsUri};
 use tonic::Status;
 
@@ -10,6 +11,8 @@ use tonic::Status;
 pub(crate) enum VolumeSource {
     /// A store that is mounted without a cluster.
     Store(UfsUri),
+    /// A formatted volume in this store, or a directory of one.
+    Formatted(UfsUri),
     /// A directory of a namespace.
     Cluster {
         /// Each as `host:port`; empty for the driver's own cluster.
@@ -26,9 +29,11 @@ impl VolumeSource {
             return Err(wrong("it is empty or has a control character"));
         }
         if text.contains("://") {
-            let uri = UfsUri::parse(text).map_err(wrong)?;
+            let formatted = text.strip_prefix(VOLUME_PREFIX);
+            let uri = UfsUri::parse(formatted.unwrap_or(text)).map_err(wrong)?;
             return match uri.scheme() {
                 Scheme::Memory => Err(wrong("a memory store is not shared between processes")),
+                _ if formatted.is_some() => Ok(Self::Formatted(uri)),
                 _ => Ok(Self::Store(uri)),
             };
         }
@@ -57,6 +62,7 @@ impl fmt::Display for VolumeSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Store(uri) => uri.fmt(f),
+            Self::Formatted(uri) => write!(f, "{VOLUME_PREFIX}{uri}"),
             Self::Cluster { coordinators, path } => write!(f, "{}{path}", coordinators.join(",")),
         }
     }

@@ -89,6 +89,9 @@ async fn change_lock(
         release_range(locks, wanted, range).await?;
         return Err(log_failure("lock", &error));
     }
+    if let Some(draft) = open.draft() {
+        draft.note_lock(&locks.cluster, taken.lease);
+    }
     // The lease may have ended since the coordinators answered, if this process was suspended.
     match locks.cluster.is_over(taken.lease) {
         true => Err(errno_of_lock(&LockError::Lost)),

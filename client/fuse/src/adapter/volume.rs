@@ -91,6 +91,13 @@ pub(super) async fn of_inode(
     }
     forget_first_name(mount, ino);
     let attr = mount.fs.stat_inode(path, ino).await.ok().map(Arc::new);
+    // Another host may have moved the working directory of a program.
+    if attr.as_ref().is_some_and(|attr| attr.is_dir())
+        && let Ok(Some(moved)) = mount.fs.other_name(path, ino).await
+    {
+        let _alone = mount.paths.write().await;
+        Box::pin(add_name(mount, &moved)).await;
+    }
     LookupAnswer {
         attr,
         valid: Duration::ZERO,
@@ -140,7 +147,8 @@ pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result
 
 /// Reports whether `ino` is in a volume, and is not the inode that was `found` at its path.
 pub(super) fn is_other(mount: &MountState, ino: u64, found: Option<u64>) -> bool {
-    mount.is_volume && found != Some(ino) && mount.inodes.lock().is_numbered(ino)
+    // The root of a mount may be any directory of the volume.
+    mount.is_volume && ino != ROOT && found != Some(ino) && mount.inodes.lock().is_numbered(ino)
 }
 
 /// Lets later requests try another name of `ino`, unless a draft has the present one.
@@ -165,7 +173,7 @@ pub(super) async fn vacate(
     if !mount.inodes.lock().is_hard_linked(name.0, name.1) {
         let is_open = mount.inodes.lock().is_in_use(ino);
         if is_open || mount.fs.draft(&entry.path).is_some() {
-            unknown = match mount.fs.other_name(&entry.path).await {
+            unknown = match mount.fs.other_name(&entry.path, ino).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 other => other?,
             };
@@ -203,7 +211,10 @@ pub(super) async fn renew_draft(mount: &MountState, path: Option<String>) {
 
 /// Enters `path` into the table. It stays there as long as the kernel knows its inode.
 async fn add_name(mount: &MountState, path: &str) {
-    let below = &path[mount.inodes.lock().root().len()..];
+    let below = path.strip_prefix(mount.inodes.lock().root());
+    let Some(below) = below.filter(|below| below.starts_with('/')) else {
+        return;
+    };
     let mut parent = ROOT;
     for name in below.split('/').skip(1) {
         let attr = find(mount, parent, name, true)

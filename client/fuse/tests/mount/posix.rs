@@ -206,11 +206,11 @@ fn s3_passes_pjdfstest_except_for_documented_reasons() {
 
 #[test]
 #[ignore = "long"]
-fn volumes_pass_pjdfstest_in_a_local_directory_and_in_s3() {
+fn volumes_pass_pjdfstest_on_each_store_and_database() {
     if !can_be_run() {
         return;
     }
-    for volume in [false, true].map(TestVolume::format) {
+    for volume in TestVolume::all() {
         let rig = mount(volume.volume.uri(), volume.options.clone()).unwrap();
         run_suite("volume", rig.dir(), &[]);
     }

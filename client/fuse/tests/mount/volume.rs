@@ -2,12 +2,14 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirEntryExt as _, FileExt as _, MetadataExt as _};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_client::ClientConfig;
+use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture};
 use millpond_ufs::UfsContext;
 use millpond_volume::{FormatOptions, StoreOptions, Volume};
 use tempfile::TempDir;
@@ -28,17 +30,39 @@ pub(crate) struct TestVolume {
 
 impl TestVolume {
     pub(crate) fn format(in_s3: bool) -> Self {
+        Self::with_database(in_s3, None)
+    }
+
+    pub(crate) fn on_postgres() -> Option<Self> {
+        Some(Self::with_database(
+            true,
+            Some(PostgresFixture::shared()?.new_database().unwrap()),
+        ))
+    }
+
+    /// Returns volumes in a local directory, in S3, and in S3 with PostgreSQL.
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        [false, true]
+            .into_iter()
+            .map(Self::format)
+            .chain(Self::on_postgres())
+    }
+
+    fn with_database(in_s3: bool, url: Option<String>) -> Self {
         let ((dir, path), s3, runtime) = (
             local(),
             in_s3.then(S3Server::start),
             Runtime::new().unwrap(),
         );
-        let (uri, options) = match &s3 {
+        let (uri, mut options) = match &s3 {
             Some(s3) => ("s3://data/vol".to_owned(), s3.options()),
             None => (path + "/vol", StoreOptions::new()),
         };
+        options.insert("database_password".into(), DATABASE_PASSWORD.into());
         let settings = FormatOptions {
-            database: Some(dir.path().join("db")),
+            database: Some(
+                url.map_or_else(|| dir.path().join("db").into(), |url| url.parse().unwrap()),
+            ),
             ..FormatOptions::default()
         };
         let volume = millpond_volume::format(&uri, &options, settings, UfsContext::detached());
@@ -99,7 +123,7 @@ fn small_writes_send_only_their_bytes_and_a_renamed_file_stays_cached() {
     drop(file);
     assert_eq!(
         (s3.counters().requests, volume.stored_bytes()),
-        (1, 10 * MIB + 8192)
+        (0, 10 * MIB + 8192)
     );
 
     let rig = volume.mount().unwrap();
@@ -164,6 +188,32 @@ fn two_mounts_write_to_one_inode_whatever_its_name_and_without_closing_it() {
 }
 
 #[test]
+fn an_open_sees_what_another_host_has_closed_also_in_a_directory_that_it_moved() {
+    let Some(volume) = TestVolume::on_postgres() else {
+        return;
+    };
+    let Some(one) = volume.mount() else { return };
+    let (hosts, mut expected) = ([one, volume.mount().unwrap()], String::new());
+    fs::create_dir(hosts[0].path("d")).unwrap();
+    for n in 0..10 {
+        let mut log = File::options()
+            .append(true)
+            .create(true)
+            .open(hosts[n % 2].path("d/log"))
+            .unwrap();
+        write!(log, "{n}").unwrap();
+        drop(log);
+        expected += &n.to_string();
+        assert_eq!(text(&hosts[n / 2 % 2], "d/log"), expected);
+    }
+    let dir = File::open(hosts[0].path("d")).unwrap();
+    fs::rename(hosts[1].path("d"), hosts[1].path("moved")).unwrap();
+    fs::write(hosts[1].path("moved/new"), "x").unwrap();
+    let new = format!("/proc/self/fd/{}/new", dir.as_raw_fd());
+    wait_for("the new file", || fs::read(&new).is_ok());
+}
+
+#[test]
 fn files_longer_than_the_staging_directory_are_appended_to_read_and_changed() {
     let volume = TestVolume::format(false);
     let Some(rig) = volume.mount_with(|client| client.staging_size = 20 << 20) else {
@@ -203,13 +253,13 @@ fn programs_do_not_notice_that_their_directory_is_renamed() {
 
 #[test]
 #[ignore = "long"]
-fn fsx_passes_in_a_local_directory_and_in_s3() {
+fn fsx_passes_on_each_store_and_database() {
     const CONFIG: &str = "flen = 4194304\n[weights]\nclose_open = 2\nfsync = 1\ninvalidate = 1\n\
                           posix_fallocate = 1\npunch_hole = 1\nposix_fadvise = 2\n";
     if Command::new("fsx").arg("--version").output().is_err() {
         return skip("there is no fsx");
     }
-    for volume in [false, true].map(TestVolume::format) {
+    for volume in TestVolume::all() {
         let Some(rig) = volume.mount() else { return };
         fs::write(volume.dir.path().join("fsx.toml"), CONFIG).unwrap();
         let mut fsx = Command::new("fsx");

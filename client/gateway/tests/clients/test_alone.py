@@ -191,3 +191,21 @@ def test_silent_connections_are_closed(alone: Alone) -> None:
         readable = select.select(links, [], [], 120)[0]
         assert readable
         links = [link for link in links if link not in readable or link.recv(4096)]
+
+
+def test_a_formatted_volume_has_buckets_markers_and_the_etags_of_s3(alone: Alone) -> None:
+    run(PROGRAMS / "millpond", "format", alone.dir / "volume")
+    s3 = alone.start(f"volume+file://{alone.dir}/volume")
+    s3.create_bucket(Bucket="made")
+    bodies = {"a.txt": b"1", "a/b/c": b"2" * 100_000, "marker/": b""}
+    etags = {key: s3.put_object(Bucket="made", Key=key, Body=body)["ETag"] for key, body in bodies.items()}
+    assert etags["a.txt"] == '"c4ca4238a0b923820dcc509a6f75849b"'
+    upload = {"Bucket": "made", "Key": "parts"}
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"3")["ETag"]}
+    etags["parts"] = s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})["ETag"]
+    assert [(it["Key"], it["ETag"]) for it in s3.list_objects_v2(Bucket="made")["Contents"]] == list(etags.items())
+    for key, body in (bodies | {"parts": b"3"}).items():
+        assert s3.get_object(Bucket="made", Key=key)["Body"].read() == body
+        s3.delete_object(Bucket="made", Key=key)
+    s3.delete_bucket(Bucket="made")

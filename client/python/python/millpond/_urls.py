@@ -8,7 +8,7 @@ import re
 AnyPath = str | os.PathLike[str]
 
 # pathlib turns `millpond://host:7000/x` into `millpond:/host:7000/x`, and `abspath` puts a directory before that.
-_URL_AS_PATH = re.compile(r"(?:^|/)(millpond(?:\+[a-z0-9]+)?):/(/?)(.*)", re.DOTALL)
+_URL_AS_PATH = re.compile(r"(?:^|/)(millpond(?:\+[a-z0-9]+){0,2}):/(/?)(.*)", re.DOTALL)
 _ADDRESS = re.compile(r"[^/]*:\d+(?:/|$)")
 
 

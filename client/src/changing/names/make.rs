@@ -147,6 +147,11 @@ impl ChangeService {
         let (from, to) = (namespace::normalize(from)?, namespace::normalize(to)?);
         let source = self.cluster.writable_target("link", from).await?;
         let target = self.existing_target("link", to).await?;
+        // In a volume the names have stayed one file.
+        if target.ufs.inodes().is_some() {
+            self.metadata.announce(&entry_changes(&target)).await;
+            return Ok(());
+        }
         let held = self.lock_drafts(from).await?;
         // The temporary name is hidden, and `millpond gc` removes it if this process dies now.
         let (temporary, id) = millpond_ufs::name::temporary_path(&target.below);

@@ -96,6 +96,10 @@ impl ChangeService {
         let recursive = is_dir || mode == RenameMode::Exchange;
         let ufs = &source.ufs;
         let call = async {
+            // A volume finds that out itself.
+            if ufs.inodes().is_some() {
+                return ufs.rename(&source.below, &target.below, mode).await;
+            }
             let before = ufs.stat(&source.below).await?;
             let result = ufs.rename(&source.below, &target.below, mode).await;
             match result {

@@ -38,6 +38,7 @@ use millpond_ufs::{Abilities, AttributeChange, Attributes};
 use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 
+use crate::ClusterLocks;
 use crate::attr::{Attr, FileKind};
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
@@ -106,6 +107,8 @@ pub(crate) struct DraftState {
     shown: Attr,
     /// True if a patch was laid over the changes of another client, and nobody has asked since.
     pub(crate) has_foreign_changes: bool,
+    /// The lease under which the file was last locked.
+    pub(crate) lock_lease: Option<Box<(ClusterLocks, u64)>>,
 }
 
 /// The treatment of a version that another client has stored since the base version.
@@ -222,6 +225,7 @@ impl Draft {
                 record: None,
                 shown,
                 has_foreign_changes: false,
+                lock_lease: None,
             }),
         }
     }

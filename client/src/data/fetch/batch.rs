@@ -135,7 +135,7 @@ impl DataService {
         let wish = |entry: &BatchEntry| WantedFile {
             id: entry.file.id,
             len: entry.piece.len,
-            source: entry.file.source(),
+            source: entry.file.source(&entry.file.version),
         };
         let wanted = (
             entries.iter().map(wish).collect(),

@@ -32,6 +32,7 @@ use crate::cluster::bypass::FirstSource;
 use crate::cluster::peers::Peers;
 use crate::cluster::snapshot::Snapshot;
 use crate::data::DataService;
+use crate::data::block_names::BlockName;
 use crate::data::budget::MemoryPermit;
 use crate::error::ClientError;
 use crate::metrics::Fallback;
@@ -54,6 +55,13 @@ pub(super) async fn run(
     deadline: Instant,
 ) -> Result<(Bytes, Origin), ClientError> {
     let snapshot = service.cluster.snapshot();
+    let name = match service.reads_directly() {
+        true => file.own_block_name(part.block().index),
+        false => {
+            file.block_name(service.layout.block_size(), part.block().index)
+                .await
+        }
+    };
     let mut sources = VecDeque::new();
     let (mut bypass, mut first_is_replica, mut first_node) = (None, false, None);
     if let Some(peers) = &service.cluster.peers {
@@ -62,7 +70,7 @@ pub(super) async fn run(
         }
         let owners = peers.owners(
             &snapshot,
-            &part.block(),
+            &name.id,
             &service.cluster.config.zone,
             mode.isolated,
         );
@@ -87,6 +95,7 @@ pub(super) async fn run(
         service,
         file,
         part,
+        name,
         ticket,
         mode,
         deadline,
@@ -157,6 +166,7 @@ struct Race<'a> {
     service: &'a Arc<DataService>,
     file: &'a Arc<OpenFile>,
     part: &'a PieceRange,
+    name: BlockName<'a>,
     ticket: Option<&'a FetchTicket>,
     mode: FetchMode,
     deadline: Instant,
@@ -294,7 +304,7 @@ impl<'a> Race<'a> {
         // trial measures the node alone, so nobody fills.
         let may_fill = op == NodeOp::Read || (self.asked == 0 && !is_trial);
         let request = NodeRequest {
-            source: Some(self.file.source()),
+            source: Some(self.file.source(self.name.version)),
             cached_only: !may_fill,
             ..self.request(op)
         };
@@ -336,8 +346,8 @@ impl<'a> Race<'a> {
         NodeRequest {
             offset: self.part.in_block(),
             len: self.part.len(),
-            file_size: self.file.size,
-            ..NodeRequest::new(op, self.snapshot.view().epoch, self.part.block())
+            file_size: self.name.file_size,
+            ..NodeRequest::new(op, self.snapshot.view().epoch, self.name.id)
         }
     }
 
@@ -349,9 +359,7 @@ impl<'a> Race<'a> {
             Ok((data, tier, epoch)) => {
                 end.peers.record_latency(end.node, end.took);
                 let now = std::time::Instant::now();
-                end.peers
-                    .hot
-                    .record(self.part.block().file, end.owners, now);
+                end.peers.hot.record(self.name.id.file, end.owners, now);
                 if let Some(bypass) = &self.bypass {
                     bypass.node_answered(end.node, end.took, end.load, Some(tier != Tier::Ufs));
                     if self.ufs_runs && self.ufs_was_first() {

@@ -35,8 +35,11 @@ impl DataService {
         for (file, range) in ranges {
             let end = range.end.min(file.size);
             let indexes = range.start / size.bytes()..size.count(end);
-            let ids = indexes.map(|index| BlockId::new(file.id, index));
-            for block in ids.filter(|block| range.start < end && seen.insert(*block)) {
+            for index in indexes {
+                let block = file.block_name(size, index).await.id;
+                if range.start >= end || !seen.insert(block) {
+                    continue;
+                }
                 summary.bytes += u64::from(size.block_len(block.index, file.size));
                 blocks.push((file, block));
             }

@@ -40,7 +40,7 @@ pub(super) struct ListRun {
 
 /// The outcome of one of the task's futures.
 enum RunEvent {
-    Found(u32, Result<OpenFile, ClientError>),
+    Found(u32, Result<Arc<OpenFile>, ClientError>),
     Fetched(Result<(), ClientError>),
 }
 
@@ -170,7 +170,7 @@ impl ListRun {
                 let mut schedule = self.schedule.lock();
                 if schedule.needs(index) {
                     schedule.found(index, end - start);
-                    waiting.insert(index, Arc::new(file));
+                    waiting.insert(index, file);
                 }
             }
             RunEvent::Found(index, Err(error)) => {
@@ -205,7 +205,7 @@ async fn look_up(service: Arc<ReadService>, path: String, index: u32) -> RunEven
     {
         file = service.open_file(trimmed).await;
     }
-    RunEvent::Found(index, file.map(|(file, _)| file))
+    RunEvent::Found(index, file.map(|(file, _)| Arc::new(file)))
 }
 
 /// Fetches a range of an entry's file.

@@ -20,7 +20,7 @@ use super::super::support::text_map;
 use super::azurite::Azurite;
 pub(super) use super::encoded_stores::{compressed, encrypted, sealed_local, sealed_s3};
 pub(super) use super::erasure_stores::erasure;
-pub(super) use super::volume_store::volume;
+pub(super) use super::volume_store::{postgres_volume, volume};
 use super::web::Web;
 
 /// Prefix of the keys that the mounts of the suite show.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture};
 use millpond_ufs::{Attributes, Condition, Ufs, UfsContext};
 use millpond_volume::FormatOptions;
 use tokio::runtime::Handle;
@@ -11,16 +12,30 @@ use tokio::runtime::Handle;
 use super::stores::Store;
 
 pub(crate) async fn volume(rule: &str) -> Box<dyn Store> {
-    let (dir, none) = (tempfile::tempdir().unwrap(), BTreeMap::new());
-    let uri = format!("volume+memory:///volume_{rule}");
+    format(&format!("volume+memory:///volume_{rule}"), None).await
+}
+
+pub(crate) async fn postgres_volume(rule: &str) -> Option<Box<dyn Store>> {
+    let url = PostgresFixture::shared()?.new_database().unwrap();
+    Some(format(&format!("volume+memory:///postgres_{rule}"), Some(url)).await)
+}
+
+fn options() -> BTreeMap<String, String> {
+    [("database_password".into(), DATABASE_PASSWORD.into())].into()
+}
+
+async fn format(uri: &str, url: Option<String>) -> Box<dyn Store> {
+    let dir = tempfile::tempdir().unwrap();
     let settings = FormatOptions {
-        database: Some(dir.path().join("db")),
+        database: Some(
+            url.map_or_else(|| dir.path().join("db").into(), |url| url.parse().unwrap()),
+        ),
         ..FormatOptions::default()
     };
-    millpond_volume::format(&uri, &none, settings, UfsContext::detached())
+    millpond_volume::format(uri, &options(), settings, UfsContext::detached())
         .await
         .unwrap();
-    let writer = millpond_volume::open(&uri, &none, UfsContext::detached())
+    let writer = millpond_volume::open(uri, &options(), UfsContext::detached())
         .await
         .unwrap();
     Box::new(VolumeStore { writer, _dir: dir })
@@ -51,7 +66,7 @@ impl Store for VolumeStore {
     }
 
     fn options(&self) -> BTreeMap<String, String> {
-        BTreeMap::new()
+        options()
     }
 
     fn finds_uploads(&self) -> bool {

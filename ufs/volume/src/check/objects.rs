@@ -11,6 +11,7 @@ use millpond_proto::ErrorKind;
 use super::{CheckReport, Problem};
 use crate::Volume;
 use crate::blocks::{BLOCK, BLOCKS_DIR, Block, BlockKey, PARALLEL_REQUESTS, directory};
+use crate::database::{Access, Transaction};
 use crate::failure::Result;
 use crate::reading::read_block;
 use crate::slices::SliceId;
@@ -24,12 +25,8 @@ pub(super) async fn check(
     for byte in 0..=u8::MAX {
         let bound = |rest| SliceId(std::array::from_fn(|at| if at == 0 { byte } else { rest }));
         let ids = (bound(0), bound(u8::MAX));
-        let known = volume.database.read(move |tx| {
-            tx.rows(
-                "SELECT * FROM blocks WHERE slice BETWEEN ?1 AND ?2",
-                ids,
-                Block::from_row,
-            )
+        let known = volume.database.transact(Access::LookUp, move |tx| {
+            tx.rows::<Block>("SELECT * FROM blocks WHERE slice BETWEEN ?1 AND ?2", ids)
         });
         let (mut known, dir) = (known.await?, directory(byte));
         let mut stored = match directories.remove(&dir) {
@@ -50,6 +47,14 @@ pub(super) async fn check(
         }
     }
     report.unknown_objects.extend(directories.into_keys());
+    if read_data {
+        report.problems.extend(
+            volume
+                .database
+                .transact(Access::Survey, check_inline)
+                .await?,
+        );
+    }
     Ok(())
 }
 
@@ -76,7 +81,7 @@ async fn is_unknown(volume: &Volume, path: &str) -> Result<bool> {
     let Some(key) = BlockKey::parse(path) else {
         return Ok(true);
     };
-    let has_row = volume.database.read(move |tx| {
+    let has_row = volume.database.transact(Access::LookUp, move |tx| {
         let sql = "SELECT 1 FROM slices WHERE id = ?1 UNION SELECT 1 FROM garbage WHERE slice = ?1";
         tx.exists(sql, [key.slice])
     });
@@ -95,20 +100,58 @@ async fn check_block(volume: &Arc<Volume>, block: Block) -> Result<Vec<Problem>>
         true if failure.kind() == ErrorKind::Corrupt => "damaged",
         true => return Err(failure),
     };
-    let problems = volume.database.read(move |tx| {
-        let users = tx.tuples(
-            "SELECT inode, min(max(start, start - skip + ?2)), max(min(stop, start - skip + ?3))
-             FROM extents JOIN inodes ON number = inode
-             WHERE slice = ?1 AND dropped IS NULL AND links > 0
-                AND skip < ?3 AND skip + stop - start > ?2
-             GROUP BY inode",
-            (key.slice, key.number * BLOCK, key.number * BLOCK + size),
-        )?;
-        let report = |(inode, start, stop): (u64, u64, u64)| {
-            let fault = format!("bytes {start}..{stop} need the block {key}, which is {state}");
-            Problem::of_inode(tx, inode, fault, false)
-        };
-        users.into_iter().map(report).collect()
-    });
-    problems.await
+    let fault = format!("the block {key}, which is {state}");
+    volume
+        .database
+        .transact(Access::Snapshot, move |tx| {
+            problems_of_users(tx, key, &fault)
+        })
+        .await
+}
+
+fn check_inline(tx: &Transaction<'_>) -> Result<Vec<Problem>> {
+    let (mut damaged, mut problems) = (Vec::new(), Vec::new());
+    tx.scan(
+        "SELECT id, inline FROM slices WHERE inlined_at IS NOT NULL",
+        |row| {
+            let block = Block::of_inline(row.get(0)?, row.get(1)?);
+            if block
+                .verify(0, block.inline.as_deref().unwrap_or_default())
+                .is_err()
+            {
+                damaged.push(block.key);
+            }
+            Ok(())
+        },
+    )?;
+    for key in damaged {
+        problems.extend(problems_of_users(
+            tx,
+            key,
+            "a row of the database, which is damaged",
+        )?);
+    }
+    Ok(problems)
+}
+
+/// Returns a problem for each file that needs the block `key`.
+fn problems_of_users(tx: &Transaction<'_>, key: BlockKey, fault: &str) -> Result<Vec<Problem>> {
+    let users = tx.rows(
+        "SELECT inode, min(CASE WHEN skip < ?2 THEN start - skip + ?2 ELSE start END),
+            max(CASE WHEN start - skip + ?3 < stop THEN start - skip + ?3 ELSE stop END)
+         FROM extents JOIN inodes ON number = inode
+         WHERE slice IN (SELECT ?1 UNION SELECT id FROM slices WHERE pack = ?1)
+            AND dropped = 0 AND links > 0 AND skip < ?3 AND skip + stop - start > ?2
+         GROUP BY inode",
+        (key.slice, key.number * BLOCK, (key.number + 1) * BLOCK),
+    )?;
+    let report = |(inode, start, stop): (u64, u64, u64)| {
+        Problem::of_inode(
+            tx,
+            inode,
+            format!("bytes {start}..{stop} need {fault}"),
+            false,
+        )
+    };
+    users.into_iter().map(report).collect()
 }

@@ -7,13 +7,14 @@ use super::{CheckReport, Problem};
 use crate::database::Transaction;
 use crate::failure::Result;
 use crate::inodes::{Inode, ROOT};
-use crate::names::{self, Entry};
+use crate::lookup::paths_of;
+use crate::names::Entry;
 
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// Returns the damage that SQLite finds in its file.
 pub(super) fn check_file(tx: &Transaction<'_>) -> Result<Vec<Problem>> {
-    let lines: Vec<(String,)> = tx.tuples("PRAGMA integrity_check", ())?;
+    let lines: Vec<(String,)> = tx.rows("PRAGMA integrity_check", ())?;
     let problem = |(fault,)| Problem {
         subject: "database".to_owned(),
         fault,
@@ -44,7 +45,7 @@ pub(super) fn check(tx: &Transaction<'_>, repair: bool) -> Result<CheckReport> {
 }
 
 fn dangling_entries(tx: &Transaction<'_>, repair: bool) -> Result<Vec<Problem>> {
-    let found = tx.tuples(
+    let found = tx.rows(
         "SELECT parent, name FROM entries
          WHERE NOT EXISTS (SELECT 1 FROM inodes WHERE number = inode)
             OR NOT EXISTS (SELECT 1 FROM inodes WHERE number = parent AND kind = 'd')",
@@ -54,7 +55,7 @@ fn dangling_entries(tx: &Transaction<'_>, repair: bool) -> Result<Vec<Problem>> 
         if repair {
             tx.run(
                 "DELETE FROM entries WHERE parent = ?1 AND name = ?2",
-                (parent, &name),
+                (parent, &*name),
             )?;
         }
         let fault = format!("the entry {name:?} lacks its inode or its directory");
@@ -65,17 +66,18 @@ fn dangling_entries(tx: &Transaction<'_>, repair: bool) -> Result<Vec<Problem>> 
 
 fn lost_inodes(tx: &Transaction<'_>, repair: bool) -> Result<Vec<Problem>> {
     // The tops of lost trees come first, and bring back all that is below them.
-    let found: Vec<(u64,)> = tx.tuples(
+    let found: Vec<(u64,)> = tx.rows(
         "WITH RECURSIVE reached (number) AS (
             SELECT ?1 UNION SELECT inode FROM entries JOIN reached ON parent = number)
-         SELECT number FROM inodes WHERE links > 0 AND number NOT IN (SELECT number FROM reached)
-         ORDER BY EXISTS (SELECT 1 FROM entries WHERE inode = number), kind <> 'd'",
+         SELECT number FROM inodes WHERE number IN (
+            SELECT number FROM inodes WHERE links > 0 EXCEPT SELECT number FROM reached)
+         ORDER BY EXISTS (SELECT 1 FROM entries WHERE inode = number), kind <> 'd', number",
         [ROOT],
     )?;
     let mut problems = Vec::new();
     for (number,) in found {
         if repair {
-            if !names::paths_of(tx, number, u32::MAX)?.is_empty() {
+            if !paths_of(tx, number, u32::MAX)?.is_empty() {
                 continue;
             }
             adopt(tx, number)?;
@@ -94,14 +96,14 @@ fn adopt(tx: &Transaction<'_>, number: u64) -> Result<()> {
             mode: Some(0o700),
             ..Attributes::default()
         };
-        dir.create(tx, EntryKind::Directory, &private)?.save(tx)?;
+        dir.create(tx, EntryKind::Directory, &private)?;
     }
     tx.run("DELETE FROM entries WHERE inode = ?1", [number])?;
     Entry::free(tx, &format!("{LOST_AND_FOUND}/{number}"))?.attach(tx, &Inode::get(tx, number)?)
 }
 
 fn wrong_link_counts(tx: &Transaction<'_>, repair: bool) -> Result<Vec<Problem>> {
-    let found = tx.tuples(
+    let found = tx.rows(
         "SELECT number, links, counted FROM (
             SELECT number, links, CASE kind
                 WHEN 'd' THEN 2 + (SELECT count(*) FROM entries JOIN inodes c ON c.number = inode
@@ -115,7 +117,7 @@ fn wrong_link_counts(tx: &Transaction<'_>, repair: bool) -> Result<Vec<Problem>>
     let report = |(number, links, counted): (u64, u64, u64)| {
         if repair {
             tx.run(
-                "UPDATE inodes SET links = ?2 WHERE number = ?1",
+                "UPDATE inodes SET links = ?2, revision = revision + 1 WHERE number = ?1",
                 (number, counted),
             )?;
         }
@@ -130,13 +132,16 @@ fn wrong_link_counts(tx: &Transaction<'_>, repair: bool) -> Result<Vec<Problem>>
 }
 
 fn wrong_extents(tx: &Transaction<'_>) -> Result<Vec<Problem>> {
-    let found = tx.tuples(
+    let found = tx.rows(
         "SELECT inode, start, stop FROM (
             SELECT *, lag(stop) OVER (PARTITION BY inode ORDER BY start) AS last_stop
-            FROM extents WHERE dropped IS NULL) AS e
+            FROM extents WHERE dropped = 0) AS e
          JOIN inodes i ON i.number = inode
          WHERE links > 0 AND (start < last_stop OR stop > i.size OR skip + stop - start >
-            (SELECT coalesce(sum(b.size), 0) FROM blocks b WHERE b.slice = e.slice))",
+            coalesce(
+                (SELECT sum(b.size) FROM blocks b WHERE b.slice = e.slice),
+                (SELECT s.size FROM slices s
+                 WHERE id = e.slice AND (inline IS NOT NULL OR pack IS NOT NULL)), 0))",
         (),
     )?;
     let report = |(number, start, stop): (u64, u64, u64)| {

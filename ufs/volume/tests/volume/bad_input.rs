@@ -2,30 +2,42 @@
 
 use std::time::Duration;
 
+use millpond_ufs::Attributes;
 use millpond_ufs::keyset::Keyset;
 use millpond_ufs::memory::MemoryStore;
-use millpond_ufs::{Attributes, UfsContext};
-use millpond_volume::{FormatOptions, StoreOptions};
+use millpond_volume::{DatabaseAddress, FormatOptions, StoreOptions};
 
-use super::support::{Rig, assert_fails, open, pattern};
+use super::support::{LONG, Rig, Server, assert_fails, context, open, pattern};
 
-#[tokio::test]
-async fn a_prefix_or_database_in_use_is_not_formatted() {
-    let (rig, none) = (Rig::new().await, StoreOptions::new());
+over_both_databases!(
+    a_prefix_or_database_in_use_is_not_formatted,
+    newer_formats_and_other_databases_are_refused_and_delete_nothing,
+    encoded_blocks_need_the_keyset_and_no_other_option,
+    a_bad_block_fails_reads_until_a_copy_is_put_back,
+    a_repair_brings_back_lost_trees_and_corrects_link_counts,
+);
+
+async fn a_prefix_or_database_in_use_is_not_formatted(server: Server) {
+    let (rig, none) = (Rig::new(server).await, StoreOptions::new());
     let file = rig.put("'); DROP TABLE entries; --", "kept".into()).await;
     let other = MemoryStore::named("in-use");
     other.put("full/object", "x");
     for (uri, database, cause) in [
         (rig.volume.uri(), "new", "holds a volume already"),
         ("memory:///in-use/full", "new", "not empty"),
-        ("memory:///in-use/empty", "db", "exists already"),
+        ("memory:///in-use/empty", &rig.database, "exists already"),
     ] {
         let settings = FormatOptions {
-            database: Some(rig.dir.path().join(database)),
+            database: Some(
+                database
+                    .parse::<DatabaseAddress>()
+                    .unwrap()
+                    .relative_to(rig.dir.path()),
+            ),
             ..FormatOptions::default()
         };
         assert_fails(
-            millpond_volume::format(uri, &none, settings, UfsContext::detached()).await,
+            millpond_volume::format(uri, &none, settings, context()).await,
             cause,
         );
     }
@@ -38,16 +50,15 @@ async fn a_prefix_or_database_in_use_is_not_formatted() {
     assert_eq!(rig.read(&file).await.unwrap(), "kept");
 }
 
-#[tokio::test]
-async fn newer_formats_and_other_databases_are_refused_and_delete_nothing() {
-    let (rig, none) = (Rig::new().await, StoreOptions::new());
-    rig.put("f", "x".into()).await;
+async fn newer_formats_and_other_databases_are_refused_and_delete_nothing(server: Server) {
+    let (rig, none) = (Rig::new(server).await, StoreOptions::new());
+    rig.put("f", pattern(1, LONG)).await;
     rig.ufs.remove("f").await.unwrap();
     let text = String::from_utf8(rig.store.get("volume.json").unwrap().into()).unwrap();
     for (changed, cause) in [
         (r#"{"format": 2}"#.to_owned(), "upgrade Millpond"),
         ("[".to_owned(), "volume.json is damaged"),
-        (text.replace("/db", "/gone"), "must be on this host"),
+        (text.replace(&rig.database, "/gone"), "must be on this host"),
         (text.replace(r#""id": ""#, r#""id": "0"#), "another volume"),
     ] {
         rig.store.put("volume.json", changed);
@@ -60,8 +71,7 @@ async fn newer_formats_and_other_databases_are_refused_and_delete_nothing() {
     assert_fails(open(rig.volume.uri(), &none).await, "upgrade Millpond");
 }
 
-#[tokio::test]
-async fn encoded_blocks_need_the_keyset_and_no_other_option() {
+async fn encoded_blocks_need_the_keyset_and_no_other_option(server: Server) {
     let dir = tempfile::tempdir().unwrap();
     let [right, wrong] = ["right", "wrong"].map(|name| {
         let path = dir.path().join(name);
@@ -70,7 +80,7 @@ async fn encoded_blocks_need_the_keyset_and_no_other_option() {
     });
     let mut options = right.clone();
     options.insert("compression".into(), "zstd".into());
-    let mut rig = Rig::with(&options, Duration::ZERO).await;
+    let mut rig = Rig::with(server, &options, Duration::ZERO).await;
     let text = "secret".repeat(100_000);
     let file = rig.put("f", text.clone().into()).await;
     let block = rig.store.get(&rig.blocks()[0]).unwrap();
@@ -87,11 +97,12 @@ async fn encoded_blocks_need_the_keyset_and_no_other_option() {
     rig.store
         .put(&rig.blocks()[0], pattern(1, block.len() as u64));
     assert!(rig.check(false).await.ends_with("damaged"));
+    rig.put("short", "secret".into()).await;
+    assert_eq!(rig.volume.status().await.unwrap().inline_bytes, 0);
 }
 
-#[tokio::test]
-async fn a_bad_block_fails_reads_until_a_copy_is_put_back() {
-    let rig = Rig::new().await;
+async fn a_bad_block_fails_reads_until_a_copy_is_put_back(server: Server) {
+    let rig = Rig::new(server).await;
     let data = pattern(1, 200_000);
     let file = rig.put("f", data.clone()).await;
     let key = rig.blocks().remove(0);
@@ -119,9 +130,8 @@ async fn a_bad_block_fails_reads_until_a_copy_is_put_back() {
     assert_eq!(rig.check(true).await, unknown);
 }
 
-#[tokio::test]
-async fn a_repair_brings_back_lost_trees_and_corrects_link_counts() {
-    let rig = Rig::new().await;
+async fn a_repair_brings_back_lost_trees_and_corrects_link_counts(server: Server) {
+    let rig = Rig::new(server).await;
     for dir in ["lost", "loop", "loop/inner"] {
         rig.ufs
             .create_dir(dir, &Attributes::default())

@@ -3,18 +3,26 @@
 use std::time::Duration;
 
 use millpond_proto::Refusal;
-use millpond_ufs::{Attributes, Condition, RenameMode, read_to_bytes};
+use millpond_ufs::{Attributes, Condition, read_to_bytes};
 use millpond_volume::StoreOptions;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::support::{MIB, Rig, assert_fails, open, pattern};
+use super::support::{LONG, MIB, Rig, Server, assert_fails, identity, open, pattern, wait_for};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn held_versions_keep_their_bytes_beside_patches_compaction_and_collection() {
+over_both_databases!(
+    held_versions_keep_their_bytes_beside_patches_compaction_and_collection,
+    a_growing_file_is_compacted_by_its_writer_and_not_copied_again_and_again,
+    blocks_stay_for_holders_and_copies_and_then_the_worker_deletes_them,
+    pending_blocks_end_with_their_session_and_a_late_commit_fails,
+    short_files_need_no_object_and_share_packs_that_shrink_with_them,
+    a_collected_version_still_names_the_blocks_that_have_not_changed,
+);
+
+async fn held_versions_keep_their_bytes_beside_patches_compaction_and_collection(server: Server) {
     // The patches lie around the border of two chunks.
     const ORIGIN: u64 = 64 * MIB - 150_000;
-    let (rig, mut random) = (Rig::new().await, StdRng::seed_from_u64(1));
+    let (rig, mut random) = (Rig::new(server).await, StdRng::seed_from_u64(1));
     rig.put("f", "".into()).await;
     let (mut model, mut held) = (Vec::new(), Vec::new());
     for round in 0..8 {
@@ -24,7 +32,7 @@ async fn held_versions_keep_their_bytes_beside_patches_compaction_and_collection
                     .random_ratio(1, 60)
                     .then(|| random.random_range(0..300_000));
                 let at = random.random_range(0..300_000);
-                let data = pattern(round * 50 + step, random.random_range(1..20_000));
+                let data = pattern(round * 50 + step, random.random_range(1..LONG));
                 model.truncate(cut.unwrap_or(usize::MAX));
                 model.resize(model.len().max(at + data.len()), 0);
                 model[at..][..data.len()].copy_from_slice(&data);
@@ -54,9 +62,8 @@ async fn held_versions_keep_their_bytes_beside_patches_compaction_and_collection
     assert_eq!(rig.check(false).await, "");
 }
 
-#[tokio::test]
-async fn a_growing_file_is_compacted_by_its_writer_and_not_copied_again_and_again() {
-    let rig = Rig::new().await;
+async fn a_growing_file_is_compacted_by_its_writer_and_not_copied_again_and_again(server: Server) {
+    let rig = Rig::new(server).await;
     let data = pattern(1, MIB + 300 * 100);
     let mut file = rig.put("f", data.slice(..MIB as usize)).await;
     for at in (MIB as usize..data.len()).step_by(100) {
@@ -66,13 +73,12 @@ async fn a_growing_file_is_compacted_by_its_writer_and_not_copied_again_and_agai
     }
     assert!(rig.stored_bytes() < MIB + 100_000);
     rig.volume.collect_garbage().await.unwrap();
-    assert!(rig.blocks().len() <= 46, "{}", rig.blocks().len());
+    assert!(rig.volume.status().await.unwrap().inline_bytes <= 50 * 100);
     assert!(rig.read(&file).await.unwrap() == data);
 }
 
-#[tokio::test]
-async fn blocks_stay_for_holders_and_copies_and_then_the_worker_deletes_them() {
-    let rig = Rig::with(&StoreOptions::new(), Duration::ZERO).await;
+async fn blocks_stay_for_holders_and_copies_and_then_the_worker_deletes_them(server: Server) {
+    let rig = Rig::with(server, &StoreOptions::new(), Duration::ZERO).await;
     let data = pattern(1, 5 * MIB);
     let original = rig.put("f", data.clone()).await;
     let copy = rig.ufs.copy("f", "copy", &Condition::Any).await.unwrap();
@@ -86,53 +92,86 @@ async fn blocks_stay_for_holders_and_copies_and_then_the_worker_deletes_them() {
     assert_eq!(rig.blocks().len(), 2);
 
     drop(hold);
-    let emptied = async {
-        while !rig.blocks().is_empty() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), emptied)
-        .await
-        .unwrap();
+    wait_for("the deletion", async || rig.blocks().is_empty()).await;
 }
 
-#[tokio::test]
-async fn pending_blocks_end_with_their_session_and_a_late_commit_fails() {
-    let rig = Rig::new().await;
+async fn pending_blocks_end_with_their_session_and_a_late_commit_fails(server: Server) {
+    let rig = Rig::new(server).await;
     let frozen = open(rig.volume.uri(), &StoreOptions::new()).await.unwrap();
     let late = frozen.upload("late", &Attributes::default()).await.unwrap();
     let living = rig.ufs.upload("f", &Attributes::default()).await.unwrap();
-    late.part(0, 0, "late".into()).await.unwrap();
-    living.part(0, 0, "living".into()).await.unwrap();
+    late.part(0, 0, pattern(1, LONG + 1)).await.unwrap();
+    living.part(0, 0, pattern(2, LONG)).await.unwrap();
     drop(frozen);
 
     rig.volume.collect_garbage().await.unwrap();
-    assert_eq!(rig.stored_bytes(), 6);
+    assert_eq!(rig.stored_bytes(), LONG);
     let refused = late.complete(4, &Condition::Any).await.unwrap_err();
     assert_eq!(refused.refusal(), Some(Refusal::InUse));
     assert_fails(rig.ufs.stat("late").await, "no such file");
-    let file = living.complete(6, &Condition::Any).await.unwrap();
-    assert_eq!(rig.read(&file).await.unwrap(), "living");
+    let file = living.complete(LONG, &Condition::Any).await.unwrap();
+    assert_eq!(rig.read(&file).await.unwrap(), pattern(2, LONG));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn of_two_renames_that_would_make_a_loop_one_fails() {
-    let rig = Rig::new().await;
-    let other = open(rig.volume.uri(), &StoreOptions::new()).await.unwrap();
-    for dir in ["a", "b"] {
-        rig.ufs
-            .create_dir(dir, &Attributes::default())
-            .await
-            .unwrap();
+async fn short_files_need_no_object_and_share_packs_that_shrink_with_them(server: Server) {
+    let rig = Rig::format(server, &StoreOptions::new(), Default::default()).await;
+    for n in 0..100 {
+        rig.put(&n.to_string(), pattern(n, 4000)).await;
     }
-    assert_fails(
-        other.rename("a", "a/a", RenameMode::Replace).await,
-        "below itself",
+    assert_eq!(rig.stored_bytes(), 0);
+    rig.ufs.inodes().unwrap().close().await;
+    for (gone, left) in [(0..10, 90), (10..80, 20), (80..100, 0)] {
+        for n in gone {
+            rig.ufs.remove(&n.to_string()).await.unwrap();
+        }
+        rig.volume.collect_garbage().await.unwrap();
+        rig.volume.compact().await.unwrap();
+        rig.volume.collect_garbage().await.unwrap();
+        assert_eq!(
+            (rig.blocks().len() as u64, rig.stored_bytes()),
+            (left.min(1), left * 4000)
+        );
+        assert_eq!(rig.volume.status().await.unwrap().stored_bytes, left * 4000);
+        for n in 100 - left..100 {
+            assert!(rig.content(&n.to_string()).await == pattern(n, 4000));
+        }
+        assert_eq!(rig.check(false).await, "");
+    }
+    let file = rig.put("f", "short".into()).await;
+    rig.sql("UPDATE slices SET inline = id");
+    assert_fails(rig.read(&file).await, "damaged");
+    assert!(
+        rig.check(false)
+            .await
+            .starts_with("/f: bytes 0..5 need a row")
     );
-    let (first, second) = tokio::join!(
-        rig.ufs.rename("a", "b/a", RenameMode::Replace),
-        other.rename("b", "a/b", RenameMode::Replace),
+}
+
+async fn a_collected_version_still_names_the_blocks_that_have_not_changed(server: Server) {
+    let (rig, data) = (Rig::new(server).await, pattern(1, 9 * MIB));
+    let first = rig.put("f", data.clone()).await;
+    let second = rig.patch("f", None, 5 * MIB, "x".into()).await;
+    let third = rig.patch("f", None, 13 * MIB, "y".into()).await;
+    rig.volume.collect_garbage().await.unwrap();
+    let map = rig
+        .ufs
+        .inodes()
+        .unwrap()
+        .block_map(identity(&first).0)
+        .await
+        .unwrap();
+    let [first, second, third] = [first, second, third].map(|it| it.version.unwrap());
+    let origin = |of, start| Some(&map.origin(of, &(start * MIB..(start + 4) * MIB))?.version);
+    assert_eq!(
+        [0, 4, 8].map(|start| origin(&third, start)),
+        [Some(&first), Some(&second), None]
     );
-    assert_ne!(first.is_ok(), second.is_ok());
-    assert_eq!(rig.check(false).await, "");
+    assert_eq!(origin(&first, 4), None);
+
+    let read = |version, at| read_to_bytes(&*rig.ufs, "f", version, at..at + 1);
+    assert_eq!(read(&first, 0).await.unwrap(), data[..1]);
+    assert_eq!(read(&second, 5 * MIB).await.unwrap(), "x");
+    assert_fails(read(&first, 5 * MIB).await, "not in this version");
+    rig.patch("f", Some(0), 9 * MIB, "z".into()).await;
+    assert_fails(read(&first, 0).await, "not in this version");
 }

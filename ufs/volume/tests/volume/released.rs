@@ -10,6 +10,15 @@ use super::support::open;
 
 #[tokio::test]
 async fn a_volume_of_format_1_is_read_changed_and_collected() {
+    use_example(false).await;
+}
+
+#[tokio::test]
+async fn a_backup_of_format_1_is_restored() {
+    use_example(true).await;
+}
+
+async fn use_example(from_backup: bool) {
     let (dir, none) = (tempfile::tempdir().unwrap(), StoreOptions::new());
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/format-1/.");
     assert!(
@@ -20,11 +29,17 @@ async fn a_volume_of_format_1_is_read_changed_and_collected() {
             .unwrap()
             .success()
     );
-    let dump = std::fs::read_to_string(dir.path().join("volume.sql")).unwrap();
-    let database = rusqlite::Connection::open(dir.path().join("volume.db")).unwrap();
-    database.execute_batch(&dump).unwrap();
-
     let uri = format!("volume+file://{}", dir.path().display());
+    if from_backup {
+        millpond_volume::restore(&uri, &none, Default::default(), UfsContext::detached())
+            .await
+            .unwrap();
+    } else {
+        let dump = std::fs::read_to_string(dir.path().join("volume.sql")).unwrap();
+        let database = rusqlite::Connection::open(dir.path().join("volume.db")).unwrap();
+        database.execute_batch(&dump).unwrap();
+    }
+
     let volume = Volume::open(&uri, &none, UfsContext::detached())
         .await
         .unwrap();
@@ -62,6 +77,6 @@ async fn a_volume_of_format_1_is_read_changed_and_collected() {
         .unwrap();
     assert_eq!(
         (report.inodes, report.blocks, report.problems),
-        (6, 3, Vec::new())
+        (6, 1, Vec::new())
     );
 }

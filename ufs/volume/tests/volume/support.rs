@@ -4,36 +4,58 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture};
+use millpond_ufs::environment::Environment;
 use millpond_ufs::inodes::{Patch, VersionHold};
 use millpond_ufs::memory::MemoryStore;
 use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsContext, UfsError, read_to_bytes};
-use millpond_volume::{CheckOptions, FormatOptions, StoreOptions, Volume};
+use millpond_volume::{CheckOptions, DatabaseAddress, FormatOptions, StoreOptions, Volume};
 use tempfile::TempDir;
 
 pub(crate) const MIB: u64 = 1 << 20;
 
-/// A volume in a memory store, with the shortest lease.
+/// Bytes of a write that is too long to be inline.
+pub(crate) const LONG: u64 = 40_000;
+
+/// The server of a test; `None` for SQLite.
+pub(crate) type Server = Option<&'static PostgresFixture>;
+
+/// A volume in a memory store, with a short lease.
 pub(crate) struct Rig {
     pub(crate) ufs: Arc<dyn Ufs>,
     pub(crate) volume: Arc<Volume>,
     pub(crate) store: Arc<MemoryStore>,
     pub(crate) dir: TempDir,
+    pub(crate) database: String,
+    server: Server,
 }
 
 impl Rig {
-    pub(crate) async fn new() -> Self {
-        Self::with(&StoreOptions::new(), Duration::from_secs(600)).await
+    pub(crate) async fn new(server: Server) -> Self {
+        Self::with(server, &StoreOptions::new(), Duration::from_secs(600)).await
     }
 
-    pub(crate) async fn with(options: &StoreOptions, retention: Duration) -> Self {
+    pub(crate) async fn with(server: Server, options: &StoreOptions, retention: Duration) -> Self {
+        let settings = FormatOptions {
+            lease: Duration::from_secs(2),
+            retention,
+            ..FormatOptions::default()
+        };
+        Self::format(server, options, settings).await
+    }
+
+    pub(crate) async fn format(
+        server: Server,
+        options: &StoreOptions,
+        mut settings: FormatOptions,
+    ) -> Self {
         let (dir, name) = (TempDir::new().unwrap(), rand::random::<u64>().to_string());
         let (store, uri) = (MemoryStore::named(&name), format!("memory:///{name}"));
-        let settings = FormatOptions {
-            database: Some(dir.path().join("db")),
-            lease: Duration::from_secs(1),
-            retention,
-        };
-        let volume = millpond_volume::format(&uri, options, settings, UfsContext::detached());
+        let database = settings
+            .database
+            .get_or_insert_with(|| new_database(server, &dir))
+            .to_string();
+        let volume = millpond_volume::format(&uri, options, settings, context());
         let volume = volume.await.unwrap();
         let ufs = open(volume.uri(), options).await.unwrap();
         Self {
@@ -41,12 +63,25 @@ impl Rig {
             volume,
             store,
             dir,
+            database,
+            server,
         }
     }
 
     pub(crate) async fn put(&self, path: &str, data: Bytes) -> Metadata {
         self.ufs
             .put(path, data, &Attributes::default(), &Condition::Any)
+            .await
+            .unwrap()
+    }
+
+    /// Opens the volume as another process would.
+    pub(crate) async fn other(&self) -> Arc<dyn Ufs> {
+        open(self.volume.uri(), &StoreOptions::new()).await.unwrap()
+    }
+
+    pub(crate) async fn content(&self, path: &str) -> Bytes {
+        self.read(&self.ufs.stat(path).await.unwrap())
             .await
             .unwrap()
     }
@@ -112,7 +147,11 @@ impl Rig {
 
     /// Changes the database as another program could, without its foreign keys.
     pub(crate) fn sql(&self, statements: &str) {
-        let connection = rusqlite::Connection::open(self.dir.path().join("db")).unwrap();
+        if let Some(server) = self.server {
+            let statements = format!("SET session_replication_role = replica; {statements}");
+            return drop(server.sql(&self.database, &statements).unwrap());
+        }
+        let connection = rusqlite::Connection::open(&self.database).unwrap();
         connection
             .execute_batch(&format!("PRAGMA foreign_keys = OFF; {statements}"))
             .unwrap();
@@ -139,12 +178,12 @@ impl Rig {
     }
 }
 
-fn identity(file: &Metadata) -> (u64, u64) {
+pub(crate) fn identity(file: &Metadata) -> (u64, u64) {
     file.version.as_ref().unwrap().inode().unwrap()
 }
 
 pub(crate) async fn open(uri: &str, options: &StoreOptions) -> Result<Arc<dyn Ufs>, UfsError> {
-    millpond_volume::open(uri, options, UfsContext::detached()).await
+    millpond_volume::open(uri, options, context()).await
 }
 
 pub(crate) fn pattern(seed: u64, len: u64) -> Bytes {
@@ -155,4 +194,33 @@ pub(crate) fn pattern(seed: u64, len: u64) -> Bytes {
 pub(crate) fn assert_fails<T>(result: Result<T, UfsError>, cause: &str) {
     let message = result.err().expect(cause).to_string();
     assert!(message.contains(cause), "{message}");
+}
+
+pub(crate) fn new_database(server: Server, dir: &TempDir) -> DatabaseAddress {
+    match server {
+        Some(server) => server.new_database().unwrap().parse().unwrap(),
+        None => dir
+            .path()
+            .join(format!("{}.db", rand::random::<u64>()))
+            .into(),
+    }
+}
+
+pub(crate) fn context() -> UfsContext {
+    let variables = [("PGPASSWORD".to_owned(), DATABASE_PASSWORD.to_owned())];
+    UfsContext {
+        environment: Arc::new(Environment::new(variables.into(), None)),
+        ..UfsContext::detached()
+    }
+}
+
+pub(crate) async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let met = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(180), met)
+        .await
+        .expect(what);
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileId, Refusal};
 
+use crate::ClusterLocks;
 use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::changing::write::staging::staged::Staged;
@@ -37,6 +38,12 @@ impl ChangeService {
 }
 
 impl Draft {
+    /// Notes that the file is written under a lock with this `lease`. After its end, a volume takes the
+    /// changes only if nobody else has written the file.
+    pub fn note_lock(&self, locks: &ClusterLocks, lease: u64) {
+        self.state().lock_lease = Some(Box::new((locks.clone(), lease)));
+    }
+
     /// [Flushes](Self::flush) the file, and merges the changes of other clients from now on: bytes that were not
     /// written here are as they have them. Returns whether any of their changes were merged since the last call.
     ///

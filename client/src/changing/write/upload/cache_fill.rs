@@ -13,7 +13,7 @@ use millpond_net::NetError;
 use millpond_net::block_client::{PeerAddr, VerifiedData};
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
-use millpond_proto::{BlockId, ErrorKind, NodeId};
+use millpond_proto::{ErrorKind, NodeId};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -173,11 +173,15 @@ impl CacheFill<'_> {
         // node costs only a question.
         // The next owner only replaces one that cannot be reached: a block belongs where its readers look first.
         let snapshot = self.draft.service.cluster.snapshot();
-        let block = BlockId::new(self.file.id, index);
+        let name = self
+            .file
+            .block_name(snapshot.view().block_size, index)
+            .await;
+        let block = name.id;
         let request = NodeRequest {
             len: bytes.len() as u32,
-            file_size: self.file.size,
-            source: Some(self.file.source()),
+            file_size: name.file_size,
+            source: Some(self.file.source(name.version)),
             ..NodeRequest::new(NodeOp::Put, snapshot.view().epoch, block)
         };
         let data = VerifiedData {

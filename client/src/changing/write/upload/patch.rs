@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_proto::Refusal;
-use millpond_ufs::Attributes;
+use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::inodes::{Patch, PatchUpload, Patched};
+use millpond_ufs::{Attributes, Condition};
 use rangemap::RangeSet;
 use tokio::time::timeout;
 
 use crate::attr::Attr;
-use crate::changing::write::draft::{Draft, DraftState};
+use crate::changing::write::draft::{Draft, DraftState, OnConflict};
 use crate::changing::write::recovery::note::NoteLine;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
@@ -71,7 +71,8 @@ pub(super) async fn send(draft: &Draft, target: &Target) -> Result<Option<Arc<At
 
 /// Sends the written bytes that no early upload has sent, and commits all.
 async fn apply(draft: &Draft, target: &Target) -> Result<Patched, ClientError> {
-    let (size, condition) = commit::size_and_condition(draft);
+    let (size, mut condition) = commit::size_and_condition(draft);
+
     let upload = match commit::finish_early_parts(draft, target, size).await {
         Some(upload) => upload,
         None => target
@@ -90,7 +91,24 @@ async fn apply(draft: &Draft, target: &Target) -> Result<Patched, ClientError> {
         .buffer_unordered(PARALLEL_PARTS)
         .try_collect::<()>()
         .await?;
-    Ok(upload.apply(patch, &condition).await?)
+    let Some(volume) = target.ufs.inodes().filter(|_| draft.state().is_shared()) else {
+        return Ok(upload.apply(patch, &condition).await?);
+    };
+    loop {
+        let outdated = match upload.apply(patch.clone(), &condition).await {
+            Err(error) if error.kind() == ErrorKind::Stale => error,
+            applied => return Ok(applied?),
+        };
+        // While the lock holds, others have written only other ranges. It is checked after the
+        // version is read, so that a process which freezes here overwrites no later holder.
+        let version = volume.stat_inode(patch.inode).await?.version;
+        let is_lost = draft
+            .state()
+            .lock_lease
+            .as_deref()
+            .is_some_and(|(locks, lease)| locks.is_over(*lease));
+        condition = Condition::Version(version.filter(|_| !is_lost).ok_or(outdated)?);
+    }
 }
 
 impl DraftState {
@@ -173,6 +191,9 @@ async fn adopt_merged(
         let staged = state.staged.file().map(Arc::clone);
         state.replace_base(Arc::new(version));
         (state.change, state.has_foreign_changes) = (Default::default(), true);
+        if state.is_shared() {
+            state.on_conflict = OnConflict::Merge { has_merged: true };
+        }
         staged
     };
     if let Some(file) = staged {

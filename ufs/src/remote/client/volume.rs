@@ -1,0 +1,79 @@
+//! The further calls of a formatted volume, through another process.
+
+use std::ops::Range;
+use std::time::Instant;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::{
+    PARALLEL_REQUESTS, RemoteAnswer, RemoteCall, RemoteUfs, RemoteUpload, unexpected_answer,
+};
+use crate::inodes::{BlockMap, InodeStore, Patch, PatchUpload, Patched, VersionHold};
+use crate::{Condition, Metadata, UfsError, UfsOp, Upload as _};
+
+#[async_trait]
+impl InodeStore for RemoteUfs {
+    /// This process has no session, so a replaced version stays only for the volume's retention.
+    fn hold(&self, _: u64, _: u64) -> VersionHold {
+        VersionHold::default()
+    }
+
+    async fn stat_inode(&self, number: u64) -> Result<Metadata, UfsError> {
+        self.call_for_metadata(
+            UfsOp::Stat,
+            "",
+            RemoteCall::StatInode { number },
+            Bytes::new(),
+        )
+        .await
+    }
+
+    async fn paths_of(&self, number: u64) -> Result<Vec<String>, UfsError> {
+        let (uri, call) = (&self.opened.uri, RemoteCall::PathsOf { number });
+        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
+            (_, RemoteAnswer::Paths(found), _) => Ok(found),
+            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
+        }
+    }
+
+    async fn block_map(&self, number: u64) -> Result<BlockMap, UfsError> {
+        let (uri, call) = (&self.opened.uri, RemoteCall::BlockMap { number });
+        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
+            (_, RemoteAnswer::BlockMap(found), _) => Ok(found),
+            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
+        }
+    }
+
+    fn seen_since(&self, _: &str, _: Instant) -> Option<Metadata> {
+        None
+    }
+
+    async fn close(&self) {}
+}
+
+#[async_trait]
+impl PatchUpload for RemoteUpload {
+    async fn send(&self, ranges: &[Range<u64>], mut data: Bytes) -> Result<(), UfsError> {
+        // A volume places parts by their offsets, and ignores their numbers.
+        let parts = stream::iter(ranges.to_vec())
+            .map(|Range { start, end }| self.part(0, start, data.split_to((end - start) as usize)));
+        parts
+            .buffer_unordered(PARALLEL_REQUESTS)
+            .try_collect()
+            .await
+    }
+
+    async fn apply(&self, patch: Patch, condition: &Condition) -> Result<Patched, UfsError> {
+        let call = RemoteCall::Patch {
+            upload: self.number,
+            patch: Box::new(patch),
+            condition: condition.clone(),
+        };
+        match self.ask(call, Bytes::new()).await? {
+            RemoteAnswer::Patched(patched) => Ok(patched),
+            _ => Err(unexpected_answer(UfsOp::Upload, self.uri.clone())),
+        }
+    }
+}

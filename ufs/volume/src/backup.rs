@@ -1,0 +1,172 @@
+//! Backups of the database, which lie beside the blocks and are encrypted as they are.
+//!
+//! Garbage stays until a later backup exists, so the last one has all its blocks.
+
+mod dump;
+mod restore;
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+use futures::TryStreamExt as _;
+use futures::future::BoxFuture;
+use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::{Condition, Ufs, UfsError, UfsOp, Upload};
+use serde::Serialize;
+
+use crate::Volume;
+use crate::blocks::private;
+use crate::database::{Access, blocking, unpack_time};
+use crate::extents::{len, split};
+use crate::failure::{Failure, Result};
+use dump::in_temporary_file;
+pub use restore::{RestoreOptions, restore};
+
+/// The directory of the backups. Their names are their times.
+const BACKUPS_DIR: &str = "backups";
+
+const SUFFIX: &str = ".dump";
+
+/// Backups that are kept. The earlier ones help if the last one is damaged.
+const KEPT: usize = 3;
+
+/// Bytes of a part of the upload, unless the store allows too few parts.
+const PART: u64 = 8 << 20;
+
+/// A backup in the store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Backup {
+    /// Its name in the directory `backups`.
+    pub name: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
+impl Volume {
+    /// Stores one consistent state of the database beside the blocks. Writers go on meanwhile.
+    ///
+    /// # Errors
+    /// Errors of the store, the database and the temporary file.
+    pub fn back_up(&self) -> BoxFuture<'_, Result<Backup, UfsError>> {
+        Box::pin(self.call(UfsOp::Put, "", make(self)))
+    }
+}
+
+pub(crate) async fn make_if_due(volume: &Volume) -> Result<()> {
+    let is_due = volume.database.transact(Access::LookUp, |tx| {
+        tx.exists(
+            "SELECT 1 FROM volume
+             WHERE backup_interval BETWEEN 1 AND ?1 - coalesce(backed_up, created)",
+            [tx.now],
+        )
+    });
+    if is_due.await? {
+        make(volume).await?;
+    }
+    Ok(())
+}
+
+/// Makes a new backup if the last one keeps garbage from being deleted.
+pub(crate) async fn release_garbage(volume: &Volume) -> Result<()> {
+    let is_kept = volume.database.transact(Access::LookUp, |tx| {
+        tx.exists(
+            "SELECT 1 FROM garbage WHERE since >= (SELECT backed_up FROM volume) LIMIT 1",
+            (),
+        )
+    });
+    if !is_kept.await? {
+        return Ok(());
+    }
+    match make(volume).await {
+        Err(Failure::Store(error)) if error.refusal() == Some(Refusal::NoSpace) => {
+            tracing::warn!(%error, "no room for a new backup; the last one loses the removed files");
+            let given_up = volume.database.transact(Access::Housekeeping, |tx| {
+                tx.run("UPDATE volume SET backed_up = NULL", ())
+            });
+            given_up.await
+        }
+        made => made.map(drop),
+    }
+}
+
+async fn make(volume: &Volume) -> Result<Backup> {
+    volume.check_ownership().await?;
+    let (database, store) = (&volume.database, &*volume.blocks.ufs);
+    let begun = database.transact(Access::Housekeeping, |tx| {
+        tx.run("UPDATE volume SET backed_up = coalesce(backed_up, 0)", ())?;
+        Ok(tx.now)
+    });
+    let begun = begun.await?;
+    let dump = database.transact(Access::Survey, dump::write).await?;
+    let time = humantime::format_rfc3339_micros(unpack_time(begun));
+    let name = time.to_string().replace(':', "-") + SUFFIX;
+    let path = path_of(&name);
+    if volume.blocks.is_local {
+        volume.blocks.make_directory(BACKUPS_DIR).await?;
+    }
+    let upload = store.upload(&path, &private(0o600)).await?;
+    let sent = send(volume, dump, &*upload).await;
+    if sent.is_err() {
+        // The first error says more.
+        let _ = upload.abort().await;
+    }
+    let bytes = sent?;
+    store.sync(&path).await?;
+    let noted = database.transact(Access::Housekeeping, move |tx| {
+        tx.run(
+            "UPDATE volume SET backed_up = ?1 WHERE backed_up < ?1",
+            [begun],
+        )
+    });
+    noted.await?;
+    for old in names(store).await?.into_iter().rev().skip(KEPT) {
+        match store.remove_member(&path_of(&old)).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            removed => removed?,
+        }
+    }
+    Ok(Backup { name, bytes })
+}
+
+async fn send(volume: &Volume, dump: File, upload: &dyn Upload) -> Result<u64> {
+    let (size, dump) = (
+        dump.metadata().map_err(in_temporary_file)?.len(),
+        Arc::new(dump),
+    );
+    let most_parts = u64::from(volume.blocks.ufs.abilities().parts.count);
+    for (number, range) in (0..).zip(split(
+        0..size,
+        size.div_ceil(most_parts).next_multiple_of(PART),
+    )) {
+        let (dump, start, mut data) = (
+            Arc::clone(&dump),
+            range.start,
+            vec![0; len(&range) as usize],
+        );
+        let data = blocking(move || {
+            dump.read_exact_at(&mut data, start)
+                .map_err(in_temporary_file)?;
+            Ok(data)
+        });
+        upload.part(number, start, data.await?.into()).await?;
+    }
+    volume.check_ownership().await?;
+    Ok(upload.complete(size, &Condition::Any).await?.size)
+}
+
+/// Returns the names of the backups, the oldest first.
+async fn names(store: &dyn Ufs) -> Result<Vec<String>> {
+    let entries = match store.list(BACKUPS_DIR).try_concat().await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        entries => entries?,
+    };
+    let mut names: Vec<_> = entries.into_iter().map(|entry| entry.name).collect();
+    names.retain(|name| name.starts_with(|c: char| c.is_ascii_digit()) && name.ends_with(SUFFIX));
+    names.sort();
+    Ok(names)
+}
+
+fn path_of(name: &str) -> String {
+    format!("{BACKUPS_DIR}/{name}")
+}
