@@ -49,6 +49,7 @@ scenarios! {
     Peer(peer::PeerArgs),
     Gateway(gateway::GatewayBenchArgs),
     Erasure(erasure::ErasureArgs),
+    Volume(volume::VolumeArgs),
     Herd(herd::HerdArgs),
     Epochs(epochs::EpochsArgs),
     Faults(faults::FaultsArgs),

@@ -42,6 +42,7 @@ mod bench {
     mod scale;
     mod small_files;
     mod stored;
+    mod volume;
     mod support {
         pub(super) mod exposition;
         pub(super) mod host;
