@@ -41,7 +41,7 @@ pub struct ErasureArgs {
 /// A formatted store, and the bytes that are written to it.
 struct Fixture<'a> {
     context: &'a Context,
-    /// Those with data come first.
+    /// The data disks, then the parity disks.
     disks: Vec<String>,
     content: Bytes,
 }

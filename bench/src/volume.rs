@@ -60,7 +60,7 @@ pub struct VolumeArgs {
 /// Measures the selected cases and returns their rows.
 ///
 /// # Errors
-/// When interrupted.
+/// Fails only if the run is interrupted.
 pub fn run(context: &Context, _: &VolumeArgs) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     let mut measure =

@@ -39,7 +39,7 @@ const SCHEMA: &str = include_str!("schema.sql");
 /// Most connections of a process to the database of one volume.
 const CONNECTIONS: usize = 4;
 
-/// What a transaction may do, and what it may rely on.
+/// The isolation and the locks of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     /// Reads. Each query may see a later state than the one before.

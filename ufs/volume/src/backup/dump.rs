@@ -16,7 +16,7 @@ const MAGIC: &[u8; 26] = b"millpond volume backup, 1\n";
 /// Most bytes of a row. The longest has an extended attribute of 1 MiB.
 const MAX_ROW_BYTES: usize = 16 << 20;
 
-/// How rows are read, and how they are put back, in the order of the foreign keys. Sessions are left
+/// The query and the insert of each table, in the order of the foreign keys. Sessions are left
 /// out, so their pending slices are garbage.
 const TABLES: [(&str, &str); 12] = [
     (

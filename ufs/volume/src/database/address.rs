@@ -28,7 +28,7 @@ pub(super) struct Server {
     pub(super) root_file: Option<PathBuf>,
 }
 
-/// What the certificate of a server must prove.
+/// The parts of a server's certificate that are verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Trust {
     Nothing,

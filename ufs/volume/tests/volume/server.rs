@@ -1,4 +1,4 @@
-//! What only a database on a server has: passwords, TLS, round trips and outages.
+//! Volumes on PostgreSQL: passwords, TLS, round trips and outages.
 
 use std::time::Duration;
 
