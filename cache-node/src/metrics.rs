@@ -277,6 +277,8 @@ impl NodeMetrics {
             corrupt: stored.corrupt,
             errors: self.failed_count(),
             uptime_ms: self.started.elapsed().as_millis() as u64,
+            disks_full: disks.iter().filter(|disk| disk.is_full).count() as u64,
+            memory_also_on_disk: store.memory_also_on_disk(),
             disks_not_read: bypassed(|disk| disk.reads),
             disks_not_written: bypassed(|disk| disk.writes),
             disk_errors: stored.disk_errors + stored.disk_overdue,
@@ -292,6 +294,8 @@ impl NodeMetrics {
                 self.drained.get_or_create(&labels).get()
             },
             drain_left: u64::try_from(self.drain_left.get()).unwrap_or(0),
+            // Only heartbeats carry it.
+            stalled_permille: 0,
         }
     }
 }

@@ -3,6 +3,7 @@
 mod disk_dirs;
 mod presence;
 mod startup;
+mod write_back;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,6 +40,8 @@ use crate::metrics::{NodeMetrics, StoreCollector};
 use crate::peers::PeerBlocks;
 use crate::pins::Pins;
 use crate::quotas::QuotaKeeper;
+use crate::reconcile::{Reconciler, Suspects};
+use crate::renames::{BlockMover, Renames};
 use crate::retention::RetentionKeeper;
 use crate::server::{Heat, NodeService, PeekMisses, StallWatch};
 use crate::ufs_table::UfsTable;
@@ -108,7 +111,9 @@ pub fn run(
             shutdown_admin(admin).await;
             return Ok(());
         };
-        let store = startup::open_store(&plan, disks, key?, config.scrub_rate, cluster).await?;
+        let key = key?;
+        let store =
+            startup::open_store(&plan, disks, key.clone(), config.scrub_rate, cluster).await?;
         let quotas = startup::load_catalog(config.data_dir.clone()).await?;
 
         let view = Arc::new(CurrentView::new(
@@ -140,7 +145,10 @@ pub fn run(
             tcp_identity.replace(&grant.identity)?;
         }
         let ufs_context = UfsContext::new(ufs_metrics);
-        let ufs = Arc::new(UfsTable::new(ufs_context.clone()));
+        let mut ufs = UfsTable::new(ufs_context.clone());
+        let others = millpond_write_back::Cluster::new(&watch, peers.clone());
+        ufs.write_back = Some(write_back::open(&config, key, member, others).await?);
+        let ufs = Arc::new(ufs);
         let fills = Fills::new(
             store.clone(),
             Arc::new(PeerBlocks::new(peers.clone(), Arc::clone(&view))),
@@ -160,6 +168,8 @@ pub fn run(
             heat: Heat::default(),
             quotas,
             pins: Pins::default(),
+            suspects: Suspects::default(),
+            renames: Renames::default(),
             lists: ListStore::new(&config.data_dir),
             usage: NodeUsage::default(),
             stalls: StallWatch::default(),
@@ -286,6 +296,12 @@ fn start_cache_tasks(
         dir: config.data_dir.clone(),
     };
     tasks.spawn(retention.run(end.child_token()));
+    tasks.spawn(Reconciler::new(Arc::clone(service), peers.clone()).run(end.child_token()));
+    let mover = BlockMover {
+        service: Arc::clone(service),
+        peers: peers.clone(),
+    };
+    tasks.spawn(mover.run(end.child_token()));
     let jobs = JobWorker::new(
         Arc::clone(service),
         peers.clone(),
@@ -293,8 +309,13 @@ fn start_cache_tasks(
         config.clone(),
     );
     tasks.spawn(jobs.run(end.child_token()));
+    if let Some(node) = service.ufs.write_back.clone() {
+        let hooks = Arc::clone(service);
+        tasks.spawn(end.clone().run_until_cancelled_owned(node.run(hooks)));
+    }
     tasks.spawn(usage::report(
         Arc::clone(service),
+        peers.clone(),
         control.clone(),
         end.child_token(),
     ));
@@ -412,7 +433,11 @@ impl AgentHost for NodeHost {
             info!(ufs = trial.ufs, "trying a store that is to be mounted");
             let attempt = async {
                 let options = MetadataOptions::driver_options(&trial.options);
-                let opening = millpond_volume::open(&trial.ufs, &options, context);
+                let opening = millpond_volume::open(
+                    &trial.ufs,
+                    &options,
+                    context.with_write_back(|store| store),
+                );
                 let findings = try_out_opened(&trial.ufs, opening).await;
                 report.send(findings).await;
             };
@@ -421,7 +446,10 @@ impl AgentHost for NodeHost {
     }
 
     fn stats(&self) -> NodeStats {
-        self.service.metrics.node_stats(&self.service.store)
+        NodeStats {
+            stalled_permille: self.service.stalls.permille(),
+            ..self.service.metrics.node_stats(&self.service.store)
+        }
     }
 
     fn use_identity(&self, identity: &TlsIdentity) -> Result<(), NodeError> {

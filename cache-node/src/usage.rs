@@ -1,4 +1,5 @@
-//! Counts the reads that this node answers, and reports them with its requests to stores.
+//! Counts the reads that this node answers, and reports them with its requests to stores and the
+//! nodes that it cannot reach.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_net::control::{ControlClient, UsageReporter, UsageTotals};
 use millpond_proto::MountId;
 use millpond_proto::usage::{Reporter, Usage, UsageKey};
@@ -18,6 +20,9 @@ use crate::server::NodeService;
 
 /// Longest time for which the last report delays the shutdown.
 const LAST_REPORT: Duration = Duration::from_millis(300);
+
+/// Pause between two checks of the next node.
+const NEIGHBOUR_CHECK_PAUSE: Duration = Duration::from_secs(5);
 
 /// The usage counters of a node, apart from those of its stores.
 #[derive(Debug, Default)]
@@ -56,19 +61,45 @@ impl NodeUsage {
 /// Reports the node's usage until `stop` is cancelled, and once more after that.
 pub(crate) fn report(
     service: Arc<NodeService>,
+    peers: BlockClient,
     control: ControlClient,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut reporter = UsageReporter::new(Reporter::Node(service.me));
-        stop.run_until_cancelled(async {
+        let reporting = async {
             loop {
+                reporter.set_unreachable(peers.unreachable());
                 sleep(reporter.report(&control, totals(&service)).await).await;
             }
-        })
-        .await;
+        };
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = reporting => {}
+            () = peers.keep_rechecking() => {}
+            () = check_neighbour(&service, &peers) => {}
+        }
         let _ = timeout(LAST_REPORT, reporter.report(&control, totals(&service))).await;
     })
+}
+
+/// Keeps checking the node with the next number, so that every node is tried in an idle cluster.
+async fn check_neighbour(service: &NodeService, peers: &BlockClient) {
+    loop {
+        sleep(NEIGHBOUR_CHECK_PAUSE).await;
+        let neighbour = {
+            let placement = service.view.load();
+            let others = placement.view().serving().filter(|it| it.id != service.me);
+            let next = others.min_by_key(|it| (it.id < service.me, it.id));
+            next.map(|it| PeerAddr {
+                id: it.id,
+                addr: it.addr.clone(),
+            })
+        };
+        if let Some(neighbour) = neighbour {
+            peers.check(neighbour).await;
+        }
+    }
 }
 
 /// Returns all counters of the node.

@@ -21,7 +21,7 @@ pub struct ReadTimes {
     pub data: HopTimes,
     /// Time of look-ups and listings that the client's own cache did not answer.
     pub metadata: HopTimes,
-    /// The part of `data` that belongs to each cache node.
+    /// The part of `data` that belongs to each cache node, with the delays of its look-ups.
     pub nodes: BTreeMap<NodeId, HopTimes>,
 }
 
@@ -145,10 +145,17 @@ impl HopClock {
         state.add_at_node(node, hop, took);
     }
 
-    /// Counts a look-up or a page of a listing that a node answered.
-    pub(crate) fn add_metadata(&self, took: Duration, effort: NodeEffort) {
+    /// Counts time that was lost because `node` cannot be reached.
+    pub(crate) fn blame_network(&self, node: NodeId, took: Duration) {
+        self.0.lock().add_at_node(node, Hop::Network, took);
+    }
+
+    /// Counts a look-up or a page of a listing that `node` answered.
+    pub(crate) fn add_metadata(&self, node: NodeId, took: Duration, effort: NodeEffort) {
         let (stalled, busy) = at_node(effort, took);
-        let metadata = &mut self.0.lock().times.metadata;
+        let ReadTimes {
+            metadata, nodes, ..
+        } = &mut self.0.lock().times;
         metadata.add(
             if busy > CACHED_METADATA {
                 Hop::Store
@@ -157,8 +164,10 @@ impl HopClock {
             },
             busy,
         );
-        metadata.add(Hop::NodeMemory, stalled);
-        metadata.add(Hop::Network, took - busy - stalled);
+        for times in [metadata, nodes.entry(node).or_default()] {
+            times.add(Hop::NodeMemory, stalled);
+            times.add(Hop::Network, took - busy - stalled);
+        }
     }
 
     /// Returns the times so far, without those that others count.

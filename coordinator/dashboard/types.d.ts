@@ -40,8 +40,15 @@ interface CacheNode {
   state: "joining" | "active" | "draining" | "left" | "dead";
   release: string;
   heartbeat_age_ms: number | null;
+  unreachable: string | null;
   hit_ratio: number | null;
-  stats: Capacity & { served_bytes: number; disks_not_read: number; disks_not_written: number; drain_left: number };
+  stats: Capacity & {
+    served_bytes: number;
+    disks_not_read: number;
+    disks_not_written: number;
+    disks_full: number;
+    drain_left: number;
+  };
 }
 
 interface Mount {
@@ -150,6 +157,20 @@ interface UsageTables {
   prefixes: UsageRow[];
 }
 
+/** The changes of a write-back mount that its store lacks. */
+interface Backlog {
+  mount: string;
+  layout: string;
+  records: number;
+  bytes: number;
+  degraded: number;
+  unreadable: number;
+  is_full: boolean;
+  oldest: { path: string; age_ms: number } | null;
+  blocked: string | null;
+  conflicts: number;
+}
+
 /** The answer of each route that is polled. */
 interface Answers {
   session: Rights;
@@ -160,6 +181,7 @@ interface Answers {
   jobs: Job[];
   pins: string[];
   usage: UsageTables;
+  "write-back": Backlog[];
 }
 
 /** The content of an element. Strings become text; `null`, `undefined` and `false` show nothing. */

@@ -6,6 +6,7 @@
 //! | module | holds |
 //! |---|---|
 //! | [`audit`] | the latest changes, with their authors and times |
+//! | [`backup`] | the content of backups, and the rules of a restore |
 //! | [`certificates`] | rules for revoked certificates |
 //! | [`command`] | the commands, as they are written to the log |
 //! | [`state`] | the state, and the dispatch of commands to their rules |
@@ -15,6 +16,7 @@
 //! | `operator_settings` | settings that operators make for a node: cordon, drain, weight |
 //! | [`tokens`] | rules for tokens |
 //! | [`weights`] | the weight of nodes that leave it to the cluster |
+//! | [`write_back`] | the logs of write-back mounts |
 //! | [`outcome`] | the result of a command: answer or refusal, and effects |
 //!
 //! # The log can be read by later releases
@@ -25,6 +27,7 @@
 //! error, never a guess.
 
 pub mod audit;
+pub mod backup;
 pub mod certificates;
 pub mod command;
 pub mod jobs;
@@ -38,6 +41,7 @@ pub mod state;
 mod tests;
 pub mod tokens;
 pub mod weights;
+pub mod write_back;
 
 pub use audit::{AuditTrail, CommandOrigin};
 pub use command::{

@@ -15,6 +15,14 @@ use prometheus_client::registry::Registry;
 use crate::engine::jobs::JobTable;
 use crate::engine::members::state_name;
 
+/// Escapes the value of a label, which the library writes as it is.
+pub fn escape_label(value: &str) -> String {
+    value
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
+}
+
 /// The metrics of one coordinator.
 #[derive(Debug)]
 pub struct CoordinatorMetrics {
@@ -77,6 +85,9 @@ pub enum ControlRpc {
     ExchangeWork,
     ReportUsage,
     Usage,
+    Backup,
+    Restore,
+    WriteBack,
 }
 
 impl ControlRpc {
@@ -116,6 +127,9 @@ impl ControlRpc {
             Self::ExchangeWork => "exchange_work",
             Self::ReportUsage => "report_usage",
             Self::Usage => "usage",
+            Self::Backup => "backup",
+            Self::Restore => "restore",
+            Self::WriteBack => "write_back",
             Self::ReportTrial => "report_trial",
         }
     }

@@ -3,8 +3,9 @@
 //! | module | holds |
 //! |---|---|
 //! | `audit` | the author of each change, and the list of the latest changes |
+//! | `backup` | backups of the state, and their file format |
 //! | `calls` | the methods of `Control`: permission, forwarding to the leader, action |
-//! | `cache_calls` | the methods of `Cache`: jobs and usage |
+//! | `cache_calls` | the methods of `Cache`: jobs, usage and backups |
 //! | `caller_limits` | the mounts and credentials that a client may see |
 //! | `context` | the parts of the coordinator that all calls use, and the proposal of commands |
 //! | `failure` | the error of a call |
@@ -21,11 +22,13 @@
 //! | `validation` | checks and converts requests |
 //! | `watch` | the stream of cluster views |
 //! | `work` | the exchange with the nodes that run jobs |
+//! | `write_back` | the logs of write-back mounts |
 //!
 //! The engine decides about changes: calls become commands for it, or read the state that it published. A coordinator
 //! that does not lead forwards calls that only the leader can answer.
 
 pub(crate) mod audit;
+mod backup;
 mod cache_calls;
 mod caller_limits;
 mod calls;
@@ -45,6 +48,7 @@ mod tokens;
 mod validation;
 pub(crate) mod watch;
 mod work;
+pub(crate) mod write_back;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -67,6 +71,7 @@ pub use context::{CoordinatorContext, ProposalError};
 use failure::CallFailure;
 pub use group_service::GroupService;
 pub use watch::LatestViewChange;
+pub use write_back::LogQueue;
 
 /// Largest number of watch streams. Further ones are refused as busy.
 const MAX_WATCHERS: usize = 20_000;
@@ -97,8 +102,8 @@ impl ControlService {
 
     /// Returns the `Cache` service for the gRPC server.
     pub fn into_cache_server(self) -> CacheServer<Self> {
-        // A node's report has the first failures of each of its jobs.
-        CacheServer::new(self).max_decoding_message_size(4 * MAX_REQUEST_BYTES)
+        // A node's report has the first failures of each of its jobs, and a backup all mounts.
+        CacheServer::new(self).max_decoding_message_size(16 * MAX_REQUEST_BYTES)
     }
 
     /// Awaits `call`, counts and times it, and converts its error to a gRPC status.
@@ -158,6 +163,7 @@ impl ControlService {
     fn local_status(&self, redacted: bool, fresh: bool) -> Result<pb::StatusResponse, CallFailure> {
         let view = self.view()?;
         let now = Instant::now();
+        let usage = self.context.usage.lock();
         let liveness = self.context.liveness.lock();
         let nodes = view.members.iter().map(|member| {
             let heard = liveness.last_heartbeat(member.id);
@@ -168,6 +174,7 @@ impl ControlService {
                 stats: heard.and_then(|h| h.stats).map(Into::into),
                 release: liveness.release(member.id).to_owned(),
                 clock_ahead_ms: liveness.clock_ahead_ms(member.id),
+                unreachable: usage.reachability.describe(member.id),
             }
         });
         let nodes = nodes.collect();

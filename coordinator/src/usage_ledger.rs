@@ -3,9 +3,11 @@
 //! | module | holds |
 //! |---|---|
 //! | `table` | one table of sums, with a limited number of rows |
+//! | `reachability` | the nodes that the reporting processes cannot reach |
 //! | `metrics` | the sums for Prometheus |
 
 mod metrics;
+mod reachability;
 mod table;
 
 use std::collections::{BTreeMap, HashMap};
@@ -15,9 +17,11 @@ use millpond_proto::price::Prices;
 use millpond_proto::usage::{
     JOBS, Reporter, Usage, UsageKey, UsageReceipt, UsageReport, UsageTables,
 };
-use millpond_proto::{MountId, MountTable};
+use millpond_proto::{ClusterView, MountId, MountTable};
 
 pub use self::metrics::UsageCollector;
+pub use self::reachability::Reachability;
+
 use self::table::UsageTable;
 
 /// Number of reports per second above which processes are told to report less often than once a second.
@@ -26,6 +30,8 @@ const REPORTS_PER_SECOND: u64 = 500;
 const MAX_SESSIONS: usize = 50_000;
 /// Time for which a last report is remembered, so that it does not count again.
 const SESSION_TIME: Duration = Duration::from_secs(600);
+/// Number of pauses for which a report of unreachable nodes counts, unless a later one replaces it.
+const COMPLAINT_PAUSES: u32 = 5;
 /// Stands for the mount in counters that belong to none. Mounts are numbered from 1.
 const NO_MOUNT: MountId = MountId(0);
 
@@ -40,6 +46,8 @@ pub struct UsageLedger {
     mounts: BTreeMap<MountId, (String, Option<Prices>)>,
     /// The number of processes that reported lately, as of the last sweep.
     reporters: u64,
+    /// The nodes that cannot be reached, as of the last update.
+    pub reachability: Reachability,
 }
 
 /// The last report of a process.
@@ -68,6 +76,7 @@ impl UsageLedger {
             sessions: HashMap::new(),
             mounts: BTreeMap::new(),
             reporters: 0,
+            reachability: Reachability::default(),
         }
     }
 
@@ -118,6 +127,17 @@ impl UsageLedger {
         self.sessions
             .retain(|_, session| now.saturating_duration_since(session.at) < SESSION_TIME);
         self.reporters = self.current_reports(now).count() as u64;
+    }
+
+    /// Finds the nodes of `view` that recent reports name as unreachable.
+    pub fn update_reachability(&mut self, view: &ClusterView, now: Instant) {
+        let valid = COMPLAINT_PAUSES * self.pause();
+        let recent = self
+            .sessions
+            .values()
+            .filter(|session| now.saturating_duration_since(session.at) < valid);
+        self.reachability
+            .update(view, recent.map(|session| &session.report));
     }
 
     /// Returns the sums, with their present rates and their prices.
@@ -240,6 +260,7 @@ mod tests {
             ledger: None,
             period_ms: 2000,
             growth,
+            unreachable: Vec::new(),
         }
     }
 

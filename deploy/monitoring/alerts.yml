@@ -23,6 +23,13 @@ groups:
         annotations:
           summary: "Dead cache nodes: {{ $value }}. Their blocks are read from the store again."
 
+      - alert: MillpondNodeUnreachable
+        expr: max by (job, node) (millpond_coordinator_node_unreachable_from) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} runs, but others cannot reach it. Check firewalls and its --advertise."
+
       - alert: MillpondRingUnstable
         expr: max by (job) (changes(millpond_coordinator_epoch[10m])) >= 2
         for: 30m
@@ -65,6 +72,13 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "The disks of {{ $labels.instance }} cannot keep up, so blocks are not cached."
+
+      - alert: MillpondStoreUnreachable
+        expr: millpond_client_unreachable_stores > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a store, and serves the last known versions of its files."
 
       - alert: MillpondNodeBypassed
         expr: millpond_client_bypassed_nodes > 0
@@ -120,3 +134,44 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} objects of {{ $labels.store }} on {{ $labels.instance }} cannot be read."
+
+      - alert: MillpondWriteBackBehind
+        expr: max without (instance) (millpond_coordinator_write_back_age_seconds) > 1800
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store of {{ $labels.mount }} is {{ $value | humanizeDuration }} behind."
+
+      - alert: MillpondWriteBackBlocked
+        expr: max without (instance) (millpond_coordinator_write_back_blocked) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A change of {{ $labels.mount }} cannot be shipped to its store."
+
+      - alert: MillpondWriteBackFull
+        expr: max without (instance) (avg_over_time(millpond_coordinator_write_back_full[5m])) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The write-back log of {{ $labels.mount }} is full, so writers wait."
+
+      - alert: MillpondWriteBackDegraded
+        expr: max without (instance) (millpond_coordinator_write_back_degraded_files) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} unshipped files of {{ $labels.mount }} lack a shard."
+
+      - alert: MillpondWriteBackUnreadable
+        expr: max without (instance) (millpond_coordinator_write_back_unreadable_files) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} unshipped files of {{ $labels.mount }} cannot be read."
+
+      - alert: MillpondWriteBackConflict
+        expr: max without (instance) (increase(millpond_coordinator_write_back_conflicts_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Another program has changed objects that {{ $labels.mount }} was about to ship."

@@ -182,9 +182,23 @@ pub struct NodeStats {
     pub drained: u64,
     /// Blocks that this node still has to transfer before it can leave.
     pub drain_left: u64,
+    /// Directories of the disk tier that stay below their capacity because their disk is full.
+    #[serde(default)]
+    pub disks_full: u64,
+    /// The part of `memory_used` whose blocks are on disk too; an estimate for thousands of blocks.
+    #[serde(default)]
+    pub memory_also_on_disk: u64,
+    /// Thousandths of the last seconds in which the node's process got no CPU time.
+    #[serde(default)]
+    pub stalled_permille: u64,
 }
 
 impl NodeStats {
+    /// Returns the bytes of the cached blocks, each counted once.
+    pub const fn used(&self) -> u64 {
+        self.disk_used + self.memory_used.saturating_sub(self.memory_also_on_disk)
+    }
+
     /// Returns the hits of both tiers divided by all block requests; `None` before the first request.
     pub fn hit_ratio(&self) -> Option<f64> {
         let hits = self.memory_hits + self.disk_hits;

@@ -288,7 +288,7 @@ pub struct Job {
     pub progress: JobProgress,
     /// The paths that failed last time, which a retry repeats; `None` if it has to repeat all.
     pub failed_list: Option<ListId>,
-    /// For a queued job: the reason for the wait.
+    /// The reason why the job is queued, or a node that holds up the running job.
     #[serde(default)]
     pub waits_for: Option<String>,
 }

@@ -28,6 +28,7 @@
 //! | [`cached`] | the cached part of a directory |
 //! | [`schedule`] | loads that a mount's options schedule |
 //! | [`usage`], [`price`] | counters of reads and of requests to stores, and their price |
+//! | [`reachability`] | the nodes that a process cannot reach |
 //! | [`clock`] | times in Unix milliseconds |
 //! | [`error`] | [`ErrorKind`]: what the caller should do about a failure |
 //! | [`refusal`] | [`Refusal`]: why a change of the namespace is refused, one errno each |
@@ -51,6 +52,7 @@ pub mod metadata;
 pub mod mount;
 pub mod price;
 pub mod profile;
+pub mod reachability;
 pub mod refusal;
 pub mod ring;
 pub mod schedule;

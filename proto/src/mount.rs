@@ -137,6 +137,17 @@ pub struct Mount {
 }
 
 impl Mount {
+    /// Returns the options to set and the keys to unset, so that the mount has exactly `wanted`.
+    pub fn changes_to(
+        &self,
+        wanted: &BTreeMap<String, String>,
+    ) -> (BTreeMap<String, String>, Vec<String>) {
+        let mut set = wanted.clone();
+        set.retain(|key, value| self.options.get(key) != Some(value));
+        let unset = self.options.keys().filter(|key| !wanted.contains_key(*key));
+        (set, unset.cloned().collect())
+    }
+
     /// Returns the options for printing, with secret values replaced by `***`.
     pub fn redacted_options(&self) -> BTreeMap<String, String> {
         let mut options = self.options.clone();

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::{MountId, NodeId};
+use crate::reachability::UnreachableNode;
 
 /// The name of the row that collects everything beyond the limit of a table.
 pub const OTHER: &str = "(other)";
@@ -59,6 +60,8 @@ usage! {
     store_read_bytes,
     /// Bytes that were written to stores.
     store_written_bytes,
+    /// Look-ups and listings that got the last known state, because their store was down.
+    stale_answers,
 }
 
 impl Usage {
@@ -105,7 +108,7 @@ pub enum UsageKey {
 }
 
 /// The reporting process.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reporter {
     /// A client, with its labels or host name.
@@ -129,6 +132,9 @@ pub struct UsageReport {
     pub period_ms: u64,
     /// The counters that grew.
     pub growth: Vec<(UsageKey, Usage)>,
+    /// The nodes that the process cannot reach at present.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<UnreachableNode>,
 }
 
 /// The answer to a [`UsageReport`].

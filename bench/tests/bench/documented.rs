@@ -370,15 +370,30 @@ fn tokens_lead_to_a_cluster_on_several_hosts() {
         assert!(!section.is_empty(), "no page has a section {heading}");
         world.follow(&section);
     }
-    // Other users of the coordinator's host need a token, like other hosts.
-    let create = "millpond token create --role node";
-    let other = format!("setpriv --reuid 65534 --clear-groups {create}");
-    let refused = world.hosts[0].run(&other);
-    let error = String::from_utf8_lossy(&refused.stderr);
-    assert!(
-        !refused.status.success() && error.contains("root"),
-        "{error}"
-    );
+    // A GPU host needs neither an address nor a token, and its mount no token file at a restart.
+    let coordinator = format!("{}:7000", world.addrs[0]);
+    let mount =
+        format!("millpond mount {coordinator}/ /mnt/data --token-file removed --background");
+    for command in [
+        "millpond du --cached /mnt/data/data",
+        "millpond fs ls /data",
+        "millpond umount /mnt/data",
+        &mount,
+        "millpond umount /mnt/data",
+    ] {
+        world.hosts[3].succeeds(command);
+    }
+    // Other users of the coordinator's host need a token, like other hosts, at each of its addresses.
+    for addr in ["127.0.0.1:7000", &coordinator] {
+        let create = format!("millpond token create --role node --coordinator {addr}");
+        world.hosts[0].succeeds(&create);
+        let refused = world.hosts[0].run(&format!("setpriv --reuid 65534 --clear-groups {create}"));
+        let error = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && error.contains("root"),
+            "{error}"
+        );
+    }
     world.end();
 }
 
@@ -391,6 +406,13 @@ fn three_coordinators_begin_a_group() {
     group.retain(|step| step.heading == GROUP);
     assert!(!group.is_empty(), "no page has a section {GROUP}");
     world.follow(&group);
+    let all: Vec<_> = world.addrs.iter().map(|ip| format!("{ip}:7000")).collect();
+    for host in &world.hosts {
+        host.succeeds(&format!(
+            "millpond token ls --coordinator {}",
+            all.join(",")
+        ));
+    }
     world.end();
 }
 

@@ -12,6 +12,11 @@ const AFTERMATH: Duration = Duration::from_millis(10);
 /// Time without requests after which the timer rests.
 const REST_AFTER: Duration = Duration::from_secs(5);
 
+/// Time over which the stalled share is averaged.
+const SHARE_WINDOW: Duration = Duration::from_secs(1);
+/// Stalled share above which the timer does not rest: clients may bypass a starved node.
+const STARVED_SHARE: f64 = 0.1;
+
 /// The recent stalls of this process.
 #[derive(Debug, Default)]
 pub struct StallWatch {
@@ -26,6 +31,8 @@ struct StallState {
     last_request: Option<Instant>,
     /// The end and the length of the last stall.
     last_stall: Option<(Instant, Duration)>,
+    /// The share of the recent time that was spent in stalls.
+    share: f64,
 }
 
 impl StallWatch {
@@ -46,6 +53,11 @@ impl StallWatch {
             .unwrap_or_default()
     }
 
+    /// Returns the thousandths of the recent time in which the process stood still.
+    pub(crate) fn permille(&self) -> u64 {
+        (1000.0 * self.state.lock().share) as u64
+    }
+
     /// Runs the timer while requests arrive. Never returns.
     pub(crate) async fn watch(&self) {
         loop {
@@ -59,12 +71,19 @@ impl StallWatch {
     /// Records a run of the timer. Returns false if it is to rest.
     fn tick(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
+        let kept = |time: Duration| (-time.div_duration_f64(SHARE_WINDOW)).exp();
+        state.share *= kept(TICK);
         if let Some(length) = state.overdue(now) {
             state.last_stall = Some((now, length));
+            state.share = 1.0 - (1.0 - state.share) * kept(length - TICK);
         }
         let is_used = state
             .last_request
-            .is_some_and(|at| now.saturating_duration_since(at) < REST_AFTER);
+            .is_some_and(|at| now.saturating_duration_since(at) < REST_AFTER)
+            || state.share > STARVED_SHARE;
+        if !is_used {
+            state.share = 0.0;
+        }
         state.due = is_used.then(|| now + TICK);
         is_used
     }
@@ -92,6 +111,16 @@ mod tests {
         assert!(watch.tick(at(200)));
         assert_eq!(watch.before_request(at(201)), Duration::from_millis(200));
         assert_eq!(watch.before_request(at(215)), Duration::ZERO);
-        assert!(!watch.tick(at(9000)));
+    }
+
+    #[test]
+    fn the_timer_rests_only_when_the_starvation_has_ended() {
+        let (watch, start) = (StallWatch::default(), Instant::now());
+        let tick = |ms| watch.tick(start + Duration::from_millis(ms));
+        watch.before_request(start);
+        assert!((0..9000).step_by(100).all(tick));
+        assert!((850..950).contains(&watch.permille()));
+        assert!(!(9000..13_000).step_by(10).all(tick));
+        assert_eq!(watch.permille(), 0);
     }
 }

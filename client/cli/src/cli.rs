@@ -8,9 +8,9 @@ use millpond_process::run::RunOptions;
 use millpond_process::{shutdown, telemetry};
 
 use crate::{
-    access_log, audit, cert, coordinators, csi, debug, dev, dev_process, doctor, explain, format,
-    fs, fsck, gateway, gc, info, jobs, keys, kubernetes, locks, mount, mounts, nodes, reference,
-    ring, stats, status, token, top, volume,
+    access_log, audit, backup, cert, coordinators, csi, debug, dev, dev_process, doctor, explain,
+    format, fs, fsck, gateway, gc, info, jobs, keys, kubernetes, locks, mount, mounts, nodes,
+    reference, ring, stats, status, token, top, volume, write_back,
 };
 
 /// A distributed block cache between object stores and GPU hosts
@@ -57,6 +57,8 @@ enum MillpondCommand {
     Mounts(mounts::MountsArgs),
     Node(nodes::NodesArgs),
     Coordinators(coordinators::CoordinatorsArgs),
+    Backup(backup::BackupArgs),
+    Restore(backup::RestoreArgs),
     Token(token::TokenArgs),
     Keys(keys::KeysArgs),
     Cert(cert::CertArgs),
@@ -67,6 +69,7 @@ enum MillpondCommand {
     Format(format::FormatArgs),
     Fsck(fsck::FsckArgs),
     Volume(volume::VolumeArgs),
+    WriteBack(write_back::WriteBackArgs),
     Status(status::StatusArgs),
     Locks(locks::LocksArgs),
     Ring(ring::RingArgs),
@@ -160,6 +163,8 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         MillpondCommand::Mounts(args) => mounts::run(args).await,
         MillpondCommand::Node(args) => nodes::run(args).await,
         MillpondCommand::Coordinators(args) => coordinators::run(args).await,
+        MillpondCommand::Backup(args) => backup::backup(args).await,
+        MillpondCommand::Restore(args) => backup::restore(args).await,
         MillpondCommand::Keys(args) => keys::run(args),
         MillpondCommand::Token(args) => token::run(args).await,
         MillpondCommand::Cert(args) => cert::run(args).await,
@@ -170,6 +175,7 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         MillpondCommand::Format(args) => format::run(args).await,
         MillpondCommand::Fsck(args) => fsck::run(args).await,
         MillpondCommand::Volume(args) => volume::run(args).await,
+        MillpondCommand::WriteBack(args) => Box::pin(write_back::run(args)).await,
         MillpondCommand::Status(args) => status::run(args).await,
         MillpondCommand::Locks(args) => locks::run(args).await,
         MillpondCommand::Ring(args) => ring::run(args).await,

@@ -12,18 +12,18 @@ use millpond_proto::ErrorKind;
 use millpond_ufs::{UfsContext, UfsError, UfsMetrics, UfsUri};
 use tempfile::TempDir;
 
+use crate::cluster_access::ClusterAccess;
 use crate::options::{option_map, parse_option};
 
 /// Flags that name the cluster.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ClusterArgs {
-    /// Coordinators of the cluster
+    /// Coordinators of the cluster [default: 127.0.0.1:7000, else those of this host's mounts]
     #[arg(
         long,
         global = true,
         value_name = "HOST:PORT,…",
         env = "MILLPOND_COORDINATOR",
-        default_value = "127.0.0.1:7000",
         value_delimiter = ','
     )]
     pub(crate) coordinator: Vec<String>,
@@ -33,6 +33,9 @@ pub(crate) struct ClusterArgs {
     /// cluster.
     #[arg(long, global = true, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,
+    /// The state directory of the mount that the command's paths are on.
+    #[arg(skip)]
+    pub(crate) mount_state_dir: Option<PathBuf>,
 }
 
 /// Flags of commands that work on the cluster's namespace or directly on a store.
@@ -69,10 +72,11 @@ impl ClusterArgs {
     /// # Errors
     /// [`UsageError`] for a malformed address or an unreadable token file.
     pub(crate) fn control(&self) -> Result<ControlClient, UsageError> {
-        let access = ControlAccess::from_saved(self.token_file.as_deref(), None);
+        let chosen = ClusterAccess::choose(self)?;
+        let access = ControlAccess::from_saved(self.token_file.as_deref(), chosen.identity);
         let access = access.map_err(|error| UsageError(format!("--token-file: {error}")))?;
         let config = ControlConfig::default();
-        let client = ControlClient::with_access(self.coordinator.clone(), config, access);
+        let client = ControlClient::with_access(chosen.coordinators, config, access);
         client.map_err(|error| UsageError(format!("--coordinator: {error}")))
     }
 
@@ -84,13 +88,25 @@ impl ClusterArgs {
             .prefix("millpond-cli-")
             .tempdir()
             .context("cannot make a temporary directory")?;
+        let chosen = ClusterAccess::choose(self)?;
+        if let Some(identity) = &chosen.identity {
+            identity.save(state.path())?;
+        }
         let config = ClientConfig {
-            coordinators: self.coordinator.clone(),
+            coordinators: chosen.coordinators,
             token_file: self.token_file.clone(),
             state_dir: state.path().to_owned(),
             ..ClientConfig::default()
         };
-        let fs = FileSystem::connect(config, &shared_registry()).await?;
+        let connected = FileSystem::connect(config, &shared_registry()).await;
+        let fs = match (connected, chosen.unreadable) {
+            (Err(error), Some(dir)) if error.kind() == ErrorKind::Denied => anyhow::bail!(
+                "this user cannot read the mount's certificate in {}: run the command as the \
+                 mount's user, or name a client token with --token-file",
+                dir.display()
+            ),
+            (connected, _) => connected?,
+        };
         Ok(FileSystemSession {
             fs,
             _state: Some(state),

@@ -17,7 +17,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::bail;
+use millpond_net::control::NodeStatus;
 use millpond_proto::NodeId;
+use millpond_proto::reachability::UnreachableNode;
 use serde::Serialize;
 
 use self::observation::{Hop, Observation};
@@ -71,6 +73,8 @@ struct Explanation {
     node: Option<NodeId>,
     /// The transports to the nodes, with their reasons.
     transports: Vec<NodeTransport>,
+    /// The nodes that this host cannot reach.
+    unreachable: Vec<UnreachableNode>,
     advice: String,
 }
 
@@ -84,7 +88,12 @@ pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
         );
     }
     if let Some(cluster) = cluster {
-        observed.blame_bypassed_disk(node_with_bypassed_disk(&cluster).await);
+        for NodeStatus { node, stats, .. } in node_reports(&cluster).await.unwrap_or_default() {
+            observed.blame_starved_node(node, stats.stalled_permille.min(1000) as f64 / 1000.0);
+            if stats.disks_not_read > 0 {
+                observed.blame_bypassed_disk(node);
+            }
+        }
     }
     let slowest = observed.slowest();
     let explanation = Explanation {
@@ -97,6 +106,7 @@ pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
         node: observed.slowest_node(slowest),
         advice: advice::sentence(&observed, slowest),
         transports: observed.transports,
+        unreachable: observed.unreachable,
     };
     match args.output.is_json() {
         true => output::json(&explanation),
@@ -151,20 +161,9 @@ async fn observe(
     Ok((observed, "a sample through the mount", cluster))
 }
 
-/// Returns a node that reads the store in place of a failing disk; `None` if there is none, or no coordinator says so.
-async fn node_with_bypassed_disk(cluster: &ClusterArgs) -> Option<NodeId> {
-    let status = cluster.control().ok()?.status().await.ok()?;
-    let serves = |node: NodeId| {
-        status
-            .view
-            .member(node)
-            .is_some_and(|member| member.state.serves())
-    };
-    status
-        .nodes
-        .iter()
-        .find(|node| node.stats.disks_not_read > 0 && serves(node.node))
-        .map(|node| node.node)
+/// Returns the last heartbeats of the nodes; `None` if no coordinator answers.
+async fn node_reports(cluster: &ClusterArgs) -> Option<Vec<NodeStatus>> {
+    Some(cluster.control().ok()?.status().await.ok()?.nodes)
 }
 
 /// Prints the shares as bars, and the advice.

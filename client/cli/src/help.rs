@@ -8,11 +8,14 @@ use clap::Command;
 const GROUPS: [(&str, &str); 10] = [
     ("Start", "dev mount umount upgrade gateway"),
     ("Work with files", "fs du gc"),
-    ("Make and check storage", "format fsck volume"),
+    ("Make and check storage", "format fsck volume write-back"),
     ("Choose what is cached", "load pin unpin free job"),
     ("See what happens", "status stats top info ring locks"),
     ("Find a fault", "doctor explain access-log debug"),
-    ("Administer the cluster", "mounts node coordinators"),
+    (
+        "Administer the cluster",
+        "mounts node coordinators backup restore",
+    ),
     ("Control access", "token cert audit keys"),
     ("Run in Kubernetes", "csi kubernetes"),
     ("Get help", "completion man help"),

@@ -5,6 +5,7 @@
 //! | `cli` | the list of commands |
 //! | `reference` | shell completion scripts and man pages, generated from the command line |
 //! | `connect` | flags and connections of commands that use a cluster or a store |
+//! | `cluster_access` | the coordinators and credentials of a command that names none |
 //! | `output` | everything that is printed |
 //! | `mount` | `millpond mount`, `umount` and `upgrade` |
 //! | `gateway` | the S3 endpoint for the files of a cluster |
@@ -13,14 +14,15 @@
 //! | `stats`, `info` | activity of a mount; details of one file |
 //! | `mounts` | the mount table |
 //! | `fs` | commands that read and change files without a mount |
-//! | `jobs`, `namespace_paths` | `load`, `free`, `pin`, `unpin` and `job`; their paths, which may be on a mount |
+//! | `jobs`, `namespace_paths`, `path_list` | `load`, `free`, `pin`, `unpin` and `job`; their paths, which may be on a mount |
 //! | `top`, `label` | usage and cost; the flag that names a client there |
 //! | `explain` | the reason for slow reads |
 //! | `doctor`, `debug`, `access_log` | checks of host and cluster; support bundles; the requests of a mount |
 //! | `format`, `fsck`, `volume`, `erasure` | making, checking and maintaining volumes and erasure-coded stores |
+//! | `write_back` | changes that wait for the store |
 //! | `gc` | unfinished uploads in a store |
 //! | `status`, `ring`, `audit`, `locks` | the state of a cluster, its latest changes and its file locks |
-//! | `nodes`, `coordinators`, `token`, `cert` | administration of a cluster |
+//! | `nodes`, `coordinators`, `token`, `cert`, `backup` | administration of a cluster |
 //! | `kubernetes` | the steps of the manifests that need the Kubernetes API |
 //! | `dev` | a whole cluster on one host |
 //! | `dev_process` | the processes that `dev` starts |
@@ -28,8 +30,10 @@
 
 mod access_log;
 mod audit;
+mod backup;
 mod cert;
 mod cli;
+mod cluster_access;
 mod connect;
 mod coordinators;
 mod csi;
@@ -59,6 +63,7 @@ mod node_transport;
 mod nodes;
 mod options;
 mod output;
+mod path_list;
 mod reference;
 mod ring;
 mod stats;
@@ -67,6 +72,7 @@ mod terminate;
 mod token;
 mod top;
 mod volume;
+mod write_back;
 
 /// Part of the memory limit of `millpond mount` that is not for data.
 pub use mount::BESIDE_DATA as MEMORY_BESIDE_DATA;

@@ -1,5 +1,8 @@
 //! The `millpond mounts` command: administration of the cluster's mount table.
 
+mod apply;
+mod table_file;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -8,7 +11,7 @@ use clap::Subcommand;
 use comfy_table::Table;
 use millpond_net::control::{ControlClient, ControlConfig, MountChecks, MountResult};
 use millpond_process::UsageError;
-use millpond_proto::{ErrorKind, Finding, MetadataOptions, Mount, MountPath, NodeId};
+use millpond_proto::{ErrorKind, Finding, MetadataOptions, Mount, MountPath, MountTable, NodeId};
 use millpond_ufs::UfsUri;
 use serde::Serialize;
 
@@ -36,6 +39,14 @@ enum MountsCommand {
     Show(MountsShowArgs),
     Update(MountsUpdateArgs),
     Rm(MountsRmArgs),
+    /// Print the mount table as TOML, without its secrets
+    ///
+    /// Each secret is replaced by the name of an environment variable, so the file can be kept in
+    /// git. `millpond mounts apply` reads it.
+    #[command(after_help = "Example:
+  millpond mounts export >mounts.toml")]
+    Export,
+    Apply(apply::MountsApplyArgs),
 }
 
 /// Add a store to the namespace
@@ -171,6 +182,8 @@ pub(crate) async fn run(args: MountsArgs) -> anyhow::Result<()> {
         MountsCommand::Show(args) => show(args, cluster).await,
         MountsCommand::Update(args) => update(args, cluster).await,
         MountsCommand::Rm(args) => remove(args, cluster).await,
+        MountsCommand::Export => export(cluster).await,
+        MountsCommand::Apply(args) => Box::pin(apply::run(args, cluster)).await,
     }
 }
 
@@ -256,12 +269,43 @@ async fn remove(args: MountsRmArgs, cluster: &ClusterArgs) -> anyhow::Result<()>
         .control()?
         .remove_mount(&parse_mount_path(&args.path)?)
         .await?;
-    print_entry(args.output, "removed", &MountResult { mount, tried: None })
+    print_entry(
+        args.output,
+        "removed",
+        &MountResult {
+            mount,
+            tried: None,
+            warnings: Vec::new(),
+        },
+    )
+}
+
+/// Prints the table as a file for `mounts apply`.
+async fn export(cluster: &ClusterArgs) -> anyhow::Result<()> {
+    let table = whole_table(&cluster.control()?).await?;
+    Ok(output::line(table_file::write(&table)?.trim_end())?)
+}
+
+/// Returns the mount table to a viewer or operator. A client would silently get only its own part.
+async fn whole_table(control: &ControlClient) -> anyhow::Result<MountTable> {
+    match control.tokens().await {
+        Err(error) if error.kind() == ErrorKind::Denied => {
+            Err(error).context("only viewers and operators see the whole mount table")
+        }
+        _ => Ok(status::status_with_leader(control).await?.view.mounts),
+    }
 }
 
 /// Prints a changed entry. `done` names the change.
 fn print_entry(args: PrintArgs, done: &str, mounted: &MountResult) -> anyhow::Result<()> {
-    let MountResult { mount, tried } = mounted;
+    let MountResult {
+        mount,
+        tried,
+        warnings,
+    } = mounted;
+    for warning in warnings {
+        output::notice(format!("warning: {warning}"));
+    }
     if args.is_json() {
         let tried = tried.as_ref().map(StoreTrialRow::new);
         let row = MountRow::new(mount);
@@ -317,7 +361,8 @@ impl StoreTrialArgs {
     ) -> anyhow::Result<ControlClient> {
         // Options about the freshness of metadata are for clients. The driver of the store does not know them.
         let own = MetadataOptions::driver_options(options);
-        let opened = millpond_volume::open(uri, &own, crate::connect::ufs_context()).await;
+        let context = crate::connect::ufs_context().with_write_back(|store| store);
+        let opened = millpond_volume::open(uri, &own, context).await;
         if let Some(volume) = opened.as_ref().ok().and_then(|ufs| ufs.inodes()) {
             volume.close().await;
         }

@@ -2,12 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use millpond_fuse::control::Config;
 use millpond_process::UsageError;
 use millpond_proto::MountPath;
-use millpond_proto::text::decode_lossy;
-use std::io::Read as _;
 
 use crate::connect::{ClusterArgs, namespace_path};
 use crate::local_mount::LocalMount;
@@ -29,7 +27,7 @@ impl PathResolver {
             return Err(UsageError(message).into());
         }
         // The file need not exist any more, and a link stands for its target.
-        let found = match LocalMount::find(path)? {
+        let found = match LocalMount::find_for_pattern(path)? {
             None => LocalMount::find_for_name(path)?,
             found => found,
         };
@@ -72,26 +70,12 @@ impl PathResolver {
         match &self.mount {
             Some((_, config)) => ClusterArgs {
                 coordinator: config.coordinators.clone(),
+                mount_state_dir: config.state_dir.as_ref().map(PathBuf::from),
                 ..named.clone()
             },
             None => named.clone(),
         }
     }
-}
-
-/// Reads a list of paths from `file`, or from standard input if it is `-`.
-pub(crate) fn read_list(file: &Path) -> anyhow::Result<String> {
-    let list = match file == Path::new("-") {
-        true => {
-            let mut list = Vec::new();
-            std::io::stdin().lock().read_to_end(&mut list)?;
-            list
-        }
-        false => std::fs::read(file)
-            .with_context(|| format!("cannot read the list {}", file.display()))?,
-    };
-    // Editors may save a list as UTF-16, and a damaged name must not spoil the others.
-    Ok(decode_lossy(&list).into_owned())
 }
 
 /// Returns `path` as a path of the namespace.

@@ -47,6 +47,21 @@ pub(crate) fn json(value: &impl Serialize) -> anyhow::Result<()> {
     Ok(line(serde_json::to_string_pretty(value)?)?)
 }
 
+/// Prints the changes that a command has made, or would make without `dry_run`.
+pub(crate) fn changes(format: PrintArgs, changes: &[String], dry_run: bool) -> anyhow::Result<()> {
+    if format.is_json() {
+        return json(&serde_json::json!({ "changes": changes, "dry_run": dry_run }));
+    }
+    for change in changes {
+        line(printable(change))?;
+    }
+    Ok(line(match changes {
+        [] => "nothing to change",
+        _ if dry_run => "dry run: nothing was changed",
+        _ => "done",
+    })?)
+}
+
 /// Prints raw bytes.
 pub(crate) fn bytes(data: &[u8]) -> io::Result<()> {
     io::stdout().lock().write_all(data)

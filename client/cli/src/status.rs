@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use comfy_table::Table;
 use millpond_net::control::{ClusterStatus, ControlClient, NodeStatus};
+use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::{Member, MemberState, NodeStats};
 use serde::Serialize;
 use tokio::time::sleep;
@@ -39,6 +40,9 @@ pub(crate) struct StatusArgs {
     disks: DiskFlags,
 }
 
+/// Longest wait for the usage of the cluster, which only a leader has.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Time that coordinators have to elect a leader, before its absence is an error.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -56,6 +60,8 @@ struct ClusterReport {
     coordinators: Vec<coordinators::CoordinatorRow>,
     nodes: Vec<NodeRow>,
     mounts: Vec<MountRow>,
+    /// Paths of the mounts whose clients get the last known state, because the store is down.
+    stale_mounts: Vec<String>,
 }
 
 /// A cache node, as it is printed.
@@ -72,6 +78,8 @@ pub(crate) struct NodeRow {
     hit_ratio: Option<f64>,
     heartbeat_age_ms: Option<u64>,
     stats: Option<NodeStats>,
+    /// A sentence that says who cannot reach the node, and why.
+    unreachable: Option<String>,
     version: String,
 }
 
@@ -98,11 +106,24 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         coordinators: coordinators.into_iter().map(Into::into).collect(),
         nodes: NodeRow::all(&status),
         mounts: view.mounts.iter().map(MountRow::new).collect(),
+        stale_mounts: stale_mounts(&control).await,
     };
     if args.output.is_json() {
         return output::json(&report);
     }
     report.print()
+}
+
+/// Returns the mounts that serve the last known state now; none if no leader tells.
+async fn stale_mounts(control: &ControlClient) -> Vec<String> {
+    let Ok(Ok(usage)) = tokio::time::timeout(USAGE_TIMEOUT, control.usage()).await else {
+        return Vec::new();
+    };
+    let stale = usage
+        .mounts
+        .into_iter()
+        .filter(|row| row.per_minute.stale_answers > 0);
+    stale.map(|row| row.name).collect()
 }
 
 /// Returns the cluster's status once a coordinator leads.
@@ -176,10 +197,11 @@ impl NodeRow {
             zone: member.zone.clone(),
             weight: member.weight,
             capacity: member.capacity,
-            used: stats.map_or(0, |s| s.memory_used + s.disk_used),
+            used: stats.map_or(0, |s| s.used()),
             hit_ratio: stats.and_then(|s| s.hit_ratio()),
             heartbeat_age_ms: heartbeat_age.map(|age| age.as_millis() as u64),
             stats,
+            unreachable: status.and_then(|status| status.unreachable.clone()),
             version: status.map_or_else(String::new, |status| status.release.clone()),
         }
     }
@@ -196,6 +218,7 @@ impl NodeRow {
             _ if is_live && self.heartbeat_age_ms.is_some_and(|age| age >= SILENT_MS) => {
                 format!("{name}, silent")
             }
+            _ if self.unreachable.is_some() => format!("{name}, unreachable"),
             Some(NodeStats { drain_left, .. }) if drain_left > 0 => {
                 format!("{name}, {drain_left} blocks left")
             }
@@ -248,8 +271,23 @@ impl ClusterReport {
         output::line(coordinators::CoordinatorRow::table(&self.coordinators).trim_fmt())?;
         output::line("")?;
         output::line(NodeRow::table(&self.nodes).trim_fmt())?;
+        for sentence in self
+            .nodes
+            .iter()
+            .filter_map(|node| node.unreachable.as_ref())
+        {
+            output::line(format!(
+                "{}: {UNREACHABLE_REMEDY}.",
+                output::printable(sentence)
+            ))?;
+        }
         output::line("")?;
         output::line(MountRow::table(&self.mounts).trim_fmt())?;
+        for path in &self.stale_mounts {
+            output::line(format!(
+                "The store of {path} cannot be reached: cached files are served in their last known version (stale_if_error)."
+            ))?;
+        }
         Ok(())
     }
 }
@@ -258,6 +296,7 @@ impl ClusterReport {
 fn disk_health(stats: NodeStats) -> String {
     let text = match (stats.disks_not_read > 0, stats.disks_not_written > 0) {
         _ if stats.disk_capacity == 0 => "-",
+        (false, false) if stats.disks_full > 0 => "full",
         (false, false) => "ok",
         (false, true) => "not written",
         (true, false) => "not read",

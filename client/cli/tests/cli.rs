@@ -10,6 +10,7 @@
 mod cli {
     mod access_log;
     mod arguments;
+    mod backup;
     mod coordinators;
     mod crash;
     mod csi;
@@ -21,25 +22,33 @@ mod cli {
     mod erasure;
     mod explain;
     mod files;
+    mod full_disk;
     mod gateway;
     mod jobs;
     mod killed;
     mod limits;
+    mod load_paths;
     mod locks;
     mod mapped;
     mod memory;
     mod mounted;
+    mod mounts_file;
+    mod ninety_days;
     mod prefetch;
     mod released;
     mod retention;
     mod stopped;
     mod takeover;
     mod telemetry;
+    mod turnover;
     mod unfinished;
+    mod unreachable;
     mod upgrade;
     mod usage;
     mod volume;
+    mod write_back;
     mod support {
+        pub(super) mod block_files;
         pub(super) mod cluster;
         pub(super) mod collector;
         pub(super) mod kubelet;

@@ -24,18 +24,17 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Joins a cluster. `roots` are the directories in which other clients have their state directories.
 pub(crate) async fn connect(
-    mut config: ClientConfig,
+    config: ClientConfig,
     roots: Vec<PathBuf>,
 ) -> Result<FileSystem, ClientError> {
     let (dir, names) = (config.state_dir.clone(), link_names(&config).await);
     // Without a copy the client shows its token. The certificate of another cluster opens nothing.
-    let has_identity = dir.join(IDENTITY_FILE).exists()
-        || (names.iter()).any(|name| {
-            roots
-                .iter()
-                .any(|root| copy(&root.join(name), &dir).is_ok())
-        });
-    config.token_file = (config.token_file).filter(|file| !has_identity || file.exists());
+    if !dir.join(IDENTITY_FILE).exists() {
+        let mut links = names
+            .iter()
+            .flat_map(|name| roots.iter().map(move |root| root.join(name)));
+        let _copied = links.any(|link| copy(&link, &dir).is_ok());
+    }
     let client = FileSystem::connect(config, &Mutex::default()).await?;
     for name in names {
         if let Err(error) = link(&dir, &name) {

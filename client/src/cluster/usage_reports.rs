@@ -28,13 +28,25 @@ pub(crate) fn reporter(config: &ClientConfig) -> UsageReporter {
 
 /// Reports at the intervals that the leader names, for as long as the client lives.
 pub(crate) async fn report_at_intervals(service: Weak<ClusterService>) {
-    let mut pause = FIRST_PAUSE;
-    loop {
-        sleep(pause).await;
-        let Some(service) = service.upgrade() else {
-            return;
-        };
-        pause = service.report_usage().await;
+    let Some(nodes) = service
+        .upgrade()
+        .and_then(|it| Some(it.peers.as_ref()?.client.clone()))
+    else {
+        return;
+    };
+    let reporting = async {
+        let mut pause = FIRST_PAUSE;
+        loop {
+            sleep(pause).await;
+            let Some(service) = service.upgrade() else {
+                return;
+            };
+            pause = service.report_usage().await;
+        }
+    };
+    tokio::select! {
+        () = reporting => {}
+        () = nodes.keep_rechecking() => {}
     }
 }
 
@@ -50,6 +62,7 @@ impl ClusterService {
             return FIRST_PAUSE;
         };
         let mut reporter = self.usage_reporter.lock().await;
+        reporter.set_unreachable(peers.client.unreachable());
         reporter
             .report(peers.control(), self.accounts.totals())
             .await

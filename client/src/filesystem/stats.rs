@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use futures::future::BoxFuture;
 use millpond_net::block_client::TransportChoice;
+use millpond_proto::reachability::UnreachableNode;
 use millpond_proto::{NodeId, NodeStats};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,9 @@ use super::FileSystem;
 use crate::cluster::peers::Peers;
 use crate::data::disk::LocalDisk;
 use crate::data::location::{FileLocation, LocationReport};
+use crate::data::memory::TierReservation;
 use crate::error::ClientError;
+use crate::metadata::outage::StoreOutage;
 use crate::metrics::disk::DiskStats;
 use crate::read_times::ReadTimes;
 use crate::reading::prefetch::PrefetchProgress;
@@ -37,6 +40,10 @@ pub struct ClientStats {
     pub bypassed_nodes: Vec<NodeId>,
     /// The same nodes, under the name that scripts know from the first release.
     pub gone_round: Vec<NodeId>,
+    /// Cache nodes that this client cannot reach.
+    pub unreachable_nodes: Vec<UnreachableNode>,
+    /// Stores that are down.
+    pub store_outages: Vec<StoreOutage>,
     /// Bytes of file data in memory now.
     pub cached_bytes: u64,
     /// Bytes that the memory tier can hold now.
@@ -57,7 +64,7 @@ pub struct ClientStats {
 pub struct MemoryUse {
     /// File data that was read, and is kept for the next reader.
     pub cached: u64,
-    /// Room of the memory tier for what is being fetched ahead or written.
+    /// Room of the memory tier for what is being fetched ahead or written, and for inodes.
     pub promised: u64,
     /// Present limit for `cached` and `promised` together. It is less than
     /// `tier_capacity` while the host or a control group is short of memory.
@@ -94,8 +101,10 @@ impl FileSystem {
             readahead_bytes: metrics.readahead_bytes.get(),
             hedges: metrics.hedges.get(),
             retries: metrics.retries.get(),
+            unreachable_nodes: peers.map(|it| it.client.unreachable()).unwrap_or_default(),
             gone_round: bypassed_nodes.clone(),
             bypassed_nodes,
+            store_outages: self.services.metadata.store_outages(),
             cached_bytes: data.memory.live_bytes(),
             cache_capacity: data.memory.capacity(),
             memory: self.memory(),
@@ -119,6 +128,11 @@ impl FileSystem {
             sending,
             metadata: self.services.metadata.cache.bytes(),
         }
+    }
+
+    /// Returns an empty reservation, by which memory of the caller counts against the client's limit.
+    pub fn reserve_memory(&self) -> TierReservation {
+        self.services.data.memory.lend(0)
     }
 
     /// Limits the memory tier to `bytes`, or to its configured size if that is less. Memory for written data and for

@@ -190,7 +190,7 @@ impl MetadataService {
             if matches!(op, NodeOp::Stat | NodeOp::List) {
                 self.cluster
                     .hops
-                    .add_metadata(started.elapsed(), response.head.effort);
+                    .add_metadata(peer.id, started.elapsed(), response.head.effort);
             }
             response.read_data().await
         };

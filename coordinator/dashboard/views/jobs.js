@@ -100,7 +100,8 @@ function card(job) {
         ),
       ),
     bar(`Progress of job ${id}`, doneShare(job), TONES[state]),
-    state === "queued" && h("p", { class: "warn" }, `Waits for ${job.waits_for ?? "its turn"}.`),
+    (state === "queued" || job.waits_for !== null) &&
+      h("p", { class: "warn" }, `Waits for ${job.waits_for ?? "its turn"}.`),
     state === "running" && PHASES[progress.phase] !== "" && note(PHASES[progress.phase]),
     state !== "queued" && figures(job),
     progress.failed_paths > 0 && failures(job),

@@ -79,10 +79,12 @@ function list(all) {
 }
 
 /** @param {CacheNode} node */
-function stateBadges({ state, stats }) {
+function stateBadges({ state, stats, unreachable }) {
   return [
     badge(state, TONES[state]),
+    unreachable !== null && badge("unreachable", "bad"),
     stats.disks_not_read + stats.disks_not_written > 0 && badge("disk fails", "bad"),
+    stats.disks_full > 0 && badge("disk full"),
     state === "draining" &&
       note(stats.drain_left > 0 ? `${format.count(stats.drain_left, "block")} to move` : "owns no blocks"),
   ];

@@ -48,6 +48,7 @@ async fn run_round(context: &CoordinatorContext, table: &JobTable, view: &Cluste
     {
         let mut usage = context.usage.lock();
         usage.sweep(Instant::now());
+        usage.update_reachability(view, Instant::now());
         usage.update_mounts(&view.mounts);
     }
     let mut due = context.job_board.lock().plan(table, view, Instant::now());

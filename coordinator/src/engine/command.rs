@@ -9,10 +9,15 @@ use millpond_proto::{BlockSize, ClusterId, LockCall, MountPath, NodeId};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::audit::CommandOrigin;
+use super::backup::Backup;
 use super::jobs::JobOp;
+use super::write_back::LogChange;
 
 /// Latest format of commands and snapshots that this release reads and writes.
-const FORMAT: u32 = 4;
+const FORMAT: u32 = 5;
+
+/// First format with the logs of write-back mounts.
+pub const WRITE_BACK_FORMAT: u32 = 5;
 
 /// Environment variable that makes a debug build behave like the next release: its format is one higher, and
 /// `UpdateMount` needs that format. A test upgrades a running group with it (`bench/tests/bench/upgrade.rs`). Release
@@ -239,6 +244,20 @@ pub enum ClusterOp {
         /// The path of the mount.
         path: MountPath,
     },
+    /// Returns the cluster to the state of a backup.
+    Restore {
+        /// The backup.
+        backup: Box<Backup>,
+        /// The time at the proposer, in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Changes the logs of write-back mounts. Each change is made or refused by itself.
+    WriteBack {
+        /// The changes, in their order.
+        changes: Vec<LogChange>,
+        /// The time at the proposer, in Unix milliseconds.
+        now_ms: u64,
+    },
 }
 
 impl ClusterOp {
@@ -249,6 +268,8 @@ impl ClusterOp {
             Self::Batch(all) => all.iter().map(Self::first_format).max().unwrap_or(1),
             // The upgrade test takes this command for one that the next release adds.
             Self::UpdateMount(_) if simulates_next_release() => FORMAT + 1,
+            Self::Restore { .. } => 5,
+            Self::WriteBack { .. } => WRITE_BACK_FORMAT,
             Self::NewHistory { .. } | Self::SkipMountNumbers { .. } => 4,
             Self::Job(_) => 3,
             Self::DiskSecret(_) => 2,
@@ -257,11 +278,14 @@ impl ClusterOp {
         }
     }
 
-    /// Reports whether the command concerns only file locks.
-    pub(super) const fn is_for_locks(&self) -> bool {
+    /// Reports whether the command concerns only file locks or write-back logs.
+    pub(super) const fn is_for_files(&self) -> bool {
         matches!(
             self,
-            Self::OpenLocks { .. } | Self::ChangeLocks { .. } | Self::CloseLocks { .. }
+            Self::OpenLocks { .. }
+                | Self::ChangeLocks { .. }
+                | Self::CloseLocks { .. }
+                | Self::WriteBack { .. }
         )
     }
 }

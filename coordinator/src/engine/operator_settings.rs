@@ -51,6 +51,19 @@ impl OperatorSettings {
         self.drains = false;
     }
 
+    /// Returns the changes that lead to `wanted`. A drain is neither begun nor interrupted.
+    pub(super) fn changes_to(self, wanted: Self) -> impl Iterator<Item = OperatorChange> {
+        let cordon = match (self.cordoned, wanted.cordoned) {
+            (false, true) => Some(OperatorChange::Cordon),
+            (true, false) if !self.drains => Some(OperatorChange::Uncordon),
+            _ => None,
+        };
+        let [own, weight] = [self, wanted].map(|it| it.weight.map(|weight| weight.set_by_operator));
+        cordon
+            .into_iter()
+            .chain((own != weight).then_some(OperatorChange::SetWeight(weight)))
+    }
+
     /// Returns the weight that `member` requests, whatever the operator set.
     pub(super) fn requested_weight(&self, member: &Member) -> u32 {
         self.weight.map_or(member.weight, |weight| weight.requested)

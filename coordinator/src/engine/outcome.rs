@@ -3,6 +3,7 @@
 use millpond_proto::job::Job;
 use millpond_proto::mount::MountTableError;
 use millpond_proto::{ClusterId, Epoch, ErrorKind, LockAnswer, MemberState, Mount, NodeId};
+use millpond_write_log::LogRefusal;
 use serde::{Deserialize, Serialize};
 
 use super::locks::MAX_SESSIONS;
@@ -41,6 +42,8 @@ pub enum CommandAnswer {
     Locks(Vec<LockAnswer>),
     /// The job after the change.
     Job(Box<Job>),
+    /// The refusal of each change of a write-back log, if it has one.
+    WriteBack(Vec<Option<LogRefusal>>),
 }
 
 /// An event that follows from a command.
@@ -79,6 +82,8 @@ pub enum Effect {
     OutsideView,
     /// File locks or lock sessions changed.
     Locks,
+    /// A write-back log changed.
+    WriteBack,
     /// The epoch advanced, because the set of serving nodes changed, or the address, weight or zone of one.
     EpochAdvanced(Epoch),
 }
@@ -86,7 +91,10 @@ pub enum Effect {
 impl Effect {
     /// Reports whether the event changes the cluster view, so that watchers get a new version.
     pub const fn changes_view(&self) -> bool {
-        !matches!(self, Self::Tokens | Self::OutsideView | Self::Locks)
+        !matches!(
+            self,
+            Self::Tokens | Self::OutsideView | Self::Locks | Self::WriteBack
+        )
     }
 }
 
@@ -130,6 +138,17 @@ pub enum CommandRefused {
     )]
     WrongCluster {
         /// The cluster that the data directory names.
+        theirs: ClusterId,
+        /// This cluster.
+        ours: ClusterId,
+    },
+    /// A backup would replace another cluster, which is in use.
+    #[error(
+        "the backup is of cluster {theirs}, and this is {ours}, which has nodes or mounts; \
+         restore it to its own cluster, or to coordinators with empty data directories"
+    )]
+    ForeignBackup {
+        /// The cluster of the backup.
         theirs: ClusterId,
         /// This cluster.
         ours: ClusterId,
@@ -232,6 +251,18 @@ pub enum CommandRefused {
         /// The cause and the remedy.
         message: String,
     },
+    /// A mount would lose its write-back log while records wait.
+    #[error(
+        "{path} has a write-back backlog (changes that its store lacks: {records}); stop its \
+         writers and run `millpond write-back flush {path}`, or give the changes up with \
+         `millpond write-back discard`"
+    )]
+    Backlog {
+        /// The mount.
+        path: String,
+        /// The number of pending records.
+        records: usize,
+    },
     /// An option to be removed is not set.
     #[error("cannot unset option {option:?} of the mount at {path}: it is not set")]
     OptionNotSet {
@@ -248,10 +279,12 @@ impl CommandRefused {
         match self {
             Self::NotBootstrapped => ErrorKind::Unavailable,
             Self::WrongCluster { .. }
+            | Self::ForeignBackup { .. }
             | Self::NeverGiven { .. }
             | Self::OtherDataDir { .. }
             | Self::StillLive { .. }
             | Self::Gone { .. }
+            | Self::Backlog { .. }
             | Self::OptionNotSet { .. } => ErrorKind::Invalid,
             Self::NotMember { .. }
             | Self::Superseded { .. }

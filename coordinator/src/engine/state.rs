@@ -14,6 +14,7 @@ use super::locks::LockRegistry;
 use super::operator_settings::OperatorSettings;
 use super::outcome::{AppliedCommand, CommandAnswer, CommandRefused, Effect};
 use super::tokens::TokenTable;
+use super::write_back::WriteLogs;
 
 /// The state on which the coordinators of a cluster agree.
 ///
@@ -48,9 +49,11 @@ pub struct ClusterState {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) had_access_key: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    disk_secret: Option<SecretText>,
+    pub(super) disk_secret: Option<SecretText>,
     #[serde(default, skip_serializing_if = "JobTable::is_unused")]
     pub(super) jobs: JobTable,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) write_back: WriteLogs,
 }
 
 /// The properties of a cluster that are fixed at its first start.
@@ -95,6 +98,7 @@ impl Default for ClusterState {
             had_access_key: false,
             disk_secret: None,
             jobs: JobTable::default(),
+            write_back: WriteLogs::new(),
         }
     }
 }
@@ -107,8 +111,8 @@ impl ClusterState {
         // read it as long as possible.
         self.format = self.format.max(command.format());
         // Compared before and after the command, so that no single rule has to know whether it moves blocks. Commands
-        // for file locks are frequent, and never do.
-        let serving = (!command.op.is_for_locks()).then(|| self.serving_set());
+        // for single files are frequent, and never do.
+        let serving = (!command.op.is_for_files()).then(|| self.serving_set());
         let mut effects = Vec::new();
         let result = self.apply_op(&command.op, &mut effects);
         if result.is_err() {
@@ -152,6 +156,7 @@ impl ClusterState {
                 Ok(CommandAnswer::Done)
             }
             ClusterOp::NewHistory { now_ms } => {
+                self.renew_write_logs(*now_ms, effects);
                 self.version = self.version.max(ClusterView::first_version(now_ms / 1000));
                 self.next_mount = self.next_mount.max(*now_ms);
                 effects.push(Effect::Settings);
@@ -238,6 +243,10 @@ impl ClusterState {
                 Ok(CommandAnswer::Done)
             }
             ClusterOp::Job(op) => self.change_jobs(op, effects),
+            ClusterOp::Restore { backup, now_ms } => self.restore(backup, *now_ms, effects),
+            ClusterOp::WriteBack { changes, now_ms } => {
+                Ok(self.change_write_logs(changes, *now_ms, effects))
+            }
             ClusterOp::AddMount(mount) => self.add_mount(mount, effects),
             ClusterOp::UpdateMount(change) => self.update_mount(change, effects),
             ClusterOp::RemoveMount { path } => self.remove_mount(path, effects),

@@ -81,7 +81,12 @@ impl IncomingConnections {
         let (sender, ready) = mpsc::channel(1);
         let unidentified = Arc::new(Semaphore::new(MAX_UNIDENTIFIED));
         let loopback = loopback.map(|listener| (listener, TrustedLocals::OwnUser));
-        for (listener, locals) in [(listener, TrustedLocals::All)].into_iter().chain(loopback) {
+        // A caller can also come from loopback to a network address of this host.
+        let locals = match listener.local_addr() {
+            Ok(addr) if own_host::includes_loopback(addr) => TrustedLocals::All,
+            _ => TrustedLocals::OwnUser,
+        };
+        for (listener, locals) in [(listener, locals)].into_iter().chain(loopback) {
             let acceptor = ConnectionAcceptor {
                 listener,
                 locals,

@@ -5,7 +5,7 @@
 //! root and the coordinator's own user may do everything without a token: they can read its files anyway.
 
 use std::io::{BufRead as _, BufReader};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use tokio::net::{TcpListener, TcpStream};
 
@@ -13,11 +13,16 @@ use tokio::net::{TcpListener, TcpStream};
 /// root.
 const ESTABLISHED: &str = "01";
 
+/// Reports whether a server that listens at `addr` listens on loopback.
+pub(super) const fn includes_loopback(addr: SocketAddr) -> bool {
+    let ip = addr.ip().to_canonical();
+    ip.is_loopback() || ip.is_unspecified()
+}
+
 /// Listens on loopback with the port of `addr`. Returns `None` if `addr` includes loopback, or if the port is taken
 /// there.
 pub(crate) async fn listen_on_loopback(addr: SocketAddr) -> Option<TcpListener> {
-    let ip = addr.ip().to_canonical();
-    if ip.is_loopback() || ip.is_unspecified() {
+    if includes_loopback(addr) {
         return None;
     }
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, addr.port()));
@@ -38,13 +43,13 @@ pub(super) async fn is_own_user(stream: &TcpStream) -> bool {
     let (Ok(own), Ok(peer)) = (stream.local_addr(), stream.peer_addr()) else {
         return false;
     };
-    // The additional port listens at 127.0.0.1, so both ends have IPv4 addresses.
-    let (SocketAddr::V4(own), SocketAddr::V4(peer)) = (own, peer) else {
-        return false;
+    let table = match peer {
+        SocketAddr::V4(_) => "/proc/net/tcp",
+        SocketAddr::V6(_) => "/proc/net/tcp6",
     };
     // Read on a blocking thread: the table is long when thousands of clients are connected.
     let read = tokio::task::spawn_blocking(move || {
-        let table = BufReader::new(std::fs::File::open("/proc/net/tcp").ok()?);
+        let table = BufReader::new(std::fs::File::open(table).ok()?);
         let mut lines = table.lines().map_while(Result::ok);
         lines.find_map(|line| connection_owner(&line, peer, own))
     });
@@ -54,7 +59,7 @@ pub(super) async fn is_own_user(stream: &TcpStream) -> bool {
 
 /// Returns the id of the user who owns the connection from `local` to `remote`, if this line of `/proc/net/tcp`
 /// describes it.
-fn connection_owner(line: &str, local: SocketAddrV4, remote: SocketAddrV4) -> Option<u32> {
+fn connection_owner(line: &str, local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let mut fields = line.split_whitespace().skip(1);
     let is_it = fields.next()? == proc_net_address(local)
         && fields.next()? == proc_net_address(remote)
@@ -63,10 +68,15 @@ fn connection_owner(line: &str, local: SocketAddrV4, remote: SocketAddrV4) -> Op
     fields.nth(3).filter(|_| is_it)?.parse().ok()
 }
 
-/// Formats an address as `/proc/net/tcp` does, which prints the four bytes as one number in the machine's byte order.
-fn proc_net_address(addr: SocketAddrV4) -> String {
-    let ip = u32::from_ne_bytes(addr.ip().octets());
-    format!("{ip:08X}:{:04X}", addr.port())
+/// Formats an address as `/proc/net/tcp` does, which prints each four bytes as one number in the machine's byte order.
+fn proc_net_address(addr: SocketAddr) -> String {
+    let octets = match addr.ip() {
+        IpAddr::V4(ip) => ip.octets().to_vec(),
+        IpAddr::V6(ip) => ip.octets().to_vec(),
+    };
+    let word = |bytes: &[u8; 4]| format!("{:08X}", u32::from_ne_bytes(*bytes));
+    let ip: String = octets.as_chunks().0.iter().map(word).collect();
+    format!("{ip}:{:04X}", addr.port())
 }
 
 #[cfg(test)]
@@ -75,7 +85,7 @@ mod tests {
 
     #[test]
     fn only_the_line_of_an_open_connection_gives_its_owner() {
-        let addr = |port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
+        let addr = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let (client, server) = (proc_net_address(addr(40_000)), proc_net_address(addr(7000)));
         let line = |state: &str| {
             format!(

@@ -17,9 +17,11 @@ use redb::ReadableTable as _;
 use tokio::sync::watch;
 
 use super::RaftTypes;
-use super::db::{DbError, LogDatabase, META, from_json, to_json};
+use super::db::{DbError, LogDatabase, META, blocking, from_json, to_json};
+use crate::engine::backup::Backup;
 use crate::engine::jobs::JobTable;
 use crate::engine::tokens::TokenRecord;
+use crate::engine::write_back::WriteLogs;
 use crate::engine::{
     AppliedCommand, AuditTrail, ClusterState, Effect, LockRegistry, RequestedWeights, SecretText,
 };
@@ -58,6 +60,8 @@ pub struct PublishedState {
     pub coordinators: Arc<[String]>,
     /// The cache jobs and pins.
     pub jobs: Arc<JobTable>,
+    /// The content of a backup. `None` before the cluster has an id and an authority.
+    pub backup: Option<Arc<Backup>>,
     /// The latest format among the commands that made the state.
     pub format: u32,
 }
@@ -73,6 +77,7 @@ impl PublishedState {
         Self {
             coordinators: coordinators.collect(),
             jobs: Arc::new(state.jobs().clone()),
+            backup: state.backup().map(Arc::new),
             format: state.format(),
             view: state.view().map(Arc::new),
             ca_pem: state.ca_pem().map(Arc::from),
@@ -96,6 +101,8 @@ pub(super) struct ClusterStateMachine {
     published: watch::Sender<PublishedState>,
     /// File locks have a channel of their own, because they change often and have few readers.
     locks: watch::Sender<Arc<LockRegistry>>,
+    /// Copies of the write-back logs. They follow by deltas, because a log can be large.
+    write_logs: watch::Sender<WriteLogs>,
 }
 
 /// A state with its position in the log and the group's membership at that position. A snapshot has the same parts.
@@ -119,11 +126,13 @@ impl ClusterStateMachine {
         }
         let published = watch::Sender::new(PublishedState::from_applied(&applied));
         let locks = watch::Sender::new(Arc::new(applied.state.locks().clone()));
+        let write_logs = watch::Sender::new(applied.state.write_logs().clone());
         Ok(Self {
             db,
             applied,
             published,
             locks,
+            write_logs,
         })
     }
 
@@ -137,6 +146,23 @@ impl ClusterStateMachine {
         let locks = Arc::new(self.applied.state.locks().clone());
         // Not `send`, which keeps the old value while nobody is subscribed.
         self.locks.send_replace(locks);
+    }
+
+    /// Subscribes to the write-back logs.
+    pub(super) fn write_logs(&self) -> watch::Receiver<WriteLogs> {
+        self.write_logs.subscribe()
+    }
+
+    /// Brings the subscribers' copies of the write-back logs up to date.
+    fn publish_write_logs(&self) {
+        self.write_logs.send_if_modified(|copies| {
+            let mut has_changed = false;
+            for (mount, log) in self.applied.state.write_logs() {
+                let copy = copies.entry(*mount).or_default();
+                has_changed |= copy.follow(log.delta(copy.header().position));
+            }
+            has_changed
+        });
     }
 
     /// Subscribes to the published state. It is sent after every batch of entries that changed it.
@@ -209,28 +235,38 @@ impl RaftStateMachine<RaftTypes> for ClusterStateMachine {
         I::IntoIter: OptionalSend,
     {
         let mut answers = Vec::new();
-        let mut members_changed = false;
+        let mut must_publish = false;
         for entry in entries {
             self.applied.last_applied = Some(entry.log_id);
             answers.push(match entry.payload {
                 // A new leader begins its term with an entry that has no command.
                 EntryPayload::Blank => AppliedCommand::unchanged(),
-                EntryPayload::Normal(command) => self.applied.state.apply(&command),
+                EntryPayload::Normal(command) => {
+                    let answer = self.applied.state.apply(&command);
+                    // The audit is a part of the published state.
+                    must_publish |= command.origin.is_some() && !answer.effects.is_empty();
+                    answer
+                }
                 EntryPayload::Membership(membership) => {
                     self.applied.membership = StoredMembership::new(Some(entry.log_id), membership);
-                    members_changed = true;
+                    must_publish = true;
                     AppliedCommand::unchanged()
                 }
             });
         }
         let effects = || answers.iter().flat_map(|answer| &answer.effects);
-        // Publishing copies most of the state. Entries that change only file locks are frequent, and skip it.
-        if members_changed || effects().any(|effect| *effect != Effect::Locks) {
+        // Publishing copies most of the state. The frequent entries about single files skip it.
+        if must_publish
+            || effects().any(|effect| !matches!(effect, Effect::Locks | Effect::WriteBack))
+        {
             self.published
                 .send_replace(PublishedState::from_applied(&self.applied));
         }
         if effects().any(|effect| *effect == Effect::Locks) {
             self.publish_locks();
+        }
+        if effects().any(|effect| *effect == Effect::WriteBack) {
+            self.publish_write_logs();
         }
         Ok(answers)
     }
@@ -238,7 +274,7 @@ impl RaftStateMachine<RaftTypes> for ClusterStateMachine {
     async fn get_snapshot_builder(&mut self) -> ClusterSnapshotBuilder {
         ClusterSnapshotBuilder {
             db: self.db.clone(),
-            applied: self.applied.clone(),
+            applied: Arc::new(self.applied.clone()),
         }
     }
 
@@ -257,7 +293,8 @@ impl RaftStateMachine<RaftTypes> for ClusterStateMachine {
             StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(error))
         };
         // Decoded first: a snapshot that this release cannot read must not be stored.
-        let state = from_json(SNAPSHOT_DATA, &data).map_err(|e| failed(&e))?;
+        let decoded = blocking(move || Ok((from_json(SNAPSHOT_DATA, &data)?, data))).await;
+        let (state, data) = decoded.map_err(|e| failed(&e))?;
         let stored = store_snapshot(&self.db, meta.clone(), data).await;
         stored.map_err(|e| failed(&e))?;
         self.applied = AppliedState {
@@ -269,6 +306,7 @@ impl RaftStateMachine<RaftTypes> for ClusterStateMachine {
         self.published
             .send_replace(PublishedState::from_applied(&self.applied));
         self.publish_locks();
+        self.publish_write_logs();
         Ok(())
     }
 
@@ -285,7 +323,7 @@ impl RaftStateMachine<RaftTypes> for ClusterStateMachine {
 /// Writes a copy of the state as a snapshot, while the state machine continues.
 pub(super) struct ClusterSnapshotBuilder {
     db: LogDatabase,
-    applied: AppliedState,
+    applied: Arc<AppliedState>,
 }
 
 impl RaftSnapshotBuilder<RaftTypes> for ClusterSnapshotBuilder {
@@ -301,7 +339,10 @@ impl RaftSnapshotBuilder<RaftTypes> for ClusterSnapshotBuilder {
         let failed = |error: &DbError| {
             StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(error))
         };
-        let data = to_json(&self.applied.state).map_err(|e| failed(&e))?;
+        let applied = Arc::clone(&self.applied);
+        let data = blocking(move || to_json(&applied.state))
+            .await
+            .map_err(|e| failed(&e))?;
         let stored = store_snapshot(&self.db, meta.clone(), data.clone()).await;
         stored.map_err(|e| failed(&e))?;
         tracing::debug!(index, bytes = data.len(), "state snapshot written");

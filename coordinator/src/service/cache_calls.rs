@@ -9,12 +9,14 @@ use millpond_proto::usage::{MAX_CLIENT_NAME, Reporter, UsageKey, UsageReport};
 use millpond_proto::wire::pb::cache_server::Cache;
 use millpond_proto::wire::pb::{self, Document};
 use millpond_proto::work::WorkReport;
+use millpond_write_log::{LogCall, LogStatus};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::instrument;
 
 use super::audit::{audited, caller_name};
+use super::caller_limits::CallerLimits;
 use super::failure::CallFailure;
 use super::rights::{Right, now_ms};
 use super::{ControlService, job_orders};
@@ -24,8 +26,8 @@ use crate::metrics::ControlRpc;
 
 /// Longest time for a measurement of what is cached.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Longest directory in a usage report, in bytes.
-const MAX_PREFIX: usize = 4096;
+/// Longest directory or reason in a usage report, in bytes.
+const MAX_TEXT: usize = 4096;
 
 /// Forwards the call to the leader and returns its answer, if another coordinator leads.
 macro_rules! leave_to_leader {
@@ -199,6 +201,58 @@ impl Cache for ControlService {
         };
         self.answer_call(ControlRpc::Usage, call).await
     }
+
+    /// Returns a backup of the state.
+    #[instrument(skip_all)]
+    async fn backup(&self, request: Request<pb::BackupRequest>) -> Answer {
+        let call = async {
+            self.authorize(&request, Right::Change)?;
+            leave_to_leader!(self, request, backup);
+            Ok(Document::of(
+                &self.make_backup(caller_name(&request)).await?,
+            ))
+        };
+        self.answer_call(ControlRpc::Backup, call).await
+    }
+
+    /// Returns the cluster to the state of a backup.
+    #[instrument(skip_all)]
+    async fn restore(&self, request: Request<pb::RestoreRequest>) -> Answer {
+        let call = async {
+            self.authorize(&request, Right::Change)?;
+            leave_to_leader!(self, request, restore);
+            let by = caller_name(&request);
+            Ok(Document::of(
+                &self.restore_backup(request.get_ref(), by).await?,
+            ))
+        };
+        self.answer_call(ControlRpc::Restore, call).await
+    }
+
+    /// Reads or changes the log of a write-back mount, or sums up all logs.
+    #[instrument(level = "trace", skip_all)]
+    async fn write_back(&self, request: Request<Document>) -> Answer {
+        let call = async {
+            let call: LogCall = parse(&request)?;
+            self.authorize_log_call(&request, &call)?;
+            // The leader does not see the certificate behind a forwarded call.
+            let limits = (call == LogCall::Status).then(|| CallerLimits::for_request(&request));
+            let answer = async {
+                leave_to_leader!(self, request, write_back);
+                self.answer_log_call(&request, call).await
+            };
+            let answer = answer.await?;
+            let Some(limits) = limits else {
+                return Ok(answer);
+            };
+            let mut all: Vec<LogStatus> = answer
+                .parse()
+                .map_err(|error| CallFailure::internal(error.to_string()))?;
+            all.retain(|status| limits.may_use(&status.mount));
+            Ok(Document::of(&all))
+        };
+        self.answer_call(ControlRpc::WriteBack, call).await
+    }
 }
 
 /// Returns the value in the document of `request`.
@@ -213,8 +267,9 @@ fn parse<T: DeserializeOwned>(request: &Request<Document>) -> Result<T, CallFail
 fn check_names(report: &UsageReport) -> Result<(), CallFailure> {
     let has_long_name =
         matches!(&report.reporter, Reporter::Client(name) if name.len() > MAX_CLIENT_NAME);
-    let is_long = |(key, _): &(UsageKey, _)| matches!(key, UsageKey::Reads { prefix, .. } if prefix.len() > MAX_PREFIX);
-    match has_long_name || report.growth.iter().any(is_long) {
+    let is_long = |(key, _): &(UsageKey, _)| matches!(key, UsageKey::Reads { prefix, .. } if prefix.len() > MAX_TEXT);
+    let has_long_reason = report.unreachable.iter().any(|it| it.why.len() > MAX_TEXT);
+    match has_long_name || has_long_reason || report.growth.iter().any(is_long) {
         true => Err(CallFailure::invalid(
             "a name in the usage report is too long",
         )),

@@ -129,10 +129,20 @@ impl ControlService {
             sleep(REPORT_PAUSE).await;
         }
         let (table, board) = (self.job_table(), self.context.job_board.lock());
-        let jobs = match only {
+        let mut jobs = match only {
             Some(id) => vec![board.current(table.job(id)?)],
             None => table.jobs().map(|job| board.current(job)).collect(),
         };
+        drop(board);
+        let usage = self.context.usage.lock();
+        for job in jobs
+            .iter_mut()
+            .filter(|job| job.state == JobState::Running && job.waits_for.is_none())
+        {
+            job.waits_for = job
+                .node
+                .and_then(|runner| usage.reachability.obstacle_of(runner));
+        }
         Ok(JobList {
             jobs,
             pins: table.pins.iter().cloned().collect(),

@@ -10,8 +10,10 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::UsageLedger;
+use crate::metrics::escape_label;
 
 /// The end of a metric's name, its description, and its value for a row.
 type Column = (&'static str, &'static str, fn(&UsageRow) -> Option<f64>);
@@ -45,6 +47,17 @@ pub struct UsageCollector(pub Arc<Mutex<UsageLedger>>);
 
 impl Collector for UsageCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
+        let counts: Vec<_> = self.0.lock().reachability.counts().collect();
+        let mut family = encoder.encode_descriptor(
+            "millpond_coordinator_node_unreachable_from",
+            "Nodes and clients that cannot reach a running node",
+            None,
+            MetricType::Gauge,
+        )?;
+        for (node, count) in counts {
+            ConstGauge::new(count as i64)
+                .encode(family.encode_family(&[("node", node.to_string())])?)?;
+        }
         let tables = self.0.lock().tables(Instant::now());
         for (label, rows) in [("mount", &tables.mounts), ("client", &tables.clients)] {
             for (name, help, value) in COLUMNS {
@@ -52,12 +65,7 @@ impl Collector for UsageCollector {
                 let mut family =
                     encoder.encode_descriptor(&name, help, None, MetricType::Counter)?;
                 for (row, value) in rows.iter().filter_map(|row| Some((row, value(row)?))) {
-                    // The library writes label values as they are.
-                    let escaped = row
-                        .name
-                        .replace('\\', "\\\\")
-                        .replace('"', "\\\"")
-                        .replace('\n', "\\n");
+                    let escaped = escape_label(&row.name);
                     ConstCounter::new(value).encode(family.encode_family(&[(label, escaped)])?)?;
                 }
             }

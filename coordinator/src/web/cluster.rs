@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use millpond_net::control::ClusterStatus;
+use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::change_node_request::Change;
 use millpond_proto::wire::pb::control_server::Control as _;
@@ -96,6 +97,8 @@ pub(super) struct Node {
     heartbeat_age_ms: Option<u64>,
     /// Hits of both tiers divided by all block requests; `None` before the first.
     hit_ratio: Option<f64>,
+    /// A sentence that says who cannot reach the node, and why; `None` if nobody reports that.
+    unreachable: Option<String>,
     stats: NodeStats,
 }
 
@@ -264,6 +267,7 @@ fn node_list(status: &ClusterStatus) -> Vec<Node> {
             release: node.release.clone(),
             heartbeat_age_ms: node.heartbeat_age.map(|age| age.as_millis() as u64),
             hit_ratio: node.stats.hit_ratio(),
+            unreachable: node.unreachable.clone(),
             stats: node.stats,
         })
     });
@@ -287,6 +291,9 @@ fn problems(status: &ClusterStatus, group: &[pb::Coordinator]) -> Vec<String> {
         problems.push("No cache node is in service: clients read the stores directly.".to_owned());
     }
     for node in &status.nodes {
+        if let Some(sentence) = &node.unreachable {
+            problems.push(format!("{sentence}: {UNREACHABLE_REMEDY}."));
+        }
         match status.view.member(node.node).map(|member| member.state) {
             Some(MemberState::Dead) => problems.push(format!(
                 "{0} is dead: start it again, or run `millpond node rm {0}`.",

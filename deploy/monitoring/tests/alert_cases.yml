@@ -15,6 +15,8 @@ tests:
       - {series: 'millpond_node_disk_state{state="out"}', values: 0x60}
       - {series: 'millpond_node_corrupt_blocks', values: 3x30 0x30}
       - {series: 'millpond_client_peer_corrupt_pages_total', values: 7x60}
+      - {series: 'millpond_coordinator_write_back_conflicts_total', values: 2x60}
+      - {series: 'millpond_coordinator_write_back_age_seconds', values: 600x60}
     promql_expr_test:
       - &firing
         expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -32,6 +34,16 @@ tests:
     promql_expr_test:
       - <<: *firing
         exp_samples: []
+
+  - name: A node sends heartbeats from behind a firewall
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_node_unreachable_from{node="node-1"}', values: 0x59 1}
+      - {series: 'millpond_coordinator_node_unreachable_from{node="node-2"}', values: 0x50 3x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondNodeUnreachable"}', value: 1}]
 
   - name: The leader is lost
     interval: 1m
@@ -142,6 +154,15 @@ tests:
       - <<: *firing
         exp_samples: [{labels: '{alertname="MillpondNodeBypassed"}', value: 1}]
 
+  - name: A store is down
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: millpond_client_unreachable_stores, values: 1x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondStoreUnreachable"}', value: 1}]
+
   - name: The cache of a mount stays full
     interval: 1m
     input_series:
@@ -210,3 +231,57 @@ tests:
     promql_expr_test:
       - <<: *firing
         exp_samples: [{labels: '{alertname="MillpondErasureObjectsLost"}', value: 1}]
+
+  - name: A write-back backlog grows old
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_write_back_age_seconds', values: 0+60x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondWriteBackBehind"}', value: 1}]
+
+  - name: A store refuses a shipped file
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_write_back_blocked', values: 0x50 1x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondWriteBackBlocked"}', value: 1}]
+
+  - name: Writers outrun the shipping
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_write_back_full', values: 0x40 1x20}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondWriteBackFull"}', value: 1}]
+
+  - name: No node is left to rebuild shards on
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_write_back_degraded_files', values: 0x50 3x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondWriteBackDegraded"}', value: 1}]
+
+  - name: Too many nodes of unshipped files are gone
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_write_back_unreadable_files', values: 0x55 3x5}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondWriteBackUnreadable"}', value: 1}]
+
+  - name: Another program writes to the store of a write-back mount
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_write_back_conflicts_total', values: 0x50 1x10}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondWriteBackConflict"}', value: 1}]

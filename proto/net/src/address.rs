@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
 /// Time for which one address is tried before the next is tried beside it: the shortest that RFC
@@ -17,6 +17,9 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 
 /// Longest time for which a starting server waits for the addresses of its own name.
 const OWN_NAME_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Longest time to connect from loopback to another address of this host.
+const OWN_HOST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Most connections that wait to be accepted. The kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
@@ -94,6 +97,32 @@ pub fn source_address(target: SocketAddr) -> io::Result<IpAddr> {
     let socket = Socket::new(Domain::for_address(target), Type::DGRAM, None)?;
     socket.connect(&target.into())?;
     Ok(UdpSocket::from(socket).local_addr()?.ip())
+}
+
+/// Reports whether `addr` is on this host, whatever its port.
+pub fn is_own(mut addr: SocketAddr) -> bool {
+    addr.set_port(0);
+    UdpSocket::bind(addr).is_ok()
+}
+
+/// Connects to `addr`, from loopback if it is on this host: a coordinator takes only that source
+/// as proof of a local caller. A proxy on its host has another one, and gains no rights.
+pub(crate) async fn connect_as_local(addr: SocketAddr) -> io::Result<TcpStream> {
+    let from_loopback = async {
+        let (socket, source) = match addr {
+            SocketAddr::V4(_) => (TcpSocket::new_v4()?, IpAddr::V4(Ipv4Addr::LOCALHOST)),
+            SocketAddr::V6(_) => (TcpSocket::new_v6()?, IpAddr::V6(Ipv6Addr::LOCALHOST)),
+        };
+        socket.bind(SocketAddr::new(source, 0))?;
+        socket.connect(addr).await
+    };
+    // The port may be forwarded to a container, which packets from loopback do not reach.
+    if is_own(addr)
+        && let Ok(Ok(stream)) = timeout(OWN_HOST_TIMEOUT, from_loopback).await
+    {
+        return Ok(stream);
+    }
+    TcpStream::connect(addr).await
 }
 
 /// Returns the first connection that `connect` makes to one of `addrs`, and its address. Begins

@@ -14,6 +14,7 @@ mod manage;
 mod peer;
 mod presence;
 mod put;
+mod reachability;
 mod response;
 mod tcp;
 

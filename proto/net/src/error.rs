@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::wire::BadMessage;
 use millpond_proto::wire::frame::FrameError;
 use millpond_proto::{BlockId, Epoch, ErrorKind, NodeId};
@@ -74,7 +75,7 @@ pub enum NetError {
         why: Arc<str>,
     },
     /// The peer is paused after recent failures.
-    #[error("{node} failed {failures} times in a row; next attempt in {}ms", retry_in.as_millis())]
+    #[error("cannot reach {node} ({why}); if it runs, {UNREACHABLE_REMEDY}")]
     Down {
         /// The peer.
         node: NodeId,
@@ -82,6 +83,8 @@ pub enum NetError {
         failures: u32,
         /// Time until the peer may be tried again.
         retry_in: Duration,
+        /// The last failure.
+        why: Arc<str>,
     },
     /// The connection broke.
     #[error("connection to {node} lost: {why}")]
@@ -108,7 +111,7 @@ pub enum NetError {
         doing: &'static str,
     },
     /// The peer answered with an error.
-    #[error("{node} answered {kind}: {message}")]
+    #[error("{node} reports: {}", or_kind(message, *kind))]
     Refused {
         /// The peer.
         node: NodeId,
@@ -152,9 +155,9 @@ pub enum NetError {
     #[error("request cannot be sent")]
     Encode(#[from] FrameError),
     /// A coordinator answered with an error.
-    #[error("coordinator {addr} answered {kind} to {doing}: {message}")]
+    #[error("cannot {doing} at coordinator {addr}: {}", or_kind(message, *kind))]
     Control {
-        /// Name of the call.
+        /// The purpose of the call, as the words after "cannot".
         doing: &'static str,
         /// Address of the coordinator.
         addr: String,
@@ -165,12 +168,12 @@ pub enum NetError {
     },
     /// No coordinator answered.
     #[error(
-        "no coordinator answered {doing} (tried {tried} for {:.1}s, last: {last}); \
+        "cannot {doing}: no coordinator answered (tried {tried} for {:.1}s, last: {last}); \
          check the address and that a coordinator runs there",
         after.as_secs_f64()
     )]
     NoCoordinator {
-        /// Name of the call.
+        /// The purpose of the call, as the words after "cannot".
         doing: &'static str,
         /// The addresses that were tried.
         tried: String,
@@ -200,6 +203,14 @@ pub enum NetError {
         /// The cluster that answered.
         found: millpond_proto::ClusterId,
     },
+}
+
+/// Returns the `message` of a refusal, or names its `kind` if the other side gave none.
+fn or_kind(message: &str, kind: ErrorKind) -> String {
+    match message {
+        "" => format!("the request failed as \"{kind}\", without a reason"),
+        message => message.to_owned(),
+    }
 }
 
 impl NetError {

@@ -339,6 +339,16 @@ pub struct ChangeJobRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UsageRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreRequest {
+    #[prost(string, tag = "1")]
+    pub backup: ::prost::alloc::string::String,
+    /// True to check the backup and list the changes, without making them.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CoordinatorsRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddCoordinatorRequest {
@@ -560,6 +570,9 @@ pub struct HeartbeatRequest {
     /// The node's clock, in Unix milliseconds.
     #[prost(uint64, tag = "5")]
     pub clock_ms: u64,
+    /// True if the node's release can serve write-back mounts.
+    #[prost(bool, tag = "6")]
+    pub knows_write_back: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatResponse {
@@ -663,6 +676,9 @@ pub struct MountResponse {
     pub tried_by: u64,
     #[prost(message, repeated, tag = "3")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// Risks of the mount in this cluster, each with its remedy.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
@@ -693,6 +709,9 @@ pub struct NodeStatus {
     /// Milliseconds by which the node's clock is ahead of the coordinator's; absent if it did not say.
     #[prost(sint64, optional, tag = "5")]
     pub clock_ahead_ms: ::core::option::Option<i64>,
+    /// A sentence that says who cannot reach the node, and why; absent if nobody reports that.
+    #[prost(string, optional, tag = "6")]
+    pub unreachable: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeStats {
@@ -748,6 +767,12 @@ pub struct NodeStats {
     pub drained: u64,
     #[prost(uint64, tag = "26")]
     pub drain_left: u64,
+    #[prost(uint64, tag = "27")]
+    pub disks_full: u64,
+    #[prost(uint64, tag = "28")]
+    pub memory_also_on_disk: u64,
+    #[prost(uint64, tag = "30")]
+    pub stalled_permille: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3292,8 +3317,8 @@ pub mod cache_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Cache jobs and usage. A Document is the JSON form of the type that the call names, from the crate
-    /// millpond-proto. Jobs, cached shares and usage have the same form in the REST API.
+    /// Cache jobs, usage and backups. A Document is the JSON form of the type that the call names, from
+    /// the crate millpond-proto. Jobs, cached shares and usage have the same form in the REST API.
     #[derive(Debug, Clone)]
     pub struct CacheClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3525,6 +3550,68 @@ pub mod cache_client {
             req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Cache", "Usage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the text of a backup of the coordinators' state, as a JSON string.
+        pub async fn backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupRequest>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/Backup");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Cache", "Backup"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the cluster to the state of a backup. Returns the changes, as a list of strings.
+        pub async fn restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/Restore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Cache", "Restore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Takes a LogCall about the logs of write-back mounts. Returns a LogAnswer, or a list of LogStatus.
+        pub async fn write_back(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Document>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/WriteBack",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("millpond.v1.Cache", "WriteBack"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3575,9 +3662,24 @@ pub mod cache_server {
             &self,
             request: tonic::Request<super::UsageRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
+        /// Returns the text of a backup of the coordinators' state, as a JSON string.
+        async fn backup(
+            &self,
+            request: tonic::Request<super::BackupRequest>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
+        /// Returns the cluster to the state of a backup. Returns the changes, as a list of strings.
+        async fn restore(
+            &self,
+            request: tonic::Request<super::RestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
+        /// Takes a LogCall about the logs of write-back mounts. Returns a LogAnswer, or a list of LogStatus.
+        async fn write_back(
+            &self,
+            request: tonic::Request<super::Document>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
     }
-    /// Cache jobs and usage. A Document is the JSON form of the type that the call names, from the crate
-    /// millpond-proto. Jobs, cached shares and usage have the same form in the REST API.
+    /// Cache jobs, usage and backups. A Document is the JSON form of the type that the call names, from
+    /// the crate millpond-proto. Jobs, cached shares and usage have the same form in the REST API.
     #[derive(Debug)]
     pub struct CacheServer<T> {
         inner: Arc<T>,
@@ -3940,6 +4042,135 @@ pub mod cache_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UsageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/millpond.v1.Cache/Backup" => {
+                    #[allow(non_camel_case_types)]
+                    struct BackupSvc<T: Cache>(pub Arc<T>);
+                    impl<T: Cache> tonic::server::UnaryService<super::BackupRequest>
+                    for BackupSvc<T> {
+                        type Response = super::Document;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cache>::backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/millpond.v1.Cache/Restore" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreSvc<T: Cache>(pub Arc<T>);
+                    impl<T: Cache> tonic::server::UnaryService<super::RestoreRequest>
+                    for RestoreSvc<T> {
+                        type Response = super::Document;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cache>::restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/millpond.v1.Cache/WriteBack" => {
+                    #[allow(non_camel_case_types)]
+                    struct WriteBackSvc<T: Cache>(pub Arc<T>);
+                    impl<T: Cache> tonic::server::UnaryService<super::Document>
+                    for WriteBackSvc<T> {
+                        type Response = super::Document;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::Document>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cache>::write_back(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WriteBackSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

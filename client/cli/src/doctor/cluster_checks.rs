@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use millpond_net::control::{ClusterStatus, CoordinatorInfo, TokenInfo};
 use millpond_proto::MemberState;
+use millpond_proto::reachability::UNREACHABLE_REMEDY;
 
 use super::cluster_facts::{ClusterFacts, ContactError};
 use super::finding::{Check, DoctorFinding, Severity, roughly, time_left};
@@ -118,7 +119,16 @@ fn node_reports(status: &ClusterStatus, own_clock_ms: Option<i64>) -> Vec<Doctor
     let own = own_clock_ms.map(|ms| ("this host".to_owned(), ms));
     let others = reports().filter_map(|node| Some((node.node.to_string(), node.clock_ahead_ms?)));
     let offsets: Vec<_> = own.into_iter().chain(others).collect();
-    [node_checks::disks(&stats), clocks(&offsets)].concat()
+    // Others may fail to reach a node that answers this host.
+    let unreachable = reports().filter_map(|node| node.unreachable.clone());
+    let unreachable =
+        unreachable.map(|sentence| Check("nodes").warning(sentence, UNREACHABLE_REMEDY));
+    [
+        unreachable.collect(),
+        node_checks::disks(&stats),
+        clocks(&offsets),
+    ]
+    .concat()
 }
 
 /// Judges clocks by the milliseconds that each is ahead of the coordinator's.

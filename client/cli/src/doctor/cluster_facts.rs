@@ -17,9 +17,7 @@ use millpond_proto::error::error_chain;
 use super::ScopeArgs;
 use super::mount_facts::MountFacts;
 use super::node_facts::{self, NodeContact};
-
-/// The coordinator that is tried if neither a flag nor a mount names one.
-const DEFAULT_COORDINATOR: &str = "127.0.0.1:7000";
+use crate::cluster_access::{DEFAULT_COORDINATOR, own_host_first};
 
 /// One attempt for each call: a coordinator that needs a second one is a finding.
 const ONE_ATTEMPT: ControlConfig = ControlConfig {
@@ -82,7 +80,7 @@ impl ClusterFacts {
     ) -> Result<Option<Self>, UsageError> {
         let mut facts = Self::default();
         let configs = || mounts.iter().filter_map(MountFacts::config);
-        let addrs = match configs().find(|config| config.cluster.is_some()) {
+        let mut addrs = match configs().find(|config| config.cluster.is_some()) {
             _ if !scope.coordinator.is_empty() => scope.coordinator.clone(),
             Some(config) => config.coordinators.clone(),
             None if scope.dir.is_some() => return Ok(None),
@@ -91,6 +89,7 @@ impl ClusterFacts {
                 vec![DEFAULT_COORDINATOR.to_owned()]
             }
         };
+        own_host_first(&mut addrs);
         let is_member =
             |config: &Config| config.coordinators.iter().any(|addr| addrs.contains(addr));
         let members: Vec<_> = mounts
@@ -102,7 +101,7 @@ impl ClusterFacts {
         let saved = members.iter().find_map(|mount| saved_identity(mount));
         let mut access = ControlAccess::from_saved(scope.token_file.as_deref(), None)
             .unwrap_or_else(|error| {
-                facts.token_error = Some(error_chain(&error));
+                facts.token_error = saved.is_none().then(|| error_chain(&error));
                 ControlAccess::default()
             });
         // A token may give more rights than the certificate of a mount, which would take its place.

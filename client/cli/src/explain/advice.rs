@@ -1,5 +1,7 @@
 //! The one sentence that says what to change.
 
+use millpond_proto::reachability::UNREACHABLE_REMEDY;
+
 use super::observation::{Hop, Observation};
 use crate::output::human;
 
@@ -56,8 +58,20 @@ pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
         }
         _ => change,
     };
-    format!(
-        "Reads spend {:.0} % of their time {place}: {change}.",
+    let spent = format!(
+        "Reads spend {:.0} % of their time {place}",
         100.0 * observed.shares()[&hop]
-    )
+    );
+    let mut unreachable = observed.unreachable.iter();
+    let cause =
+        unreachable.find(|it| hop == Hop::Network && node.is_none_or(|node| node == it.node));
+    match (cause, observed.unreachable.first()) {
+        (Some(node), _) => {
+            format!("{spent}, because this host cannot reach {node}: {UNREACHABLE_REMEDY}.")
+        }
+        (None, Some(node)) => {
+            format!("{spent}: {change}. This host cannot reach {node}: {UNREACHABLE_REMEDY}.")
+        }
+        (None, None) => format!("{spent}: {change}."),
+    }
 }

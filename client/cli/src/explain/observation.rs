@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use millpond_client::{ClientStats, HopTimes};
 use millpond_proto::NodeId;
+use millpond_proto::reachability::UnreachableNode;
 use serde::Serialize;
 
 use crate::node_transport::NodeTransport;
@@ -73,6 +74,8 @@ pub(super) struct Observation {
     pub(super) is_standalone: bool,
     /// The transports to the nodes at the end of the period.
     pub(super) transports: Vec<NodeTransport>,
+    /// The nodes that the reader could not reach at that time.
+    pub(super) unreachable: Vec<UnreachableNode>,
 }
 
 impl Observation {
@@ -106,6 +109,7 @@ impl Observation {
             remote_bytes: remote(after).saturating_sub(remote(before)),
             seconds: hops,
             by_node: by_node.collect(),
+            unreachable: after.unreachable_nodes.clone(),
             store_metadata: metadata[Hop::Store as usize] * metadata_scale,
             mount_disk: seconds(
                 times
@@ -136,20 +140,37 @@ impl Observation {
     }
 
     /// Moves the time for data at the store to the disk of `node`, which reads the store because its disk fails.
-    pub(super) fn blame_bypassed_disk(&mut self, node: Option<NodeId>) {
-        let Some(at_node) = node.and_then(|node| self.by_node.get_mut(&node)) else {
+    pub(super) fn blame_bypassed_disk(&mut self, node: NodeId) {
+        self.reassign(node, Hop::Store, Hop::NodeDisk, 1.0);
+    }
+
+    /// Moves time to the processor of `node`, which stood still for the `share` of the period. A
+    /// pause in the middle of an answer looks like a slow network or disk to the reader.
+    pub(super) fn blame_starved_node(&mut self, node: NodeId, share: f64) {
+        for hop in [Hop::Network, Hop::NodeDisk] {
+            self.reassign(node, hop, Hop::NodeMemory, share);
+        }
+    }
+
+    /// Moves the `share` of the time that `node` has at one hop to another one.
+    fn reassign(&mut self, node: NodeId, from: Hop, to: Hop, share: f64) {
+        let of_readers = match from {
+            Hop::Store => (self.at(from) - self.store_metadata).max(0.0),
+            _ => self.at(from),
+        };
+        let (from, to) = (from as usize, to as usize);
+        let of_nodes = self.by_node.values().map(|seconds| seconds[from]).sum();
+        let Some(at_node) = self.by_node.get_mut(&node) else {
             return;
         };
-        let own = std::mem::take(&mut at_node[Hop::Store as usize]);
-        at_node[Hop::NodeDisk as usize] += own;
-        let others: f64 = self
-            .by_node
-            .values()
-            .map(|seconds| seconds[Hop::Store as usize])
-            .sum();
-        let moved = (self.at(Hop::Store) - self.store_metadata).max(0.0) * ratio(own, own + others);
-        self.seconds[Hop::Store as usize] -= moved;
-        self.seconds[Hop::NodeDisk as usize] += moved;
+        let own = at_node[from] * share;
+        for (seconds, moved) in [
+            (at_node, own),
+            (&mut self.seconds, of_readers * ratio(own, of_nodes)),
+        ] {
+            seconds[from] -= moved;
+            seconds[to] += moved;
+        }
     }
 
     /// Reports whether the caches of this host had nearly all bytes.
@@ -166,6 +187,7 @@ impl Observation {
         self.elapsed += remote.elapsed.mul_f64(scale);
         self.store_metadata += remote.store_metadata * scale;
         self.by_node.clone_from(&remote.by_node);
+        self.unreachable.clone_from(&remote.unreachable);
     }
 
     /// Returns the seconds at `hop`.
@@ -197,19 +219,19 @@ impl Observation {
             .unwrap_or(Hop::Kernel)
     }
 
-    /// Returns the node that has two thirds of the time at `hop`; `None` if the nodes are alike, or the hop is not theirs.
+    /// Returns the node that has twice the time of any other at `hop`; `None` if the nodes are
+    /// alike, or the hop is not theirs.
     pub(super) fn slowest_node(&self, hop: Hop) -> Option<NodeId> {
-        let all: f64 = self
-            .by_node
-            .values()
-            .map(|seconds| seconds[hop as usize])
-            .sum();
-        let slow = self
-            .by_node
-            .iter()
-            .find(|(_, seconds)| seconds[hop as usize] > all * 2.0 / 3.0);
-        slow.filter(|_| matches!(hop, Hop::Network | Hop::NodeMemory | Hop::NodeDisk))
-            .map(|(node, _)| *node)
+        let times = || {
+            self.by_node
+                .iter()
+                .map(|(node, seconds)| (*node, seconds[hop as usize]))
+        };
+        let (slowest, most) = times().max_by(|a, b| a.1.total_cmp(&b.1))?;
+        let stands_out =
+            most > 0.0 && times().all(|(node, time)| node == slowest || most > 2.0 * time);
+        (stands_out && matches!(hop, Hop::Network | Hop::NodeMemory | Hop::NodeDisk))
+            .then_some(slowest)
     }
 }
 
@@ -275,9 +297,30 @@ mod tests {
     }
 
     #[test]
+    fn one_slow_node_among_many_is_named_for_its_link_or_its_processor() {
+        let network = |network_us| HopTimes {
+            network_us,
+            ..HopTimes::default()
+        };
+        let mut after = ClientStats::default();
+        (after.times.waited_us, after.times.data) = (2000, network(2000));
+        after.times.nodes = (1..=8).map(|id| (NodeId(id), network(100))).collect();
+        let observe = |after: &_| {
+            Observation::of_client(&ClientStats::default(), after, Duration::from_millis(2))
+        };
+        assert_eq!(observe(&after).slowest_node(Hop::Network), None);
+        after.times.nodes.insert(NodeId(3), network(1300));
+        let mut observed = observe(&after);
+        assert_eq!(observed.slowest_node(Hop::Network), Some(NodeId(3)));
+        observed.blame_starved_node(NodeId(3), 0.9);
+        assert_eq!(observed.slowest(), Hop::NodeMemory);
+        assert_eq!(observed.slowest_node(Hop::NodeMemory), Some(NodeId(3)));
+    }
+
+    #[test]
     fn a_store_that_stands_in_for_a_failing_disk_is_not_the_cause() {
         let mut observed = cold_reads();
-        observed.blame_bypassed_disk(Some(NodeId(2)));
+        observed.blame_bypassed_disk(NodeId(2));
         assert_eq!(
             (observed.slowest(), observed.slowest_node(Hop::NodeDisk)),
             (Hop::NodeDisk, Some(NodeId(2)))

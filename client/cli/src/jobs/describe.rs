@@ -33,7 +33,7 @@ pub(super) fn share(progress: &JobProgress) -> String {
 /// Returns the progress of a job in one line.
 pub(super) fn progress(job: &Job) -> String {
     let progress = &job.progress;
-    if let Some(reason) = &job.waits_for {
+    if let (JobState::Queued, Some(reason)) = (job.state, &job.waits_for) {
         return format!("waits for {reason}");
     }
     let mut line = match (job.state, progress.phase) {
@@ -62,6 +62,9 @@ pub(super) fn progress(job: &Job) -> String {
     }
     if progress.failed_paths > 0 {
         line.push_str(&format!(", {} failed", progress.failed_paths));
+    }
+    if let Some(reason) = &job.waits_for {
+        line.push_str(&format!(", waits for {}", printable(reason)));
     }
     line
 }

@@ -1,9 +1,12 @@
 //! The output of `millpond status DIR`: the settings and the state of one mount on this host.
 
 use std::path::Path;
+use std::time::Duration;
 
+use millpond_client::StoreOutage;
 use millpond_client::Unsent;
 use millpond_fuse::control::{Config, ConfigNode};
+use millpond_proto::reachability::{UNREACHABLE_REMEDY, UnreachableNode};
 use serde::Serialize;
 
 use super::memory::MountMemory;
@@ -17,20 +20,37 @@ struct MountReport<'a> {
     #[serde(flatten)]
     config: &'a Config,
     memory_use: MountMemory,
+    unreachable_nodes: &'a [UnreachableNode],
+    store_outages: &'a [StoreOutage],
 }
 
 /// Prints the state of the mount that contains `path`.
 pub(super) fn show(path: &Path, output: PrintArgs) -> anyhow::Result<()> {
     let mount = LocalMount::require(path)?;
-    let (config, memory_use) = (mount.config()?, MountMemory::of(&mount.stats()?));
+    let (config, stats) = (mount.config()?, mount.stats()?);
+    let (memory_use, store_outages) = (MountMemory::of(&stats), &stats.client.store_outages);
+    let unreachable_nodes = &stats.client.unreachable_nodes;
     if output.is_json() {
         return output::json(&MountReport {
             config: &config,
             memory_use,
+            unreachable_nodes,
+            store_outages,
         });
     }
-    for (name, value) in lines(&config) {
+    let outages = store_outages
+        .iter()
+        .map(|outage| ("store down", describe_outage(outage)));
+    for (name, value) in lines(&config).into_iter().chain(outages) {
         output::line(format!("{name:<12}  {value}"))?;
+        if name == "cluster" {
+            for node in unreachable_nodes {
+                output::line(format!(
+                    "{:<12}  {node}: {UNREACHABLE_REMEDY}",
+                    "unreachable"
+                ))?;
+            }
+        }
         if name == "memory" {
             for line in memory_use.lines() {
                 output::line(format!("{:<12}  {line}", ""))?;
@@ -107,6 +127,17 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
     ];
     let lines = lines.into_iter().chain(transports).chain(rest);
     lines.chain(caveats).chain(unsent).collect()
+}
+
+/// Describes a store that is down, and its effect on readers.
+fn describe_outage(outage: &StoreOutage) -> String {
+    let time = |seconds| humantime::format_duration(Duration::from_secs(seconds));
+    format!(
+        "{}: unreachable for {}; cached files are served in their last known version, up to {} old (stale_if_error)",
+        outage.path,
+        time(outage.seconds),
+        time(outage.stale_if_error_seconds)
+    )
 }
 
 /// Describes a written file that could not be uploaded.

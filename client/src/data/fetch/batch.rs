@@ -8,6 +8,7 @@ use std::time::Duration;
 use millpond_net::block_client::PeerAddr;
 use millpond_proto::NodeId;
 use millpond_proto::wire::batch::{HeldFile, MAX_FILE_LEN, MAX_FILES, WantedFile};
+use millpond_proto::wire::frame::Tier;
 use tokio::time::Instant;
 
 use super::in_flight::{FetchPurpose, FetchTicket};
@@ -101,6 +102,10 @@ impl DataService {
     async fn fetch_batch(self: Arc<Self>, peer: PeerAddr, entries: Vec<BatchEntry>) {
         let started = Instant::now();
         let mut held = self.ask_for_batch(&peer, &entries).await.into_iter();
+        // The answer to a batch has no account of the node.
+        self.cluster
+            .hops
+            .blame(peer.id, Tier::None, started.elapsed());
         let (metrics, mode) = (&self.cluster.metrics, FetchMode::default());
         for BatchEntry {
             file,

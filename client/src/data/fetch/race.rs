@@ -400,6 +400,9 @@ impl<'a> Race<'a> {
                 if let Some(epoch) = error.epoch() {
                     end.peers.report_epoch(epoch);
                 }
+                if matches!(error, NetError::Connect { .. } | NetError::Down { .. }) {
+                    self.timing.not_reached(end.node);
+                }
                 let is_replaced = self.latest_node != Some(end.node) && !self.running.is_empty();
                 if end.peeked && error.kind() == ErrorKind::NotFound {
                     // The node does not hold the block, which is no failure.

@@ -15,6 +15,8 @@ pub(super) struct RaceTiming {
     owner: Option<NodeId>,
     /// The tier in which a late owner said that it has the block.
     pub(super) holds_in: Tier,
+    /// The owner, if it cannot be reached. All time of the sources that stand in counts against it.
+    unreachable: Option<NodeId>,
 }
 
 impl RaceTiming {
@@ -25,6 +27,14 @@ impl RaceTiming {
             store_asked: None,
             owner,
             holds_in: Tier::None,
+            unreachable: None,
+        }
+    }
+
+    /// Records that there is no connection to `node`.
+    pub(super) fn not_reached(&mut self, node: NodeId) {
+        if self.owner == Some(node) {
+            self.unreachable = self.owner;
         }
     }
 
@@ -35,6 +45,9 @@ impl RaceTiming {
 
     /// Counts a race that `node` has won. If it is not the owner, the time before it was asked counts against the owner.
     pub(super) fn node_won(&self, hops: &HopClock, node: NodeId, answer: TimedAnswer) {
+        if let Some(owner) = self.unreachable {
+            return hops.blame_network(owner, self.started.elapsed());
+        }
         hops.add_answer(node, answer);
         if let Some(owner) = self.owner.filter(|owner| *owner != node) {
             hops.blame(
@@ -48,6 +61,9 @@ impl RaceTiming {
     /// Counts a race that the store has won. If the store was asked only because the `owner_is_late`, all of the time counts
     /// against the owner: that is the hop to repair.
     pub(super) fn store_won(&self, hops: &HopClock, account: &ReadAccount, owner_is_late: bool) {
+        if let Some(owner) = self.unreachable {
+            return hops.blame_network(owner, self.started.elapsed());
+        }
         let store_asked = self.store_asked.unwrap_or(self.started);
         match self.owner {
             Some(owner) if owner_is_late => {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant as StdInstant};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
 use millpond_proto::backoff::Backoff;
+use millpond_proto::reachability::UnreachableNode;
 use quinn::Connection;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
@@ -45,6 +46,8 @@ pub(super) struct PeerLink {
     /// `None` unless the transport is chosen automatically and the peer has answered since its last failure.
     pub(super) path: Option<PathFacts>,
     breaker: PeerBreaker,
+    /// The reason for which the breaker opened last.
+    last_failure: Arc<str>,
     /// True when the peer has left or has another address. A new connection is then not kept.
     retired: bool,
 }
@@ -53,6 +56,27 @@ impl PeerState {
     /// Reports whether a request would fail at once, because the peer is paused after a failure.
     pub(super) fn is_down(&self) -> bool {
         self.link.lock().breaker.pause(StdInstant::now()).is_some()
+    }
+
+    /// Describes the peer's last failure; `None` if it has answered since.
+    pub(super) fn failure(&self) -> Option<UnreachableNode> {
+        let link = self.link.lock();
+        let failures = link.breaker.failures();
+        (failures > 0).then(|| UnreachableNode {
+            node: self.node,
+            addr: self.addr.clone(),
+            failures,
+            why: link.last_failure.to_string(),
+        })
+    }
+
+    /// Closes the circuit breaker, because the peer has answered.
+    pub(super) fn record_answer(&self) {
+        let breaker = &mut self.link.lock().breaker;
+        if breaker.failures() > 0 {
+            info!(node = %self.node, addr = self.addr, "node answers again");
+        }
+        breaker.succeed();
     }
 
     /// Ends the pause after a failure.
@@ -107,24 +131,19 @@ impl PeerState {
 
     /// Fails if the peer is paused. Otherwise a connection may be attempted.
     pub(super) fn admit(&self) -> Result<(), NetError> {
-        let admitted = self.link.lock().breaker.admit(StdInstant::now());
-        admitted.map_err(|rejected| self.paused(rejected))
+        let mut link = self.link.lock();
+        let admitted = link.breaker.admit(StdInstant::now());
+        admitted.map_err(|rejected| self.paused(&link, rejected))
     }
 
     /// Counts a connection attempt that has ended, and updates the circuit breaker. `failure` is `None` if it
     /// succeeded.
     pub(super) fn record_attempt(&self, failure: Option<&Arc<str>>) {
         self.metrics.connect_ended(failure.is_none());
-        let mut link = self.link.lock();
         match failure {
-            None => {
-                if link.breaker.failures() > 0 {
-                    info!(node = %self.node, addr = self.addr, "node answers again");
-                }
-                link.breaker.succeed();
-            }
+            None => self.record_answer(),
             Some(why) => {
-                self.open_breaker(&mut link);
+                self.open_breaker(&mut self.link.lock(), Arc::clone(why));
                 debug!(node = %self.node, addr = self.addr, %why, "connection failed");
             }
         }
@@ -156,13 +175,13 @@ impl PeerState {
                 Some(dial) => {
                     // While one request tries a failed peer again, others do not wait for the result.
                     if let Some(rejected) = link.breaker.pause(now) {
-                        return Err(self.paused(rejected));
+                        return Err(self.paused(&link, rejected));
                     }
                     dial.clone()
                 }
                 None => {
                     let admitted = link.breaker.admit(now);
-                    admitted.map_err(|rejected| self.paused(rejected))?;
+                    admitted.map_err(|rejected| self.paused(&link, rejected))?;
                     link.dial.insert(self.start_dial(shared, false)).clone()
                 }
             }
@@ -298,7 +317,7 @@ impl PeerState {
                 _ = connection.closed() => {}
                 () = reports.wait_for(connection.remote_address()) => {
                     if let Some(peer) = peer.upgrade() {
-                        peer.abandon(&connection, b"port closed");
+                        peer.abandon(&connection, "its port is closed");
                     }
                 }
             }
@@ -306,48 +325,51 @@ impl PeerState {
     }
 
     /// Closes the connection to a peer that seems dead, so that all requests on it fail at once, and pauses the peer.
-    pub(super) fn abandon(&self, connection: &Connection, why: &[u8]) {
+    pub(super) fn abandon(&self, connection: &Connection, why: &str) {
         let mut link = self.link.lock();
         let present = link.connection.as_ref().map(Connection::stable_id);
         // Many requests may notice the same death; it counts as one failure.
         if present == Some(connection.stable_id()) {
             drop(link.take(&self.metrics));
-            self.open_breaker(&mut link);
-            connection.close(CLOSE_CODE, why);
+            self.open_breaker(&mut link, why.into());
+            connection.close(CLOSE_CODE, why.as_bytes());
         }
     }
 
     /// Records a failure in the circuit breaker, which pauses the peer. Logs the first failure in a row.
-    fn open_breaker(&self, link: &mut PeerLink) {
+    fn open_breaker(&self, link: &mut PeerLink, why: Arc<str>) {
         let first = link.breaker.failures() == 0;
         link.breaker.fail(StdInstant::now(), rand::random());
         self.metrics.breaker_opens.inc();
         // The next attempt starts afresh, with QUIC.
         link.path = None;
         if first && !link.retired {
-            info!(node = %self.node, addr = self.addr, "node does not answer");
+            info!(node = %self.node, addr = self.addr, %why, "node does not answer");
         }
+        link.last_failure = why;
     }
 
     /// Returns the error for a request while the peer is paused.
-    const fn paused(&self, rejected: PeerPaused) -> NetError {
+    fn paused(&self, link: &PeerLink, rejected: PeerPaused) -> NetError {
         NetError::Down {
             node: self.node,
             failures: rejected.failures,
             retry_in: rejected.retry_in,
+            why: Arc::clone(&link.last_failure),
         }
     }
 }
 
 impl PeerLink {
     /// Returns the link to a peer to which no connection was made yet.
-    pub(super) const fn new(config: &BlockClientConfig) -> Self {
+    pub(super) fn new(config: &BlockClientConfig) -> Self {
         Self {
             connection: None,
             port_watch: None,
             dial: None,
             path: None,
             breaker: PeerBreaker::new(Backoff::new(config.backoff, config.longest_backoff)),
+            last_failure: Arc::default(),
             retired: false,
         }
     }

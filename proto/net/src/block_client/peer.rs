@@ -309,7 +309,7 @@ impl PeerState {
                 doing,
             },
             (WaitFailure::Silent(after), Some(connection)) => {
-                self.abandon(connection, b"silent");
+                self.abandon(connection, "it has fallen silent");
                 NetError::Silent {
                     node: self.node,
                     after,

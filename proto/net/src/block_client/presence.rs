@@ -126,10 +126,14 @@ impl PeerPresence {
             return done;
         }
         let mut done = timeout_at(until, self.knock_during(&mut attempt)).await;
+        let mut cause = "a firewall drops the packets, or the host is down";
         if done.is_err() && self.is_listening() {
+            cause = "its TCP port is open, so UDP is blocked or the process hangs";
             done = timeout(LONGEST_STALL, attempt).await;
         }
-        done.unwrap_or_else(|_| Err(format!("no answer within {}ms", limit.as_millis()).into()))
+        done.unwrap_or_else(|_| {
+            Err(format!("no answer within {}ms: {cause}", limit.as_millis()).into())
+        })
     }
 }
 

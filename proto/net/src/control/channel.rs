@@ -17,7 +17,7 @@ use super::addresses::is_loopback;
 use super::client::ControlConfig;
 use super::token::JoinToken;
 use crate::NetError;
-use crate::address::ServerAddress;
+use crate::address::{ServerAddress, connect_as_local};
 use crate::tls::{self, PeerRole, TlsIdentity};
 
 /// The credentials that a process shows to coordinators.
@@ -38,20 +38,22 @@ impl ControlAccess {
     /// not expired and comes from the authority that the token names.
     ///
     /// # Errors
-    /// The errors of [`JoinToken::read`].
+    /// The errors of [`JoinToken::read`], unless `saved` is valid: a used token may be removed.
     pub fn from_saved(
         token_file: Option<&Path>,
         saved: Option<TlsIdentity>,
     ) -> Result<Self, NetError> {
-        let token = token_file.map(JoinToken::read).transpose()?;
-        let named = token.as_ref().map(|token| token.fingerprint);
-        let is_valid = |identity: &TlsIdentity| {
-            let ends = identity.expires_at();
-            let authority = tls::fingerprint(&identity.ca_pem).ok();
-            ends.is_ok_and(|ends| ends > SystemTime::now())
-                && (named.is_none() || named == authority)
+        let saved = saved.filter(|it| it.expires_at().is_ok_and(|ends| ends > SystemTime::now()));
+        let token = match token_file.map(JoinToken::read).transpose() {
+            Err(error) if saved.is_some() => {
+                tracing::info!(%error, "using the saved certificate without a token");
+                None
+            }
+            read => read?,
         };
-        let identity = saved.filter(is_valid);
+        let named = token.as_ref().map(|token| token.fingerprint);
+        let identity =
+            saved.filter(|it| named.is_none() || named == tls::fingerprint(&it.ca_pem).ok());
         Ok(Self { token, identity })
     }
 }
@@ -101,12 +103,12 @@ impl ControlAccess {
             .keep_alive_timeout(Duration::from_secs(3))
             .keep_alive_while_idle(true);
         let (tls, bearer) = match (&self.token, &self.identity) {
-            (None, None) => return Ok((endpoint.connect_lazy(), TokenInterceptor(None))),
             // On the coordinator's own host TLS would protect nothing: those who can read the traffic there can read
             // its files as well.
-            (None, Some(_)) if is_loopback(host) => {
+            (None, _) if is_loopback(host) => {
                 return Ok((endpoint.connect_lazy(), TokenInterceptor(None)));
             }
+            (None, None) => return Ok((plain_channel(&endpoint, addr), TokenInterceptor(None))),
             (_, Some(identity)) => (tls::grpc_client_config(identity)?, TokenInterceptor(None)),
             (Some(token), None) => {
                 let bearer = token.bearer().parse();
@@ -129,6 +131,19 @@ impl ControlAccess {
         });
         Ok((endpoint.connect_with_connector_lazy(connect), bearer))
     }
+}
+
+/// Returns a connection without TLS, which has the rights of a local caller if `addr` is one of
+/// this host's addresses.
+fn plain_channel(endpoint: &Endpoint, addr: &str) -> Channel {
+    let address = Arc::new(ServerAddress::new(addr));
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
+        let address = Arc::clone(&address);
+        async move {
+            let stream = address.connect(connect_as_local).await?;
+            stream.set_nodelay(true).map(|()| TokioIo::new(stream))
+        }
+    }))
 }
 
 /// Connects to a coordinator and completes the TLS handshake.

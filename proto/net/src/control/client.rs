@@ -239,12 +239,12 @@ impl ControlClient {
             version: known.map_or(0, |(_, version)| version),
             credentials: pb::Credentials::from(credentials).into(),
         };
-        self.try_each("watch", |connection| {
+        self.try_each("watch the cluster", |connection| {
             let request = request.clone();
             async move { control_stub(connection).watch(request).await }
         })
         .await
-        .map_err(|failed| failed.into_error(self, "watch", Duration::ZERO))
+        .map_err(|failed| failed.into_error(self, "watch the cluster", Duration::ZERO))
     }
 
     /// Passes a copy of `request` to `call`, and repeats this until a coordinator answers or `patience` ends.

@@ -138,6 +138,8 @@ pub struct MountResult {
     pub mount: Mount,
     /// The node that tested the store, with its findings; `None` if the store was not tested.
     pub tried: Option<(NodeId, Vec<Finding>)>,
+    /// Risks of the mount in this cluster, each with its remedy.
+    pub warnings: Vec<String>,
 }
 
 impl TryFrom<pb::MountResponse> for MountResult {
@@ -150,6 +152,7 @@ impl TryFrom<pb::MountResponse> for MountResult {
         Ok(Self {
             mount: mount.try_into()?,
             tried: (response.tried_by > 0).then_some((NodeId(response.tried_by), findings)),
+            warnings: response.warnings,
         })
     }
 }
@@ -375,6 +378,8 @@ pub struct NodeStatus {
     pub release: String,
     /// Milliseconds by which the node's clock is ahead of the coordinator's; `None` if that is not known.
     pub clock_ahead_ms: Option<i64>,
+    /// A sentence that says who cannot reach the node, and why; `None` if nobody reports that.
+    pub unreachable: Option<String>,
 }
 
 impl TryFrom<pb::StatusResponse> for ClusterStatus {
@@ -387,6 +392,7 @@ impl TryFrom<pb::StatusResponse> for ClusterStatus {
             stats: node.stats.unwrap_or_default().into(),
             release: node.release,
             clock_ahead_ms: node.clock_ahead_ms,
+            unreachable: node.unreachable,
         });
         Ok(Self {
             view: view(response.view)?,

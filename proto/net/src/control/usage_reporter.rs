@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use millpond_proto::ErrorKind;
+use millpond_proto::reachability::UnreachableNode;
 use millpond_proto::usage::{Reporter, Usage, UsageKey, UsageReport};
 
 use super::ControlClient;
@@ -16,6 +17,12 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(3);
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
 /// Number of pauses after which an idle process reports anyway, to find out whether a new leader needs its totals.
 const IDLE_PAUSES: u32 = 10;
+
+/// Failures in a row from which a node is reported. A restart causes one.
+const MIN_FAILURES: u32 = 2;
+
+/// Most unreachable nodes in one report.
+const MAX_UNREACHABLE: usize = 64;
 
 /// The counters of a process since its start.
 pub type UsageTotals = BTreeMap<UsageKey, Usage>;
@@ -36,6 +43,7 @@ pub struct UsageReporter {
     unanswered: Option<(UsageReport, UsageTotals)>,
     pause: Duration,
     skipped: u32,
+    unreachable: Vec<UnreachableNode>,
 }
 
 impl UsageReporter {
@@ -53,7 +61,19 @@ impl UsageReporter {
             unanswered: None,
             pause: FIRST_PAUSE,
             skipped: 0,
+            unreachable: Vec::new(),
         }
+    }
+
+    /// Sets the nodes that the next reports name as unreachable.
+    pub fn set_unreachable(&mut self, mut nodes: Vec<UnreachableNode>) {
+        nodes.retain(|node| node.failures >= MIN_FAILURES);
+        nodes.truncate(MAX_UNREACHABLE);
+        if nodes != self.unreachable {
+            // An idle process, too, says at once that a node is back.
+            self.skipped = IDLE_PAUSES;
+        }
+        self.unreachable = nodes;
     }
 
     /// Reports the growth of `totals`. Returns the pause before the next report. Failures are only logged: a later report
@@ -99,7 +119,8 @@ impl UsageReporter {
         let growth: Vec<_> = grown.collect();
         let period = std::mem::replace(&mut self.covered, Instant::now()).elapsed();
         self.skipped += 1;
-        if growth.is_empty() && (self.ledger.is_none() || self.skipped < IDLE_PAUSES) {
+        let is_idle = growth.is_empty() && self.unreachable.is_empty();
+        if is_idle && (self.ledger.is_none() || self.skipped < IDLE_PAUSES) {
             return;
         }
         self.skipped = 0;
@@ -111,6 +132,7 @@ impl UsageReporter {
             ledger: self.ledger,
             period_ms: period.as_millis() as u64,
             growth,
+            unreachable: self.unreachable.clone(),
         };
         self.unanswered = Some((report, totals.clone()));
     }

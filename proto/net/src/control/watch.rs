@@ -155,7 +155,7 @@ impl ViewWatch {
             // Whether the wait succeeded does not matter, only whether there is a view.
             let _ = timeout_at(start + patience, live.wait_for(|live| *live)).await;
             self.current().ok_or_else(|| NetError::NoCoordinator {
-                doing: "watch",
+                doing: "watch the cluster",
                 tried: "all known addresses".into(),
                 after: start.elapsed(),
                 last: "no view received, and none saved on disk".into(),

@@ -16,6 +16,7 @@ use tempfile::TempDir;
 
 use super::locker::Locker;
 use super::mount_fixture::{MILLPOND, can_mount, millpond, ready_line, succeeds};
+use super::process::Process;
 
 /// Coordinators, and the nodes and mounts that a test starts. All are killed at the end of the test.
 pub(crate) struct Cluster {
@@ -64,13 +65,29 @@ impl Cluster {
             .mode(0o600)
             .open(cluster.path("secret"));
         secret.unwrap().write_all(&[b's'; 64]).unwrap();
-        // All are started before the first is waited for: none is ready before a majority runs.
-        let all: Vec<_> = (0..coordinators).map(|i| cluster.coordinator(i)).collect();
-        for (i, mut child) in all.into_iter().enumerate() {
-            cluster.wait_ready(&format!("coordinator-{i}"), &mut child);
-            cluster.coordinators.insert(i, child);
-        }
+        cluster.start_coordinators();
         cluster
+    }
+
+    /// Kills all coordinators, and starts them again with empty data directories.
+    pub(crate) fn lose_coordinators(&mut self) {
+        for (i, mut child) in std::mem::take(&mut self.coordinators) {
+            child.kill().unwrap();
+            child.wait().unwrap();
+            fs::remove_dir_all(self.path(&format!("coordinator-{i}"))).unwrap();
+        }
+        self.start_coordinators();
+    }
+
+    /// Starts the coordinators that do not run.
+    pub(crate) fn start_coordinators(&mut self) {
+        // All are started before the first is waited for: none is ready before a majority runs.
+        let absent = (0..self.addrs.len()).filter(|i| !self.coordinators.contains_key(i));
+        let all: Vec<_> = absent.map(|i| (i, self.coordinator(i))).collect();
+        for (i, mut child) in all {
+            self.wait_ready(&format!("coordinator-{i}"), &mut child);
+            self.coordinators.insert(i, child);
+        }
     }
 
     /// Waits until the process `name` has reported that it is ready, and remembers the address of its metrics.
@@ -124,13 +141,24 @@ impl Cluster {
         true
     }
 
+    /// Kills the coordinator with the index `i`.
+    pub(crate) fn kill_coordinator(&mut self, i: usize) {
+        drop(Process(self.coordinators.remove(&i).unwrap()));
+    }
+
+    /// Kills the process of the mount `name`, and unmounts it.
+    pub(crate) fn kill_mount(&mut self, name: &str) {
+        drop(Process(self.mounts.remove(name).unwrap()));
+        self.unmount(name);
+    }
+
     /// Unmounts the mount `name`, if it is mounted.
     fn unmount(&self, name: &str) {
         let _ = millpond(&["umount", "--lazy"], &self.path(name));
     }
 
     /// Mounts /data by the command `millpond`, which may start the program through another one.
-    fn mount_by(&mut self, name: &'static str, mut millpond: Command, flags: &[&str]) {
+    pub(crate) fn mount_by(&mut self, name: &'static str, mut millpond: Command, flags: &[&str]) {
         let dir = self.path(name);
         fs::create_dir_all(&dir).unwrap();
         let source = format!("{}/data", self.addrs.join(","));

@@ -1,4 +1,4 @@
-//! Calls about cache jobs and usage.
+//! Calls about cache jobs, usage, backups and write-back.
 
 use futures::future::BoxFuture;
 use millpond_proto::ErrorKind;
@@ -6,6 +6,7 @@ use millpond_proto::job::{Job, JobId, JobList, JobSpec};
 use millpond_proto::usage::{UsageReceipt, UsageReport, UsageTables};
 use millpond_proto::wire::pb::{self, Document};
 use millpond_proto::work::{WorkReport, WorkResponse};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::{Response, Status};
 
@@ -26,7 +27,7 @@ impl ControlClient {
             request_id: rand::random(),
         };
         Box::pin(
-            self.call_cache("submit job", request, |mut stub, request| async move {
+            self.call_cache("submit the job", request, |mut stub, request| async move {
                 stub.submit_job(request).await
             }),
         )
@@ -52,7 +53,7 @@ impl ControlClient {
     /// # Errors
     /// `NotFound`; `Invalid` if it has ended otherwise; `Denied`; `Unavailable`.
     pub fn cancel_job(&self, id: JobId) -> BoxFuture<'_, Result<Job, NetError>> {
-        self.change_job("cancel job", id, false)
+        self.change_job("cancel the job", id, false)
     }
 
     /// Queues a failed or cancelled job again.
@@ -60,7 +61,7 @@ impl ControlClient {
     /// # Errors
     /// `NotFound`; `Invalid` if it is done; `Denied`; `Unavailable`.
     pub fn retry_job(&self, id: JobId) -> BoxFuture<'_, Result<Job, NetError>> {
-        self.change_job("retry job", id, true)
+        self.change_job("retry the job", id, true)
     }
 
     /// Retries or cancels a job.
@@ -117,6 +118,50 @@ impl ControlClient {
         ))
     }
 
+    /// Returns the text of a backup of the coordinators' state. It contains all their secrets.
+    ///
+    /// # Errors
+    /// `Denied` without an operator's rights; `Unavailable`.
+    pub fn backup(&self) -> BoxFuture<'_, Result<String, NetError>> {
+        Box::pin(self.call_cache(
+            "make a backup",
+            pb::BackupRequest {},
+            |mut stub, request| async move { stub.backup(request).await },
+        ))
+    }
+
+    /// Returns the cluster to the state of `backup`, unless this is a `dry_run`. Lists the changes.
+    ///
+    /// # Errors
+    /// `Invalid` for a damaged backup, or if another cluster is in use; `Denied`; `Unavailable`.
+    pub fn restore(
+        &self,
+        backup: String,
+        dry_run: bool,
+    ) -> BoxFuture<'_, Result<Vec<String>, NetError>> {
+        Box::pin(self.call_cache(
+            "restore the backup",
+            pb::RestoreRequest { backup, dry_run },
+            |mut stub, request| async move { stub.restore(request).await },
+        ))
+    }
+
+    /// Sends a `LogCall` of `millpond-write-log`, and returns its answer.
+    ///
+    /// # Errors
+    /// `Invalid` for a malformed change; `Denied`; `Unavailable`, after which a change may still
+    /// take effect.
+    pub fn write_back<T: DeserializeOwned + Send + 'static>(
+        &self,
+        call: &impl Serialize,
+    ) -> BoxFuture<'_, Result<T, NetError>> {
+        Box::pin(self.call_cache(
+            "use the write-back log",
+            Document::of(call),
+            |mut stub, request| async move { stub.write_back(request).await },
+        ))
+    }
+
     /// Makes a call of the `Cache` service, and returns the value in its answer.
     async fn call_cache<R, T, F>(
         &self,
@@ -151,7 +196,7 @@ impl ControlClient {
                 message,
                 ..
             }) if message.is_empty() => Err(other_release(
-                "this release has no jobs and no usage: upgrade the coordinators".to_owned(),
+                "its release lacks this feature: upgrade the coordinators".to_owned(),
             )),
             Err(error) => Err(error),
         }

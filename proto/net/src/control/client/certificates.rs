@@ -24,9 +24,11 @@ impl ControlClient {
                 csr_pem: csr_pem.to_owned(),
             };
             let response = self
-                .call("certify", request, |mut stub, request| async move {
-                    stub.certify(request).await
-                })
+                .call(
+                    "get a certificate",
+                    request,
+                    |mut stub, request| async move { stub.certify(request).await },
+                )
                 .await?;
             Ok(response.try_into()?)
         })
@@ -51,7 +53,7 @@ impl ControlClient {
                 read_only: token.read_only,
             };
             let response = self
-                .call("create token", request, |mut stub, request| async move {
+                .call("create a token", request, |mut stub, request| async move {
                     stub.create_token(request).await
                 })
                 .await?;
@@ -118,9 +120,11 @@ impl ControlClient {
     pub fn revoke_token<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), NetError>> {
         Box::pin(async move {
             let request = pb::RevokeTokenRequest { id: id.to_owned() };
-            self.call("revoke token", request, |mut stub, request| async move {
-                stub.revoke_token(request).await
-            })
+            self.call(
+                "revoke the token",
+                request,
+                |mut stub, request| async move { stub.revoke_token(request).await },
+            )
             .await?;
             Ok(())
         })

@@ -16,7 +16,7 @@ impl ControlClient {
         Box::pin(async move {
             let response = self
                 .call(
-                    "coordinators",
+                    "list the coordinators",
                     pb::CoordinatorsRequest {},
                     |mut stub, request| async move { stub.coordinators(request).await },
                 )
@@ -38,9 +38,11 @@ impl ControlClient {
                 addr: addr.to_owned(),
             };
             let response = self
-                .call("add coordinator", request, |mut stub, request| async move {
-                    stub.add_coordinator(request).await
-                })
+                .call(
+                    "add the coordinator",
+                    request,
+                    |mut stub, request| async move { stub.add_coordinator(request).await },
+                )
                 .await?;
             Ok(coordinator_infos(response))
         })
@@ -57,7 +59,7 @@ impl ControlClient {
         Box::pin(async move {
             let response = self
                 .call(
-                    "remove coordinator",
+                    "remove the coordinator",
                     pb::RemoveCoordinatorRequest { id },
                     |mut stub, request| async move { stub.remove_coordinator(request).await },
                 )
@@ -74,7 +76,7 @@ impl ControlClient {
         Box::pin(async move {
             let response = self
                 .call(
-                    "transfer lead",
+                    "transfer the lead",
                     pb::TransferLeadRequest { id },
                     |mut stub, request| async move { stub.transfer_lead(request).await },
                 )

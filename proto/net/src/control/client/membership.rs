@@ -50,11 +50,14 @@ impl ControlClient {
                 stats: Some(stats.into()),
                 release: env!("CARGO_PKG_VERSION").to_owned(),
                 clock_ms: unix_ms(SystemTime::now()),
+                knows_write_back: true,
             };
             let response = self
-                .call("heartbeat", request, |mut stub, request| async move {
-                    stub.heartbeat(request).await
-                })
+                .call(
+                    "send a heartbeat",
+                    request,
+                    |mut stub, request| async move { stub.heartbeat(request).await },
+                )
                 .await?;
             Ok(HeartbeatReply {
                 version: response.version,
@@ -145,7 +148,7 @@ impl ControlClient {
                 node_id: id.0,
                 change: Some(change.into()),
             };
-            self.call("change node", request, |mut stub, request| async move {
+            self.call("change the node", request, |mut stub, request| async move {
                 stub.change_node(request).await
             })
             .await?;
@@ -161,7 +164,7 @@ impl ControlClient {
         Box::pin(async move {
             let response = self
                 .call(
-                    "status",
+                    "get the status",
                     pb::StatusRequest {},
                     |mut stub, request| async move { stub.status(request).await },
                 )

@@ -47,7 +47,7 @@ impl ControlClient {
                 dry_run: checks.dry_run,
             };
             let response = self
-                .call("add mount", request, |mut stub, request| async move {
+                .call("add the mount", request, |mut stub, request| async move {
                     stub.add_mount(request).await
                 })
                 .await?;
@@ -76,9 +76,11 @@ impl ControlClient {
                 dry_run: checks.dry_run,
             };
             let response = self
-                .call("update mount", request, |mut stub, request| async move {
-                    stub.update_mount(request).await
-                })
+                .call(
+                    "update the mount",
+                    request,
+                    |mut stub, request| async move { stub.update_mount(request).await },
+                )
                 .await?;
             Ok(response.try_into()?)
         })
@@ -97,9 +99,11 @@ impl ControlClient {
                 path: path.to_string(),
             };
             let response = self
-                .call("remove mount", request, |mut stub, request| async move {
-                    stub.remove_mount(request).await
-                })
+                .call(
+                    "remove the mount",
+                    request,
+                    |mut stub, request| async move { stub.remove_mount(request).await },
+                )
                 .await?;
             Ok(MountResult::try_from(response)?.mount)
         })
