@@ -16,9 +16,10 @@ use crate::error::UsageError;
 // own log reports once. fuser warns about unmounts that Millpond made itself, and about each call whose caller was
 // killed. object_store logs each retry, which the final error sums up. s3s reports every
 // request with a wrong signature as an error of the server. The OTLP exporter warns about every failed export, which
-// `telemetry` reports once.
+// `telemetry` reports once. The libraries for credentials log failures that the mount reports, and trace tokens.
 const DEFAULT_FILTERS: &str = "openraft=error,openraft::replication=off,fuser::session=error,fuser::reply=off,\
-                               object_store=warn,s3s=off,opentelemetry=warn,opentelemetry-otlp=error";
+                               object_store=warn,s3s=off,opentelemetry=warn,opentelemetry-otlp=error,aws=off,\
+                               reqsign=off";
 
 /// The `[log]` section of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,11 +22,10 @@ pub(super) use codes::PermanentCode;
 use crate::context::UfsContext;
 use crate::error::{UfsError, chain};
 use crate::layer::RequestLimiter;
-use crate::object::azure::keys::AzureKeySource;
 use crate::object::azure::writer::AzureWriter;
 use crate::object::call_log::LoggingConnector;
 use crate::object::client::Signer;
-use crate::object::credentials::{CredentialSource as _, MountCredentials, ResendRejected};
+use crate::object::credentials::{MountCredentials, ResendRejected};
 use crate::object::network::{self, CredentialMode, Endpoint};
 use crate::object::store::{StoreBackend, StoreService};
 use crate::object::target::BucketTarget;
@@ -75,17 +74,16 @@ pub(crate) fn open(
     let is_anonymous = wanted == CredentialMode::Anonymous;
     let source = match use_emulator {
         true => None,
-        false => AzureKeySource::find(options, &environment)?,
+        false => keys::find(options, &environment)?,
     };
     let redactor = Redactor::new(options.secrets());
     let from = match &source {
-        Some(source) => source.name(),
+        Some(source) => source.name.clone(),
         None if is_anonymous => "nowhere, credentials=anonymous".to_owned(),
         None => "the options, or those of the emulator".to_owned(),
     };
     let keys = source.map(|source| {
-        let parts = (options, context, &roots, &redactor);
-        MountCredentials::of_mount(source, Some(AzureKeySource::find), parts)
+        MountCredentials::new(source, keys::find, options, (context, &roots, &redactor))
     });
     let mut resend = ResendRejected::default();
     if let Some(keys) = &keys {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use crate::checksum::StoreChecksum;
 use crate::layer::RequestLimiter;
-use crate::object::credentials::KeyError;
+use crate::object::credentials::CredentialError;
 use crate::object::listing_xml::{ListedNames, filter_listing, take_objects};
 use crate::object::refusal_text::RefusalText;
 
@@ -86,7 +86,7 @@ pub(crate) enum AttemptEnd {
     /// No response, or an incomplete one.
     Transport(HttpErrorKind),
     /// The request was not sent, for lack of credentials.
-    NoKeys(KeyError),
+    NoKeys(CredentialError),
 }
 
 impl CallLog {

@@ -23,7 +23,7 @@ use crate::error::{UfsError, UfsOp, chain};
 use crate::layer::last_send_time;
 use crate::object::backend::{ExtraHeaders, ObjectMeta};
 use crate::object::call_log::{AttemptEnd, CallLog};
-use crate::object::credentials::KeyError;
+use crate::object::credentials::CredentialError;
 use crate::object::failure::Failures;
 use crate::object::refusal_text::RefusalText;
 use crate::object::retry::{RetryBackoff, RetryVerdict, retry_verdict};
@@ -303,7 +303,7 @@ impl SignedClient {
         }
         let signed = self.signer.sign(&mut http_request).await;
         signed.map_err(|error| {
-            if let Some(cause) = KeyError::find_in(&error) {
+            if let Some(cause) = CredentialError::find_in(&error) {
                 log.set_end(AttemptEnd::NoKeys(cause.clone()));
             }
             chain(&error, scrub)
@@ -404,7 +404,7 @@ pub(super) fn encode_key(key: &str) -> String {
 }
 
 /// Characters that signatures of version 4 require to be encoded.
-const STRICT: AsciiSet = NON_ALPHANUMERIC
+pub(super) const STRICT: AsciiSet = NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')

@@ -1,22 +1,15 @@
-//! Credentials of object stores, which may change while a mount is in use.
-//!
-//! | module | holds |
-//! |---|---|
-//! | [`exchange`] | requests to the services that issue credentials |
-//! | [`program`] | programs that print credentials |
-//! | [`mount_credentials`] | the credentials of one mount, and the rules for renewing them |
-//! | [`resend`] | repetition of refused requests with new credentials |
+//! Credentials of object stores, which may change while a mount is in use. The module `keys` of
+//! each store finds their source; retries and renewal are the same for all.
 
-mod exchange;
 #[cfg(test)]
 pub(crate) mod mock;
 mod mount_credentials;
 mod program;
 mod resend;
+mod token_client;
 
 use std::error::Error;
-use std::fmt;
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use async_trait::async_trait;
@@ -24,134 +17,166 @@ use millpond_proto::ErrorKind;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-pub(crate) use exchange::{CredentialExchange, ServiceReach, form_request, new_request};
-pub(crate) use mount_credentials::{FindSource, MountCredentials};
+pub(crate) use mount_credentials::MountCredentials;
 pub(crate) use program::run_program;
-pub(crate) use resend::ResendRejected;
+pub(crate) use resend::{ResendRejected, StoreTime};
+pub(crate) use token_client::TokenClient;
 
-use crate::error::UfsError;
+use crate::error::{UfsError, UfsOp};
+use crate::object::network::CredentialMode;
+use crate::options::OptionSet;
 
-/// A source of credentials, as the settings describe it.
+/// The settings with which a cloud issues credentials.
 #[async_trait]
-pub(crate) trait CredentialSource: fmt::Debug + PartialEq + Send + Sync + 'static {
+pub(crate) trait Identity: PartialEq + Send + Sync + 'static {
     /// The credentials that requests are signed with.
-    type Key: SigningKey;
+    type Key: PartialEq + Send + Sync + 'static;
 
-    /// Reports whether the source issues the same credentials until its settings change.
-    fn is_constant(&self) -> bool;
+    /// Makes one attempt to get credentials.
+    async fn issue(&self, client: &TokenClient) -> Issued<Self::Key>;
 
-    /// Returns the name of the source for messages, as in "from the profile default".
-    fn name(&self) -> String;
-
-    /// Issues credentials.
-    async fn issue(&self, exchange: &CredentialExchange) -> Result<IssuedKey<Self::Key>, KeyError>;
+    /// Returns the parts of `key` that must not appear in messages.
+    fn secrets(key: &Self::Key) -> Vec<String>;
 }
 
-/// Credentials that requests are signed with.
-pub(crate) trait SigningKey: PartialEq + Send + Sync + 'static {
-    /// Returns the parts that must not appear in messages.
-    fn secrets(&self) -> Vec<String>;
+/// Credentials and their time of expiry, if the source reports one.
+pub(crate) type Issued<K> = Result<(K, Option<SystemTime>), CredentialError>;
+
+/// The result of a search for a source.
+pub(crate) type Found<I> = Result<Option<CredentialSource<I>>, UfsError>;
+
+/// An identity, and the place where it was found.
+#[derive(PartialEq)]
+pub(crate) struct CredentialSource<I> {
+    /// For messages, as in "from the profile default".
+    pub(crate) name: String,
+    pub(crate) issuer: Issuer,
+    pub(crate) identity: I,
 }
 
-/// Credentials and the time at which they expire.
-pub(crate) struct IssuedKey<K> {
-    pub(crate) key: K,
-    /// Time of expiry, or `None` if the source does not report it.
-    pub(crate) ends: Option<SystemTime>,
+/// The origin of credentials. It decides how often they are requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Issuer {
+    /// Settings that cannot change while the process runs.
+    Fixed,
+    /// Settings that may be in a file.
+    Settings,
+    /// A service or program that the settings name.
+    Service,
+    /// The metadata service of the machine, which does not exist outside of its cloud.
+    Machine,
 }
 
-impl<K> IssuedKey<K> {
-    /// Creates credentials without a time of expiry.
-    pub(crate) const fn without_end(key: K) -> Self {
-        Self { key, ends: None }
+impl Issuer {
+    pub(crate) fn source<I>(self, name: impl Into<String>, identity: I) -> CredentialSource<I> {
+        CredentialSource {
+            name: name.into(),
+            issuer: self,
+            identity,
+        }
     }
 }
 
-/// The error of a source that issues no credentials. The text names the source and the cause, and
-/// has no secret.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KeyError {
+/// Searches the places that the option `credentials` allows, for a store without profiles. Returns
+/// `None` if requests are not signed.
+pub(crate) fn search<I>(
+    options: &OptionSet<'_>,
+    [given, variables, machine]: [&dyn Fn() -> Found<I>; 3],
+) -> Found<I> {
+    match CredentialMode::from_options(options)? {
+        CredentialMode::Auto => first_found(&[given, variables, machine]),
+        CredentialMode::Static => required(options, given()?, "the options"),
+        CredentialMode::Env => required(options, variables()?, "the environment"),
+        CredentialMode::Instance => machine(),
+        CredentialMode::Anonymous => Ok(None),
+        CredentialMode::Profile => Err(options.invalid("credentials", "only s3 has profiles")),
+    }
+}
+
+/// Returns the source or the error of the first place that has either.
+pub(crate) fn first_found<I>(places: &[&dyn Fn() -> Found<I>]) -> Found<I> {
+    let found = places.iter().find_map(|place| place().transpose());
+    found.transpose()
+}
+
+/// Fails if nothing was `found` in `place`.
+pub(crate) fn required<I>(
+    options: &OptionSet<'_>,
+    found: Option<CredentialSource<I>>,
+    place: &str,
+) -> Found<I> {
+    let cause = format!("no credentials in {place}");
+    let error = UfsError::new(ErrorKind::Denied, UfsOp::Open, options.uri(), cause);
+    let error = error.with_hint("give them there, or remove the option credentials");
+    found.map(Some).ok_or(error)
+}
+
+/// The error of a source that issues no credentials. The text has no secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{cause}")]
+pub(crate) struct CredentialError {
     /// `Unavailable` if a later attempt may succeed, else `Denied`.
     pub(crate) kind: ErrorKind,
     pub(crate) cause: String,
 }
 
-impl KeyError {
-    /// Creates an error that no later attempt will solve.
-    pub(crate) fn denied(cause: impl Into<String>) -> Self {
-        Self {
-            kind: ErrorKind::Denied,
-            cause: cause.into(),
-        }
+impl CredentialError {
+    pub(crate) fn denied(cause: impl ToString) -> Self {
+        let (kind, cause) = (ErrorKind::Denied, cause.to_string());
+        Self { kind, cause }
     }
 
-    /// Creates an error that a later attempt may solve.
-    pub(crate) fn unavailable(cause: impl Into<String>) -> Self {
-        Self {
-            kind: ErrorKind::Unavailable,
-            cause: cause.into(),
+    pub(crate) fn unavailable(cause: impl ToString) -> Self {
+        let (kind, cause) = (ErrorKind::Unavailable, cause.to_string());
+        Self { kind, cause }
+    }
+
+    /// Adds the command for a new login, unless the failure may pass by itself.
+    pub(crate) fn with_login(self, command: &str) -> Self {
+        match self.kind {
+            ErrorKind::Denied => Self::denied(format!("{self}; run {command}")),
+            _ => self,
         }
     }
 
     /// Finds an error of this type in the sources of `error`.
     pub(crate) fn find_in<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Self> {
-        let mut next = Some(error);
-        while let Some(error) = next {
-            if let Some(found) = error.downcast_ref() {
-                return Some(found);
-            }
-            next = error.source();
-        }
-        None
+        let found = error.downcast_ref();
+        found.or_else(|| Self::find_in(error.source()?))
     }
 }
 
-impl fmt::Display for KeyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.cause)
-    }
-}
-
-impl Error for KeyError {}
-
-impl From<UfsError> for KeyError {
-    fn from(error: UfsError) -> Self {
-        Self::denied(error.cause())
-    }
-}
-
-impl From<KeyError> for object_store::Error {
-    fn from(error: KeyError) -> Self {
-        Self::Generic {
-            store: "credentials",
-            source: Box::new(error),
-        }
+impl From<CredentialError> for object_store::Error {
+    fn from(error: CredentialError) -> Self {
+        let (store, source) = ("credentials", Box::new(error));
+        Self::Generic { store, source }
     }
 }
 
 /// Parses a time of expiry: RFC 3339, or with `UTC` at its end as in older AWS command lines.
 pub(crate) fn parse_time(text: &str) -> Option<SystemTime> {
     let text = text.trim().replace("UTC", "Z");
-    let time = OffsetDateTime::parse(&text, &Rfc3339).ok()?;
-    Some(SystemTime::from(time))
+    Some(OffsetDateTime::parse(&text, &Rfc3339).ok()?.into())
+}
+
+/// Returns the text in the field `name` of a key file or an answer, or fails if there is none.
+// Unlike the errors of serde, this one never repeats a value.
+pub(crate) fn field(json: &serde_json::Value, name: &str) -> Result<String, CredentialError> {
+    let text = json[name].as_str().filter(|text| !text.is_empty());
+    let missing = || CredentialError::denied(format!("expected JSON with the field {name}"));
+    text.map(str::to_owned).ok_or_else(missing)
 }
 
 /// Reads a token from a file, without the white space around it.
-pub(crate) async fn read_token(path: &Path) -> Result<String, KeyError> {
-    let file = path.to_owned();
+pub(crate) async fn read_token(path: &str) -> Result<String, CredentialError> {
+    let file = PathBuf::from(path);
     let read = tokio::task::spawn_blocking(move || millpond_proto::text::read(&file)).await;
-    match read {
-        Ok(Ok(text)) if !text.trim().is_empty() => Ok(text.trim().to_owned()),
-        Ok(Ok(_)) => Err(KeyError::denied(format!(
-            "the token file {} is empty",
-            path.display()
-        ))),
-        Ok(Err(error)) => {
-            let cause = format!("the token file {} cannot be read: {error}", path.display());
-            Err(KeyError::denied(cause))
-        }
-        Err(_) => Err(KeyError::unavailable("this process is shutting down")),
-    }
+    let cause = match read.map_err(CredentialError::unavailable)? {
+        Ok(text) if !text.trim().is_empty() => return Ok(text.trim().to_owned()),
+        Ok(_) => format!("the token file {path} is empty"),
+        Err(error) => format!("the token file {path} cannot be read: {error}"),
+    };
+    Err(CredentialError::denied(cause))
 }
 
 #[cfg(test)]
@@ -171,8 +196,8 @@ mod tests {
 
     #[test]
     fn key_errors_are_found_within_those_of_the_client() {
-        let error = KeyError::denied("no");
+        let error = CredentialError::denied("no");
         let wrapped = object_store::Error::from(error.clone());
-        assert_eq!(KeyError::find_in(&wrapped), Some(&error));
+        assert_eq!(CredentialError::find_in(&wrapped), Some(&error));
     }
 }

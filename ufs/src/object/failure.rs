@@ -6,7 +6,7 @@ use object_store::client::HttpErrorKind;
 use crate::error::{UfsError, UfsOp, chain};
 use crate::object::azure::PermanentCode;
 use crate::object::call_log::{AttemptEnd, CallLog, CallState};
-use crate::object::credentials::KeyError;
+use crate::object::credentials::CredentialError;
 use crate::object::notices::Notices;
 use crate::object::permanent_refusal::find_permanent;
 use crate::redact::Redactor;
@@ -36,7 +36,7 @@ impl Failures {
         log: &CallLog,
         error: &object_store::Error,
     ) -> UfsError {
-        if let Some(cause) = KeyError::find_in(error) {
+        if let Some(cause) = CredentialError::find_in(error) {
             log.set_end(AttemptEnd::NoKeys(cause.clone()));
         }
         let texts = chain(error, |text| self.redactor.scrub(text));
@@ -120,7 +120,7 @@ impl Failures {
             Some(AttemptEnd::NoKeys(error)) => (
                 error.kind,
                 format!("no credentials are available: {error}"),
-                give_keys(),
+                give_keys().filter(|_| error.kind == ErrorKind::Denied),
             ),
             Some(AttemptEnd::Transport(HttpErrorKind::Connect)) => (
                 ErrorKind::Unavailable,

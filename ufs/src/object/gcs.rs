@@ -17,9 +17,9 @@ use crate::error::{UfsError, chain};
 use crate::layer::RequestLimiter;
 use crate::object::call_log::LoggingConnector;
 use crate::object::client::Signer;
-use crate::object::credentials::{CredentialSource as _, MountCredentials, ResendRejected};
+use crate::object::credentials::{MountCredentials, ResendRejected};
 use crate::object::gcs::as_stored::{AsStored, as_stored};
-use crate::object::gcs::keys::{GcsKeySource, GoogleIdentity};
+use crate::object::gcs::keys::GoogleIdentity;
 use crate::object::headers::ContentTypes;
 use crate::object::network::{self, Endpoint};
 use crate::object::s3::{Dialect, S3Writer};
@@ -56,23 +56,20 @@ pub(crate) fn open(
     }
     let url = endpoint.as_ref().map_or(GOOGLE, Endpoint::text);
     let url = format!("{url}/{bucket}");
-    let source = GcsKeySource::find(options, &environment)?;
+    let source = keys::find(options, &environment)?;
     let redactor = Redactor::new(options.secrets());
     let from = match &source {
-        Some(source) => source.name(),
+        Some(source) => source.name.clone(),
         None => "nowhere, credentials=anonymous".to_owned(),
     };
-    if let Some(GcsKeySource {
-        kind: GoogleIdentity::ServiceAccount(json),
-        ..
-    }) = &source
+    if let Some(source) = &source
+        && let GoogleIdentity::ServiceAccount(json) = &source.identity
     {
         // The key file may have the address of an emulator.
         builder = builder.with_service_account_key(json);
     }
     let keys = source.map(|source| {
-        let parts = (options, context, &roots, &redactor);
-        MountCredentials::of_mount(source, Some(GcsKeySource::find), parts)
+        MountCredentials::new(source, keys::find, options, (context, &roots, &redactor))
     });
     let signer = BearerSigner(keys.clone());
     let resend = match &keys {
@@ -118,7 +115,7 @@ pub(crate) fn open(
 
 /// Signs requests with a token, or not at all for public buckets.
 #[derive(Debug, Clone)]
-struct BearerSigner(Option<MountCredentials<GcsKeySource>>);
+struct BearerSigner(Option<MountCredentials<GoogleIdentity>>);
 
 #[async_trait]
 impl Signer for BearerSigner {

@@ -24,11 +24,11 @@ use crate::context::UfsContext;
 use crate::error::{UfsError, UfsOp, chain};
 use crate::layer::RequestLimiter;
 use crate::object::call_log::LoggingConnector;
-use crate::object::credentials::{FindSource, MountCredentials, ResendRejected};
+use crate::object::credentials::{MountCredentials, ResendRejected};
 use crate::object::headers::ContentTypes;
 use crate::object::network::{self, Endpoint};
-use crate::object::s3::keys::S3Settings;
 use crate::object::s3::missing_features::MissingFeatures;
+use crate::object::s3::profile::AwsSettings;
 use crate::object::s3::resend_signed::ResendSigned;
 use crate::object::s3::signer::{AwsSigner, UnsignedPayload};
 use crate::object::store::{StoreBackend, StoreService};
@@ -39,9 +39,8 @@ use crate::redact::Redactor;
 use crate::uri::UfsUri;
 
 pub(super) use dialect::Dialect;
-pub(super) use keys::{
-    InstanceRole, MetadataSession, REGION_VARIABLES, S3KeySource, is_metadata_disabled,
-};
+pub(super) use keys::{AwsIdentity, key_in_json, key_in_variables};
+pub(super) use profile::REGION_VARIABLES;
 pub(super) use writer::S3Writer;
 
 /// Creates the backend for the bucket in `uri`.
@@ -53,12 +52,23 @@ pub(crate) fn open(
     limiter: &Arc<RequestLimiter>,
 ) -> Result<StoreBackend<AmazonS3>, UfsError> {
     let environment = network::mount_environment(options, &context.environment)?;
-    let keys = S3Settings::find(options, &environment)?;
+    let aws = AwsSettings::read(options, &environment);
+    let source = aws.source()?;
+    let from = source
+        .as_ref()
+        .map_or("nowhere, credentials=anonymous", |source| &source.name)
+        .to_owned();
+    if let (Some((_, cause)), None) = (&aws.damage, aws.given_region()) {
+        tracing::warn!(
+            cause,
+            "the AWS configuration cannot be read, so the default region is used"
+        );
+    }
     let bucket = uri.authority();
-    let region = keys.region.as_str();
+    let region = aws.region();
     let endpoint = options
         .text("endpoint")
-        .or(keys.endpoint.as_deref())
+        .or_else(|| aws.endpoint("s3"))
         .map(|text| Endpoint::parse(options, text))
         .transpose()?;
     let is_aws = endpoint
@@ -71,7 +81,7 @@ pub(crate) fn open(
         let error = UfsError::new(ErrorKind::Unsupported, UfsOp::Open, options.uri(), cause);
         return Err(error.with_hint("use a general purpose bucket"));
     }
-    let by_host = endpoint.is_none() && address::can_be_host(bucket);
+    let by_host = address::is_in_host(bucket, endpoint.as_ref(), &aws);
     let path_style = options.flag(
         "path_style",
         !options.flag("virtual_hosted_style_request", by_host)?,
@@ -85,23 +95,24 @@ pub(crate) fn open(
 
     let request_payer = options.flag("request_payer", false)?;
 
-    let bundle = keys.ca_bundle.as_ref();
-    let bundle = bundle.map(|(setting, path)| (*setting, path.as_str()));
+    let bundle = aws
+        .get("ca_bundle")
+        .map(|path| ("AWS_CA_BUNDLE or ca_bundle of the profile", path));
     let roots = TrustedRoots::from_options(options, &environment, bundle)?;
     let settings =
         roots.apply_to_store(network::client_options(options, policy, endpoint.as_ref())?);
     let redactor = Redactor::new(options.secrets());
-    let credentials = keys.source.map(|source| {
-        // Keys in options and in the variables of the process cannot change, so only other sources
-        // are searched again.
-        let find: FindSource<S3KeySource> =
-            |options, environment| Ok(S3Settings::find(options, environment)?.source);
-        let parts = (options, context, &roots, &redactor);
-        MountCredentials::of_mount(source, keys.may_change.then_some(find), parts)
+    let credentials = source.map(|source| {
+        MountCredentials::new(
+            source,
+            |options, environment| AwsSettings::read(options, environment).source(),
+            options,
+            (context, &roots, &redactor),
+        )
     });
     let base = match (&endpoint, path_style) {
-        (None, true) => address::service_url("s3", region),
-        (None, false) => address::bucket_host_url(bucket, region),
+        (None, true) => format!("https://{}", address::host(&aws)),
+        (None, false) => format!("https://{bucket}.{}", address::host(&aws)),
         (Some(endpoint), true) => endpoint.text().to_owned(),
         (Some(endpoint), false) => {
             let base = endpoint.with_bucket_host(bucket).ok_or_else(|| {
@@ -153,7 +164,7 @@ pub(crate) fn open(
         endpoint,
         default_uri: format!("s3://{bucket}"),
         default_place: format!("AWS S3 in {region}"),
-        credentials: keys.from.clone(),
+        credentials: from,
         redactor,
     };
     let service = target.service;

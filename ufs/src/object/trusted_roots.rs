@@ -122,7 +122,7 @@ mod tests {
     use tokio_util::task::TaskTracker;
 
     use super::*;
-    use crate::object::credentials::{CredentialExchange, ServiceReach, new_request};
+    use crate::object::credentials::TokenClient;
     use crate::object::install_crypto;
     use crate::options::tests::text_map;
     use crate::uri::Scheme;
@@ -170,9 +170,8 @@ mod tests {
         let url = format!("https://localhost:{port}/");
         let given = trust(&[("SSL_CERT_FILE", path)]).expect("certificates");
         for (trust, is_trusted) in [(given, true), (TrustedRoots::default(), false)] {
-            let asked = new_request(reqwest::Method::GET, &url, &[], String::new()).expect("a URL");
-            let answer = CredentialExchange::new(trust.clone())
-                .send("it", ServiceReach::Local, asked)
+            let answer = TokenClient::new(trust.clone())
+                .text(http::Request::get(&url), "")
                 .await;
             assert_eq!(answer.is_ok(), is_trusted, "{answer:?}");
             let settings = trust.apply_to_store(ClientOptions::new());

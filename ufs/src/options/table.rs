@@ -81,6 +81,12 @@ pub(super) const COMMON: &[OptionSpec] = &[
          or unlimited.",
     ),
     plain(
+        "write_back",
+        "off",
+        "Acknowledges changes when cache nodes have them, and ships them to the store later: a \
+         number of copies such as 3, data and parity shards such as 4+2, or off.",
+    ),
+    plain(
         "read_only",
         "false",
         "Refuses every change, whatever the credentials allow: true or false.",
@@ -96,6 +102,13 @@ pub(super) const COMMON: &[OptionSpec] = &[
         "the setting of each client, else 1s",
         "Time for which clients trust attributes and listings in mode ttl, such as 500ms, 5m or \
          1h. They trust that a path does not exist for half of it.",
+    ),
+    plain(
+        "stale_if_error",
+        "24h",
+        "Time beyond their lifetime for which the last known attributes and listings are used \
+         while the store cannot be reached, so that cached files stay readable: such as 10m or \
+         7d, or 0 for never. Mode strict never uses them.",
     ),
     plain(
         "cache_profile",
@@ -316,7 +329,7 @@ pub(super) const S3: &[OptionSpec] = &[
     ),
     plain(
         "path_style",
-        "true if an endpoint is set or the name of the bucket cannot be part of a host name",
+        "s3.addressing_style of the profile, else true if an endpoint is set or the name of the bucket cannot be part of a host name",
         "Puts the bucket into the path of URLs and not into the host name: true or false.",
     ),
     plain(

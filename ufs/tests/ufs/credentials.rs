@@ -2,13 +2,20 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::response::Response;
 use bytes::Bytes;
 use futures::future::join_all;
 use millpond_proto::ErrorKind;
 use millpond_s3_fixture::S3Fixture;
 use millpond_ufs::{Attributes, Condition, Environment, Ufs, UfsContext, open, read_to_bytes};
+use time::OffsetDateTime;
+use time::format_description::well_known::{Iso8601, Rfc2822};
 
+use super::loopback::Loopback;
 use super::support::text_map;
 
 /// A bucket, and the home directory whose files its mount reads.
@@ -162,4 +169,107 @@ async fn the_error_says_why_there_are_no_keys() {
             .contains("AWS_EC2_METADATA_DISABLED forbids"),
         "{error}"
     );
+}
+
+#[tokio::test]
+async fn the_name_of_an_sso_session_may_have_spaces() {
+    let scene = Scene::new().await;
+    let keys = serde_json::json!({"roleCredentials": {
+        "accessKeyId": scene.s3.access_key(), "secretAccessKey": scene.s3.secret_key(),
+    }});
+    let answer = move || std::future::ready(keys.to_string());
+    let portal = Loopback::serve(axum::Router::new().fallback(answer)).await;
+    std::fs::create_dir_all(scene.home.path().join(".aws/sso/cache")).unwrap();
+    for (name, sha1) in [
+        ("my sso", "b3902c2d49b36c95af74dedb0f77c5828749e230"),
+        ("my-sso", "0ad374308c5a4e22f723adf10145eafad7c4031c"),
+    ] {
+        let config = format!(
+            "[default]\nsso_session = {name}\nsso_account_id = 1\nsso_role_name = r\n\
+             endpoint_url = {}\n[sso-session '{name}']\nsso_region = r\nsso_start_url = u\n",
+            portal.endpoint
+        );
+        scene.write(".aws/config", &config);
+        let token = r#"{"accessToken":"t","expiresAt":"2100-01-01T00:00:00Z"}"#;
+        scene.write(&format!(".aws/sso/cache/{sha1}.json"), token);
+        assert_eq!(scene.mount(&[]).await.stat("f").await.unwrap().size, 5);
+    }
+}
+
+/// A store with a clock of its own. The server behind it verifies the signatures.
+#[derive(Default)]
+struct OtherClock {
+    server: String,
+    seconds_ahead: AtomicI64,
+    refusals: AtomicI64,
+}
+
+async fn check_time(State(clock): State<Arc<OtherClock>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let body = to_bytes(body, 1 << 20).await.unwrap();
+    let ahead = time::Duration::seconds(clock.seconds_ahead.load(Ordering::Relaxed));
+    let now = OffsetDateTime::now_utc() + ahead;
+    let signed = head.headers["x-amz-date"].to_str().unwrap();
+    if (OffsetDateTime::parse(signed, &Iso8601::DEFAULT).unwrap() - now).whole_minutes() != 0 {
+        clock.refusals.fetch_add(1, Ordering::Relaxed);
+        let head = Response::builder()
+            .status(403)
+            .header("date", now.format(&Rfc2822).unwrap());
+        return head
+            .body(Body::from(
+                "<Error><Code>RequestTimeTooSkewed</Code></Error>",
+            ))
+            .unwrap();
+    }
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .build()
+        .unwrap();
+    let request = client.request(head.method, format!("{}{}", clock.server, head.uri));
+    let answer = request
+        .headers(head.headers)
+        .body(body)
+        .send()
+        .await
+        .unwrap();
+    Response::<reqwest::Body>::from(answer).map(Body::new)
+}
+
+#[tokio::test]
+async fn a_wrong_clock_costs_one_refusal() {
+    let scene = Scene::new().await;
+    scene.write(
+        ".aws/credentials",
+        &format!("[default]\n{}", scene.lines("")),
+    );
+    let clock = Arc::new(OtherClock {
+        server: scene.s3.endpoint(),
+        ..OtherClock::default()
+    });
+    let front = Loopback::serve(
+        axum::Router::new()
+            .fallback(check_time)
+            .with_state(Arc::clone(&clock)),
+    )
+    .await;
+    let ufs = scene.mount(&[("endpoint", &front.endpoint)]).await;
+    for (ahead, refusals) in [(0, 0), (600, 1), (-600, 1), (0, 1)] {
+        clock.seconds_ahead.store(ahead, Ordering::Relaxed);
+        let (name, data) = ("a b+c/é~*", Bytes::from_static(b"data"));
+        assert_eq!(ufs.stat("f").await.unwrap().size, 5);
+        ufs.put(name, data, &Attributes::default(), &Condition::Any)
+            .await
+            .unwrap();
+        let version = ufs.stat(name).await.unwrap().version.unwrap();
+        assert_eq!(
+            read_to_bytes(&*ufs, name, &version, 0..4).await.unwrap(),
+            "data"
+        );
+        assert_eq!(
+            clock.refusals.swap(0, Ordering::Relaxed),
+            refusals,
+            "{ahead}"
+        );
+    }
 }

@@ -1,8 +1,9 @@
-//! Repetition of requests whose credentials were rejected. They are signed with new credentials and
-//! sent again, so running reads and writes do not fail when credentials change.
+//! Repetition of requests whose signature was rejected. They are signed with new credentials or
+//! with the store's time and sent again, so running reads and writes do not fail.
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,145 +12,166 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
 };
 use reqwest::Method;
-use reqwest::header::AUTHORIZATION;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc2822;
 use tokio::time::Instant;
 
+use super::{CredentialError, Identity, MountCredentials};
 use crate::object::call_log::{AttemptEnd, CallLog, LoggingConnector};
 use crate::object::client::Signer;
-use crate::object::credentials::mount_credentials::Rejection;
-use crate::object::credentials::{CredentialSource, MountCredentials};
 
-/// Wraps the HTTP clients of one mount. The default wraps nothing, for requests that are not
-/// signed.
-#[derive(Clone, Default)]
-pub(crate) struct ResendRejected(Option<Arc<ResendParts>>);
+/// Wraps the HTTP clients of one mount. The default wraps nothing, for unsigned requests.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ResendRejected(Option<Arc<Signing>>);
 
-/// The signer and the credentials of a mount.
-struct ResendParts {
+#[derive(Debug)]
+struct Signing {
     signer: Box<dyn Signer>,
     keys: Box<dyn RejectionHandler>,
+    /// Seconds by which the store's clock is ahead of ours.
+    skew: AtomicI64,
+}
+
+/// An extension of a request: the time to sign it with, in place of this host's.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoreTime(pub(crate) OffsetDateTime);
+
+/// The reason for which a store rejected a request, with its code.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Rejection {
+    /// The credentials have expired, or are unknown to the store.
+    Credentials(String),
+    /// The credentials do not allow the request, or the store gives no reason.
+    Access(String),
 }
 
 /// The functions of [`MountCredentials`] that do not depend on the store.
 #[async_trait]
-trait RejectionHandler: Send + Sync + 'static {
-    /// Looks for new credentials; see [`MountCredentials::rejected`].
-    async fn rejected(&self, sent: Instant, in_flight: Duration, rejection: &Rejection) -> bool;
+pub(super) trait RejectionHandler: fmt::Debug + Send + Sync + 'static {
+    /// Looks for credentials that are newer than a request that was `signed` at that time. Fails if
+    /// new ones are needed and their service is unavailable.
+    async fn rejected(&self, signed: Instant, why: Rejection) -> Result<bool, CredentialError>;
     /// Notes that the store accepted a request.
     fn accepted(&self);
 }
 
-#[async_trait]
-impl<S: CredentialSource> RejectionHandler for MountCredentials<S> {
-    async fn rejected(&self, sent: Instant, in_flight: Duration, rejection: &Rejection) -> bool {
-        Self::rejected(self, sent, in_flight, rejection).await
-    }
-
-    fn accepted(&self) {
-        Self::accepted(self);
-    }
-}
-
 impl ResendRejected {
     /// Repeats requests that `signer` signs with `keys`.
-    pub(crate) fn new<S: CredentialSource>(
-        signer: impl Signer,
-        keys: &MountCredentials<S>,
-    ) -> Self {
-        Self(Some(Arc::new(ResendParts {
+    pub(crate) fn new<I: Identity>(signer: impl Signer, keys: &MountCredentials<I>) -> Self {
+        Self(Some(Arc::new(Signing {
             signer: Box::new(signer),
             keys: Box::new(keys.clone()),
+            skew: AtomicI64::new(0),
         })))
     }
 
-    /// Wraps `client`.
     pub(crate) fn wrap(&self, client: HttpClient) -> HttpClient {
         match &self.0 {
-            Some(parts) => HttpClient::new(ResendingClient {
-                inner: client,
-                parts: Arc::clone(parts),
-            }),
+            Some(signing) => HttpClient::new(ResendingClient(client, Arc::clone(signing))),
             None => client,
         }
     }
 
     /// Wraps the clients that `inner` creates.
     pub(crate) fn wrap_connector(&self, inner: LoggingConnector) -> impl HttpConnector + use<> {
-        ResendConnector {
-            inner,
-            resend: self.clone(),
-        }
+        ResendConnector(inner, self.clone())
     }
 }
 
-/// A connector that wraps the clients of another one.
 #[derive(Debug)]
-struct ResendConnector {
-    inner: LoggingConnector,
-    resend: ResendRejected,
-}
+struct ResendConnector(LoggingConnector, ResendRejected);
 
 impl HttpConnector for ResendConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(self.resend.wrap(self.inner.connect(options)?))
+        Ok(self.1.wrap(self.0.connect(options)?))
     }
 }
 
-/// An HTTP client that sends rejected requests again.
 #[derive(Debug)]
-struct ResendingClient {
-    inner: HttpClient,
-    parts: Arc<ResendParts>,
-}
+struct ResendingClient(HttpClient, Arc<Signing>);
 
 #[async_trait]
 impl HttpService for ResendingClient {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let Self(inner, signing) = self;
         let Some(log) = request.extensions().get::<Arc<CallLog>>().cloned() else {
-            return self.inner.execute(request).await;
+            return inner.execute(request).await;
         };
-        // The rejection is only known when the request has been sent. The clone shares the body.
-        let template = request.clone();
-        let mut sent = Instant::now();
-        let mut response = self.inner.execute(request).await?;
-        // At the first rejection, another request may have brought new credentials just before.
-        // Those may be rejected too, which takes a second attempt.
-        for in_flight in [IN_FLIGHT, Duration::ZERO] {
-            let status = response.status();
-            if status.is_success() {
-                self.parts.keys.accepted();
+        let mut skew = signing.skew.load(Ordering::Relaxed);
+        let mut signed = Instant::now() - MAX_SIGNATURE_AGE;
+        let (mut resends, mut is_corrected) = (0, false);
+        loop {
+            if resends > 0 || skew != 0 {
+                signed = Instant::now();
+                request = signing.sign_again(request, skew).await;
             }
-            if !matches!(status.as_u16(), 400 | 401 | 403) {
-                break;
+            // The clone shares the body.
+            let response = inner.execute(request.clone()).await?;
+            let status = response.status().as_u16();
+            if !matches!(status, 400 | 401 | 403) {
+                if response.status().is_success() {
+                    signing.keys.accepted();
+                }
+                // A correction counts only once it has helped: the date may be that of a proxy.
+                if is_corrected && status < 500 && signing.skew.swap(skew, Ordering::Relaxed) == 0 {
+                    tracing::warn!(skew, "the store's clock differs by these seconds; using it");
+                }
+                return Ok(response);
             }
-            let code = match log.state().last {
-                Some(AttemptEnd::Status(_, code)) => code,
-                _ => None,
+            resends += 1;
+            let code = log.state().text.code;
+            if !is_corrected
+                && request.headers().contains_key("x-amz-date")
+                && matches!(code.as_deref(), None | Some("" | "RequestTimeTooSkewed"))
+                && let Some(found) = skew_of(&response).filter(|to| (to - skew).abs() >= MIN_SKEW)
+            {
+                (skew, is_corrected) = (found, true);
+                continue;
+            }
+            let why = classify_rejection(request.method(), status, code);
+            let Some(why) = why.filter(|_| resends <= MAX_RESENDS) else {
+                return Ok(response);
             };
-            let Some(rejection) = classify_rejection(template.method(), status.as_u16(), code)
-            else {
-                break;
-            };
-            let keys = &self.parts.keys;
-            if !keys.rejected(sent, in_flight, &rejection).await {
-                break;
+            match signing.keys.rejected(signed, why).await {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(error) => log.set_end(AttemptEnd::NoKeys(error)),
             }
-            let mut second = template.clone();
-            // The signature would otherwise cover the old headers.
-            second.headers_mut().remove(AUTHORIZATION);
-            second.headers_mut().remove("x-amz-security-token");
-            if self.parts.signer.sign(&mut second).await.is_err() {
-                break;
-            }
-            sent = Instant::now();
-            response = self.inner.execute(second).await?;
+            return Ok(response);
         }
-        Ok(response)
     }
 }
 
-/// Time for which requests may still be sent with credentials that were replaced.
-const IN_FLIGHT: Duration = Duration::from_secs(1);
+impl Signing {
+    /// Returns `old` with a new signature, or unchanged if there are no credentials.
+    async fn sign_again(&self, old: HttpRequest, skew: i64) -> HttpRequest {
+        let mut new = old.clone();
+        // The signature would otherwise cover the old headers.
+        new.headers_mut().remove("authorization");
+        new.headers_mut().remove("x-amz-security-token");
+        let time = OffsetDateTime::now_utc().saturating_add(time::Duration::seconds(skew));
+        new.extensions_mut().insert(StoreTime(time));
+        let signed = self.signer.sign(&mut new).await;
+        if signed.is_ok() { new } else { old }
+    }
+}
+
+/// Returns the seconds by which the date of `response` is ahead of our clock, or 0 if they are few.
+fn skew_of(response: &HttpResponse) -> Option<i64> {
+    let date = response.headers().get("date")?.to_str().ok()?;
+    let date = OffsetDateTime::parse(date, &Rfc2822).ok()?;
+    let skew = (date - OffsetDateTime::now_utc()).whole_seconds();
+    Some(if skew.abs() < MIN_SKEW { 0 } else { skew })
+}
+
+/// Least difference of clocks, in seconds, that is corrected. S3 allows 15 minutes.
+const MIN_SKEW: i64 = 60;
+
+/// Time before its sending at which a request may have been signed.
+const MAX_SIGNATURE_AGE: Duration = Duration::from_secs(1);
+
+/// One for the clock, one for credentials that another request has just got, one for new ones.
+const MAX_RESENDS: u32 = 3;
 
 /// Returns the reason of a rejection that has to do with credentials, or `None` for other failures.
 fn classify_rejection(method: &Method, status: u16, code: Option<String>) -> Option<Rejection> {
@@ -189,18 +211,6 @@ const ACCESS_CODES: [&str; 5] = [
     "AuthorizationPermissionMismatch",
     "InsufficientAccountPermissions",
 ];
-
-impl fmt::Debug for ResendRejected {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ResendRejected")
-    }
-}
-
-impl fmt::Debug for ResendParts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ResendParts({:?})", self.signer)
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -1,205 +1,184 @@
-//! Workload identity federation: proofs of an identity at another provider are exchanged for tokens
-//! of Google.
-//!
-//! | module | proof |
-//! |---|---|
-//! | [`stored`] | a token in a file or at a URL |
-//! | [`program`] | a token that a program prints |
-//! | [`aws`] | a request to AWS, signed with an AWS key |
-//!
-//! <https://google.aip.dev/auth/4117>
-
-mod aws;
-mod program;
-mod stored;
+//! Workload identity federation through reqsign (<https://google.aip.dev/auth/4117>).
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use http::{Request, Response};
+use object_store::aws::AwsAuthorizer;
+use object_store::client::HttpRequestBody;
 use object_store::gcp::GcpCredential;
-use reqwest::Method;
-use reqwest::header::{AUTHORIZATION, HeaderValue};
-use serde::Deserialize;
-use serde_json::Value;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use reqsign_core::{CommandExecute, CommandOutput, Context, Error, FileRead, HttpSend, StaticEnv};
+use reqsign_google::StaticCredentialProvider;
+use serde_json::{Value, json};
 
 use crate::environment::Environment;
 use crate::object::credentials::{
-    CredentialExchange, IssuedKey, KeyError, ServiceReach, form_request, new_request, parse_time,
+    CredentialError, Identity as _, Issued, TokenClient, field, read_token, run_program,
 };
-use crate::object::gcs::external::aws::AwsIdentity;
-use crate::object::gcs::external::program::TokenProgram;
-use crate::object::gcs::external::stored::StoredToken;
-use crate::object::gcs::keys::{LIFETIME, OauthToken, SCOPE, TargetAccount, describe_json_error};
+use crate::object::gcs::keys::provide;
+use crate::object::s3::{AwsIdentity, REGION_VARIABLES, key_in_json, key_in_variables};
 
-/// A key file of type `external_account`.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
-pub(super) struct FederationSettings {
-    audience: String,
-    subject_token_type: String,
-    token_url: String,
-    /// Source of the proof. Its fields depend on the type of the source.
-    credential_source: Value,
-    service_account_impersonation_url: Option<String>,
-    #[serde(default)]
-    service_account_impersonation: Impersonation,
-    client_id: Option<String>,
-    client_secret: Option<String>,
-    workforce_pool_user_project: Option<String>,
+/// Exchanges the proof that the key file `key` describes for a token of Google.
+pub(super) async fn issue(
+    key: &Value,
+    environment: &Environment,
+    client: &TokenClient,
+) -> Issued<GcpCredential> {
+    // reqsign does not say which field is missing.
+    for name in ["audience", "subject_token_type", "token_url"] {
+        field(key, name)?;
+    }
+    let mut host = Host {
+        key: key.clone(),
+        client: client.clone(),
+        proof: None,
+    };
+    if key["credential_source"]["environment_id"] == "aws1" {
+        host.proof = Some(aws_proof(key, environment, client).await?);
+        host.key["credential_source"] = json!({"file": "proof"});
+    }
+    let mut variables = StaticEnv::default();
+    let name = "GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES";
+    let value = environment.get(name).unwrap_or_default();
+    variables.envs.insert(name.to_owned(), value.to_owned());
+    let provider = StaticCredentialProvider::new(host.key.to_string());
+    let context = Context::new()
+        .with_env(variables)
+        .with_file_read(host.clone())
+        .with_command_execute(host.clone())
+        .with_http_send(host);
+    provide(provider, &context, client).await
 }
 
-/// Settings for tokens of the service account.
-#[derive(Clone, Default, PartialEq, Eq, Deserialize)]
-struct Impersonation {
-    token_lifetime_seconds: Option<u64>,
+/// Gives reqsign the files, programs and requests for one key file.
+#[derive(Clone)]
+struct Host {
+    key: Value,
+    client: TokenClient,
+    /// A proof that reqsign reads in place of a file.
+    proof: Option<String>,
 }
 
-/// An identity at another provider.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) struct FederatedIdentity {
-    settings: FederationSettings,
-    proof: IdentityProof,
-    /// Service account that the identity impersonates.
-    account: Option<TargetAccount>,
+impl std::fmt::Debug for Host {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Host")
+    }
 }
 
-/// The source of the proof that Google accepts for the identity.
-#[derive(Clone, PartialEq, Eq)]
-enum IdentityProof {
-    Stored(StoredToken),
-    Program(TokenProgram),
-    Aws(AwsIdentity),
+impl FileRead for Host {
+    async fn file_read(&self, path: &str) -> Result<Vec<u8>, Error> {
+        if let Some(proof) = &self.proof {
+            return Ok(proof.clone().into());
+        }
+        let text = read_token(path).await;
+        let text = text.map_err(|error| Error::config_invalid(error.cause))?;
+        // A program runs again if it has left a damaged file, or a token that never expires.
+        let is_output = self.key["credential_source"]["executable"]["output_file"] == path;
+        let json: Value = serde_json::from_str(&text).unwrap_or_default();
+        match is_output && json["expiration_time"].is_null() {
+            true => Err(Error::unexpected("no valid token")),
+            false => Ok(text.into()),
+        }
+    }
 }
 
-impl IdentityProof {
-    /// Returns the source that `credential_source` describes. The error text follows the words "the key file".
-    fn new(settings: &FederationSettings, environment: &Environment) -> Result<Self, String> {
-        let source = &settings.credential_source;
-        // An optional field may be there as `null`.
-        let given = |field: &str| source.get(field).filter(|value| !value.is_null());
-        Ok(if given("environment_id").is_some() {
-            Self::Aws(AwsIdentity::new(&parse_source(source)?, environment)?)
-        } else if let Some(program) = given("executable") {
-            let program = parse_source(program)?;
-            Self::Program(TokenProgram::new(program, settings, environment)?)
-        } else {
-            Self::Stored(StoredToken::new(parse_source(source)?)?)
+impl CommandExecute for Host {
+    async fn command_execute(&self, program: &str, args: &[&str]) -> Result<CommandOutput, Error> {
+        let mut command = tokio::process::Command::new(program);
+        command.env("GOOGLE_EXTERNAL_ACCOUNT_INTERACTIVE", "0");
+        let output = run_program(command.args(args)).await?;
+        Ok(CommandOutput {
+            status: output.status.code().unwrap_or(-1),
+            stdout: output.stdout,
+            stderr: output.stderr,
         })
     }
 }
 
-/// Parses a part of `credential_source`. The error text follows the words "the key file".
-fn parse_source<'a, T: Deserialize<'a>>(source: &'a Value) -> Result<T, String> {
-    let parsed = T::deserialize(source);
-    parsed.map_err(|error| format!("{} in credential_source", describe_json_error(&error)))
-}
-
-impl FederatedIdentity {
-    /// Checks the settings. The error text follows the words "the key file".
-    pub(super) fn new(
-        settings: FederationSettings,
-        environment: &Environment,
-    ) -> Result<Self, String> {
-        let lifetime = settings
-            .service_account_impersonation
-            .token_lifetime_seconds;
-        let account = settings.service_account_impersonation_url.clone();
-        let account = account.map(|url| TargetAccount {
-            url,
-            delegates: Vec::new(),
-            lifetime: lifetime.unwrap_or(LIFETIME),
-        });
-        Ok(Self {
-            proof: IdentityProof::new(&settings, environment)?,
-            account,
-            settings,
-        })
-    }
-
-    /// Exchanges the proof for a token of Google, and that for one of the service account if there is
-    /// one.
-    pub(super) async fn issue(
-        &self,
-        exchange: &CredentialExchange,
-    ) -> Result<IssuedKey<GcpCredential>, KeyError> {
-        let settings = &self.settings;
-        let subject = match &self.proof {
-            IdentityProof::Stored(token) => token.read(exchange).await?,
-            IdentityProof::Program(program) => program.token().await?,
-            IdentityProof::Aws(identity) => identity.token(exchange, &settings.audience).await?,
-        };
-        let mut fields = vec![
-            (
-                "grant_type",
-                "urn:ietf:params:oauth:grant-type:token-exchange",
-            ),
-            (
-                "requested_token_type",
-                "urn:ietf:params:oauth:token-type:access_token",
-            ),
-            ("audience", &settings.audience),
-            ("scope", SCOPE),
-            ("subject_token_type", &settings.subject_token_type),
-            ("subject_token", &subject),
-        ];
-        let project;
-        if let (Some(name), None) = (&settings.workforce_pool_user_project, &settings.client_id) {
-            project = serde_json::json!({ "userProject": name }).to_string();
-            fields.push(("options", &project));
+impl HttpSend for Host {
+    /// Adds the client or the project of a workforce pool to the exchange. reqsign knows neither.
+    async fn http_send(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
+        let get = |name: &str| self.key[name].as_str();
+        if get("token_url").is_some_and(|url| request.uri() == url) {
+            if let Some(id) = get("client_id") {
+                let pair = format!("{id}:{}", get("client_secret").unwrap_or_default());
+                let basic = format!("Basic {}", BASE64_STANDARD.encode(pair)).parse()?;
+                request.headers_mut().insert("authorization", basic);
+            } else if let Some(project) = get("workforce_pool_user_project") {
+                let options = format!("&options={}", encode(&json!({"userProject": project})));
+                request = request.map(|form| [&form[..], options.as_bytes()].concat().into());
+            }
         }
-        let mut request = form_request(&settings.token_url, &fields)?;
-        if let Some(id) = &settings.client_id {
-            let secret = settings.client_secret.as_deref().unwrap_or_default();
-            let basic = BASE64_STANDARD.encode(format!("{id}:{secret}"));
-            let basic = HeaderValue::from_str(&format!("Basic {basic}"));
-            let basic = basic.map_err(|error| KeyError::denied(error.to_string()))?;
-            request.headers_mut().insert(AUTHORIZATION, basic);
-        }
-        let service = "Google's Security Token Service";
-        let token: OauthToken = exchange
-            .json(service, ServiceReach::Remote, request)
-            .await?;
-        match &self.account {
-            Some(account) => account.token(exchange, &token.access_token).await,
-            None => Ok(token.into()),
-        }
+        self.client.http_send(request).await
     }
 }
 
-impl TargetAccount {
-    /// Returns a token of the service account. `bearer` is the token of an identity that may
-    /// impersonate it.
-    pub(super) async fn token(
-        &self,
-        exchange: &CredentialExchange,
-        bearer: &str,
-    ) -> Result<IssuedKey<GcpCredential>, KeyError> {
-        /// The response with a token of the service account.
-        #[derive(Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct AccountToken {
-            access_token: String,
-            expire_time: String,
+/// Signs a `GetCallerIdentity` request, which Google sends to AWS to learn the identity.
+// reqsign leaves its body unsigned, does not encode it for a URL, and mistakes local zones.
+async fn aws_proof(
+    key: &Value,
+    environment: &Environment,
+    client: &TokenClient,
+) -> Result<String, CredentialError> {
+    let source = &key["credential_source"];
+    let url = field(source, "regional_cred_verification_url")?;
+    let region = environment.first(&REGION_VARIABLES);
+    let (identity, mut session) = (key_in_variables(environment), None);
+    if region.is_none() || identity.is_none() {
+        let disabled = environment.get("AWS_EC2_METADATA_DISABLED");
+        if disabled.is_some_and(|text| text.eq_ignore_ascii_case("true")) {
+            let cause = "with AWS_EC2_METADATA_DISABLED, it needs AWS_REGION and keys in variables";
+            return Err(CredentialError::denied(cause));
         }
-        let body = serde_json::json!({
-            "delegates": self.delegates,
-            "scope": [SCOPE],
-            "lifetime": format!("{}s", self.lifetime),
-        });
-        let bearer = format!("Bearer {bearer}");
-        let headers = [
-            ("authorization", &*bearer),
-            ("content-type", "application/json"),
-        ];
-        let request = new_request(Method::POST, &self.url, &headers, body.to_string())?;
-        let service = "Google, asked to act for a service account,";
-        let answer: AccountToken = exchange
-            .json(service, ServiceReach::Remote, request)
-            .await?;
-        Ok(IssuedKey {
-            ends: parse_time(&answer.expire_time),
-            key: GcpCredential {
-                bearer: answer.access_token,
-            },
-        })
+        if let Some(url) = source["imdsv2_session_token_url"].as_str() {
+            let head = Request::put(url).header("x-aws-ec2-metadata-token-ttl-seconds", "600");
+            session = Some(client.text(head, "").await?);
+        }
     }
+    let get = |url: &str| match &session {
+        Some(token) => Request::get(url).header("x-aws-ec2-metadata-token", token),
+        None => Request::get(url),
+    };
+    let region = match region {
+        Some(region) => region.to_owned(),
+        None => region_of(&client.text(get(&field(source, "region_url")?), "").await?).to_owned(),
+    };
+    let identity = match identity {
+        Some(identity) => identity,
+        None => {
+            let roles = format!("{}/", field(source, "url")?.trim_end_matches('/'));
+            let role = client.text(get(&roles), "").await?;
+            let json = client.json(get(&format!("{roles}{role}")), "").await?;
+            AwsIdentity::Key(key_in_json(&json, "Token")?.0)
+        }
+    };
+    let (aws_key, _) = identity.issue(client).await?;
+    let url = url.replace("{region}", &region);
+    let parsed = url::Url::parse(&url).map_err(CredentialError::denied)?;
+    let mut request = Request::post(parsed.as_str())
+        .header("x-goog-cloud-target-resource", field(key, "audience")?)
+        .body(HttpRequestBody::empty())
+        .map_err(CredentialError::denied)?;
+    let signed = AwsAuthorizer::new(&aws_key, "sts", &region).try_authorize(&mut request, None);
+    signed.map_err(CredentialError::denied)?;
+    // The signature covers the host too, but the signer leaves that header to the HTTP client.
+    let mut headers = vec![json!({"key": "host", "value": parsed.authority()})];
+    for (name, value) in request.headers() {
+        headers.push(json!({"key": name.as_str(), "value": value.to_str().ok()}));
+    }
+    let proof = json!({"url": url, "method": "POST", "headers": headers});
+    Ok(encode(&proof))
+}
+
+fn encode(json: &Value) -> String {
+    utf8_percent_encode(&json.to_string(), NON_ALPHANUMERIC).to_string()
+}
+
+/// Returns the region of a zone. It ends with the first number in the name.
+fn region_of(zone: &str) -> &str {
+    let is_digit = |c: char| c.is_ascii_digit();
+    let number = zone.trim_start_matches(|c| !is_digit(c));
+    &zone[..zone.len() - number.trim_start_matches(is_digit).len()]
 }
 
 #[cfg(test)]

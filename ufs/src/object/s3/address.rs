@@ -1,5 +1,8 @@
 //! The addresses of buckets in AWS.
 
+use super::profile::AwsSettings;
+use crate::object::network::Endpoint;
+
 /// Domains of AWS by the prefix of the region, for regions outside the public partition
 /// (<https://github.com/boto/botocore/blob/develop/botocore/data/partitions.json>).
 const DOMAINS: [(&str, &str); 6] = [
@@ -13,14 +16,29 @@ const DOMAINS: [(&str, &str); 6] = [
 /// Domain of AWS in the public partition.
 const DOMAIN: &str = "amazonaws.com";
 
-/// Returns the URL of `service` in `region`.
-pub(super) fn service_url(service: &str, region: &str) -> String {
-    format!("https://{service}.{region}.{}", aws_domain(region))
+/// Returns the host name of S3 in the region, with FIPS and IPv6 if the settings ask for them.
+pub(super) fn host(aws: &AwsSettings<'_>) -> String {
+    let fips = if aws.flag("use_fips_endpoint") {
+        "-fips"
+    } else {
+        ""
+    };
+    let has_ipv6 = match aws.of_profile("s3.use_dualstack_endpoint") {
+        Some(text) => text.eq_ignore_ascii_case("true"),
+        None => aws.flag("use_dualstack_endpoint"),
+    };
+    let (stack, region) = (if has_ipv6 { ".dualstack" } else { "" }, aws.region());
+    format!("s3{fips}{stack}.{region}.{}", aws_domain(region))
 }
 
-/// Returns the URL of `bucket` with its name in the host name.
-pub(super) fn bucket_host_url(bucket: &str, region: &str) -> String {
-    service_url(&format!("{bucket}.s3"), region)
+/// Reports whether `bucket` goes into the host name, unless an option decides it.
+pub(super) fn is_in_host(bucket: &str, endpoint: Option<&Endpoint>, aws: &AwsSettings<'_>) -> bool {
+    let is_wanted = match (aws.of_profile("s3.addressing_style"), endpoint) {
+        (Some("path"), _) => false,
+        (Some("virtual"), Some(endpoint)) => endpoint.with_bucket_host(bucket).is_some(),
+        _ => endpoint.is_none(),
+    };
+    is_wanted && can_be_host(bucket)
 }
 
 /// Reports whether `host` belongs to AWS.
@@ -32,7 +50,7 @@ pub(super) fn is_of_aws(host: &str) -> bool {
 /// Reports whether the certificate of AWS covers `bucket` as part of a host name.
 // It does not cover names with dots, and old buckets may have names that no host can have
 // (https://docs.aws.amazon.com/AmazonS3/latest/userguide/VirtualHosting.html).
-pub(super) fn can_be_host(bucket: &str) -> bool {
+fn can_be_host(bucket: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let ends = [bucket.as_bytes().first(), bucket.as_bytes().last()];
     bucket.len() <= 63
@@ -56,6 +74,59 @@ fn aws_domain(region: &str) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::object::credentials::mock::Machine;
+    use crate::uri::Scheme;
+
+    #[test]
+    fn profiles_and_variables_choose_fips_and_dual_stack() {
+        let machine = Machine::new(Scheme::S3);
+        for (profile, variables, expected) in [
+            ("", &[("AWS_USE_FIPS_ENDPOINT", "true")][..], "s3-fips"),
+            (
+                "use_fips_endpoint = true",
+                &[("AWS_USE_FIPS_ENDPOINT", "false")],
+                "s3",
+            ),
+            (
+                "use_fips_endpoint = True",
+                &[("AWS_USE_DUALSTACK_ENDPOINT", "true")],
+                "s3-fips.dualstack",
+            ),
+            ("s3 =\n  use_dualstack_endpoint = true", &[], "s3.dualstack"),
+        ] {
+            machine.write(".aws/config", format!("[default]\n{profile}"));
+            let found = machine.with(&[], variables, |options, environment| {
+                host(&AwsSettings::read(options, environment))
+            });
+            assert_eq!(found, format!("{expected}.us-east-1.amazonaws.com"));
+        }
+    }
+
+    #[test]
+    fn a_profile_chooses_the_addressing_style() {
+        let machine = Machine::new(Scheme::S3);
+        for (style, url, expected) in [
+            ("virtual", Some("http://store.test"), true),
+            ("virtual", Some("http://127.0.0.1"), false),
+            ("auto", Some("http://store.test"), false),
+            ("auto", None, true),
+            ("path", None, false),
+        ] {
+            machine.write(
+                ".aws/config",
+                format!("[default]\ns3 =\n  addressing_style = {style}"),
+            );
+            let found = machine.with(&[], &[], |options, environment| {
+                let endpoint = url.map(|url| Endpoint::parse(options, url).expect("a URL"));
+                is_in_host(
+                    "b",
+                    endpoint.as_ref(),
+                    &AwsSettings::read(options, environment),
+                )
+            });
+            assert_eq!(found, expected, "{style} {url:?}");
+        }
+    }
 
     #[test]
     fn every_partition_has_its_domain() {
@@ -70,7 +141,12 @@ mod tests {
             ),
             ("eusc-de-east-1", "https://b.s3.eusc-de-east-1.amazonaws.eu"),
         ] {
-            assert_eq!(bucket_host_url("b", region), url);
+            let found = Machine::new(Scheme::S3).with(
+                &[("region", region)],
+                &[],
+                |options, environment| host(&AwsSettings::read(options, environment)),
+            );
+            assert_eq!(format!("https://b.{found}"), url);
             let host = url.trim_start_matches("https://");
             assert!(is_of_aws(host), "{host}");
         }

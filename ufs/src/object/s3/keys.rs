@@ -1,231 +1,190 @@
-//! The search for the credentials of an S3 mount, and for the settings beside them.
+//! The choice among the sources of S3 keys.
 //!
-//! | module | holds |
-//! |---|---|
-//! | [`source`] | the types of sources, and how each issues keys |
-//! | [`roles`] | the source that a profile describes |
-//! | [`process`], [`sso`], [`sts`], [`metadata`] | the sources themselves |
-//! | [`service`] | addresses of AWS services |
+//! The default chain of aws-config has another order than the command line, ignores
+//! `duration_seconds`, and takes the machine's role if a named profile is missing.
 
-mod metadata;
-mod process;
-mod roles;
-mod service;
-mod source;
-mod sso;
-mod sts;
+mod identity;
+mod sdk;
+
+use std::path::Path;
 
 use millpond_proto::ErrorKind;
 
-use crate::environment::Environment;
 use crate::error::{UfsError, UfsOp};
-use crate::object::credentials::CredentialSource as _;
+use crate::object::credentials::{CredentialSource, Found, Issuer, first_found, required};
 use crate::object::network::CredentialMode;
-use crate::object::s3::profile::{ConfigFiles, ProfileError, SectionKind};
-use crate::options::OptionSet;
+use crate::object::s3::profile::AwsSettings;
+use identity::key_of;
+pub(in crate::object) use identity::{AwsIdentity, key_in_json, key_in_variables};
+use sdk::{Role, SdkSettings};
 
-pub(in crate::object) use metadata::{InstanceRole, MetadataSession, is_metadata_disabled};
-use roles::SourceContext;
-use service::{S3, ServiceAddresses};
-pub(in crate::object) use source::S3KeySource;
+type Source = CredentialSource<AwsIdentity>;
 
-/// Variables that name the region, in order.
-pub(in crate::object) const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
-
-/// The source of a mount's keys, and the settings in variables and profiles.
-#[derive(Debug)]
-pub(super) struct S3Settings {
-    /// `None` if requests are not signed.
-    pub(super) source: Option<S3KeySource>,
-    /// Name of the source, for messages.
-    pub(super) from: String,
-    /// Reading the settings again may lead to other keys.
-    pub(super) may_change: bool,
-    pub(super) region: String,
-    pub(super) endpoint: Option<String>,
-    /// Name of the setting for a file of certificates, and its path.
-    pub(super) ca_bundle: Option<(&'static str, String)>,
-}
-
-impl S3Settings {
-    /// Finds the source that the option `credentials` names. `auto` takes the first that has keys
-    /// of: options, the profile in an option, variables, a web identity, the profile in
-    /// `AWS_PROFILE` or the default one, the container's role, the machine's role.
-    pub(super) fn find(
-        options: &OptionSet<'_>,
-        environment: &Environment,
-    ) -> Result<Self, UfsError> {
-        let by_variable = environment.first(&REGION_VARIABLES);
-        let given = options.text("region").or(by_variable);
-        // Mounts with keys and region from elsewhere work even if the files cannot be read.
-        let (files, damage) = match ConfigFiles::read(environment) {
-            Ok(files) => (files, None),
-            Err(error) => (ConfigFiles::default(), Some(error)),
+impl AwsSettings<'_> {
+    /// Finds the source that the option `credentials` names, or `None` if requests are not signed.
+    pub(super) fn source(&self) -> Found<AwsIdentity> {
+        let (options, name) = (self.options, self.named.unwrap_or("default"));
+        let in_variables = || {
+            let role =
+                || self.web_identity("AWS_WEB_IDENTITY_TOKEN_FILE", |key| self.variable(key));
+            self.in_variables().or_else(role)
         };
-        let named = options.text("profile");
-        let by_variable = environment.first(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]);
-        let profile = named.or(by_variable).unwrap_or("default");
-        let settings = files
-            .find(SectionKind::Profile, profile)
-            .unwrap_or_default();
-        let region = given.or_else(|| settings.get("region"));
-        if let (None, Some(damage)) = (region, &damage) {
-            tracing::warn!(
-                cause = damage.cause,
-                "the region in the AWS configuration cannot be read, so a default is used"
-            );
-        }
-        let region = region.unwrap_or("us-east-1");
-        let addresses = ServiceAddresses::new(&files, &settings);
-        let search = S3KeySearch {
-            options,
-            profile,
-            by_option: named.is_some(),
-            by_variable: by_variable.is_some(),
-            damage: damage.as_ref(),
-            context: SourceContext {
-                files: &files,
-                environment,
-                addresses: &addresses,
-                region,
-            },
-        };
-        let source = search.run()?;
-        let is_fixed = match &source {
-            Some(S3KeySource::Static { from, .. }) => {
-                from == OPTIONS || from == "the environment" && options.text("env_file").is_none()
+        match CredentialMode::from_options(options)? {
+            CredentialMode::Static => required(options, self.in_options()?, "the options"),
+            CredentialMode::Env => {
+                let found = in_variables().or_else(|| self.container());
+                required(options, found, "the environment")
             }
-            _ => false,
+            CredentialMode::Profile => self.in_named_profile(name, &[]).map(Some),
+            CredentialMode::Instance => Ok(Some(self.instance())),
+            CredentialMode::Anonymous => Ok(None),
+            CredentialMode::Auto => first_found::<AwsIdentity>(&[
+                &|| self.in_options(),
+                &|| Ok(in_variables().filter(|_| options.text("profile").is_none())),
+                &|| match self.named {
+                    Some(_) => self.in_named_profile(name, &[]).map(Some),
+                    None => self.in_profile(name, &[]),
+                },
+                &|| Ok(self.container()),
+                &|| Ok(Some(self.instance())),
+            ]),
+        }
+    }
+
+    fn in_options(&self) -> Found<AwsIdentity> {
+        let get = |key: &str| self.options.text(key);
+        match (get("access_key_id"), get("secret_access_key")) {
+            (Some(_), None) => Err(self.options.invalid("secret_access_key", "missing")),
+            (None, Some(_)) => Err(self.options.invalid("access_key_id", "missing")),
+            _ => Ok(key_of(get).map(|key| Issuer::Fixed.source("the options", key))),
+        }
+    }
+
+    fn in_variables(&self) -> Option<Source> {
+        Some(Issuer::Settings.source("the environment", key_in_variables(self.environment)?))
+    }
+
+    /// Returns the role that a token may assume. `get` reads the settings in `place`.
+    fn web_identity<'s>(
+        &self,
+        place: &str,
+        get: impl Fn(&str) -> Option<&'s str>,
+    ) -> Option<Source> {
+        let file = Path::new(get("web_identity_token_file")?);
+        let file = self.environment.expand_home(file);
+        let session = get("role_session_name").unwrap_or(SESSION_NAME);
+        let mut sdk = SdkSettings::new(self);
+        sdk.set("web_identity_token_file", file.to_str());
+        sdk.set("role_arn", Some(get("role_arn")?));
+        sdk.set("role_session_name", Some(session));
+        Some(Issuer::Service.source(format!("the role of {place}"), AwsIdentity::Sdk(sdk)))
+    }
+
+    fn container(&self) -> Option<Source> {
+        let keys = [
+            "container_credentials_relative_uri",
+            "container_credentials_full_uri",
+            "container_authorization_token",
+            "container_authorization_token_file",
+        ];
+        keys[..2].iter().find_map(|key| self.variable(key))?;
+        let sdk = SdkSettings::new(self).with(self, &keys);
+        Some(Issuer::Service.source("the role of the container", AwsIdentity::Sdk(sdk)))
+    }
+
+    fn instance(&self) -> Source {
+        if self.flag("ec2_metadata_disabled") {
+            let name = "options, environment, default profile and container";
+            return Issuer::Settings.source(name, AwsIdentity::MetadataDisabled);
+        }
+        let keys = [
+            "ec2_metadata_service_endpoint",
+            "ec2_metadata_service_endpoint_mode",
+        ];
+        let mut sdk = SdkSettings::new(self).with(self, &keys);
+        sdk.set("ec2_metadata_disabled", Some("false"));
+        Issuer::Machine.source("instance metadata", AwsIdentity::Sdk(sdk))
+    }
+
+    fn in_named_profile(&self, name: &str, above: &[&str]) -> Result<Source, UfsError> {
+        let missing = || self.error(ErrorKind::NotFound, &self.describe_missing(name));
+        self.in_profile(name, above)?.ok_or_else(missing)
+    }
+
+    /// Returns the source in a profile. `above` are the profiles whose roles take keys from it.
+    fn in_profile(&self, name: &str, above: &[&str]) -> Found<AwsIdentity> {
+        if let Some((kind, cause)) = &self.damage {
+            return Err(self.error(*kind, cause));
+        }
+        let get = |key: &str| self.value("profile", name, key);
+        let place = format!("the profile {name}");
+        let key = key_of(|key| get(&format!("aws_{key}")));
+        let key = key.map(|key| Issuer::Settings.source(&place, key));
+        // A profile may name itself as source_profile. It then means its own keys.
+        if key.is_some() && !above.is_empty() {
+            return Ok(key);
+        }
+        let source =
+            |what: &str, identity| Issuer::Service.source(format!("{what} of {place}"), identity);
+        let program = get("credential_process").map(|line| AwsIdentity::Program(line.to_owned()));
+        let found = (self.role(name, above)?)
+            .or_else(|| self.web_identity(&place, get))
+            .or_else(|| Some(source("the SSO login", SdkSettings::sso(self, name)?)))
+            .or(key)
+            .or_else(|| Some(source("credential_process", program?)));
+        if found.is_none() && get("login_session").is_some() {
+            let cause = format!(
+                "{place} is a session of aws login; use another one with credential_process = \
+                 aws configure export-credentials --profile {name} --format process"
+            );
+            return Err(self.error(ErrorKind::Unsupported, &cause));
+        }
+        Ok(found)
+    }
+
+    /// Returns the role of a profile, if other keys assume it.
+    fn role(&self, name: &str, above: &[&str]) -> Found<AwsIdentity> {
+        let get = |key: &str| self.value("profile", name, key);
+        let error = |kind, why: &str| self.error(kind, &format!("the profile {name:?} {why}"));
+        let invalid = |why: &str| error(ErrorKind::Invalid, why);
+        let Some(arn) = get("role_arn") else {
+            return Ok(None);
         };
-        let bundle = |setting, path: Option<&str>| Some((setting, path?.to_owned()));
-        Ok(Self {
-            from: source.as_ref().map_or_else(
-                || "nowhere, credentials=anonymous".to_owned(),
-                S3KeySource::name,
-            ),
-            may_change: !is_fixed,
-            region: region.to_owned(),
-            endpoint: addresses.configured(S3, environment),
-            ca_bundle: bundle("AWS_CA_BUNDLE", environment.get("AWS_CA_BUNDLE"))
-                .or_else(|| bundle("ca_bundle of the profile", settings.get("ca_bundle"))),
-            source,
-        })
-    }
-}
-
-/// Name of options as a source, for messages.
-const OPTIONS: &str = "the options";
-
-/// A search for keys.
-struct S3KeySearch<'a> {
-    options: &'a OptionSet<'a>,
-    profile: &'a str,
-    /// The option `profile` is set.
-    by_option: bool,
-    /// A variable names a profile.
-    by_variable: bool,
-    /// Error of reading the profile files.
-    damage: Option<&'a ProfileError>,
-    context: SourceContext<'a>,
-}
-
-impl S3KeySearch<'_> {
-    /// Returns the source that the option `credentials` names.
-    fn run(&self) -> Result<Option<S3KeySource>, UfsError> {
-        let none = |place: &str, hint: &str| {
-            let cause = format!("no credentials in {place}");
-            self.error(ErrorKind::Denied, cause).with_hint(hint)
+        if get("mfa_serial").is_some() {
+            let why = "has mfa_serial, but a mount cannot ask for a code; use credential_process";
+            return Err(error(ErrorKind::Unsupported, why));
+        }
+        let platform = get("credential_source").map(str::to_ascii_lowercase);
+        let base = match (get("source_profile"), platform.as_deref()) {
+            _ if above.contains(&name) => return Err(invalid("is its own source_profile")),
+            (Some(base), _) => Some(self.in_named_profile(base, &[above, &[name]].concat())?),
+            (_, Some("environment")) => self.in_variables(),
+            (_, Some("ecscontainer")) => self.container(),
+            (_, Some("ec2instancemetadata")) => Some(self.instance()),
+            (_, Some(_)) => return Err(invalid("has an unknown credential_source")),
+            (None, None) => return Ok(None),
         };
-        Ok(Some(match CredentialMode::from_options(self.options)? {
-            CredentialMode::Static => self
-                .find_in_options()?
-                .ok_or_else(|| none(OPTIONS, "give access_key_id and secret_access_key"))?,
-            CredentialMode::Env => self.find_in_environment()?.ok_or_else(|| {
-                none(
-                    "the environment",
-                    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-                )
-            })?,
-            CredentialMode::Profile => self.find_in_profile()?,
-            CredentialMode::Instance => self.context.instance("credentials=instance"),
-            CredentialMode::Anonymous => return Ok(None),
-            CredentialMode::Auto => self.first_found()?,
-        }))
+        let base = base.ok_or_else(|| invalid("has a credential_source without keys"))?;
+        let seconds = get("duration_seconds").map(str::parse::<u16>).transpose();
+        let role = AwsIdentity::Role(Box::new(Role {
+            base: base.identity,
+            sdk: SdkSettings::new(self),
+            arn: arn.to_owned(),
+            session: get("role_session_name").unwrap_or(SESSION_NAME).to_owned(),
+            external_id: get("external_id").map(str::to_owned),
+            seconds: seconds.map_err(|_| invalid("needs duration_seconds from 900 to 43200"))?,
+        }));
+        let name = format!("the role {arn} assumed with {}", base.name);
+        Ok(Some(Issuer::Service.source(name, role)))
     }
 
-    /// Returns the first source that has keys.
-    fn first_found(&self) -> Result<S3KeySource, UfsError> {
-        if let Some(keys) = self.find_in_options()? {
-            return Ok(keys);
-        }
-        if self.by_option {
-            return self.find_in_profile();
-        }
-        if let Some(keys) = self.find_in_variables() {
-            return Ok(keys);
-        }
-        match self.find_in_profile() {
-            Err(error) if error.kind() == ErrorKind::NotFound && !self.by_variable => {}
-            found => return found,
-        }
-        if let Some(keys) = self.find_in_container()? {
-            return Ok(keys);
-        }
-        Ok(self
-            .context
-            .instance("options, environment, default profile and container"))
-    }
-
-    /// Returns the keys in the options.
-    fn find_in_options(&self) -> Result<Option<S3KeySource>, UfsError> {
-        let options = self.options;
-        let id = options.text("access_key_id");
-        match (id, options.text("secret_access_key")) {
-            (Some(id), Some(secret)) => Ok(Some(S3KeySource::Static {
-                id: id.to_owned(),
-                secret: secret.to_owned(),
-                token: options.text("session_token").map(str::to_owned),
-                from: OPTIONS.to_owned(),
-            })),
-            (None, None) => Ok(None),
-            (Some(_), None) => Err(options.invalid("secret_access_key", "missing")),
-            (None, Some(_)) => Err(options.invalid("access_key_id", "missing")),
-        }
-    }
-
-    /// Returns the keys in variables, or the role that a token in a variable may assume.
-    fn find_in_variables(&self) -> Option<S3KeySource> {
-        let keys = S3KeySource::from_variables(self.context.environment);
-        keys.or_else(|| self.context.web_identity())
-    }
-
-    /// Returns the source that variables describe, the role of the container included.
-    fn find_in_environment(&self) -> Result<Option<S3KeySource>, UfsError> {
-        match self.find_in_variables() {
-            Some(keys) => Ok(Some(keys)),
-            None => self.find_in_container(),
-        }
-    }
-
-    /// Returns the role of the container.
-    fn find_in_container(&self) -> Result<Option<S3KeySource>, UfsError> {
-        let container = self.context.container();
-        container.map_err(|cause| self.error(ErrorKind::Invalid, cause))
-    }
-
-    /// Returns the source that the profile describes.
-    fn find_in_profile(&self) -> Result<S3KeySource, UfsError> {
-        if let Some(damage) = self.damage {
-            return Err(self.error(damage.kind, damage.cause.clone()));
-        }
-        let found = self.context.profile(self.profile);
-        found.map_err(|error| self.error(error.kind, error.cause))
-    }
-
-    fn error(&self, kind: ErrorKind, cause: String) -> UfsError {
+    fn error(&self, kind: ErrorKind, cause: &str) -> UfsError {
         UfsError::new(kind, UfsOp::Open, self.options.uri(), cause)
     }
 }
+
+/// Default name of sessions, by which the role's log shows who used it.
+const SESSION_NAME: &str = "millpond";
 
 #[cfg(test)]
 mod exchanges;

@@ -8,21 +8,22 @@ use aws_lc_rs::hmac;
 use bytes::Bytes;
 use object_store::aws::AwsAuthorizer;
 use object_store::client::HttpRequest;
+use percent_encoding::utf8_percent_encode;
 use reqwest::Url;
 use reqwest::header::{AUTHORIZATION, HeaderValue};
 
-use super::keys::S3KeySource;
+use super::keys::AwsIdentity;
 use super::missing_features::{MissingFeature, MissingFeatures};
 use crate::error::UfsError;
-use crate::object::client::Signer;
-use crate::object::credentials::MountCredentials;
+use crate::object::client::{STRICT, Signer};
+use crate::object::credentials::{MountCredentials, StoreTime};
 use crate::options::OptionSet;
 
 /// Signs requests with signature version 4.
 #[derive(Debug, Clone)]
 pub(super) struct AwsSigner {
     /// `None` for a public bucket.
-    pub(super) credentials: Option<MountCredentials<S3KeySource>>,
+    pub(super) credentials: Option<MountCredentials<AwsIdentity>>,
     pub(super) region: String,
     pub(super) request_payer: bool,
     pub(super) unsigned_payload: UnsignedPayload,
@@ -99,8 +100,13 @@ impl AwsSigner {
             .with_sign_payload(covers_body)
             .with_request_payer(self.request_payer)
             .try_authorize(request, hash.as_ref().map(Digest::as_ref))?;
-        if request.uri().path().contains("%2F")
-            && let Some(signed) = with_plain_slashes(request, &credential.secret_key)
+        let date = request.extensions().get().and_then(amz_date);
+        let is_redated = date.is_some();
+        if let Some(date) = date {
+            request.headers_mut().insert("x-amz-date", date);
+        }
+        if (is_redated || request.uri().path().contains("%2F"))
+            && let Some(signed) = corrected_signature(request, &credential.secret_key)
         {
             request.headers_mut().insert(AUTHORIZATION, signed);
         }
@@ -108,18 +114,38 @@ impl AwsSigner {
     }
 }
 
-/// Returns the `Authorization` header of the signed `request`, for its path with plain slashes in
-/// the place of encoded ones. Stores sign that path, but `AwsAuthorizer` would resolve `.` and `..`
-/// in it.
-fn with_plain_slashes(request: &HttpRequest, secret: &str) -> Option<HeaderValue> {
+/// Formats a time for the header `x-amz-date`.
+fn amz_date(StoreTime(time): &StoreTime) -> Option<HeaderValue> {
+    let (hour, minute, second) = time.to_hms();
+    let day = time.date().to_string().replace('-', "");
+    format!("{day}T{hour:02}{minute:02}{second:02}Z")
+        .parse()
+        .ok()
+}
+
+/// Returns the `Authorization` header of the signed `request`, for its `x-amz-date` and for its path
+/// with plain slashes in the place of encoded ones. `AwsAuthorizer` knows only this host's clock,
+/// and would resolve `.` and `..` in that path.
+fn corrected_signature(request: &HttpRequest, secret: &str) -> Option<HeaderValue> {
     let header = |name: &str| std::str::from_utf8(request.headers().get(name)?.as_bytes()).ok();
     let (start, _) = header("authorization")?.rsplit_once("Signature=")?;
     let field = |name: &str| start.split_once(name)?.1.split(',').next();
-    let (_, scope) = field("Credential=")?.split_once('/')?;
+    // The credential is ID/DAY/REGION/SERVICE/aws4_request.
+    let parts: Vec<_> = field("Credential=")?.rsplitn(5, '/').collect();
+    let [end, service, region, _, id] = parts[..] else {
+        return None;
+    };
+    let day = header("x-amz-date")?.get(..8)?;
+    let scope = format!("{day}/{region}/{service}/{end}");
     let names = field("SignedHeaders=")?;
     let url = Url::parse(&request.uri().to_string()).ok()?;
-    let mut query: Vec<_> = url.query().unwrap_or("").split('&').collect();
+    let encode = |text: &str| utf8_percent_encode(text, &STRICT).to_string();
+    let mut query: Vec<_> = url
+        .query_pairs()
+        .map(|(name, value)| [encode(&name), encode(&value)])
+        .collect();
     query.sort_unstable();
+    let query: Vec<_> = query.iter().map(|pair| pair.join("=")).collect();
     let path = url.path().replace("%2F", "/");
     let mut canonical = format!("{}\n{path}\n{}\n", request.method(), query.join("&"));
     for name in names.split(';') {
@@ -139,7 +165,8 @@ fn with_plain_slashes(request: &HttpRequest, secret: &str) -> Option<HeaderValue
     };
     let first = format!("AWS4{secret}").into_bytes();
     let signature = hex::encode(scope.split('/').chain([&*text]).fold(first, sign));
-    format!("{start}Signature={signature}").parse().ok()
+    let start = format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}");
+    format!("{start}, Signature={signature}").parse().ok()
 }
 
 /// Returns the body of `request`, unless it is so short that the signer may hash it on this thread.
@@ -184,7 +211,7 @@ pub(super) mod tests {
     use crate::context::UfsContext;
     use crate::environment::Environment;
     use crate::object::install_crypto;
-    use crate::object::s3::keys::S3Settings;
+    use crate::object::s3::profile::AwsSettings;
     use crate::object::trusted_roots::TrustedRoots;
     use crate::options::tests::text_map;
     use crate::redact::Redactor;
@@ -193,16 +220,18 @@ pub(super) mod tests {
     /// Returns the signer for `options`, which have keys.
     pub(in crate::object::s3) fn signer(options: &OptionSet<'_>) -> AwsSigner {
         install_crypto();
-        let settings = S3Settings::find(options, &Environment::default()).expect("keys");
+        let environment = Environment::default();
+        let settings = AwsSettings::read(options, &environment);
         let (context, roots) = (UfsContext::detached(), TrustedRoots::default());
         let redactor = Redactor::default();
-        let parts = (options, &context, &roots, &redactor);
+        let parts = (&context, &roots, &redactor);
         let credentials = settings
-            .source
-            .map(|source| MountCredentials::of_mount(source, None, parts));
+            .source()
+            .expect("keys")
+            .map(|source| MountCredentials::new(source, |_, _| Ok(None), options, parts));
         AwsSigner {
             credentials,
-            region: settings.region,
+            region: settings.region().to_owned(),
             request_payer: false,
             unsigned_payload: UnsignedPayload::from_options(options).expect("a value"),
             missing: Arc::default(),

@@ -3,22 +3,21 @@ use std::path::Path;
 use percent_encoding::percent_decode_str;
 
 use super::*;
-use crate::object::credentials::mock::{MockService, exchange};
+use crate::object::credentials::mock::{MockService, client};
+use crate::object::gcs::keys::GoogleIdentity;
 use crate::options::tests::text_map;
 
+const JWT: &str = "urn:ietf:params:oauth:token-type:jwt";
+
 /// Creates the identity of a key file with this `credential_source`. Its services are at `base`.
-fn identity(
-    base: &str,
-    source: &str,
-    variables: &[(&str, &str)],
-) -> Result<FederatedIdentity, String> {
+fn identity(base: &str, source: &str, variables: &[(&str, &str)]) -> GoogleIdentity {
     let json = format!(
-        r#"{{"type":"external_account","audience":"//iam/pool","subject_token_type":"jwt",
+        r#"{{"type":"external_account","audience":"//iam/pool","subject_token_type":"{JWT}",
             "token_url":"{base}/token","credential_source":{source},
-            "service_account_impersonation_url":"{base}/me@example.com:generateAccessToken"}}"#
+            "service_account_impersonation_url":"{base}/serviceAccounts/me@example.com:generateAccessToken"}}"#
     );
     let environment = Environment::new(text_map(variables), None);
-    FederatedIdentity::new(serde_json::from_str(&json).expect("JSON"), &environment)
+    GoogleIdentity::External(serde_json::from_str(&json).expect("JSON"), environment)
 }
 
 /// Starts Google's services, and others with `answers`.
@@ -27,7 +26,10 @@ async fn google(answers: &[(&'static str, &str)]) -> MockService {
     let account = r#"{"accessToken":"final","expireTime":"2100-01-01T00:00:00Z"}"#;
     let google = [
         ("POST /token", federated),
-        ("POST /me@example.com:generateAccessToken", account),
+        (
+            "POST /serviceAccounts/me@example.com:generateAccessToken",
+            account,
+        ),
     ];
     let all = google.iter().chain(answers);
     let all: Vec<_> = all
@@ -37,13 +39,9 @@ async fn google(answers: &[(&'static str, &str)]) -> MockService {
 }
 
 /// Has `identity` issue a token, and returns the proof that Google received for it.
-async fn exchanged_proof(identity: &FederatedIdentity, google: &MockService) -> String {
-    let issued = match identity.issue(&exchange()).await {
-        Ok(issued) => issued,
-        Err(error) => panic!("no token: {error}"),
-    };
-    assert_eq!(issued.key.bearer, "final");
-    assert!(issued.ends.is_some());
+async fn exchanged_proof(identity: &GoogleIdentity, google: &MockService) -> String {
+    let (key, expiry) = identity.issue(&client()).await.expect("a token");
+    assert!(key.bearer == "final" && expiry.is_some());
     let asked = google.asked();
     let [.., exchanged, last] = &asked[..] else {
         panic!("two requests at least");
@@ -56,45 +54,48 @@ async fn exchanged_proof(identity: &FederatedIdentity, google: &MockService) -> 
     proof.expect("a proof").1.into_owned()
 }
 
-#[test]
-fn a_key_file_that_cannot_be_used_says_why() {
+#[tokio::test]
+async fn a_key_file_that_cannot_be_used_says_why() {
+    let google = google(&[]).await;
     let allowed = [("GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES", "1")];
     let disabled = [("AWS_EC2_METADATA_DISABLED", "true")];
     let aws = r#"{"environment_id":"aws1","regional_cred_verification_url":"https://h"}"#;
     for (source, variables, expected) in [
-        ("{}", &[][..], "lacks file, url or executable"),
+        ("{}", &[][..], "failed to parse"),
         (
             r#"{"file":"/t","format":{"type":"json"}}"#,
             &[],
-            "subject_token_field_name",
+            "failed to parse",
         ),
         (
             r#"{"environment_id":"aws1","url":"x"}"#,
             &[],
-            "lacks the field regional_cred_verification_url in credential_source",
+            "field regional_cred_verification_url",
         ),
         (
             r#"{"environment_id":"aws2","regional_cred_verification_url":"https://h"}"#,
             &[],
-            "only aws1 is known",
+            "AWS credential_source",
         ),
-        (aws, &[], "lacks region_url"),
-        (aws, &disabled, "needs the variable AWS_REGION"),
-        (aws, &[("AWS_REGION", "r")], "lacks url"),
+        (aws, &[], "field region_url"),
+        (aws, &disabled, "needs AWS_REGION"),
+        (aws, &[("AWS_REGION", "r")], "field url"),
         (
             r#"{"executable":{"command":"/bin/true"}}"#,
             &[],
-            "only if the variable GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES is 1",
+            "GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES must be set to 1",
         ),
         (
             r#"{"executable":{"command":" "}}"#,
             &allowed,
-            "an empty command",
+            "must not be empty",
         ),
     ] {
-        let error = identity("http://h", source, variables)
-            .err()
-            .expect("refused");
+        let error = identity(&google.url, source, variables)
+            .issue(&client())
+            .await
+            .expect_err("refused")
+            .cause;
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -115,7 +116,7 @@ async fn a_stored_token_becomes_one_of_a_service_account() {
         google.url
     );
     for (source, expected) in [(by_file, "of-the-file"), (by_url, "of-the-url")] {
-        let identity = identity(&google.url, &source, &[]).expect("supported");
+        let identity = identity(&google.url, &source, &[]);
         assert_eq!(exchanged_proof(&identity, &google).await, expected);
     }
     assert!(google.asked().concat().contains("x-a: b"));
@@ -162,8 +163,7 @@ async fn an_aws_key_or_role_signs_a_request_as_proof() {
         (&[], "ASIAROLE", "eu-west-1", Some("T")),
     ] {
         let before = google.asked().len();
-        let identity =
-            identity(&google.url, &aws_source(&google.url), variables).expect("supported");
+        let identity = identity(&google.url, &aws_source(&google.url), variables);
         let (url, headers) = signed_request(&exchanged_proof(&identity, &google).await);
         let host = format!("sts.{region}.example.com");
         assert_eq!(url, format!("https://{host}?Action=GetCallerIdentity"));
@@ -188,7 +188,7 @@ async fn an_aws_key_or_role_signs_a_request_as_proof() {
         }
         let asked = google.asked().split_off(before);
         let of_metadata = asked.iter().filter(|request| !request.starts_with("POST"));
-        assert_eq!(of_metadata.count(), if token.is_some() { 5 } else { 0 });
+        assert_eq!(of_metadata.count(), if token.is_some() { 4 } else { 0 });
     }
     let asked = google.asked();
     let mut reads = asked.iter().filter(|request| request.starts_with("GET"));
@@ -199,15 +199,15 @@ async fn an_aws_key_or_role_signs_a_request_as_proof() {
 async fn metadata_is_not_asked_for_aws_keys_if_a_variable_forbids_it() {
     let google = google(&[]).await;
     let variables = [("AWS_REGION", "r"), ("AWS_EC2_METADATA_DISABLED", "true")];
-    let identity = identity(&google.url, &aws_source(&google.url), &variables).expect("supported");
-    let error = identity.issue(&exchange()).await.err().expect("no keys");
+    let identity = identity(&google.url, &aws_source(&google.url), &variables);
+    let error = identity.issue(&client()).await.expect_err("no keys");
     assert!(error.cause.contains("AWS_EC2_METADATA_DISABLED"), "{error}");
     assert_eq!(google.asked(), Vec::<String>::new());
 }
 
 /// Creates the identity whose proof the shell script `script` prints. `more` are further fields of
 /// the program.
-fn program(google: &MockService, dir: &Path, script: &str, more: &str) -> FederatedIdentity {
+fn program(google: &MockService, dir: &Path, script: &str, more: &str) -> GoogleIdentity {
     let file = dir.join("program");
     std::fs::write(&file, script).expect("written");
     let source = format!(
@@ -215,7 +215,7 @@ fn program(google: &MockService, dir: &Path, script: &str, more: &str) -> Federa
         file.display()
     );
     let allowed = [("GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES", "1")];
-    identity(&google.url, &source, &allowed).expect("allowed")
+    identity(&google.url, &source, &allowed)
 }
 
 #[tokio::test]
@@ -223,12 +223,12 @@ async fn a_program_learns_what_is_wanted_and_prints_the_token() {
     let google = google(&[]).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let script = r#"printf '{"version":1,"success":true,"token_type":"%s","%s":"%s"}' \
-        urn:ietf:params:oauth:token-type:saml2 saml_response "$#,$2,$GOOGLE_EXTERNAL_ACCOUNT_AUDIENCE,\
+        urn:ietf:params:oauth:token-type:jwt id_token "$#,$2,$GOOGLE_EXTERNAL_ACCOUNT_AUDIENCE,\
 $GOOGLE_EXTERNAL_ACCOUNT_TOKEN_TYPE,$GOOGLE_EXTERNAL_ACCOUNT_IMPERSONATED_EMAIL,\
 $GOOGLE_EXTERNAL_ACCOUNT_INTERACTIVE""#;
     let identity = program(&google, dir.path(), script, "");
     let proof = exchanged_proof(&identity, &google).await;
-    assert_eq!(proof, "2,two,//iam/pool,jwt,me@example.com,0");
+    assert_eq!(proof, format!("2,two,//iam/pool,{JWT},me@example.com,0"));
 }
 
 #[tokio::test]
@@ -239,10 +239,13 @@ async fn a_program_runs_only_when_its_output_file_has_no_valid_token() {
     let answer = |token: &str, end: &str| {
         format!(
             r#"{{"version":1,"success":true,"id_token":"{token}"{end},
-                "token_type":"urn:ietf:params:oauth:token-type:id_token"}}"#
+                "token_type":"{JWT}"}}"#
         )
     };
-    let script = format!("echo '{}'", answer("new", ""));
+    let script = format!(
+        "echo '{}'",
+        answer("new", r#","expiration_time":4102444800"#)
+    );
     let more = format!(r#","output_file":"{}""#, file.display());
     let identity = program(&google, dir.path(), &script, &more);
     assert_eq!(exchanged_proof(&identity, &google).await, "new");
@@ -266,39 +269,63 @@ async fn the_failure_of_a_program_is_reported_with_its_reason() {
         (
             r#"echo '{"version":1,"success":false,"code":"401","message":"log in first"}'"#,
             "",
-            "has no token: log in first",
+            "401: log in first",
         ),
+        ("echo 'no login' >&2; exit 3", "", "status 3: no login"),
+        ("echo hush", "", "failed to parse"),
+        (r#"echo '{"version":2,"success":true}'"#, "", "version: 2"),
         (
-            "echo 'no login' >&2; exit 3",
+            r#"echo '{"version":1,"success":true,"expiration_time":1,"id_token":"hush",
+                "token_type":"urn:ietf:params:oauth:token-type:jwt"}'"#,
             "",
-            "(exit status: 3): no login",
-        ),
-        (
-            "echo hush",
-            "",
-            "did not print JSON with version and success",
-        ),
-        (
-            r#"echo '{"version":2,"success":true}'"#,
-            "",
-            "version 2, of which only 1",
-        ),
-        (
-            r#"echo '{"version":1,"success":true,"expiration_time":1}'"#,
-            "",
-            "has expired",
+            "is expired",
         ),
         (
             "sleep 100",
             r#","timeout_millis":100"#,
-            "did not end within 0.1 s",
+            "timed out after 100ms",
         ),
     ] {
         let identity = program(&google, dir.path(), script, more);
-        let error = identity.issue(&exchange()).await.err().expect("no token");
-        assert!(error.cause.starts_with("the program /bin/sh "), "{error}");
+        let error = identity.issue(&client()).await.expect_err("no token");
         assert!(error.cause.contains(expected), "{error}");
         assert!(!error.cause.contains("hush"), "{error}");
     }
     assert_eq!(google.asked(), Vec::<String>::new());
+}
+
+#[test]
+fn a_region_is_the_start_of_the_names_of_its_zones() {
+    for (zone, region) in [
+        ("us-east-1d", "us-east-1"),
+        ("us-gov-west-1a", "us-gov-west-1"),
+        ("us-west-2-lax-1a", "us-west-2"),
+        ("eu-west-1", "eu-west-1"),
+        ("", ""),
+    ] {
+        assert_eq!(region_of(zone), region);
+    }
+}
+
+#[tokio::test]
+async fn a_workforce_pool_gets_its_client_or_project() {
+    let google = google(&[("GET /subject", "proof")]).await;
+    for (name, expected) in [
+        ("client_id", "authorization: Basic eDo="),
+        (
+            "workforce_pool_user_project",
+            "&options=%7B%22userProject%22%3A%22x%22%7D",
+        ),
+    ] {
+        let key = json!({
+            "type": "external_account", "audience": "a", "subject_token_type": JWT, name: "x",
+            "token_url": format!("{}/token", google.url),
+            "credential_source": {"url": format!("{}/subject", google.url)},
+        });
+        issue(&key, &Environment::default(), &client())
+            .await
+            .expect("a token");
+        let asked = google.asked().pop().unwrap_or_default();
+        assert!(asked.contains(expected), "{asked}");
+    }
 }

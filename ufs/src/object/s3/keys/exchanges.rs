@@ -1,45 +1,29 @@
 //! The exchanges by which keys are issued, against services on loopback.
 
-use std::collections::BTreeMap;
-
 use object_store::aws::AwsCredential;
 
+use super::tests::find;
 use super::*;
-use crate::object::credentials::mock::{MockService, exchange};
-use crate::object::credentials::{IssuedKey, KeyError};
-use crate::options::tests::text_map;
+use crate::object::credentials::Issued;
+use crate::object::credentials::mock::{self, Machine, MockService, Pairs};
 use crate::uri::Scheme;
 
 /// Finds the keys of a mount without options, and has them issued.
-async fn issue(
-    home: &std::path::Path,
-    config: &str,
-    variables: &[(&str, &str)],
-) -> Result<IssuedKey<AwsCredential>, KeyError> {
-    std::fs::create_dir_all(home.join(".aws/sso/cache")).expect("made");
-    std::fs::write(home.join(".aws/config"), config).expect("written");
-    let mut variables = text_map(variables);
-    // Whatever goes wrong, no test asks instance metadata.
-    let metadata = "AWS_EC2_METADATA_SERVICE_ENDPOINT".to_owned();
-    variables
-        .entry(metadata)
-        .or_insert_with(|| "http://127.0.0.1:1".to_owned());
-    let environment = Environment::new(variables, Some(home.to_owned()));
-    let none = BTreeMap::new();
-    let options = OptionSet::new("s3://b".into(), Scheme::S3, &none).expect("no options");
-    let keys = S3Settings::find(&options, &environment).expect("found");
-    keys.source.expect("signed").issue(&exchange()).await
+async fn issue(home: &Machine, config: &str, variables: Pairs<'_>) -> Issued<AwsCredential> {
+    home.write(".aws/config", config);
+    mock::issue(find(home, &[], variables)).await
 }
 
-fn home() -> tempfile::TempDir {
-    tempfile::tempdir().expect("a temporary directory")
+fn home() -> Machine {
+    Machine::new(Scheme::S3)
 }
 
 fn role_of(action: &str) -> String {
     format!(
         "<{action}Response><{action}Result><Credentials><AccessKeyId>ASIA</AccessKeyId>\
          <SecretAccessKey>S</SecretAccessKey><SessionToken>T</SessionToken>\
-         <Expiration>2100-01-01T00:00:00Z</Expiration></Credentials></{action}Result></{action}Response>"
+         <Expiration>2100-01-01T00:00:00Z</Expiration></Credentials>\
+         <AssumedRoleUser><Arn></Arn></AssumedRoleUser></{action}Result></{action}Response>"
     )
 }
 
@@ -49,14 +33,11 @@ fn json(token: &str) -> String {
     )
 }
 
-fn check(issued: Result<IssuedKey<AwsCredential>, KeyError>) {
-    let issued = match issued {
-        Ok(issued) => issued,
-        Err(error) => panic!("no keys: {error}"),
-    };
-    assert_eq!(issued.key.key_id, "ASIA");
-    assert_eq!(issued.key.token.as_deref(), Some("T"));
-    assert!(issued.ends.is_some());
+fn check(issued: Issued<AwsCredential>) {
+    let (key, expiry) = issued.expect("keys");
+    assert_eq!(key.key_id, "ASIA");
+    assert_eq!(key.token.as_deref(), Some("T"));
+    assert!(expiry.is_some());
 }
 
 #[tokio::test]
@@ -66,14 +47,14 @@ async fn a_role_is_assumed_with_the_keys_of_another_profile() {
     let config = "[default]\nrole_arn = arn:r\nsource_profile = base\nexternal_id = a b\nregion = eu-west-1\n\
         duration_seconds = 900\n[profile base]\naws_access_key_id = AKIABASE\naws_secret_access_key = S\n";
     let address = ("AWS_ENDPOINT_URL_STS", &*service.url);
-    check(issue(home.path(), config, &[address]).await);
+    check(issue(&home, config, &[address]).await);
     let [asked] = &service.asked()[..] else {
         panic!("one request is enough");
     };
     for expected in [
         "Action=AssumeRole&",
         "RoleArn=arn%3Ar",
-        "ExternalId=a+b",
+        "ExternalId=a%20b",
         "DurationSeconds=900",
         "Credential=AKIABASE/",
         "/eu-west-1/sts/aws4_request",
@@ -89,28 +70,24 @@ async fn a_key_with_a_line_break_is_refused() {
         ("AWS_ACCESS_KEY_ID", "AKIA\n"),
         ("AWS_SECRET_ACCESS_KEY", "S"),
     ];
-    let error = issue(home.path(), "", &variables).await.err();
+    let error = issue(&home, "", &variables).await.err();
     let error = error.expect("refused").cause;
-    assert!(
-        error.contains("the environment has a line break"),
-        "{error}"
-    );
+    assert!(error.contains("has a line break"), "{error}");
     variables[0].1 = "AKIA";
-    assert!(issue(home.path(), "", &variables).await.is_ok());
+    assert!(issue(&home, "", &variables).await.is_ok());
 }
 
 #[tokio::test]
 async fn a_web_identity_is_read_from_its_file_each_time() {
     let home = home();
     let service = MockService::start(&[("POST /", role_of("AssumeRoleWithWebIdentity"))]).await;
-    let file = home.path().join("token");
-    std::fs::write(&file, "\u{feff}a.b.c\r\n").expect("written");
+    let file = home.write("token", "\u{feff}a.b.c\r\n");
     let variables = [
         ("AWS_ENDPOINT_URL_STS", &*service.url),
-        ("AWS_WEB_IDENTITY_TOKEN_FILE", file.to_str().expect("UTF-8")),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", &*file),
         ("AWS_ROLE_ARN", "arn:w"),
     ];
-    check(issue(home.path(), "", &variables).await);
+    check(issue(&home, "", &variables).await);
     let asked = service.asked().concat();
     assert!(asked.ends_with("&WebIdentityToken=a.b.c"), "{asked}");
     assert!(!asked.contains("authorization"), "{asked}");
@@ -121,19 +98,15 @@ async fn containers_send_their_token() {
     let home = home();
     let service = MockService::start(&[("GET /keys", json("Token"))]).await;
     let url = format!("{}/keys", service.url);
-    let file = home.path().join("token");
-    std::fs::write(&file, "of-the-file\n").expect("written");
+    let file = home.write("token", "of-the-file\n");
     let uri = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url);
     let text = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "Basic abc");
-    let file = (
-        "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-        file.to_str().expect("UTF-8"),
-    );
+    let file = ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &*file);
     for (variables, expected) in [
         (&[uri, text][..], "authorization: Basic abc"),
         (&[uri, text, file], "authorization: of-the-file"),
     ] {
-        check(issue(home.path(), "", variables).await);
+        check(issue(&home, "", variables).await);
         let asked = service.asked().pop().unwrap_or_default();
         assert!(asked.contains(expected), "{asked}");
     }
@@ -157,36 +130,37 @@ async fn an_sso_login_gives_keys_and_is_renewed() {
         ("AWS_ENDPOINT_URL_SSO", &*service.url),
         ("AWS_ENDPOINT_URL_SSO_OIDC", &*service.url),
     ];
-    let error = issue(home.path(), config, &variables)
+    let error = issue(&home, config, &variables)
         .await
-        .err()
-        .expect("no token");
+        .expect_err("no token");
     assert!(
         error.cause.contains("aws sso login --profile default"),
         "{error}"
     );
 
-    let file = sso::cache_file(home.path(), "my-sso");
+    // The name is the SHA-1 of the session's.
+    let file = home.write(
+        ".aws/sso/cache/0ad374308c5a4e22f723adf10145eafad7c4031c.json",
+        "",
+    );
     let login = |token: &str, ends: &str, more: &str| {
         let text = format!(r#"{{"accessToken":"{token}","expiresAt":"{ends}"{more}}}"#);
         std::fs::write(&file, text).expect("written");
     };
     login("old", "2100-01-01T00:00:00Z", "");
-    check(issue(home.path(), config, &variables).await);
+    check(issue(&home, config, &variables).await);
     let asked = service.asked().concat();
     assert!(asked.contains("role_name=reader&account_id=12"), "{asked}");
     assert!(asked.contains("x-amz-sso_bearer_token: old"), "{asked}");
 
     login("old", "2020-01-01T00:00:00Z", "");
-    let error = issue(home.path(), config, &variables)
-        .await
-        .err()
-        .expect("ended");
-    assert!(error.cause.contains("ended at 2020-01-01"), "{error}");
+    let error = issue(&home, config, &variables).await.expect_err("ended");
+    assert!(error.cause.contains("expired"), "{error}");
 
-    let more = r#","clientId":"c","clientSecret":"s","refreshToken":"r1","region":"eu-west-1""#;
+    let more = r#","clientId":"c","clientSecret":"s","refreshToken":"r1","region":"eu-west-1",
+        "registrationExpiresAt":"2100-01-01T00:00:00Z""#;
     login("old", "2020-01-01T00:00:00Z", more);
-    check(issue(home.path(), config, &variables).await);
+    check(issue(&home, config, &variables).await);
     let asked = service.asked().pop().unwrap_or_default();
     assert!(asked.contains("x-amz-sso_bearer_token: new"), "{asked}");
     let kept = std::fs::read_to_string(&file).expect("kept");
@@ -209,6 +183,117 @@ async fn a_refusal_repeats_the_message_of_the_service() {
     .await;
     let url = format!("{}/keys", service.url);
     let uri = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url);
-    let error = issue(home.path(), "", &[uri]).await.err().expect("refused");
-    assert!(error.cause.contains("(no role)"), "{error}");
+    let error = issue(&home, "", &[uri]).await.expect_err("refused");
+    assert!(error.cause.contains("no role"), "{error}");
+}
+
+#[tokio::test]
+async fn a_throttled_exchange_is_repeated_and_a_refused_one_is_not() {
+    let home = home();
+    let service = MockService::start(&[("POST /", role_of("AssumeRoleWithWebIdentity"))]).await;
+    home.write("token", "a.b.c");
+    let config = "[default]\nrole_arn = arn:w\nweb_identity_token_file = ~/token\n";
+    let variables = [
+        ("AWS_ENDPOINT_URL_STS", &*service.url),
+        ("AWS_USE_FIPS_ENDPOINT", "true"),
+    ];
+    let fail = |code: &str| {
+        let error = format!("<Error><Code>{code}</Code><Message>not now</Message></Error>");
+        service.fail_next(400, &format!("<ErrorResponse>{error}</ErrorResponse>"));
+    };
+    fail("Throttling");
+    check(issue(&home, config, &variables).await);
+    fail("InvalidIdentityToken");
+    let error = issue(&home, config, &variables).await.expect_err("refused");
+    assert_eq!(error.kind, ErrorKind::Denied);
+    assert!(error.cause.ends_with("status 400: not now"), "{error}");
+    assert_eq!(service.asked().len(), 3);
+}
+
+#[tokio::test]
+async fn a_container_sends_its_token_only_to_loopback_or_over_tls() {
+    let service = MockService::start(&[("GET /", json("Token"))]).await;
+    let url = service.url.replace("127.0.0.1", "0.0.0.0");
+    let uri = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url);
+    let error = issue(&home(), "", &[uri]).await.expect_err("refused");
+    assert!(error.cause.contains("allowed IP"), "{error}");
+    assert!(service.asked().is_empty());
+}
+
+#[tokio::test]
+async fn instance_metadata_is_asked_without_a_session_only_if_it_gives_none() {
+    let service = MockService::start(&[
+        ("PUT /latest/api/token", "session".to_owned()),
+        (
+            "GET /latest/meta-data/iam/security-credentials/r",
+            json("Token"),
+        ),
+        (
+            "GET /latest/meta-data/iam/security-credentials/",
+            "r".to_owned(),
+        ),
+    ])
+    .await;
+    let address = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*service.url);
+    for (failures, has_session) in [(&[][..], true), (&[403], false), (&[429, 401], true)] {
+        failures
+            .iter()
+            .for_each(|status| service.fail_next(*status, ""));
+        check(issue(&home(), "", &[address]).await);
+        let asked = service.asked().pop().unwrap_or_default();
+        assert_eq!(
+            asked.contains("x-aws-ec2-metadata-token"),
+            has_session,
+            "{asked}"
+        );
+    }
+    service.fail_next(403, "");
+    for (variable, expected) in [
+        ("AWS_EC2_METADATA_DISABLED", "forbids"),
+        ("AWS_EC2_METADATA_V1_DISABLED", "status 403"),
+    ] {
+        let error = issue(&home(), "", &[address, (variable, "True")])
+            .await
+            .expect_err("refused");
+        assert!(error.cause.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn an_incomplete_sso_profile_names_what_it_lacks() {
+    let config = "[default]\nsso_session = s\n[sso-session s]\nsso_region = r\nsso_start_url = u\n";
+    let error = issue(&home(), config, &[]).await.expect_err("refused");
+    assert!(error.cause.contains("sso_account_id"), "{error}");
+}
+
+#[tokio::test]
+async fn a_program_prints_keys_or_fails_with_its_error_output() {
+    let config = |line: &str| format!("[default]\ncredential_process = {line}\n");
+    let keys = json("SessionToken").replace('{', r#"{"Version":1,"#);
+    check(issue(&home(), &config(&format!("true ; echo '{keys}'")), &[]).await);
+    for (line, expected) in [
+        (
+            r"printf 'log in\nfirst' >&2; exit 3",
+            "(exit status: 3): log in first",
+        ),
+        ("no-such-program-at-all", "not found"),
+        ("echo hush", "failed to print JSON"),
+        (
+            r#"echo '{"Version":2,"AccessKeyId":"A","SecretAccessKey":"hush"}'"#,
+            "Version 1",
+        ),
+    ] {
+        let error = issue(&home(), &config(line), &[])
+            .await
+            .expect_err("refused")
+            .cause;
+        assert!(
+            error.starts_with("credential_process of the profile default"),
+            "{error}"
+        );
+        assert!(
+            error.contains(expected) && !error.contains("hush"),
+            "{error}"
+        );
+    }
 }

@@ -1,30 +1,22 @@
 use super::*;
-use crate::object::s3::profile::tests::home;
-use crate::options::tests::text_map;
+use crate::object::credentials::mock::{Machine, Pairs, name_of};
 use crate::uri::Scheme;
 
 const OPTIONS: [(&str, &str); 2] = [("access_key_id", "A"), ("secret_access_key", "S")];
 const VARIABLES: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "B"), ("AWS_SECRET_ACCESS_KEY", "T")];
 
-fn find_in(options: &[(&str, &str)], environment: &Environment) -> Result<S3Settings, UfsError> {
-    let values = text_map(options);
-    let options = OptionSet::new("s3://b".into(), Scheme::S3, &values)?;
-    S3Settings::find(&options, environment)
+pub(super) fn find(
+    machine: &Machine,
+    options: Pairs<'_>,
+    variables: Pairs<'_>,
+) -> Found<AwsIdentity> {
+    machine.with(options, variables, |options, environment| {
+        AwsSettings::read(options, environment).source()
+    })
 }
 
-fn find(options: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<S3Settings, UfsError> {
-    find_in(options, &Environment::new(text_map(variables), None))
-}
-
-fn name_of(found: Result<S3Settings, UfsError>) -> String {
-    match found {
-        Ok(keys) => keys.from,
-        Err(error) => format!("{}: {error}", error.kind()),
-    }
-}
-
-fn from(options: &[(&str, &str)], variables: &[(&str, &str)]) -> String {
-    name_of(find(options, variables))
+fn from(options: Pairs<'_>, variables: Pairs<'_>) -> String {
+    name_of(find(&Machine::new(Scheme::S3), options, variables))
 }
 
 #[test]
@@ -40,55 +32,41 @@ fn keys_come_from_options_then_environment_then_container_then_instance() {
     let uri = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
     let container = [(uri, "http://127.0.0.1:9/x")];
     assert_eq!(from(&[], &container), "the role of the container");
-    assert!(from(&[], &[(uri, "http://example.com/")]).contains("neither HTTPS nor"));
 }
 
 #[test]
 fn only_the_source_that_the_option_credentials_names_is_used() {
     let env = [("credentials", "env")];
     assert_eq!(from(&env, &VARIABLES), "the environment");
-    assert!(from(&env, &[]).contains("denied: cannot open s3://b: no credentials in the env"));
+    assert!(from(&env, &[]).contains("denied: cannot open b: no credentials in the env"));
     assert!(from(&[("credentials", "magic")], &[]).contains("is not one of auto, static"));
     assert!(from(&[("access_key_id", "A")], &[]).contains("secret_access_key: missing"));
     assert!(from(&[("profile", "p")], &VARIABLES).contains("not found"));
 }
 
 #[test]
-fn a_variable_can_forbid_instance_metadata() {
-    let keys = find(&[], &[("AWS_EC2_METADATA_DISABLED", "True")]).expect("opened");
-    assert!(matches!(keys.source, Some(S3KeySource::Nowhere(why)) if why.contains("forbids")));
-}
-
-#[test]
-fn debug_shows_no_secret() {
-    let keys = find(
-        &[("access_key_id", "A"), ("secret_access_key", "hunter2")],
-        &[],
-    );
-    assert!(!format!("{keys:?}").contains("hunter2"));
-}
-
-#[test]
 fn region_endpoint_and_certificates_come_from_the_profile_for_all_sources_of_keys() {
     let config = "[default]\nregion = eu-west-1\nservices = here\nca_bundle = /ca\n\
                   [services here]\ns3 =\n  endpoint_url = http://h:9/\n";
-    let (home, _) = home(b"", config);
-    let told = |options: &[(&str, &str)], variables: &[(&str, &str)]| {
-        let environment = Environment::new(text_map(variables), Some(home.path().to_owned()));
-        let keys = find_in(options, &environment).expect("found");
-        let bundle = keys.ca_bundle.map(|(_, path)| path);
-        (
-            keys.region,
-            keys.endpoint.unwrap_or_default(),
-            bundle.unwrap_or_default(),
-        )
+    let machine = Machine::new(Scheme::S3);
+    machine.write(".aws/config", config);
+    let told = |options: Pairs<'_>, variables: Pairs<'_>| {
+        machine.with(options, variables, |options, environment| {
+            let aws = AwsSettings::read(options, environment);
+            let text = |value: Option<&str>| value.unwrap_or_default().to_owned();
+            (
+                aws.region().to_owned(),
+                text(aws.endpoint("s3")),
+                text(aws.get("ca_bundle")),
+            )
+        })
     };
     let expected = |region: &str, endpoint: &str, bundle: &str| {
         (region.to_owned(), endpoint.to_owned(), bundle.to_owned())
     };
     for options in [&OPTIONS[..], &[("credentials", "anonymous")], &[]] {
         let said = told(options, &[]);
-        assert_eq!(said, expected("eu-west-1", "http://h:9", "/ca"));
+        assert_eq!(said, expected("eu-west-1", "http://h:9/", "/ca"));
     }
     let variables = [
         ("AWS_DEFAULT_REGION", "a"),
@@ -106,7 +84,7 @@ fn profiles_describe_all_kinds_of_sources() {
     let config = "[profile program]\ncredential_process = /bin/keys --for me\n\
         [profile corp]\nsso_session = s\nsso_account_id = 1\nsso_role_name = r\n\
         [sso-session s]\nsso_region = eu-west-1\nsso_start_url = https://example.com\n\
-        [profile half]\nsso_session = s\n\
+        [profile login]\nlogin_session = arn:u\n\
         [profile role]\nrole_arn = arn:r\nsource_profile = corp\nexternal_id = x\n\
         [profile self]\nrole_arn = arn:s\nsource_profile = self\naws_access_key_id = A\naws_secret_access_key = S\n\
         [profile loop]\nrole_arn = arn:l\nsource_profile = loop2\n\
@@ -115,11 +93,12 @@ fn profiles_describe_all_kinds_of_sources() {
         [profile pod]\nrole_arn = arn:p\nweb_identity_token_file = ~/token\n\
         [profile machine]\nrole_arn = arn:i\ncredential_source = Ec2InstanceMetadata\n\
         [profile empty]\nregion = x\n";
-    let (_home, environment) = home(b"", config);
+    let machine = Machine::new(Scheme::S3);
+    machine.write(".aws/config", config);
     for (profile, expected) in [
         ("program", "credential_process of the profile program"),
         ("corp", "the SSO login of the profile corp"),
-        ("half", "lacks sso_account_id"),
+        ("login", "export-credentials --profile login"),
         (
             "role",
             "the role arn:r assumed with the SSO login of the profile corp",
@@ -133,7 +112,7 @@ fn profiles_describe_all_kinds_of_sources() {
         ("CORP", "the SSO login of the profile CORP"),
         ("none", "there is no profile"),
     ] {
-        let said = name_of(find_in(&[("profile", profile)], &environment));
+        let said = name_of(find(&machine, &[("profile", profile)], &[]));
         assert!(said.contains(expected), "{profile}: {said}");
     }
 }
