@@ -37,6 +37,7 @@ use crate::measurements::Measurements;
 use crate::metrics::CoordinatorMetrics;
 use crate::raft::{self, CommitError, Consensus, ConsensusError, FOUNDER_IDS, NEWCOMER_IDS};
 use crate::secret::{GroupSecret, SecretError};
+use crate::service::write_back::{BacklogCollector, LogQueue};
 use crate::service::{CoordinatorContext, LatestViewChange};
 use crate::store_trials::StoreTrials;
 use crate::usage_ledger::{UsageCollector, UsageLedger};
@@ -94,8 +95,13 @@ impl Coordinator {
             // Started early: health checks show what the rest of the start waits for.
             let admin = match config.admin {
                 Some(at) => Some(
-                    AdminServer::start_with(at, registry, readiness.clone(), website.routes())
-                        .await?,
+                    AdminServer::start_with(
+                        at,
+                        Arc::clone(&registry),
+                        readiness.clone(),
+                        website.routes(),
+                    )
+                    .await?,
                 ),
                 None => None,
             };
@@ -108,6 +114,8 @@ impl Coordinator {
             let context =
                 open_context(&config, data_dir.path(), secrets, addr, (metrics, usage)).await?;
             let context = Arc::new(context);
+            let backlogs = BacklogCollector(Arc::downgrade(&context));
+            registry.lock().register_collector(Box::new(backlogs));
             let tasks = TaskTracker::new();
             // If the start fails, or is cancelled, dropping this guard stops the tasks below.
             let stopping = context.stop.clone().drop_guard();
@@ -249,6 +257,7 @@ async fn open_context(
         leases: Mutex::default(),
         first_capacity: OnceLock::new(),
         pending_activations: Mutex::default(),
+        log_queue: LogQueue::default(),
         trials: StoreTrials::default(),
         job_board: Mutex::default(),
         measurements: Measurements::default(),

@@ -13,6 +13,7 @@
 //! - An acknowledged command is in the log on the disks of a majority. Killing any minority of the processes or
 //!   machines loses no acknowledged change.
 //! - The log is cut after every [`SNAPSHOT_EVERY`] entries, so the file stays small however old the cluster is.
+//!   With long write-back logs it is cut less often.
 #![allow(
     clippy::result_large_err,
     reason = "openraft's StorageError is large and fixed by its traits"
@@ -43,7 +44,9 @@ use openraft::{Config, Raft, SnapshotPolicy};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
 
+use crate::engine::write_back::WriteLogs;
 use crate::engine::{AppliedCommand, ClusterCommand, CommandRefused, LockRegistry};
 use crate::secret::Sealer;
 
@@ -58,14 +61,21 @@ openraft::declare_raft_types!(
     pub(crate) RaftTypes: D = ClusterCommand, R = AppliedCommand
 );
 
-/// Number of log entries after which a new snapshot is made.
+/// Least number of log entries after which a new snapshot is made.
 pub const SNAPSHOT_EVERY: u64 = 256;
+
+/// Write-back records for which snapshots are one more entry apart. An entry's share of the work
+/// for snapshots then does not grow with the state.
+const RECORDS_PER_ENTRY: usize = 4;
 
 /// Number of log entries that stay behind a snapshot. A follower that is less far behind needs no snapshot.
 const KEEP_BEHIND_SNAPSHOT: u64 = 64;
 
 /// Largest number of entries in one message to another coordinator. Each entry is at most as long as a request.
 const ENTRIES_PER_MESSAGE: u64 = 16;
+
+/// Most bytes of entries, or of a snapshot, in one message. A longer entry is sent alone.
+const BYTES_PER_MESSAGE: usize = 128 << 10;
 
 /// Largest number of commands in flight. Further ones are refused as busy.
 const MAX_PROPOSALS: usize = 256;
@@ -109,6 +119,8 @@ pub struct Consensus {
     db: db::LogDatabase,
     published: watch::Receiver<PublishedState>,
     locks: watch::Receiver<Arc<LockRegistry>>,
+    write_logs: watch::Receiver<WriteLogs>,
+    _snapshots: JoinSet<()>,
     proposals: Semaphore,
     /// Locked while the set of voters changes.
     membership_change: tokio::sync::Mutex<()>,
@@ -165,15 +177,21 @@ impl Consensus {
         let ended = log::require_reelection(&db, id).await;
         ended.map_err(ConsensusError::start)?;
         let (published, locks) = (machine.published(), machine.locks());
+        let write_logs = machine.write_logs();
         let log = log::LogStore::new(db.clone());
         let network = network::RaftClientFactory::new(transport);
         let raft = Raft::new(id, raft_config()?, network, log, machine).await;
+        let raft = raft.map_err(ConsensusError::start)?;
+        let mut snapshots = JoinSet::new();
+        snapshots.spawn(make_snapshots(raft.clone(), write_logs.clone()));
         Ok(Self {
             id,
-            raft: raft.map_err(ConsensusError::start)?,
+            raft,
             db,
             published,
             locks,
+            write_logs,
+            _snapshots: snapshots,
             proposals: Semaphore::new(MAX_PROPOSALS),
             has_founded: AtomicBool::new(false),
             membership_change: tokio::sync::Mutex::default(),
@@ -286,6 +304,11 @@ impl Consensus {
         self.locks.clone()
     }
 
+    /// Subscribes to the write-back logs. A borrowed value blocks the state machine.
+    pub fn write_logs(&self) -> watch::Receiver<WriteLogs> {
+        self.write_logs.clone()
+    }
+
     /// Returns the current cluster view.
     ///
     /// # Errors
@@ -322,6 +345,25 @@ impl Consensus {
             tracing::error!(%error, "consensus did not stop cleanly");
         }
         self.db.close().await;
+    }
+}
+
+/// Has snapshots made at intervals that follow the size of the state, until the consensus stops.
+async fn make_snapshots(raft: Raft<RaftTypes>, logs: watch::Receiver<WriteLogs>) {
+    let mut metrics = raft.metrics();
+    let mut last = 0;
+    while metrics.changed().await.is_ok() {
+        let [applied, stored] = {
+            let now = metrics.borrow();
+            [now.last_applied, now.snapshot].map(|id| id.map_or(0, |id| id.index))
+        };
+        let records: usize = logs.borrow().values().map(|log| log.records().len()).sum();
+        if applied >= stored.max(last) + SNAPSHOT_EVERY + (records / RECORDS_PER_ENTRY) as u64 {
+            last = applied;
+            if raft.trigger().snapshot().await.is_err() {
+                return;
+            }
+        }
     }
 }
 
@@ -382,9 +424,12 @@ fn raft_config() -> Result<Arc<Config>, ConsensusError> {
         heartbeat_interval: HEARTBEAT_MS,
         election_timeout_min: ELECTION_TIMEOUT_MS.start,
         election_timeout_max: ELECTION_TIMEOUT_MS.end,
-        install_snapshot_timeout: 5000,
+        // The last piece is answered when the whole snapshot is decoded and on disk.
+        install_snapshot_timeout: 20_000,
+        snapshot_max_chunk_size: BYTES_PER_MESSAGE as u64,
         max_payload_entries: ENTRIES_PER_MESSAGE,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
+        // `make_snapshots` decides.
+        snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: KEEP_BEHIND_SNAPSHOT,
         purge_batch_size: 32,
         ..Config::default()

@@ -7,7 +7,7 @@
 //! | `caller` | the token and the address of a request |
 //! | `reply` | answers and errors as JSON |
 //! | `cluster` | routes about the cluster, its nodes, mounts and ring |
-//! | `cache` | routes about jobs, pins, cached shares and usage |
+//! | `cache` | routes about jobs, pins, cached shares, usage and write-back |
 //! | `assets` | the files of the dashboard |
 //! | `openapi` | the description of the API |
 
@@ -61,6 +61,7 @@ impl Website {
             .route("/pins", get(cache::pins))
             .route("/cached", get(cache::cached))
             .route("/usage", get(cache::usage))
+            .route("/write-back", get(cache::write_back))
             .route(
                 "/openapi.json",
                 get(async || reply::json(&openapi::document())),

@@ -15,4 +15,5 @@ mod coordinator {
     mod lost_disks;
     mod process;
     mod watchers;
+    mod write_back;
 }

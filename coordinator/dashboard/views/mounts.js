@@ -1,7 +1,8 @@
-// The mounts with their cached share and cost, the measurement of any path, and the pins.
+// The mounts with their cached share, cost and backlog, the measurement of any path, and the pins.
 
 import { canChange, canInspect, signInHint } from "../lib/account.js";
 import { get } from "../lib/api.js";
+import { backlogTable } from "../lib/backlogs.js";
 import { cachedDetails, cachedShare } from "../lib/cached_share.js";
 import { h } from "../lib/dom.js";
 import { redraw } from "../lib/events.js";
@@ -34,11 +35,13 @@ export const mounts = {
     // If the user leaves meanwhile, this object is closed, and measures nothing.
     const ofThisVisit = measurements;
     const [all, usage, pins, jobs] = await Promise.all([get("mounts"), get("usage"), get("pins"), get("jobs")]);
+    const backlogs = all.some((mount) => "write_back" in mount.options) ? await get("write-back") : [];
     const hasNodes = cluster.serving_nodes > 0;
     ofThisVisit.followJobs(jobs);
     if (hasNodes) all.slice(0, MEASURED_MOUNTS).forEach((mount) => ofThisVisit.measureOnce(mount.path));
     return () => [
       list(all, cacheColumns(usage, hasNodes)),
+      backlogs.length > 0 && section("Write-back", backlogTable(backlogs)),
       section("Measure a path", measureForm(all)),
       section("Pins", pinList(pins)),
     ];

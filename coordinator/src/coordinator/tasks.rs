@@ -15,6 +15,7 @@ use crate::founding::{GroupSearch as _, MAJORITY_LOST_REMEDY};
 use crate::group::IncomingConnections;
 use crate::raft::GroupMember;
 use crate::service::audit::audited;
+use crate::service::write_back;
 use crate::service::{ControlService, CoordinatorContext, GroupService};
 
 /// Interval of HTTP/2 pings on a connection, and the time to answer one. A peer that does not answer is disconnected.
@@ -67,6 +68,7 @@ pub(super) fn start_cluster_tasks(
     tasks.spawn(end_expired_leases(Arc::clone(context)));
     tasks.spawn(announce_address(Arc::clone(context)));
     tasks.spawn(schedule_jobs(Arc::clone(context)));
+    tasks.spawn(write_back::maintain_logs(Arc::clone(context)));
 }
 
 /// Follows the certificate authority in the replicated state, which an operator may replace: signs certificates with

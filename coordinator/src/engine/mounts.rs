@@ -5,6 +5,7 @@ use millpond_proto::{Mount, MountId, MountPath};
 use super::command::{MountChange, NewMount};
 use super::outcome::{CommandAnswer, CommandRefused, Effect};
 use super::state::ClusterState;
+use super::write_back::writes_back;
 
 impl ClusterState {
     /// Adds a mount with the next id. Ids are never reused, so a mount that is removed and added again is a new one.
@@ -50,7 +51,13 @@ impl ClusterState {
         changed.options.extend(set);
         // Every effect gives the view a new version, which is sent to all watchers.
         if changed != *mount {
+            if !writes_back(&changed) {
+                self.check_no_backlog(mount)?;
+            }
             self.mounts.update(&change.path, changed.options.clone())?;
+            if !writes_back(&changed) {
+                self.close_write_log(changed.id, effects);
+            }
             effects.push(Effect::Settings);
         }
         Ok(CommandAnswer::Mount(changed))
@@ -62,7 +69,11 @@ impl ClusterState {
         path: &MountPath,
         effects: &mut Vec<Effect>,
     ) -> Result<CommandAnswer, CommandRefused> {
+        if let Some(mount) = self.mounts.at(path) {
+            self.check_no_backlog(mount)?;
+        }
         let mount = self.mounts.remove(path)?;
+        self.close_write_log(mount.id, effects);
         effects.push(Effect::Settings);
         Ok(CommandAnswer::Mount(mount))
     }

@@ -242,7 +242,7 @@ fn open_private_file(path: &Path, truncate: bool) -> Result<File, DbError> {
 }
 
 /// Runs `work` on a blocking thread, and passes its panic on.
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
 ) -> Result<T, DbError> {
     match tokio::task::spawn_blocking(work).await {

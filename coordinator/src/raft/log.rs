@@ -9,6 +9,7 @@ use openraft::{
 };
 use redb::ReadableTable as _;
 
+use super::BYTES_PER_MESSAGE;
 use super::RaftTypes;
 use super::db::{DbError, LOG, LogDatabase, META};
 use crate::secret::Sealer;
@@ -73,13 +74,36 @@ impl RaftLogReader<RaftTypes> for LogStore {
         &mut self,
         range: RB,
     ) -> LogResult<Vec<Entry<RaftTypes>>> {
+        self.read_entries(range, usize::MAX).await
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> LogResult<Vec<Entry<RaftTypes>>> {
+        self.read_entries(start..end, BYTES_PER_MESSAGE).await
+    }
+}
+
+impl LogStore {
+    /// Returns the first entries in `range` that fit into `max_bytes`, and at least one.
+    async fn read_entries(
+        &self,
+        range: impl RangeBounds<u64>,
+        max_bytes: usize,
+    ) -> LogResult<Vec<Entry<RaftTypes>>> {
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
         let sealer = self.db.sealer();
         let entries = self.db.read(move |tx| {
             let table = tx.open_table(LOG)?;
-            let mut entries = Vec::new();
+            let (mut entries, mut bytes) = (Vec::new(), 0);
             for row in table.range::<u64>(range)? {
                 let (index, entry) = row?;
+                bytes += entry.value().len();
+                if bytes > max_bytes && !entries.is_empty() {
+                    break;
+                }
                 entries.push(decode_entry(&sealer, index.value(), entry.value())?);
             }
             Ok(entries)

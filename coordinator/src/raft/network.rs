@@ -14,11 +14,15 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, BasicNode};
+use openraft::{AnyError, BasicNode, LogId, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
 
-use super::RaftTypes;
+use super::{PROPOSAL_DEADLINE, RaftTypes};
+
+/// Length from which a message with entries may take longer than a heartbeat.
+const LONG_APPEND_BYTES: usize = 16 << 10;
 
 /// A transport for Raft messages to other coordinators. Tests use a simulated network.
 #[tonic::async_trait]
@@ -49,6 +53,16 @@ pub(super) struct RaftClient {
     addr: String,
     /// `true` if the last message got no answer.
     silent: AtomicBool,
+    long_append: Option<LongAppend>,
+}
+
+/// A long message with entries that is on its way. openraft gives each attempt the time of one
+/// heartbeat, so it would never arrive unless the next attempt went on waiting for it.
+struct LongAppend {
+    /// The leader's vote, and the entry before the first one.
+    start: (Vote<u64>, Option<LogId<u64>>),
+    last: Option<LogId<u64>>,
+    answer: JoinSet<Result<Vec<u8>, PeerError>>,
 }
 
 type RaftReply<T, E = openraft::error::Infallible> =
@@ -69,6 +83,7 @@ impl RaftNetworkFactory<RaftTypes> for RaftClientFactory {
             target,
             addr: node.addr.clone(),
             silent: AtomicBool::new(false),
+            long_append: None,
         }
     }
 }
@@ -90,7 +105,15 @@ impl RaftClient {
         let sent = self
             .transport
             .send(self.target, &self.addr, kind, body, limit);
-        let answer = sent.await;
+        self.decode(sent.await)
+    }
+
+    /// Decodes the answer to a message.
+    fn decode<T, E>(&self, answer: Result<Vec<u8>, PeerError>) -> RaftReply<T, E>
+    where
+        T: DeserializeOwned,
+        E: std::error::Error + DeserializeOwned,
+    {
         self.log_reachability(answer.as_ref().err());
         let answer = answer.map_err(|error| -> RPCError<_, _, _> {
             match error.kind() {
@@ -126,7 +149,45 @@ impl RaftNetwork<RaftTypes> for RaftClient {
         rpc: AppendEntriesRequest<RaftTypes>,
         option: RPCOption,
     ) -> RaftReply<AppendEntriesResponse<u64>> {
-        self.call(ConsensusKind::Append, &rpc, option).await
+        let kind = ConsensusKind::Append;
+        let start = (rpc.vote, rpc.prev_log_id);
+        let last = rpc.entries.last().map(|entry| entry.log_id);
+        let long = match &mut self.long_append {
+            Some(long) if long.start == start && long.last <= last => long,
+            slot => {
+                let body = serde_json::to_vec(&rpc).map_err(|e| NetworkError::new(&e))?;
+                if body.len() < LONG_APPEND_BYTES {
+                    let sent =
+                        self.transport
+                            .send(self.target, &self.addr, kind, body, option.hard_ttl());
+                    return self.decode(sent.await);
+                }
+                let (transport, target, addr) =
+                    (Arc::clone(&self.transport), self.target, self.addr.clone());
+                let mut answer = JoinSet::new();
+                answer.spawn(async move {
+                    transport
+                        .send(target, &addr, kind, body, PROPOSAL_DEADLINE)
+                        .await
+                });
+                slot.insert(LongAppend {
+                    start,
+                    last,
+                    answer,
+                })
+            }
+        };
+        let (answer, sent) = (long.answer.join_next().await, long.last);
+        self.long_append = None;
+        let Some(Ok(answer)) = answer else {
+            return Err(NetworkError::new(&AnyError::error("the process is stopping")).into());
+        };
+        match self.decode(answer) {
+            Ok(AppendEntriesResponse::Success) if sent < last => {
+                Ok(AppendEntriesResponse::PartialSuccess(sent))
+            }
+            other => other,
+        }
     }
 
     async fn install_snapshot(

@@ -14,6 +14,7 @@
 //! | `epochs` | invariant: versions and epochs only grow |
 //! | `rings` | invariant: all views of one epoch give the same ring |
 //! | `drains` | invariant: a drained node hands its blocks to the owners that readers ask |
+//! | `write_back` | invariant: bucket and backlog have each acknowledged file once, in order |
 //!
 //! `MILLPOND_TEST_SEEDS=10000` sets the number of seeds, `MILLPOND_TEST_SEED=17` repeats a single one. The seed decides
 //! the faults and their times, but not the order in which threads run, so a failure may need a few runs to appear
@@ -28,6 +29,7 @@ mod group;
 mod leaders;
 mod network;
 mod rings;
+mod write_back;
 
 use std::time::Duration;
 
@@ -162,15 +164,23 @@ fn simulate(seed: u64) {
         // Faults before the group is founded could leave the clients no time to request a change.
         group.caught_up_leader().await;
         let clients = clients::start(&group, 3, rng.random());
+        let mut writer = write_back::Writer::default();
         let end = tokio::time::Instant::now() + FAULTS_LAST;
-        while tokio::time::Instant::now() < end {
-            sleep(Duration::from_millis(rng.random_range(50..900))).await;
-            inject_fault(&group, &mut rng).await;
+        let faults = async {
+            while tokio::time::Instant::now() < end {
+                sleep(Duration::from_millis(rng.random_range(50..900))).await;
+                inject_fault(&group, &mut rng).await;
+            }
+        };
+        tokio::select! {
+            () = faults => {}
+            () = writer.run(&group) => {}
         }
         group.heal().await;
         // If the faults began early, the group may have been founded only now.
         group.wait_for_bootstrap().await;
         let acknowledged_changes = clients.stop().await;
+        writer.check(&group).await;
         let views = group.agree().await;
         acknowledged::check(&acknowledged_changes, &views);
         let history = group.stop().await;

@@ -45,7 +45,7 @@ impl CallerLimits {
     }
 
     /// Reports whether the caller may use the mount or file at `path`.
-    fn may_use(&self, path: &str) -> bool {
+    pub(super) fn may_use(&self, path: &str) -> bool {
         let holder = self.holder.as_ref();
         holder.is_none_or(|holder| holder.may_use(path))
     }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::LatestViewChange;
+use super::write_back::LogQueue;
 use crate::authority::Authority;
 use crate::engine::members::state_name;
 use crate::engine::{
@@ -53,6 +54,8 @@ pub struct CoordinatorContext {
     pub first_capacity: OnceLock<u64>,
     /// Activations of nodes that are proposed together.
     pub pending_activations: Mutex<Vec<ClusterOp>>,
+    /// Changes of write-back logs that are proposed together.
+    pub log_queue: LogQueue,
     /// The length of the lease of a client with file locks.
     pub lock_lease: Duration,
     /// Lifetime of certificates.
@@ -99,7 +102,7 @@ impl CoordinatorContext {
 
     /// Checks that all coordinators of the group can read a command of `format`. One that cannot read an entry of the
     /// log can apply no later one either.
-    fn check_understood(&self, format: u32) -> Result<(), ProposalError> {
+    pub(super) fn check_understood(&self, format: u32) -> Result<(), ProposalError> {
         // A format that the log has already is no new hurdle. A coordinator that does not lead gets a clearer error from the
         // consensus.
         let in_log = self.consensus.published().borrow().format.max(1);
@@ -139,7 +142,11 @@ impl CoordinatorContext {
             }
             Effect::EpochAdvanced(epoch) => tracing::info!(%epoch, "epoch advanced"),
             // The audit line of the command describes these.
-            Effect::Settings | Effect::Tokens | Effect::OutsideView | Effect::Locks => {}
+            Effect::Settings
+            | Effect::Tokens
+            | Effect::OutsideView
+            | Effect::Locks
+            | Effect::WriteBack => {}
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::engine::CommandRefused;
 use crate::raft::{CommitError, GroupError, PeerError};
 
 /// The error of a call: a kind, from which the gRPC code follows, and a message for the caller.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct CallFailure {
     kind: ErrorKind,
     message: String,

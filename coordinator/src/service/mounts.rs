@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use millpond_proto::wire::pb;
 use millpond_proto::{ErrorKind, Mount, MountId, MountTable};
+use millpond_write_log::WRITE_BACK_OPTION;
 use tokio::time::timeout;
 
 use super::audit::audited;
@@ -36,16 +37,17 @@ impl ControlService {
         // A mount that the engine would refuse is refused here, before a node tries its store.
         let mut with_it = table;
         with_it.add(mount.clone())?;
+        self.check_write_back(&mount)?;
         let tried = self.try_store(tries, &new.ufs, &new.options).await?;
         if dry_run {
-            return Ok(response(&mount, tried));
+            return self.response_with_warnings(&mount, tried);
         }
         self.skip_lost_mount_numbers().await?;
         let what = format!("{} mounted at {}", new.ufs, new.path);
         let mount = self
             .propose_mount_change(audited(ClusterOp::AddMount(new), by, what))
             .await?;
-        Ok(response(&mount, tried))
+        self.response_with_warnings(&mount, tried)
     }
 
     /// Changes the options of a mount, after a node has tried the store with them if the request wants that. With
@@ -65,9 +67,13 @@ impl ControlService {
             after.options.extend(change.set.clone());
             let mut changed: MountTable = table.clone();
             changed.update(&change.path, after.options.clone())?;
+            // Other options, such as credentials, can be changed while nodes are missing.
+            if after.options.get(WRITE_BACK_OPTION) != mount.options.get(WRITE_BACK_OPTION) {
+                self.check_write_back(&after)?;
+            }
             tried = self.try_store(tries, &after.ufs, &after.options).await?;
             if dry_run {
-                return Ok(response(&after, tried));
+                return self.response_with_warnings(&after, tried);
             }
         }
         // The audit shows only the names of the options, because their values may be secrets.
@@ -75,7 +81,7 @@ impl ControlService {
         let what = format!("options of {} changed: {}", change.path, options.join(", "));
         let update = audited(ClusterOp::UpdateMount(change), by, what);
         let mount = self.propose_mount_change(update).await?;
-        Ok(response(&mount, tried))
+        self.response_with_warnings(&mount, tried)
     }
 
     /// Removes a mount.
@@ -90,6 +96,20 @@ impl ControlService {
         Ok(response(&self.propose_mount_change(remove).await?, None))
     }
 
+    /// Returns the answer about a mount that was added or changed.
+    fn response_with_warnings(
+        &self,
+        mount: &Mount,
+        tried: Option<TrialResult>,
+    ) -> Result<pb::MountResponse, CallFailure> {
+        let findings = tried.as_ref().map(|(_, findings)| findings.as_slice());
+        let warnings = self.write_back_warnings(mount, findings.unwrap_or_default())?;
+        Ok(pb::MountResponse {
+            warnings,
+            ..response(mount, tried)
+        })
+    }
+
     /// Changes the mount table through Raft, and returns the mount that was added, changed or removed.
     async fn propose_mount_change(&self, change: ClusterCommand) -> Result<Mount, CallFailure> {
         match self.context.propose(change).await? {
@@ -97,6 +117,7 @@ impl ControlService {
             CommandAnswer::Done
             | CommandAnswer::Joined(_)
             | CommandAnswer::Locks(_)
+            | CommandAnswer::WriteBack(_)
             | CommandAnswer::Job(_) => Err(CallFailure::internal(
                 "a mount command was answered with something else",
             )),
@@ -138,6 +159,7 @@ fn response(mount: &Mount, tried: Option<TrialResult>) -> pb::MountResponse {
     pb::MountResponse {
         mount: Some(redacted_mount(mount)),
         tried_by: by,
+        warnings: Vec::new(),
         findings: findings.into_iter().map(Into::into).collect(),
     }
 }

@@ -4,8 +4,8 @@
 //! |---|---|
 //! | in plain text, from this host | everything; where `--listen` leaves loopback out, only root and the coordinator's own user |
 //! | in plain text, from another host | see the status without secrets; everything with `--open-join` |
-//! | over TLS, as `node-N` | act as `node-N`, get a client certificate for its gateway, watch the view, see the status |
-//! | over TLS, as `client` | renew its certificate, watch the view, lock files, see the status |
+//! | over TLS, as `node-N` | act as `node-N`, get a client certificate for its gateway, watch the view, write back and ship, see the status |
+//! | over TLS, as `client` | renew its certificate, watch the view, lock files, write back, see the status |
 //! | over TLS, with a token | get the certificate that the token is for; operators: everything; viewers: see everything but credentials |
 //! | another coordinator | forward calls that it has checked |
 
@@ -41,6 +41,12 @@ pub(super) enum Right {
     Lock,
     /// To list file locks and their clients.
     SeeLocks,
+    /// To read write-back logs, and to add records.
+    WriteBack,
+    /// To report failures and repairs to write-back logs.
+    Ship,
+    /// To see the backlogs of write-back mounts.
+    SeeBacklog,
     /// To list tokens, jobs, usage and the audit.
     Inspect,
     /// To change the cluster.
@@ -83,7 +89,8 @@ impl ControlService {
             {
                 return Ok(Grant::Unconditional);
             }
-            (Some(PeerRole::Node(_)), Right::WatchView | Right::Certify)
+            (Some(PeerRole::Node(_)), Right::WatchView | Right::Certify | Right::Ship)
+            | (Some(PeerRole::Node(_) | PeerRole::Client), Right::WriteBack | Right::SeeBacklog)
             | (
                 Some(PeerRole::Client),
                 Right::WatchView | Right::Certify | Right::Lock | Right::SeeLocks,
@@ -94,7 +101,9 @@ impl ControlService {
         let stands_for = |role| shown.is_some_and(|(id, secret)| self.admits(id, secret, role));
         match (shown, right) {
             _ if stands_for(TokenRole::Operator) => Ok(Grant::Unconditional),
-            (_, Right::Inspect | Right::SeeLocks) if stands_for(TokenRole::Viewer) => {
+            (_, Right::Inspect | Right::SeeLocks | Right::SeeBacklog)
+                if stands_for(TokenRole::Viewer) =>
+            {
                 Ok(Grant::Unconditional)
             }
             (Some(_), Right::JoinAsNode(_)) => Ok(Grant::WithToken(TokenRole::Node)),
@@ -255,6 +264,9 @@ impl Right {
             Self::WatchView => "watch the cluster view",
             Self::Lock => "lock files",
             Self::SeeLocks => "see who locks files",
+            Self::WriteBack => "use write-back logs",
+            Self::Ship => "act as a cache node",
+            Self::SeeBacklog => "see the write-back backlog",
             Self::Inspect => "see this",
             Self::Change => "change the cluster",
         }

@@ -19,6 +19,7 @@ const FILES: &[(&str, &str)] = files![
     "index.html",
     "lib/account.js",
     "lib/api.js",
+    "lib/backlogs.js",
     "lib/cached_share.js",
     "lib/dialog.js",
     "lib/dom.js",

@@ -1,4 +1,4 @@
-//! The routes about jobs, pins, cached shares and usage.
+//! The routes about jobs, pins, cached shares, usage and write-back.
 
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
@@ -8,6 +8,7 @@ use millpond_proto::cached::CachedQuery;
 use millpond_proto::job::{Job, JobList};
 use millpond_proto::wire::pb::cache_server::Cache as _;
 use millpond_proto::wire::pb::{self, Document};
+use millpond_write_log::LogCall;
 
 use super::caller::WebCaller;
 use super::reply::{ApiError, ApiResult, PathParts, json, json_bytes, parse};
@@ -98,6 +99,13 @@ pub(super) async fn usage(caller: WebCaller) -> ApiResult {
             .into_inner()
             .json,
     ))
+}
+
+/// `GET /write-back`: returns the backlog of each write-back mount.
+pub(super) async fn write_back(caller: WebCaller) -> ApiResult {
+    let request = caller.inspect(Document::of(&LogCall::Status))?;
+    let answer = caller.service.write_back(request).await?;
+    Ok(json_bytes(answer.into_inner().json))
 }
 
 /// Returns the pins with the job `id`, or with all jobs for 0.

@@ -3,6 +3,7 @@
 use millpond_proto::cached::CachedReport;
 use millpond_proto::job::Job;
 use millpond_proto::usage::UsageTables;
+use millpond_write_log::LogStatus;
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 
@@ -11,7 +12,7 @@ use super::cluster::{Cluster, Mount, Node, RingOwners};
 use super::reply::ApiError;
 
 #[derive(OpenApi)]
-#[openapi(components(schemas(ApiError, Session, Cluster, Node, Mount<'_>, RingOwners, Job, CachedReport, UsageTables)))]
+#[openapi(components(schemas(ApiError, Session, Cluster, Node, Mount<'_>, RingOwners, Job, CachedReport, UsageTables, LogStatus)))]
 struct Schemas;
 
 /// The rights that an operation needs.
@@ -34,7 +35,7 @@ type Operation = (
 );
 
 #[rustfmt::skip]
-const OPERATIONS: [Operation; 17] = [
+const OPERATIONS: [Operation; 18] = [
     ("get /session", "getSession", "cluster", Rights::Nobody, "Session", "Get the rights of the caller", ""),
     ("get /cluster", "getCluster", "cluster", Rights::Nobody, "Cluster", "Get the health and capacity of the cluster", ""),
     ("get /mounts", "listMounts", "cluster", Rights::Nobody, "[]Mount", "List the mounts", "Credentials are hidden."),
@@ -62,6 +63,7 @@ const OPERATIONS: [Operation; 17] = [
         "A cache node lists the path, which may send requests to the store and take up to ten minutes. Do not poll this."),
     ("get /usage", "getUsage", "usage", Rights::Viewer, "UsageTables", "Get the usage by mount, client, node and prefix",
         "The row `(other)` collects everything beyond 1,000 rows."),
+    ("get /write-back", "listBacklogs", "cluster", Rights::Viewer, "[]LogStatus", "List the backlogs of the write-back mounts", ""),
 ];
 
 /// Status, name and cause of each error.

@@ -43,6 +43,7 @@ pub(crate) fn join(dir: u8, incarnation: u64) -> pb::JoinRequest {
 pub(crate) fn heartbeat(node: u64, incarnation: u64) -> pb::HeartbeatRequest {
     pb::HeartbeatRequest {
         clock_ms: 0,
+        knows_write_back: true,
         node_id: node,
         incarnation,
         stats: Some(pb::NodeStats {

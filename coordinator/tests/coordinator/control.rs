@@ -15,8 +15,8 @@ use millpond_proto::{ClusterView, ErrorKind, MemberState, MountPath, NodeId, Nod
 use tempfile::TempDir;
 use tonic::Code;
 
-struct Cluster {
-    coordinator: Coordinator,
+pub(crate) struct Cluster {
+    pub(crate) coordinator: Coordinator,
     dir: TempDir,
 }
 
@@ -27,7 +27,7 @@ impl Cluster {
     }
 
     /// Starts one whose configuration was changed.
-    async fn start_with(change: impl FnOnce(&mut CoordinatorConfig)) -> Self {
+    pub(crate) async fn start_with(change: impl FnOnce(&mut CoordinatorConfig)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut config = config(&dir);
         change(&mut config);
@@ -444,7 +444,7 @@ async fn nodes_stay_active_when_the_coordinator_restarts() {
 }
 
 /// Returns a client of the service that uses `token`, and TLS.
-fn with_token(cluster: &Cluster, token: &str) -> ControlClient {
+pub(crate) fn with_token(cluster: &Cluster, token: &str) -> ControlClient {
     let access = ControlAccess {
         token: Some(token.parse().unwrap()),
         identity: None,
@@ -458,7 +458,7 @@ fn with_token(cluster: &Cluster, token: &str) -> ControlClient {
 }
 
 /// Returns the join of the data directory `dir`. `node` is its id if it was a member before.
-fn join_request(dir: u8, key: &KeyRequest, node: Option<NodeId>) -> JoinRequest {
+pub(crate) fn join_request(dir: u8, key: &KeyRequest, node: Option<NodeId>) -> JoinRequest {
     JoinRequest {
         cluster: None,
         node,

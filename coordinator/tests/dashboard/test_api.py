@@ -12,7 +12,7 @@ from api import DASHBOARD, Api
 from cluster import Cluster
 
 PUBLIC = ["cluster", "nodes", "mounts", "ring", "openapi.json"]
-FOR_VIEWERS = ["jobs", "jobs/1", "pins", "usage", "cached?path=/data/train"]
+FOR_VIEWERS = ["jobs", "jobs/1", "pins", "usage", "write-back", "cached?path=/data/train"]
 # An operator gets an error for each of these, too, so that none changes the cluster.
 FOR_OPERATORS = ["jobs", "jobs/99/cancel", "jobs/99/retry", "nodes/99/cordon", "nodes/99/uncordon", "nodes/99/drain"]
 

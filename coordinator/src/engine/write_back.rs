@@ -1,0 +1,96 @@
+//! The life of the logs of write-back mounts. `millpond-write-log` has the rules within a log.
+
+use std::collections::BTreeMap;
+
+use millpond_proto::{Mount, MountId};
+use millpond_write_log::{Layout, LogOp, LogPosition, LogRefusal, WriteLog};
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterState, CommandAnswer, CommandRefused, Effect};
+
+/// The log of each mount that has ever used write-back.
+pub type WriteLogs = BTreeMap<MountId, WriteLog>;
+
+/// A change of one log. The first one creates the log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogChange {
+    /// The log's mount.
+    pub mount: MountId,
+    /// The state of the caller's copy, which may show that the log has lost changes.
+    pub known: LogPosition,
+    /// `None` only gives the log an identity, if it needs one.
+    pub op: Option<LogOp>,
+}
+
+/// Reports whether `mount` has write-back turned on.
+pub fn writes_back(mount: &Mount) -> bool {
+    matches!(Layout::from_options(&mount.options), Ok(Some(_)))
+}
+
+impl ClusterState {
+    /// Returns the write-back logs.
+    pub const fn write_logs(&self) -> &WriteLogs {
+        &self.write_back
+    }
+
+    /// Makes `changes` in their order.
+    pub(super) fn change_write_logs(
+        &mut self,
+        changes: &[LogChange],
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> CommandAnswer {
+        effects.push(Effect::WriteBack);
+        let refusals = changes
+            .iter()
+            .map(|change| self.change_write_log(change, now_ms).err());
+        CommandAnswer::WriteBack(refusals.collect())
+    }
+
+    fn change_write_log(&mut self, change: &LogChange, now_ms: u64) -> Result<(), LogRefusal> {
+        let is_open = self.mounts.by_id(change.mount).is_some_and(writes_back);
+        if !is_open && !self.write_back.contains_key(&change.mount) {
+            return Err(LogRefusal::Closed);
+        }
+        let log = self.write_back.entry(change.mount).or_default();
+        if log.needs_identity(change.known) {
+            log.renew_identity(now_ms);
+        }
+        let is_foreign = ![0, log.header().position.log].contains(&change.known.log);
+        match &change.op {
+            None => Ok(()),
+            Some(LogOp::Commit(_)) if !is_open => Err(LogRefusal::Closed),
+            // Numbers and terms mean something else in another log. A commit names its log itself.
+            Some(op) if is_foreign && !matches!(op, LogOp::Commit(_)) => Err(LogRefusal::Outdated),
+            Some(op) => log.apply(op, now_ms),
+        }
+    }
+
+    /// Gives each log a new identity, after the coordinators have lost changes.
+    pub(super) fn renew_write_logs(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        for log in self.write_back.values_mut() {
+            log.renew_identity(now_ms);
+            effects.push(Effect::WriteBack);
+        }
+    }
+
+    /// Refuses the end of write-back on `mount` while records wait.
+    pub(super) fn check_no_backlog(&self, mount: &Mount) -> Result<(), CommandRefused> {
+        match self.write_back.get(&mount.id).map_or(0, WriteLog::backlog) {
+            0 => Ok(()),
+            records => Err(CommandRefused::Backlog {
+                path: mount.path.to_string(),
+                records,
+            }),
+        }
+    }
+
+    /// Empties the log of a mount that ends write-back. The log itself stays, because nodes keep
+    /// all shards that no log has released.
+    pub(super) fn close_write_log(&mut self, mount: MountId, effects: &mut Vec<Effect>) {
+        if let Some(log) = self.write_back.get_mut(&mount) {
+            log.release_shipped();
+            effects.push(Effect::WriteBack);
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The call `WriteBack`: rights, changes of a log, and the wait for news.
+
+mod metrics;
+mod mount_checks;
+mod queue;
+
+use std::time::Duration;
+
+use millpond_proto::wire::pb::Document;
+use millpond_proto::{ErrorKind, MountId};
+use millpond_write_log::{
+    LogAnswer, LogCall, LogDelta, LogOp, LogPosition, LogRefusal, LogStatus, WriteLog,
+};
+use tokio::time::timeout;
+use tonic::Request;
+
+use super::audit::{audited, caller_name};
+use super::caller_limits::CallerLimits;
+use super::rights::{Right, now_ms};
+use super::{CallFailure, ControlService, CoordinatorContext};
+use crate::engine::write_back::{LogChange, writes_back};
+use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer, is_live};
+
+pub(crate) use metrics::BacklogCollector;
+pub use queue::LogQueue;
+pub(crate) use queue::maintain_logs;
+
+/// Longest time for which a call waits for a log to change.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+
+impl ControlService {
+    /// Checks that the sender of `request` may make `call`.
+    pub(super) fn authorize_log_call(
+        &self,
+        request: &Request<Document>,
+        call: &LogCall,
+    ) -> Result<(), CallFailure> {
+        let LogCall::Sync { mount, op, .. } = call else {
+            return self.authorize(request, Right::SeeBacklog).map(drop);
+        };
+        self.authorize(request, op.as_ref().map_or(Right::WriteBack, right_for))?;
+        let view = self.view()?;
+        let path = view.mounts.by_id(*mount).map(|it| it.path.as_str());
+        if CallerLimits::for_request(request).may_use(path.unwrap_or("/")) {
+            return Ok(());
+        }
+        // A follower may not have heard of a new mount yet.
+        let kind = match path {
+            None if !self.context.consensus.is_leader() => ErrorKind::Unavailable,
+            _ => ErrorKind::Denied,
+        };
+        Err(CallFailure::new(
+            kind,
+            "the mount is gone, or the client's token was made for other mounts",
+        ))
+    }
+
+    /// Answers `call` as the leader.
+    pub(super) async fn answer_log_call(
+        &self,
+        request: &Request<Document>,
+        call: LogCall,
+    ) -> Result<Document, CallFailure> {
+        let LogCall::Sync {
+            mount,
+            known,
+            op,
+            wait_ms,
+        } = call
+        else {
+            self.context.consensus.catch_up().await?;
+            return Ok(Document::of(&self.context.backlogs()));
+        };
+        let refusal = self
+            .change_log(request, LogChange { mount, known, op })
+            .await?;
+        let delta = self
+            .await_delta(mount, known, Duration::from_millis(wait_ms))
+            .await;
+        let answer = LogAnswer {
+            refusal,
+            delta,
+            now_ms: now_ms(),
+        };
+        if !answer.delta.is_whole() {
+            return Ok(Document::of(&answer));
+        }
+        // A whole log can have megabytes, and heartbeats need this thread.
+        let encoded = tokio::task::spawn_blocking(move || Document::of(&answer)).await;
+        encoded.map_err(|error| CallFailure::internal(error.to_string()))
+    }
+
+    /// Makes `change`. Afterwards the published log has all that was acknowledged before the call.
+    async fn change_log(
+        &self,
+        request: &Request<Document>,
+        change: LogChange,
+    ) -> Result<Option<LogRefusal>, CallFailure> {
+        let context = &self.context;
+        if let Some(op) = &change.op {
+            op.validate().map_err(CallFailure::invalid)?;
+        } else {
+            context.consensus.catch_up().await?;
+            if !self.needs_identity(&change)? {
+                return Ok(None);
+            }
+        }
+        let Some(LogOp::Discard(numbers)) = &change.op else {
+            return context
+                .queue_log_change(change, request.get_ref().json.len())
+                .await;
+        };
+        let view = self.view()?;
+        let Some(mount) = view.mounts.by_id(change.mount) else {
+            return Ok(Some(LogRefusal::Closed));
+        };
+        let what = format!(
+            "write-back records of {} discarded: {}",
+            mount.path,
+            numbers.len()
+        );
+        let command = audited(log_entry(vec![change]), caller_name(request), what);
+        Ok(context.propose_log_changes(command).await?.pop().flatten())
+    }
+
+    /// Reports whether the reader behind `change` is a log's first, or knows lost changes of it.
+    fn needs_identity(&self, change: &LogChange) -> Result<bool, CallFailure> {
+        let view = self.view()?;
+        Ok(
+            match self
+                .context
+                .consensus
+                .write_logs()
+                .borrow()
+                .get(&change.mount)
+            {
+                Some(log) => log.needs_identity(change.known),
+                None => view.mounts.by_id(change.mount).is_some_and(writes_back),
+            },
+        )
+    }
+
+    /// Returns the changes of a log since `known`, once there are any or `wait` is over.
+    async fn await_delta(&self, mount: MountId, known: LogPosition, wait: Duration) -> LogDelta {
+        let mut logs = self.context.consensus.write_logs();
+        let none = WriteLog::default();
+        if !wait.is_zero() {
+            let news =
+                logs.wait_for(|logs| logs.get(&mount).unwrap_or(&none).header().position != known);
+            let news = timeout(wait.min(MAX_WAIT), async { news.await.is_ok() });
+            self.context.stop.run_until_cancelled(news).await;
+        }
+        logs.borrow().get(&mount).unwrap_or(&none).delta(known)
+    }
+}
+
+impl CoordinatorContext {
+    /// Sums up the log of each write-back mount.
+    fn backlogs(&self) -> Vec<LogStatus> {
+        let Ok(view) = self.consensus.view() else {
+            return Vec::new();
+        };
+        let is_running = |node| view.member(node).is_some_and(|it| is_live(it.state));
+        let (logs, unused) = (self.consensus.write_logs(), WriteLog::default());
+        let mounts = view.mounts.iter().filter(|mount| writes_back(mount));
+        mounts
+            .map(|mount| {
+                logs.borrow()
+                    .get(&mount.id)
+                    .unwrap_or(&unused)
+                    .status(mount, is_running, now_ms())
+            })
+            .collect()
+    }
+
+    /// Commits a [`log_entry`], and returns the refusal of each change.
+    async fn propose_log_changes(
+        &self,
+        entry: ClusterCommand,
+    ) -> Result<Vec<Option<LogRefusal>>, CallFailure> {
+        match self.propose(entry).await? {
+            CommandAnswer::WriteBack(refusals) => Ok(refusals),
+            _ => Err(CallFailure::internal(
+                "changes of a write-back log were answered with something else",
+            )),
+        }
+    }
+}
+
+/// Returns the Raft entry that makes `changes` now.
+fn log_entry(changes: Vec<LogChange>) -> ClusterOp {
+    ClusterOp::WriteBack {
+        changes,
+        now_ms: now_ms(),
+    }
+}
+
+const fn right_for(op: &LogOp) -> Right {
+    match op {
+        LogOp::Commit(_) | LogOp::Amend { .. } | LogOp::Hurry(_) | LogOp::Tidy { .. } => {
+            Right::WriteBack
+        }
+        LogOp::Claim { node, .. } | LogOp::Shipped { node, .. } => Right::ActAsNode(*node),
+        LogOp::Failed { .. } | LogOp::Moved { .. } => Right::Ship,
+        LogOp::Discard(_) => Right::Change,
+    }
+}

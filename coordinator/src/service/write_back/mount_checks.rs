@@ -1,0 +1,135 @@
+//! Errors and warnings for a mount that asks for write-back.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use millpond_proto::{Finding, Mount, MountTable};
+use millpond_write_log::Layout;
+
+use crate::engine::command::WRITE_BACK_FORMAT;
+use crate::engine::write_back::writes_back;
+use crate::service::{CallFailure, ControlService};
+
+impl ControlService {
+    /// Checks that the store and the cluster can keep the promise of `mount`'s option, if it has it.
+    pub(in crate::service) fn check_write_back(&self, mount: &Mount) -> Result<(), CallFailure> {
+        let Some(layout) = Layout::from_options(&mount.options).map_err(CallFailure::invalid)?
+        else {
+            return Ok(());
+        };
+        let view = self.view()?;
+        check_store(mount, &view.mounts).map_err(CallFailure::invalid)?;
+        self.context.check_understood(WRITE_BACK_FORMAT)?;
+        let (needed, serving) = (layout.shards(), view.serving().count());
+        if serving < needed {
+            return Err(CallFailure::invalid(format!(
+                "write_back={layout} needs {needed} cache nodes in service, and the cluster has \
+                 {serving}: start more nodes, or ask for fewer copies or shards"
+            )));
+        }
+        let liveness = self.context.liveness.lock();
+        match view.serving().find(|it| liveness.lacks_write_back(it.id)) {
+            Some(old) => Err(CallFailure::invalid(format!(
+                "{} runs an earlier release without write_back: upgrade all cache nodes first",
+                old.id
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the ways in which write-back on `mount` is less safe than its option suggests.
+    /// `findings` are from the trial of its store.
+    pub(in crate::service) fn write_back_warnings(
+        &self,
+        mount: &Mount,
+        findings: &[Finding],
+    ) -> Result<Vec<String>, CallFailure> {
+        let Ok(Some(layout)) = Layout::from_options(&mount.options) else {
+            return Ok(Vec::new());
+        };
+        let mut warnings = Vec::new();
+        if self.context.consensus.group_members().len() == 1 {
+            warnings.push(
+                "a single coordinator keeps the write-back log: the mount fails while it is down, \
+                 and the log is lost with its disk; run three coordinators"
+                    .to_owned(),
+            );
+        }
+        let view = self.view()?;
+        let hosts: BTreeSet<_> = view
+            .serving()
+            .filter_map(|it| Some(it.addr.rsplit_once(':')?.0))
+            .collect();
+        let (hosts, shards) = (hosts.len(), layout.shards());
+        if hosts < shards {
+            warnings.push(format!(
+                "the cache nodes run on fewer hosts ({hosts}) than a file has shards ({shards}), so \
+                 one host's loss can cost several; add nodes on other hosts"
+));
+        }
+        let fails = |what| {
+            findings
+                .iter()
+                .any(|it| it.what == what && it.problem.is_some())
+        };
+        if fails("write") {
+            warnings.push(
+                "the cache nodes cannot write to the store, so nothing will be shipped; give the \
+                 mount credentials that can"
+                    .to_owned(),
+            );
+        }
+        if fails("write exclusively to") {
+            warnings.push(
+                "the store ignores conditions, so shipping can overwrite the changes of other \
+                 programs; write to it only through this mount"
+                    .to_owned(),
+            );
+        }
+        Ok(warnings)
+    }
+}
+
+/// Checks that the store of `mount` can follow a log, and follows no other one in `table`.
+fn check_store(mount: &Mount, table: &MountTable) -> Result<(), String> {
+    let (driver, path) = locate(&mount.ufs);
+    if driver.starts_with("volume+") {
+        return Err("write_back is for plain stores, not for volumes: leave it out".to_owned());
+    }
+    if driver.starts_with("http") {
+        return Err(
+            "write_back needs a writable store, and HTTP is read-only: leave it out".to_owned(),
+        );
+    }
+    let overlaps = |other: &&Mount| {
+        let (other_driver, other_path) = locate(&other.ufs);
+        let is_same = |option: &str| mount.options.get(option) == other.options.get(option);
+        driver == other_driver
+            && ["endpoint", "account"].into_iter().all(is_same)
+            && (path.starts_with(other_path) || other_path.starts_with(path))
+    };
+    let mut others = table
+        .iter()
+        .filter(|it| it.path != mount.path && writes_back(it));
+    match others.find(overlaps) {
+        Some(other) => Err(format!(
+            "{} overlaps {} of the write-back mount {}, and two logs cannot keep one order: use \
+             that mount, or another prefix",
+            mount.ufs, other.ufs, other.path
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns the usual scheme of a store's driver, and its bucket and prefix as one path.
+fn locate(uri: &str) -> (String, &Path) {
+    let (scheme, rest) = uri.split_once("://").unwrap_or(("file", uri));
+    let driver = match scheme.to_ascii_lowercase().as_str() {
+        "s3a" => "s3",
+        "gcs" => "gs",
+        "azure" | "abfs" | "abfss" => "az",
+        other => other,
+    }
+    .to_owned();
+    (driver, Path::new(rest))
+}

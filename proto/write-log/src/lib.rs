@@ -1,0 +1,39 @@
+//! The log of a write-back mount: the acknowledged changes that its store may not have yet.
+//!
+//! The package is pure. Coordinators keep each [`WriteLog`] in their Raft state and change it with
+//! [`WriteLog::apply`]; nodes and clients keep copies, which follow by [`LogDelta`]s.
+//!
+//! ```text
+//!      released          shipped, shards kept       waiting, or shipped out of turn
+//! ---------------+---------------------------+----------------------------------+
+//!            low water                   high water                            head
+//! ```
+//!
+//! Coordinators replay old operations, so a later release must not change their effect.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `layout` | the option `write_back` |
+//! | `record` | one change of one path |
+//! | `log` | the records with their marks, and questions about them |
+//! | `commit` | the rules for new records |
+//! | `rules` | the rules for shipping, repair and release |
+//! | `call` | the calls to the coordinators, and the status |
+//! | `validation` | the checks of an operation before it is proposed |
+
+mod call;
+mod commit;
+mod layout;
+mod log;
+mod record;
+mod rules;
+#[cfg(test)]
+mod tests;
+mod validation;
+
+pub use call::{LogAnswer, LogCall, LogStatus, OldestRecord};
+pub use commit::{Commit, MAX_BACKLOG, NewRecord};
+pub use layout::{Layout, WRITE_BACK_OPTION};
+pub use log::{LogDelta, LogHeader, LogPosition, WriteLog, ancestors};
+pub use record::{Change, Claim, Content, Expected, Record, RecordState, Shards, Source, WriteId};
+pub use rules::{LEASE_MS, LogOp, LogRefusal, TERM_MS};
