@@ -6,6 +6,7 @@
 mod absences;
 mod change_broadcast;
 mod coalesce;
+pub(crate) mod digests;
 mod leases;
 mod listings;
 mod pending;
@@ -22,7 +23,7 @@ use millpond_proto::lease::RENEWAL;
 use millpond_proto::wire::query::{
     LeaseAnswer, MaxAge, PathAttr, StatAnswer, WatchAnswer, WatchPosition, encode_page,
 };
-use millpond_proto::{ErrorKind, FileVersion, PathChange};
+use millpond_proto::{ErrorKind, FileVersion, MountId, PathChange};
 use millpond_ufs::info_cache::InfoCache;
 use millpond_ufs::{Ufs, UfsError};
 
@@ -46,6 +47,8 @@ const ENTRY_OVERHEAD: usize = 256;
 pub(crate) struct ResolvedPath {
     /// Path in the namespace. Changes name this path.
     pub(crate) path: String,
+    /// The mount that holds it.
+    pub(crate) mount: MountId,
     /// Path below the mount, as the store knows it.
     pub(crate) below: String,
     /// The mount's store.
@@ -254,7 +257,10 @@ impl NodeMetadata {
 
     /// Forgets a change that the client `origin` has made, or is making.
     fn forget_change_of(&self, change: &PathChange, origin: u64, publish: bool) {
-        self.recent.lock().record(change, Instant::now());
+        // A load refreshes without an origin, and then brings the attributes of its new listing.
+        if origin != 0 {
+            self.recent.lock().record(change, Instant::now());
+        }
         self.forget(change, origin, publish);
     }
 
@@ -289,6 +295,11 @@ impl NodeMetadata {
         for (origin, number) in expired {
             self.end_changes(origin, number);
         }
+    }
+
+    /// Returns the digests of the listings that this node has made.
+    pub(crate) fn digests(&self) -> &digests::ListingDigests {
+        &self.listings.digests
     }
 
     /// Reports whether a pending change fulfils `concerned`.

@@ -65,6 +65,7 @@ pub use data::block_names::{BlockName, BlockNames};
 pub use data::disk::Backing;
 pub use data::load::LoadSummary;
 pub use data::location::{BlockLocation, BlockReport, CachedAt, FileLocation, LocationReport};
+pub use data::memory::TierReservation;
 pub use errno::{kind_errno, refusal_errno};
 pub use error::ClientError;
 pub use filesystem::{ClientStats, FileSystem, MemoryUse};
@@ -73,10 +74,12 @@ pub use metadata::change_feed::{ChangeMark, Changes};
 pub use metadata::listing::ListingPage;
 pub use metadata::lookup::LookupAnswer;
 pub use metadata::node_notices::Refreshed;
+pub use metadata::outage::StoreOutage;
 pub use metrics::disk::DiskStats;
 pub use millpond_disk::DiskError;
 pub use millpond_net::block_client::BlockMapping;
 pub use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, RenameMode, Space};
+pub use millpond_volume::ForkGuard;
 pub use read_times::{HopTimes, ReadTimes};
 pub use reading::cached_object::CachedObject;
 pub use reading::file::FileHandle;
@@ -84,7 +87,10 @@ pub use reading::prefetch::{HintList, PrefetchProgress, Trace};
 pub use reading::saved_version::SavedVersion;
 pub use records::{Record, RecordId, RecordKind, SharedRecords, Transaction, saved_time};
 pub use sources::SourceBytes;
-pub use survey::{WalkStep, WalkedFiles, decode_list, encode_list, nodes_to_ask};
+pub use survey::{
+    FindPurpose, NamePattern, WalkStep, WalkedFiles, decode_list, encode_list, is_pattern,
+    nodes_to_ask,
+};
 
 // Earlier names, for programs that use them.
 #[doc(hidden)]

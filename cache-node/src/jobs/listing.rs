@@ -6,15 +6,18 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use millpond_client::{Attr, BlockNames, ClientError, FileKind, WalkStep, WalkedFiles};
+use millpond_client::{
+    Attr, BlockNames, ClientError, FileKind, FindPurpose, WalkStep, WalkedFiles,
+};
 use millpond_proto::change::parent;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::JobKind;
 use millpond_proto::wire::frame::BlockSource;
-use millpond_proto::wire::manage::{CacheCall, MAX_CALL_BYTES};
+use millpond_proto::wire::manage::{CacheCall, split_for_calls};
 use millpond_proto::wire::query::{PathAttr, PathInMount, PathKind};
-use millpond_proto::{ClusterView, ErrorKind, MountId, NodeId};
+use millpond_proto::{ClusterView, ErrorKind, MountId, MountPath, NodeId};
 
+use super::begin_load::ListedPaths;
 use super::manifest::{Manifest, ManifestFile};
 use super::run::JobRun;
 
@@ -22,8 +25,6 @@ use super::run::JobRun;
 const WORTH_REMEMBERING: Duration = Duration::from_secs(10);
 /// Longest wait for a node to take attributes.
 const REMEMBER_PATIENCE: Duration = Duration::from_secs(5);
-/// Most bytes of the encoded attributes of a file, without its version.
-const ATTR_BYTES: usize = 64;
 
 /// Paths below a mount with their attributes.
 type Attributes = Vec<(String, PathAttr)>;
@@ -36,11 +37,19 @@ impl JobRun {
         roots: Box<dyn Iterator<Item = String> + Send>,
         manifest: &mut Manifest,
     ) -> io::Result<Vec<(String, ClientError)>> {
-        let (mut steps, mut missing) = (self.files.walk(roots), Vec::new());
+        let purpose = match self.spec.kind {
+            JobKind::Load => FindPurpose::Load,
+            _ => FindPurpose::Survey,
+        };
+        let (mut steps, mut missing) = (self.files.find_files(roots, purpose), Vec::new());
+        let mut listed = ListedPaths::new(&self.spec.paths);
         let takes_missing = matches!(self.spec.kind, JobKind::Free | JobKind::Unpin);
         while let Some(step) = steps.next().await {
             match step {
-                WalkStep::Files(found) => self.add_files(&found, manifest).await?,
+                WalkStep::Files(found) => {
+                    listed.add(&found);
+                    self.add_files(&found, manifest).await?;
+                }
                 WalkStep::Failed(path, error) => {
                     let is_named = self.spec.paths.iter().any(|named| named.as_str() == path);
                     match takes_missing && is_named && error.kind() == ErrorKind::NotFound {
@@ -52,6 +61,7 @@ impl JobRun {
         }
         manifest.flush().await?;
         if self.spec.kind == JobKind::Load {
+            listed.begin_load(&self.nodes).await;
             // The kernel looks up each directory on the way to a file. The answers stay at their owners.
             let above =
                 self.spec.paths.iter().flat_map(|path| {
@@ -82,6 +92,13 @@ impl JobRun {
             });
             if bytes > 0 {
                 let path = found.path_of(entry);
+                if let Some(pin) = self.pin_in_the_way(&path) {
+                    self.progress.fail(
+                        &path,
+                        &format!("it is pinned as a part of {pin}: unpin {pin} first"),
+                    );
+                    continue;
+                }
                 let names = self.files.block_names(&path, &entry.attr).await;
                 match names.and_then(|names| manifest_file(&view, &path, &entry.attr, names)) {
                     Some(file) => manifest.add(file).await?,
@@ -93,6 +110,16 @@ impl JobRun {
             }
         }
         Ok(())
+    }
+
+    /// Returns the pin that keeps this job from freeing or unpinning `path`. Coordinators check only
+    /// the named paths, and not those behind links, patterns and lists.
+    fn pin_in_the_way(&self, path: &str) -> Option<&MountPath> {
+        if self.spec.force || !matches!(self.spec.kind, JobKind::Free | JobKind::Unpin) {
+            return None;
+        }
+        let is_named = || self.spec.paths.iter().any(|named| named.covers(path));
+        self.pins.iter().find(|pin| pin.covers(path) && !is_named())
     }
 
     /// Gives the attributes in a listing to the nodes that own their paths. Otherwise a program that opens files without
@@ -188,26 +215,4 @@ fn path_attr(attr: &Attr) -> PathAttr {
         gid: attr.gid,
         nlink: attr.nlink,
     }
-}
-
-/// Splits attributes into parts that each fit into a call.
-fn split_for_calls(entries: Attributes) -> Vec<Attributes> {
-    let (mut parts, mut room) = (Vec::<Attributes>::new(), 0);
-    for (below, attr) in entries {
-        let bytes = below.len()
-            + ATTR_BYTES
-            + attr
-                .version
-                .as_ref()
-                .map_or(0, |version| version.to_string().len());
-        if bytes > room {
-            parts.push(Vec::new());
-            room = MAX_CALL_BYTES;
-        }
-        room = room.saturating_sub(bytes);
-        if let Some(part) = parts.last_mut() {
-            part.push((below, attr));
-        }
-    }
-    parts
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use millpond_client::{FileSystem, decode_list, encode_list};
-use millpond_proto::NodeId;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::{JobKind, JobPhase, JobSpec, ListId, MAX_LIST_BYTES};
 use millpond_proto::wire::manage::{BlockChange, CacheCall};
+use millpond_proto::{MountPath, NodeId};
 
 use super::load::Loader;
 use super::manifest::{BlockInPass, Manifest};
@@ -28,6 +28,8 @@ type Paths = Box<dyn Iterator<Item = String> + Send>;
 /// One attempt at a job.
 pub(super) struct JobRun {
     pub(super) spec: JobSpec,
+    /// The pinned paths when the job began.
+    pub(super) pins: Vec<MountPath>,
     /// The client through which files are listed.
     pub(super) files: FileSystem,
     pub(super) nodes: JobNodes,
@@ -64,12 +66,12 @@ impl JobRun {
         for path in &self.spec.paths {
             let swept = self.sweep(path, change).await;
             // Removing the pin of a deleted directory is no failure. Freeing a path that never was is a typing error.
-            if let Some((path, error)) =
-                missing.iter().find(|(missing, _)| missing == path.as_str())
+            if let Some((_, error)) = missing.iter().find(|(missing, _)| missing == path.as_str())
                 && swept == 0
                 && change == BlockChange::Free
+                && !self.is_known_to_nodes(path).await
             {
-                self.progress.fail(path, &error_chain(error));
+                self.progress.fail(path.as_str(), &error_chain(error));
             }
         }
         Ok(())

@@ -8,11 +8,11 @@ use futures::future::BoxFuture;
 use millpond_client::FileSystem;
 use millpond_net::block_client::BlockClient;
 use millpond_net::control::ControlClient;
-use millpond_proto::ErrorKind;
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::{Job, JobId, ListId};
 use millpond_proto::work::{JobReport, Measured, WorkOrder, WorkReport};
+use millpond_proto::{ErrorKind, MountPath};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -205,14 +205,14 @@ impl JobWorker {
         });
         for job in order.jobs {
             if !self.jobs.contains_key(&job.id) {
-                self.start_job(job);
+                self.start_job(job, order.pins.clone());
             }
         }
         self.service.lists.delete_unused(&order.lists).await;
     }
 
     /// Runs `job` in a task.
-    fn start_job(&mut self, job: Job) {
+    fn start_job(&mut self, job: Job, pins: Vec<MountPath>) {
         let Job {
             id,
             attempt,
@@ -233,6 +233,7 @@ impl JobWorker {
                 Ok(files) => {
                     let run = JobRun {
                         spec,
+                        pins,
                         files,
                         nodes,
                         progress: Arc::clone(&counter),

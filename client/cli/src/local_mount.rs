@@ -61,6 +61,21 @@ impl LocalMount {
         Ok(Some((Self { dir }, below)))
     }
 
+    /// Does the same as [`find`](Self::find) for a path that may have wildcards and braces.
+    ///
+    /// # Errors
+    /// If the kernel's list of mounts cannot be read.
+    pub(crate) fn find_for_pattern(path: &Path) -> io::Result<Option<(Self, PathBuf)>> {
+        let is_literal =
+            |dir: &&Path| !dir.to_string_lossy().contains(['*', '?', '[', '{']) || dir.exists();
+        let dir = path.ancestors().find(is_literal).unwrap_or(path);
+        let mut found = Self::find(&Path::new(".").join(dir))?;
+        if let (Some((_, below)), Ok(pattern)) = (&mut found, path.strip_prefix(dir)) {
+            below.extend(pattern);
+        }
+        Ok(found)
+    }
+
     /// Returns the mount that contains `path`, and the path relative to it. Nothing needs to exist at `path`, and a
     /// link at its end is not followed.
     ///

@@ -7,7 +7,7 @@ use millpond_proto::job::ListId;
 
 use super::FileSystem;
 use crate::error::ClientError;
-use crate::survey::{self, WalkStep};
+use crate::survey::{self, FindPurpose, Refresher, WalkStep};
 
 impl FileSystem {
     /// Returns all files at and below `roots`, in no particular order. Lists many directories at a time, and does not follow
@@ -17,6 +17,19 @@ impl FileSystem {
         roots: Box<dyn Iterator<Item = String> + Send>,
     ) -> BoxStream<'static, WalkStep> {
         survey::walk(&self.services.changing, roots)
+    }
+
+    /// Does the same as [`walk`](Self::walk) as a reader would: follows links, and returns each file
+    /// once, under its real path. A root that does not exist is taken as a shell pattern.
+    pub fn find_files(
+        &self,
+        roots: Box<dyn Iterator<Item = String> + Send>,
+        purpose: FindPurpose,
+    ) -> BoxStream<'static, WalkStep> {
+        let services = &self.services;
+        let refresher = (purpose == FindPurpose::Load)
+            .then(|| Refresher::new(&services.cluster, &services.metadata));
+        survey::find(&services.changing, roots, refresher)
     }
 
     /// Measures how much of a file or directory the cache nodes have.

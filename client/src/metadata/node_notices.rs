@@ -12,6 +12,7 @@ use millpond_net::block_client::PeerAddr;
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::lease::{WRITER_PATIENCE, WRITER_RETRY};
 use millpond_proto::wire::frame::NodeOp;
+use millpond_proto::wire::manage::{CacheCall, Rename, split_for_calls};
 use millpond_proto::wire::query::PathQuery;
 use millpond_proto::{ErrorKind, MountId, NodeId, PathChange};
 use parking_lot::Mutex;
@@ -67,13 +68,38 @@ impl MetadataService {
 
     /// Makes all nodes and their clients forget what `changes` concern, which the store has already.
     pub(crate) async fn forget_at_nodes(self: &Arc<Self>, changes: &[PathChange]) -> Refreshed {
+        self.forget_at_nodes_as(self.origin, changes).await
+    }
+
+    /// Refreshes the tree at the normalized `path` before a load. Nobody is known to have changed it, so
+    /// the notice has no origin, and nodes take attributes from the load's listing at once.
+    pub(crate) async fn refresh_for_load(self: &Arc<Self>, path: &str) {
+        let change = PathChange {
+            path: path.to_owned(),
+            recursive: true,
+        };
+        self.forget_at_nodes_as(0, std::slice::from_ref(&change))
+            .await;
+        self.publish(change);
+    }
+
+    /// Does the work of [`forget_at_nodes`](Self::forget_at_nodes) in the name of `origin`.
+    async fn forget_at_nodes_as(
+        self: &Arc<Self>,
+        origin: u64,
+        changes: &[PathChange],
+    ) -> Refreshed {
         let mut refreshed = Refreshed::default();
         let snapshot = self.cluster.snapshot();
         let serving = snapshot.view().serving();
         let mut nodes: Vec<NodeProcess> = serving.map(|node| (node.id, node.incarnation)).collect();
         // First all nodes forget, then all tell their clients: a client asks again at once, and may ask any node.
         for publish in [false, true] {
-            let query = self.forget_query(changes, publish);
+            let query = PathQuery::Forget {
+                changes: changes.to_vec(),
+                origin,
+                publish,
+            };
             let notices = nodes
                 .iter()
                 .map(|node| self.tell_node(*node, &query, changes));
@@ -94,6 +120,36 @@ impl MetadataService {
             let deadline = Instant::now() + HINT_WITHIN;
             let owners = question.peers.iter();
             join_all(owners.map(|peer| self.send_notice(peer, &query, deadline))).await;
+        }
+    }
+
+    /// Tells the nodes of `renames` in `mount` while these are pending, so that cached blocks follow
+    /// them. A node that misses that fetches its blocks again.
+    pub(crate) async fn report_renames(
+        &self,
+        mount: MountId,
+        renames: impl IntoIterator<Item = Rename>,
+    ) {
+        let snapshot = self.cluster.snapshot();
+        let answering = snapshot.view().serving().filter(|node| {
+            !self
+                .silent_nodes
+                .0
+                .lock()
+                .contains_key(&(node.id, node.incarnation))
+        });
+        let peers: Vec<_> = answering
+            .filter_map(|node| snapshot.peer(node.id))
+            .collect();
+        for renames in split_for_calls(renames) {
+            let query = PathQuery::Manage(CacheCall::Renamed { mount, renames });
+            let deadline = Instant::now() + HINT_WITHIN;
+            join_all(
+                peers
+                    .iter()
+                    .map(|peer| self.ask_node::<()>(peer, NodeOp::Manage, query.clone(), deadline)),
+            )
+            .await;
         }
     }
 

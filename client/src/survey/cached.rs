@@ -18,7 +18,8 @@ use millpond_proto::wire::manage::{CacheCall, MAX_CALL_BLOCKS, Presence};
 use millpond_proto::{BlockId, ClusterView, MemberState, NodeId, Ring};
 use parking_lot::Mutex;
 
-use super::walk::{WalkStep, walk};
+use super::find::find;
+use super::walk::WalkStep;
 use crate::changing::ChangeService;
 use crate::cluster::ClusterService;
 use crate::error::ClientError;
@@ -93,7 +94,7 @@ pub(crate) async fn measure(
     let ask = |batch| locate(&peers.client, snapshot.routing(), &silent, batch);
     let (mut tally, mut batch, mut asked) =
         (Tally::default(), Batch::default(), FuturesOrdered::new());
-    let mut steps = walk(files, std::iter::once(path.clone()));
+    let mut steps = find(files, Box::new(std::iter::once(path.clone())), None);
     let mut is_cut = false;
     while !is_cut {
         // Answers are taken while the listing goes on.

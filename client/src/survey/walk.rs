@@ -13,7 +13,7 @@ use crate::error::ClientError;
 use crate::metadata::listing::ListingPage;
 
 /// Number of directories that are listed, and of paths that are looked up, at a time.
-const PARALLEL_REQUESTS: usize = 32;
+pub(super) const PARALLEL_REQUESTS: usize = 32;
 
 /// One result of a walk. They come in no particular order.
 #[derive(Debug)]
@@ -31,12 +31,31 @@ pub struct WalkedFiles {
     page: ListingPage,
     /// True for a page of a listing, false for a file that was named.
     is_listed: bool,
+    /// True for each entry that a search has not selected; empty if it has selected all.
+    pub(super) skipped: Vec<bool>,
 }
 
 impl WalkedFiles {
-    /// Returns the regular files.
+    /// Returns the file at `path`, which was looked up by itself.
+    pub(super) fn single(path: &str, attr: Attr) -> Self {
+        let entry = DirEntry {
+            name: path.rsplit('/').next().unwrap_or_default().into(),
+            attr: Arc::new(attr),
+        };
+        Self {
+            dir: parent(path).unwrap_or("/").into(),
+            page: ListingPage::uncached(std::iter::once(entry)),
+            is_listed: false,
+            skipped: Vec::new(),
+        }
+    }
+
+    /// Returns the regular files that were asked for.
     pub fn files(&self) -> impl Iterator<Item = &DirEntry> {
-        self.entries().iter().filter(|entry| entry.attr.is_file())
+        let entries = self.entries().iter().enumerate();
+        entries
+            .filter(|(at, entry)| entry.attr.is_file() && self.skipped.get(*at) != Some(&true))
+            .map(|(_, entry)| entry)
     }
 
     /// Returns all entries, including directories and links.
@@ -113,7 +132,8 @@ impl<P: Iterator<Item = String>> Walker<P> {
     fn start_more(&mut self) {
         while self.running.len() < PARALLEL_REQUESTS {
             if let Some(dir) = self.waiting.pop() {
-                self.running.push(list(&self.service, dir.into()));
+                self.running
+                    .push(list(&self.service, dir.into()).map(Found::Step).boxed());
             } else if let Some(root) = self.roots.next() {
                 self.running.push(
                     look_up(Arc::clone(&self.service), root)
@@ -128,16 +148,15 @@ impl<P: Iterator<Item = String>> Walker<P> {
 }
 
 /// Returns the pages of `dir`.
-fn list(service: &Arc<ChangeService>, dir: Arc<str>) -> BoxStream<'static, Found> {
-    let pages = service.pages(&dir).map(move |page| {
-        Found::Step(match page {
-            Ok(page) => WalkStep::Files(WalkedFiles {
-                dir: Arc::clone(&dir),
-                page,
-                is_listed: true,
-            }),
-            Err(error) => WalkStep::Failed(dir.to_string(), error),
-        })
+pub(super) fn list(service: &Arc<ChangeService>, dir: Arc<str>) -> BoxStream<'static, WalkStep> {
+    let pages = service.pages(&dir).map(move |page| match page {
+        Ok(page) => WalkStep::Files(WalkedFiles {
+            dir: Arc::clone(&dir),
+            page,
+            is_listed: true,
+            skipped: Vec::new(),
+        }),
+        Err(error) => WalkStep::Failed(dir.to_string(), error),
     });
     pages.boxed()
 }
@@ -155,14 +174,5 @@ async fn look_up(service: Arc<ChangeService>, path: String) -> Found {
         }
         Err(error) => return Found::Step(WalkStep::Failed(path, error)),
     };
-    let name = path.rsplit('/').next().unwrap_or_default();
-    let entry = DirEntry {
-        name: name.into(),
-        attr: Arc::new(attr),
-    };
-    Found::Step(WalkStep::Files(WalkedFiles {
-        dir: parent(&path).unwrap_or("/").into(),
-        page: ListingPage::uncached(std::iter::once(entry)),
-        is_listed: false,
-    }))
+    Found::Step(WalkStep::Files(WalkedFiles::single(&path, attr)))
 }

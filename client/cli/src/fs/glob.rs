@@ -2,6 +2,8 @@
 
 use anyhow::bail;
 use futures::stream::{StreamExt, TryStreamExt};
+use millpond_client::NamePattern;
+pub(super) use millpond_client::is_pattern;
 
 use super::tree_path::FileTree;
 use super::walk::join;
@@ -9,11 +11,6 @@ use crate::connect::{ClusterArgs, FileSystemSession, StoreUriArgs};
 
 /// Number of directories that are listed at once.
 const PARALLEL_LISTINGS: usize = 16;
-
-/// Reports whether `text` contains a pattern character.
-pub(super) fn is_pattern(text: &str) -> bool {
-    text.contains(['*', '?', '['])
-}
 
 /// Opens the store or namespace that contains `texts`. Returns it with the paths that the texts and patterns stand for.
 ///
@@ -182,41 +179,9 @@ fn matches_components(pattern: &[&str], names: &[&str]) -> bool {
     }
 }
 
-/// Reports whether `pattern` matches the whole of `name`.
-///
-/// `*` stands for any characters, `?` for one, `[a-z]` for one of a set, `[!a-z]` for one outside it. `\` takes the
-/// next character literally. A `[` without `]` is an ordinary character.
+/// Reports whether the [`NamePattern`] `pattern` matches the whole of `name`.
 pub(super) fn matches(pattern: &str, name: &str) -> bool {
-    glob::Pattern::new(&for_library(pattern)).is_ok_and(|pattern| pattern.matches(name))
-}
-
-/// Rewrites what the library spells otherwise than a shell, or refuses: `\`, `[^`, `**` and a `[` without `]`.
-fn for_library(pattern: &str) -> String {
-    let (mut out, mut chars) = (String::new(), pattern.chars());
-    while let Some(c) = chars.next() {
-        let rest = chars.as_str();
-        let members = rest.strip_prefix(['!', '^']).unwrap_or(rest);
-        // A `]` in the first place is a member.
-        let set_end = || members.char_indices().skip(1).find(|(_, c)| *c == ']');
-        match c {
-            '*' if out.ends_with('*') => {}
-            '*' | '?' => out.push(c),
-            '[' if let Some((end, _)) = set_end() => {
-                out.push_str(if members.len() < rest.len() {
-                    "[!"
-                } else {
-                    "["
-                });
-                out.push_str(&members[..=end]);
-                chars = members[end + 1..].chars();
-            }
-            '\\' => out.push_str(&glob::Pattern::escape(
-                &chars.next().unwrap_or(c).to_string(),
-            )),
-            _ => out.push_str(&glob::Pattern::escape(&c.to_string())),
-        }
-    }
-    out
+    NamePattern::new(pattern).matches(name)
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ use millpond_process::UsageError;
 
 use crate::connect::ClusterArgs;
 use crate::local_mount::LocalMount;
-use crate::namespace_paths::read_list;
 use crate::output::{self, PrintArgs};
+use crate::path_list::read_list;
 
 /// Load files into a cache before programs read them
 ///
@@ -36,7 +36,7 @@ use crate::output::{self, PrintArgs};
   millpond fs prefetch /mnt/data --list epoch-3.txt
   millpond fs prefetch /data/train --coordinator 10.0.0.1:7000")]
 pub(crate) struct PrefetchArgs {
-    /// Files and directories, all on one mount or all in the namespace
+    /// Files, directories and patterns, all on one mount or all in the namespace
     #[arg(required = true)]
     paths: Vec<PathBuf>,
     /// File with the paths that programs will read, in this order, or - for standard input
@@ -71,7 +71,7 @@ pub(super) async fn run(args: PrefetchArgs, cluster: &ClusterArgs) -> anyhow::Re
 fn common_mount(paths: &[PathBuf]) -> anyhow::Result<Option<LocalMount>> {
     let mounts = paths
         .iter()
-        .map(|path| Ok(LocalMount::find(path)?.map(|(mount, _)| mount)));
+        .map(|path| Ok(LocalMount::find_for_pattern(path)?.map(|(mount, _)| mount)));
     let mut mounts: Vec<Option<LocalMount>> = mounts.collect::<std::io::Result<_>>()?;
     mounts.dedup();
     if mounts.len() > 1 {
@@ -82,7 +82,7 @@ fn common_mount(paths: &[PathBuf]) -> anyhow::Result<Option<LocalMount>> {
 
 /// Replaces the mount's hint list by the paths in `file`.
 fn send_hint_list(mount: &LocalMount, file: &Path, args: PrintArgs) -> anyhow::Result<()> {
-    let list = read_list(file)?.into_bytes();
+    let list = (read_list(file)?.join("\n") + "\n").into_bytes();
     mount.prefetch(&list)?;
     let lines = list.split(|byte| *byte == b'\n');
     let files = lines

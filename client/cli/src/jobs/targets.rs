@@ -4,19 +4,20 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use millpond_client::encode_list;
+use millpond_client::{HintList, encode_list};
 use millpond_process::UsageError;
 use millpond_proto::MountPath;
 use millpond_proto::change::parent;
 use millpond_proto::job::{JobSpec, MAX_JOB_PATH_BYTES, MAX_JOB_PATHS};
 
 use crate::connect::ClusterArgs;
-use crate::namespace_paths::{PathResolver, read_list};
+use crate::namespace_paths::PathResolver;
+use crate::path_list::read_list;
 
 /// The files of a job.
 #[derive(Debug, clap::Args)]
 pub(super) struct TargetArgs {
-    /// Files and directories, in the namespace or on a mount of this host
+    /// Files, directories and quoted patterns, in the namespace or on a mount of this host
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// File with one path per line, or - for standard input
@@ -77,15 +78,15 @@ impl TargetArgs {
     }
 }
 
-/// Returns the paths in the lines of `text`. Relative ones begin at the only path of `named`.
+/// Returns the paths in `lines`. Relative ones begin at the only path of `named`.
 fn parse_list(
-    text: &str,
+    lines: &[String],
     named: &[MountPath],
     resolver: &mut PathResolver,
 ) -> anyhow::Result<Vec<MountPath>> {
     let lines = (1..)
-        .zip(text.lines())
-        .filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
+        .zip(lines.iter().map(|line| HintList::path_in(line)))
+        .filter(|(_, line)| !line.trim().is_empty());
     let mut paths = Vec::new();
     for (number, line) in lines {
         let path = match (line.starts_with('/'), named) {
@@ -132,7 +133,11 @@ mod tests {
             .iter()
             .map(|path| MountPath::parse(path).unwrap())
             .collect();
-        let paths = without_covered(parse_list(text, &named, &mut PathResolver::default())?);
+        let paths = without_covered(parse_list(
+            &crate::path_list::split_list(text.as_bytes())?,
+            &named,
+            &mut PathResolver::default(),
+        )?);
         Ok(paths.iter().map(ToString::to_string).collect())
     }
 

@@ -67,6 +67,11 @@ impl HintList {
         list
     }
 
+    /// Returns the path in a `line` of a list, without its offset and length.
+    pub fn path_in(line: &str) -> &str {
+        split(line).0
+    }
+
     /// Returns the number of entries.
     pub fn len(&self) -> u32 {
         self.ends.len() as u32
@@ -138,7 +143,7 @@ impl HintList {
 
 /// Splits a line into its path and the byte range behind it; `None` if it has none.
 fn split(line: &str) -> (&str, Option<Range<u64>>) {
-    let mut fields = line.rsplitn(3, '\t');
+    let mut fields = line.trim_end().rsplitn(3, '\t');
     let (len, offset, path) = (fields.next(), fields.next(), fields.next());
     let (Some(len), Some(offset), Some(path)) = (len, offset, path) else {
         return (line, None);

@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 
 use futures::{StreamExt as _, stream};
-use millpond_client::{ClientError, FileSystem};
+use millpond_client::{ClientError, FileSystem, FindPurpose, WalkStep};
 
 use super::PARALLEL_FILES;
 use super::progress::{PrefetchMonitor, PrefetchReport};
 use crate::connect::{ClusterArgs, namespace_path};
-use crate::fs::walk::join;
 
 /// Loads all files at and below `paths`.
 ///
@@ -22,7 +21,7 @@ pub(super) async fn load_all(
     let paths: Vec<String> = paths.collect::<Result<_, _>>()?;
     let session = cluster.file_system().await?;
     let monitor = PrefetchMonitor::new(None)?;
-    let loaded = load(session.fs(), &paths, &monitor).await;
+    let loaded = load(session.fs(), paths, &monitor).await;
     let report = monitor.finish();
     session.close().await;
     loaded?;
@@ -32,13 +31,23 @@ pub(super) async fn load_all(
 /// Finds and loads the files at and below `paths`.
 async fn load(
     fs: &FileSystem,
-    paths: &[String],
+    paths: Vec<String>,
     monitor: &PrefetchMonitor,
 ) -> Result<(), ClientError> {
     let mut files = Vec::new();
-    for path in paths {
-        find_files(fs, path, monitor, &mut files).await;
+    let mut steps = fs.find_files(Box::new(paths.into_iter()), FindPurpose::Load);
+    while let Some(step) = steps.next().await {
+        match step {
+            WalkStep::Files(found) => {
+                for entry in found.files() {
+                    monitor.expect(entry.attr.size);
+                    files.push(found.path_of(entry));
+                }
+            }
+            WalkStep::Failed(path, error) => monitor.report_failure(&path, error),
+        }
     }
+    files.sort_unstable();
     // Ordinary reads would not do. A client may bypass a slow node, which then gets none of the blocks. `load_and_tell`
     // asks each block's owner for one byte, and checks that the owner keeps the block.
     let mut loading = stream::iter(files)
@@ -58,46 +67,4 @@ async fn load(
         }
     }
     Ok(())
-}
-
-/// Adds the file `path`, or all files below it, to `files`.
-async fn find_files(
-    fs: &FileSystem,
-    path: &str,
-    monitor: &PrefetchMonitor,
-    files: &mut Vec<String>,
-) {
-    let mut add = |path: String, size| {
-        monitor.expect(size);
-        files.push(path);
-    };
-    match fs.stat(path).await {
-        Ok(attr) if attr.is_dir() => {}
-        Ok(attr) => return add(path.to_owned(), attr.size),
-        Err(error) => return monitor.report_failure(path, error),
-    }
-    let mut dirs = vec![path.to_owned()];
-    while let Some(dir) = dirs.pop() {
-        let mut below = Vec::new();
-        let mut pages = fs.list(&dir).boxed();
-        while let Some(page) = pages.next().await {
-            let page = match page {
-                Ok(page) => page,
-                Err(error) => {
-                    monitor.report_failure(&dir, error);
-                    break;
-                }
-            };
-            for entry in page {
-                let path = join(&dir, &entry.name);
-                if entry.attr.is_dir() {
-                    below.push(path);
-                } else if entry.attr.is_file() {
-                    add(path, entry.attr.size);
-                }
-            }
-        }
-        // Last in, first out: the directories are visited in the order of their listing.
-        dirs.extend(below.into_iter().rev());
-    }
 }

@@ -1,5 +1,6 @@
 //! Prefetch through a mount: reads files, so that the mount's caches have them.
 
+use std::collections::HashSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,8 @@ use tokio::time::{Instant, sleep};
 
 use super::PARALLEL_FILES;
 use super::progress::{PrefetchMonitor, PrefetchReport};
+use crate::fs::glob;
+use crate::fs::tree_path::FileTree;
 use crate::local_mount::LocalMount;
 use crate::output::human;
 
@@ -47,10 +50,14 @@ pub(super) async fn read_all(
     let monitor = PrefetchMonitor::new(Some(mount.dir().to_owned()))?;
     // A hint list alone would not do: the mount stays a limited number of files ahead of readers, and then waits for
     // them. So the files are read here.
-    let mut files = Vec::new();
+    let (mut files, mut seen) = (Vec::new(), HashSet::new());
     for path in paths {
-        match path.canonicalize() {
-            Ok(path) => find_files(&path, &monitor, &mut files),
+        match glob::expand(&FileTree::Local, &path.to_string_lossy()).await {
+            Ok(matches) => {
+                for path in matches {
+                    find_files(Path::new(&path), mount, &monitor, &mut seen, &mut files);
+                }
+            }
             Err(error) => monitor.report_failure(&path.to_string_lossy(), error),
         }
     }
@@ -103,16 +110,34 @@ fn missing_reason(before: &DiskStats, after: &DiskStats) -> Option<String> {
     })
 }
 
-/// Adds the file `path`, or all files below it, to `files`. Does not follow links.
-fn find_files(path: &Path, monitor: &PrefetchMonitor, files: &mut Vec<PathBuf>) {
+/// Adds the file `path`, or all files below it, to `files`. Follows links within `mount`.
+fn find_files(
+    path: &Path,
+    mount: &LocalMount,
+    monitor: &PrefetchMonitor,
+    seen: &mut HashSet<PathBuf>,
+    files: &mut Vec<PathBuf>,
+) {
     let failed = |error: io::Error| monitor.report_failure(&path.to_string_lossy(), error);
-    let attr = match path.symlink_metadata() {
-        Ok(attr) => attr,
+    let (attr, path) = match path
+        .canonicalize()
+        .and_then(|real| Ok((real.metadata()?, real)))
+    {
+        Ok(found) => found,
         Err(error) => return failed(error),
     };
+    if !path.starts_with(mount.dir()) {
+        return failed(io::Error::other(format!(
+            "it leads out of the mount, to {}",
+            path.display()
+        )));
+    }
+    if !seen.insert(path.clone()) {
+        return;
+    }
     if attr.is_file() {
         monitor.expect(attr.len());
-        files.push(path.to_owned());
+        return files.push(path);
     }
     if !attr.is_dir() {
         return;
@@ -121,7 +146,7 @@ fn find_files(path: &Path, monitor: &PrefetchMonitor, files: &mut Vec<PathBuf>) 
         Ok(entries) => {
             for entry in entries {
                 match entry {
-                    Ok(entry) => find_files(&entry.path(), monitor, files),
+                    Ok(entry) => find_files(&entry.path(), mount, monitor, seen, files),
                     Err(error) => failed(error),
                 }
             }

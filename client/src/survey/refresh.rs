@@ -1,0 +1,107 @@
+//! Discards cached metadata before a load, so that it lists the store and readers see what it loads.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use millpond_proto::change::{is_below, parent};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::pattern::literal_prefix;
+use crate::cluster::ClusterService;
+use crate::cluster::namespace::normalize;
+use crate::error::ClientError;
+use crate::metadata::MetadataService;
+
+/// Most trees that are refreshed for one batch of paths. Each costs a message to every client.
+const MAX_TREES: usize = 64;
+
+/// Refreshes each tree that one load touches, once.
+#[derive(Debug)]
+pub(crate) struct Refresher {
+    cluster: Arc<ClusterService>,
+    metadata: Arc<MetadataService>,
+    /// Locked during a refresh, so that nobody takes a tree for fresh too early.
+    fresh: Mutex<BTreeSet<String>>,
+}
+
+impl Refresher {
+    pub(crate) fn new(cluster: &Arc<ClusterService>, metadata: &Arc<MetadataService>) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            metadata: Arc::clone(metadata),
+            fresh: Mutex::default(),
+        }
+    }
+
+    /// Refreshes trees that contain all `paths`. Returns those whose store does not answer.
+    pub(super) async fn refresh_named(&self, paths: &[String]) -> Vec<(String, ClientError)> {
+        let mut fresh = self.fresh.lock().await;
+        let trees = covering_trees(paths, &fresh);
+        let results = join_all(trees.iter().map(|tree| self.refresh(tree))).await;
+        let mut failed = Vec::new();
+        for (tree, result) in trees.into_iter().zip(results) {
+            match result {
+                Ok(()) => {
+                    fresh.insert(tree);
+                }
+                Err(error) => failed.push((tree, error)),
+            }
+        }
+        failed
+    }
+
+    /// Refreshes the tree at `path`, to which a link leads or through which it passes.
+    pub(super) async fn refresh_linked(
+        &self,
+        path: &str,
+        is_passed: bool,
+    ) -> Result<(), ClientError> {
+        let mut fresh = self.fresh.lock().await;
+        let next_below = fresh.range(format!("{path}/")..).next();
+        // Refreshing a directory above a fresh tree would discard what this load has cached.
+        let is_above = next_below.is_some_and(|tree| is_below(tree, path));
+        if !(is_covered(path, &fresh) || (is_passed && is_above)) {
+            self.refresh(path).await?;
+            fresh.insert(path.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Refreshes `tree`, unless its store is down: readers then live on the cached metadata.
+    async fn refresh(&self, tree: &str) -> Result<(), ClientError> {
+        if let Ok(Some(target)) = self.cluster.find_target(tree).await {
+            match timeout(self.cluster.config.deadline, target.ufs.stat(&target.below)).await {
+                Ok(Err(error)) if error.kind().is_transient() => return Err(error.into()),
+                Ok(_) => {}
+                Err(_) => return Err(self.cluster.timeout_error("looking up", tree)),
+            }
+        }
+        self.metadata.refresh_for_load(normalize(tree)?).await;
+        Ok(())
+    }
+}
+
+/// Reports whether `path` lies in one of `trees`.
+pub(super) fn is_covered(path: &str, trees: &BTreeSet<String>) -> bool {
+    std::iter::successors(Some(path), |path| parent(path)).any(|path| trees.contains(path))
+}
+
+/// Returns at most [`MAX_TREES`] trees that contain all `paths` outside of the `fresh` ones.
+fn covering_trees(paths: &[String], fresh: &BTreeSet<String>) -> Vec<String> {
+    let prefixes = paths.iter().map(|path| literal_prefix(path));
+    let mut trees: BTreeSet<&str> = prefixes.filter(|path| !is_covered(path, fresh)).collect();
+    let depth = |path: &str| path.matches('/').count();
+    while trees.len() > MAX_TREES {
+        let deepest = trees.iter().copied().map(depth).max();
+        trees = (trees.into_iter())
+            .map(|tree| {
+                parent(tree)
+                    .filter(|_| Some(depth(tree)) == deepest)
+                    .unwrap_or(tree)
+            })
+            .collect();
+    }
+    trees.into_iter().map(str::to_owned).collect()
+}
