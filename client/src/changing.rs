@@ -57,7 +57,13 @@ impl ChangeService {
         let (dir, limit) = (config.staging_dir.clone(), config.staging_size);
         Arc::new(Self {
             drafts: Drafts::default(),
-            staging: Staging::new(dir, limit, data.budget.writes, &data.memory),
+            staging: Staging::new(
+                dir,
+                limit,
+                config.staging_reserve,
+                data.budget.writes,
+                &data.memory,
+            ),
             marked: MarkedDirectories::default(),
             journal: RenameJournal::new(config.rename_journal.clone()),
             metadata: Arc::clone(&reading.metadata),

@@ -63,6 +63,8 @@ pub struct ClientConfig {
     pub staging_dir: Option<PathBuf>,
     /// Most bytes of all files in the staging directory.
     pub staging_size: u64,
+    /// Percentage of its disk that the staging directory leaves free once it holds 256 MiB.
+    pub staging_reserve: u8,
     /// True if closing a file fails with `Stale` if its store has got another version since it was opened for writing.
     /// If `false`, the last close wins.
     pub if_match: bool,
@@ -146,6 +148,7 @@ impl Default for ClientConfig {
             read_only: false,
             staging_dir: None,
             staging_size: 16 << 30,
+            staging_reserve: 0,
             if_match: false,
             log_interval: Duration::from_secs(30),
             rename_limit: 100_000,

@@ -20,7 +20,7 @@ impl Environment {
     pub fn of_process() -> Self {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-            .filter(|(name, _)| PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
+            .filter(|(name, _)| name == VARIABLES_DIR || is_for_stores(name))
             .collect();
         Self {
             variables,
@@ -57,6 +57,24 @@ impl Environment {
             (Ok(rest), Some(home)) => home.join(rest),
             _ => path.to_owned(),
         }
+    }
+
+    /// Returns a copy with the variables that the directory `MILLPOND_STORE_ENV_DIR` has now: a file
+    /// for each, as in a mounted Secret. Blocks.
+    pub(crate) fn with_mounted_variables(&self) -> Self {
+        let entries = self
+            .get(VARIABLES_DIR)
+            .and_then(|dir| std::fs::read_dir(dir).ok());
+        let variables = entries.into_iter().flatten().flatten().filter_map(|entry| {
+            let name = entry
+                .file_name()
+                .into_string()
+                .ok()
+                .filter(|name| is_for_stores(name))?;
+            let value = millpond_proto::text::read(&entry.path()).ok()?;
+            Some((name, value.trim_end().to_owned()))
+        });
+        self.with_variables(variables.collect())
     }
 
     /// Returns a copy in which `variables` override those of the same name.
@@ -150,6 +168,13 @@ fn only_comment(text: &str) -> bool {
     let text = text.trim_start();
     text.is_empty() || text.starts_with('#')
 }
+
+fn is_for_stores(name: &str) -> bool {
+    name == "PGPASSWORD" || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// The variable that names a directory of further variables.
+const VARIABLES_DIR: &str = "MILLPOND_STORE_ENV_DIR";
 
 /// Prefixes of the variables that stores and their SDKs use.
 const PREFIXES: [&str; 9] = [

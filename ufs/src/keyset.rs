@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use prost::Message;
+use rustix::fs::{FsWord, StatVfsMountFlags, fstatfs, fstatvfs};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
@@ -48,7 +49,7 @@ pub struct Keyset {
 pub struct ContentKey {
     /// The number that names the key.
     pub id: u32,
-    /// False if another tool has disabled the key.
+    /// False if another tool has disabled or destroyed the key.
     pub is_enabled: bool,
     pub(crate) secret: Vec<u8>,
 }
@@ -181,7 +182,24 @@ impl Keyset {
         };
         for key in json.key {
             let id = key.key_id;
-            let (secret, segment) = key.key_data.decode().ok_or_else(|| {
+            // A destroyed key has no data.
+            let Some(data) = key.key_data else {
+                if keyset.keys.is_empty() {
+                    return Err(format!(
+                        "its first key {id} is destroyed, but the key for names is derived from it; restore it, with the status DISABLED"
+                    ));
+                }
+                if key.status == ENABLED {
+                    return Err(format!("key {id} is enabled, but has no keyData"));
+                }
+                keyset.keys.push(ContentKey {
+                    id,
+                    is_enabled: false,
+                    secret: Vec::new(),
+                });
+                continue;
+            };
+            let (secret, segment) = data.decode().ok_or_else(|| {
                 format!("key {id} is not for AES-256-GCM-HKDF streaming with SHA-256 and segments of 1 KiB to 1 MiB")
             })?;
             if !keyset.keys.is_empty() && segment != keyset.segment {
@@ -213,8 +231,14 @@ impl Keyset {
         rename: impl FnOnce(NamedTempFile) -> io::Result<File>,
     ) -> io::Result<()> {
         let to_json = |key: &ContentKey| KeyJson {
-            key_data: KeyDataJson::encode(&key.secret, self.segment),
-            status: if key.is_enabled { ENABLED } else { "DISABLED" }.to_owned(),
+            key_data: (!key.secret.is_empty())
+                .then(|| KeyDataJson::encode(&key.secret, self.segment)),
+            status: match key.is_enabled {
+                true => ENABLED,
+                false if key.secret.is_empty() => "DESTROYED",
+                false => "DISABLED",
+            }
+            .to_owned(),
             key_id: key.id,
             output_prefix_type: "RAW".to_owned(),
         };
@@ -242,14 +266,22 @@ impl fmt::Debug for ContentKey {
 fn read_private(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     let metadata = file.metadata()?;
-    if metadata.is_file() && metadata.mode() & 0o006 != 0 {
+    if metadata.is_file() && metadata.mode() & 0o006 != 0 && !is_mounted_secret(&file) {
         return Err(io::Error::other(
-            "all users of this host have access to it; run `chmod o-rw` on it",
+            "all users of this host have access to it; run `chmod o-rw` on it, or give its volume in Kubernetes `defaultMode: 0440`",
         ));
     }
     let mut bytes = Vec::new();
     file.take(LONGEST_FILE).read_to_end(&mut bytes)?;
     Ok(millpond_proto::text::decode(bytes)?)
+}
+
+/// Reports whether `file` is on a read-only tmpfs, as the Secrets of a pod are. Only that pod sees
+/// them, and it cannot change their mode.
+fn is_mounted_secret(file: &File) -> bool {
+    const TMPFS_MAGIC: FsWord = 0x0102_1994;
+    fstatfs(file).is_ok_and(|found| found.f_type == TMPFS_MAGIC)
+        && fstatvfs(file).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 fn directory_of(path: &Path) -> &Path {
@@ -280,7 +312,8 @@ struct KeysetJson {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct KeyJson {
-    key_data: KeyDataJson,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_data: Option<KeyDataJson>,
     status: String,
     key_id: u32,
     output_prefix_type: String,
@@ -381,6 +414,28 @@ mod tests {
         assert_eq!(read.keys().len(), 9);
         assert_eq!(read.primary().secret, first.primary().secret);
         assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o640);
+    }
+
+    #[test]
+    fn a_destroyed_key_stays_in_the_file_and_is_not_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("keys.json");
+        Keyset::generate().create(&path).unwrap();
+        let mut json: serde_json::Value =
+            serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        let destroyed =
+            serde_json::json!({"status": "DESTROYED", "keyId": 7, "outputPrefixType": "RAW"});
+        json["key"].as_array_mut().unwrap().push(destroyed);
+        fs::write(&path, json.to_string()).unwrap();
+        assert!(!Keyset::update(&path, |keyset| keyset.promote(7)).unwrap());
+        let written: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        assert_eq!(written, json);
+        json["key"].as_array_mut().unwrap().reverse();
+        assert!(
+            Keyset::parse(&json.to_string())
+                .unwrap_err()
+                .contains("first key 7")
+        );
     }
 
     #[test]

@@ -2,10 +2,13 @@
 
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 use clap::builder::NonEmptyStringValueParser;
 use millpond_csi::{Driver, DriverConfig, Mounter, StartError};
+use millpond_process::admin::admin_address;
 use millpond_process::logging::{self, LogArgs};
 use millpond_process::{UsageError, announce_ready, default_data_dir, shutdown};
+use tokio::net::TcpListener;
 
 /// Serve mounts to Kubernetes as a CSI driver
 ///
@@ -61,6 +64,12 @@ pub(crate) struct CsiArgs {
     /// Move all mounts of this host to the program of this driver, with their open files
     #[arg(long)]
     upgrade_mounts: bool,
+    /// Address at which /metrics has the metrics of this host's volumes (HTTP), or none
+    #[arg(long, value_name = "HOST:PORT|none", default_value = "none")]
+    admin: String,
+    /// Let --admin listen where other hosts reach it, without encryption
+    #[arg(long)]
+    insecure_plaintext: bool,
 }
 
 /// The processes beside the driver.
@@ -113,10 +122,21 @@ pub(crate) async fn run(args: CsiArgs, log: &LogArgs) -> anyhow::Result<()> {
         inline_endpoints: args.inline_endpoints,
         upgrades_mounts: args.upgrade_mounts,
     };
-    let driver = Driver::start(&config).map_err(|error| match error {
+    let admin = admin_address(&args.admin, args.insecure_plaintext)
+        .map_err(|why| UsageError(format!("--admin {why}")))?;
+    if admin.is_some() && !config.is_node {
+        return Err(
+            UsageError::new("--admin serves the metrics of mounts, so it needs --node").into(),
+        );
+    }
+    let mut driver = Driver::start(&config).map_err(|error| match error {
         StartError::Setting { .. } => UsageError(error.to_string()).into(),
         error => anyhow::Error::new(error),
     })?;
+    if let Some(addr) = admin {
+        let listener = TcpListener::bind(addr).await;
+        driver.serve_metrics_at(listener.with_context(|| format!("cannot listen on {addr}"))?);
+    }
     announce_ready(&[("endpoint", format!("unix://{}", config.socket.display()))]);
     Ok(driver.run(stop).await?)
 }

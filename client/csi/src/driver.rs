@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
-use tokio::net::UnixListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
@@ -35,6 +35,7 @@ pub struct Driver {
     calls: VolumeCalls,
     controller: Option<ControllerService>,
     node: Option<NodeService>,
+    metrics: Option<TcpListener>,
     /// Keep other drivers out of the state directory.
     _locks: Vec<File>,
 }
@@ -76,8 +77,14 @@ impl Driver {
             calls,
             controller,
             node,
+            metrics: None,
             _locks: locks,
         })
+    }
+
+    /// Has the Node service offer the metrics of its volumes at `listener`.
+    pub fn serve_metrics_at(&mut self, listener: TcpListener) {
+        self.metrics = Some(listener);
     }
 
     /// Serves calls until `stop` is cancelled. Mounts go on after that.
@@ -87,9 +94,15 @@ impl Driver {
     pub async fn run(self, stop: CancellationToken) -> Result<(), StartError> {
         let host = self.node.as_ref().map(|node| Arc::clone(&node.host));
         let upkeep = async {
-            match &host {
-                Some(host) => host.keep_up(&self.calls).await,
-                None => std::future::pending().await,
+            match (&host, self.metrics) {
+                (Some(host), Some(listener)) => {
+                    tokio::join!(
+                        host.keep_up(&self.calls),
+                        Arc::clone(host).serve_metrics(listener)
+                    );
+                }
+                (Some(host), None) => host.keep_up(&self.calls).await,
+                (None, _) => std::future::pending().await,
             }
         };
         let connections = UnixListenerStream::new(self.listener).map_ok(AnyAuthority::new);

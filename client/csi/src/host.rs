@@ -6,6 +6,7 @@
 mod health;
 mod kernel;
 mod lifecycle;
+mod metrics;
 mod program;
 mod record;
 mod upkeep;
@@ -45,6 +46,8 @@ pub(crate) struct Host {
     boot: String,
     /// Mount points on which a thread is waiting for an answer.
     probed: Arc<Mutex<HashSet<PathBuf>>>,
+    /// The same for threads that read metrics.
+    scraped: Arc<Mutex<HashSet<PathBuf>>>,
 }
 
 impl Host {
@@ -64,6 +67,7 @@ impl Host {
             mount_program: None,
             boot: boot.trim().to_owned(),
             probed: Arc::default(),
+            scraped: Arc::default(),
         };
         if config.upgrades_mounts {
             let dir = state_dir.join("programs");
@@ -173,6 +177,15 @@ impl Host {
         }
         self.ensure_mounted(&mut record).await?;
         self.ensure_bound(&record, target, flags).await
+    }
+
+    /// Gives a staged volume the secrets of `mount`.
+    pub(crate) async fn renew_secrets(&self, mount: &VolumeMount) -> Result<(), Status> {
+        let dir = self.dir(&mount.id);
+        match dir.load()? {
+            Some(_) => dir.write_secrets(&mount.access).await.map(drop),
+            None => Ok(()),
+        }
     }
 
     /// Mounts an inline volume, and shows it at `target`.

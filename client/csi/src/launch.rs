@@ -59,7 +59,7 @@ pub(crate) struct LaunchError {
 impl Launch {
     /// Runs the command to its end. `own_program` is the program of this process.
     pub(crate) async fn run(&self, own_program: &Path) -> Result<(), LaunchError> {
-        let program = self.program.as_deref().unwrap_or(own_program);
+        let program = self.choose_program(own_program).await?;
         // A file and not a pipe, so that the command goes on if this process is killed.
         let log_path = self.dir.join("launch.log");
         let log = File::create(&log_path).map_err(|error| {
@@ -93,6 +93,28 @@ impl Launch {
         }
     }
 
+    /// Returns the program to run. The driver's copy may be on a `noexec` file system, or need a newer C
+    /// library than this container has; a new mount then runs `own_program`.
+    async fn choose_program<'a>(&'a self, own_program: &'a Path) -> Result<&'a Path, LaunchError> {
+        let Some(copy) = &self.program else {
+            return Ok(own_program);
+        };
+        let why = match Command::new(copy).arg("--version").output().await {
+            Ok(output) if output.status.success() => return Ok(copy),
+            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let message = format!(
+            "cannot run {}: {why}; mounts run the mounter's release until it is replaced",
+            copy.display()
+        );
+        if matches!(self.action, LaunchAction::Upgrade) {
+            return Err(LaunchError::new(message));
+        }
+        tracing::warn!("{message}");
+        Ok(own_program)
+    }
+
     /// Returns the command line and environment.
     async fn command(&self, program: &Path) -> Result<Command, LaunchError> {
         let mut command = Command::new(program);
@@ -122,7 +144,8 @@ impl Launch {
     fn inherits(&self, name: &str) -> bool {
         let is_harmless = HARMLESS_VARIABLES.contains(&name.to_ascii_uppercase().as_str());
         // Millpond's own variables would override the volume's settings.
-        is_harmless || !(self.is_isolated || name.starts_with("MILLPOND_"))
+        let is_setting = name.starts_with("MILLPOND_") && !SHARED_VARIABLES.contains(&name);
+        is_harmless || !(self.is_isolated || is_setting)
     }
 
     /// Takes the lock that the mount's processes will hold.
@@ -190,6 +213,9 @@ const HARMLESS_VARIABLES: [&str; 10] = [
     "RUST_LOG",
     "LOG_FORMAT",
 ];
+
+/// Variables of Millpond that apply to all volumes but inline ones.
+const SHARED_VARIABLES: [&str; 2] = ["MILLPOND_OTLP_ENDPOINT", "MILLPOND_STORE_ENV_DIR"];
 
 /// Most characters of a message. gRPC sends it in a header, whose size is limited.
 const LONGEST_MESSAGE: usize = 1500;

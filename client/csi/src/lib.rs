@@ -14,7 +14,7 @@
 //! | `capability`, `capacity` | checks of the fields that several requests have |
 //! | `volume` | converts ids, attributes, mount options and secrets into the settings of a mount |
 //! | `catalog` | the directories and records of dynamic volumes in their store |
-//! | `host` | the mounts and bind mounts of this host, their records, health and repair |
+//! | `host` | the mounts and bind mounts of this host, their records, health, metrics and repair |
 //! | `launch`, `mounter` | runs `millpond mount`; [`Mounter`], which does so in another container |
 //!
 //! # Invariants

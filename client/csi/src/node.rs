@@ -184,6 +184,20 @@ impl NodeService {
             ));
         } else {
             let staged = host_path("staging_target_path", &request.staging_target_path)?;
+            // The kubelet stages once, but publishes again and again with the present Secret.
+            if !request.secrets.is_empty() {
+                match self.rules.persistent(id, context, &options, &secrets) {
+                    Ok(mount) => self.host.renew_secrets(&mount).await?,
+                    Err(status) => {
+                        let status = secrets.redact(&status);
+                        tracing::warn!(
+                            volume = id,
+                            error = status.message(),
+                            "keeping the old secrets"
+                        );
+                    }
+                }
+            }
             self.host.publish(id, &staged, &target, flags).await?;
         }
         Ok(pb::NodePublishVolumeResponse {})

@@ -3,6 +3,7 @@
 mod attributes;
 mod id;
 mod inline;
+mod key_file;
 mod mount_options;
 mod secrets;
 mod source;
@@ -69,11 +70,16 @@ impl VolumeRules {
             }
         };
         source::check_coordinators(&config.coordinators).map_err(wrong("--coordinator"))?;
+        let mut defaults =
+            MountOptions::parse(&config.mount_options).map_err(wrong("--mount-option"))?;
+        // The program of a mounter may be too old to know the setting.
+        if config.upgrades_mounts || config.mounter.is_none() {
+            defaults.set_default_reserve();
+        }
         Ok(Self {
             coordinators: config.coordinators.clone(),
             token_file: config.token_file.clone(),
-            defaults: MountOptions::parse(&config.mount_options)
-                .map_err(wrong("--mount-option"))?,
+            defaults,
             inline: InlinePolicy::new(&config.inline_endpoints)
                 .map_err(wrong("--inline-endpoint"))?,
         })

@@ -7,6 +7,7 @@ use millpond_client::{Attr, FileKind, saved_time};
 use millpond_proto::SpecialFile;
 use serde::{Deserialize, Serialize};
 
+use crate::creators::Creators;
 use crate::directory_times::DirectoryTimes;
 use crate::options::MountOptions;
 
@@ -20,6 +21,7 @@ pub(crate) struct AttrDefaults {
     /// Time of files that have none: when the mount was made.
     epoch: SystemTime,
     pub(crate) directory_times: DirectoryTimes,
+    pub(crate) creators: Creators,
 }
 
 impl AttrDefaults {
@@ -32,6 +34,7 @@ impl AttrDefaults {
             dir_mode: options.dir_mode & !options.umask & PERMISSIONS,
             epoch: now,
             directory_times: DirectoryTimes::new(),
+            creators: Creators::new(options),
         }
     }
 
@@ -66,6 +69,9 @@ impl AttrDefaults {
             flags: 0,
         };
         self.directory_times.apply(&mut shown, attr);
+        if attr.uid.is_none() {
+            self.creators.apply(&mut shown);
+        }
         shown
     }
 

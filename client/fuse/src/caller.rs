@@ -17,7 +17,7 @@ use crate::proc_status::{bits, field};
 
 thread_local! {
     static CALLER: Cell<u32> = const { Cell::new(0) };
-    static CALLER_IS_ROOT: Cell<bool> = const { Cell::new(false) };
+    static CALLER_UID: Cell<Option<u32>> = const { Cell::new(None) };
     static REQUEST: Cell<RequestNumber> = const { Cell::new(RequestNumber(0)) };
 }
 
@@ -25,7 +25,7 @@ thread_local! {
 /// user, if the kernel reports one.
 pub(crate) fn set_current(tid: u32, uid: Option<u32>) {
     CALLER.set(tid);
-    CALLER_IS_ROOT.set(uid == Some(0));
+    CALLER_UID.set(uid);
 }
 
 /// The kernel's number of a request.
@@ -60,7 +60,42 @@ pub(crate) fn request() -> RequestNumber {
 
 /// Reports whether the caller that this thread serves is root.
 pub(crate) fn is_root() -> bool {
-    CALLER_IS_ROOT.get()
+    CallingUser::current().uid() == Some(0)
+}
+
+/// The user who has sent a request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CallingUser {
+    tid: u32,
+    reported: Option<u32>,
+}
+
+impl CallingUser {
+    /// Returns the user whose request this thread serves.
+    pub(crate) fn current() -> Self {
+        Self {
+            tid: CALLER.get(),
+            reported: CALLER_UID.get(),
+        }
+    }
+
+    /// Returns the user's ID. The kernel reports none to a mount that can be ID-mapped; it is then known
+    /// only for a thread that can be seen and has the IDs of this process's user namespace.
+    pub(crate) fn uid(self) -> Option<u32> {
+        if self.reported.is_some() || self.tid == 0 || !proc_shows_our_pids() {
+            return self.reported;
+        }
+        let read = |file: &str| std::fs::read_to_string(format!("/proc/{}/{file}", self.tid)).ok();
+        if read("uid_map")? != std::fs::read_to_string("/proc/self/uid_map").ok()? {
+            return None;
+        }
+        // The fourth ID is the one for access to files.
+        field(&read("status")?, "Uid:")?
+            .split_whitespace()
+            .nth(3)?
+            .parse()
+            .ok()
+    }
 }
 
 /// Returns the ID of the thread whose request this thread serves. 0 if the thread is in a

@@ -5,6 +5,7 @@
 //! | `access/` | directory, 0500 | the access log, for readers that poll it ([`AccessBatch`]) |
 //! | `stats` | file, 0444 | statistics of the mount, as JSON ([`Stats`]) |
 //! | `config` | file, 0444 | its settings, as JSON ([`Config`]) |
+//! | `metrics` | file, 0444 | its metrics, in the OpenMetrics format |
 //! | `prefetch` | pipe, 0222 | accepts paths that will be read, in order |
 //! | `record` | pipe, 0200 | accepts `start NAME` or `stop` |
 //! | `refresh` | pipe, 0222 | accepts paths that changed in their store |
@@ -34,6 +35,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
+use prometheus_client::encoding::text::encode;
 
 use crate::access_log::AccessLog;
 use crate::inode::ROOT;
@@ -279,6 +281,13 @@ fn render(mount: &MountState, entry: &ControlEntry) -> Result<Bytes, Errno> {
     let text = match entry {
         ControlEntry::Stats => json(&Stats::collect(mount, control.started.elapsed()))?,
         ControlEntry::Config => json(&Config::collect(mount))?,
+        ControlEntry::Metrics => {
+            let mut text = String::new();
+            if let Some(registry) = &control.options.registry {
+                encode(&mut text, &registry.lock()).map_err(|_| Errno::EIO)?;
+            }
+            text
+        }
         ControlEntry::Trace(trace) => paths_below(&trace.list, mount.inodes.lock().root()),
         ControlEntry::Directory
         | ControlEntry::Access

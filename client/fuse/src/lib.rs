@@ -18,7 +18,10 @@
 //! | `device_requests` | receives requests through fuser |
 //! | `adapter`, `reply` | one file for each kernel call; the replies |
 //! | `inode` | inode numbers, lookup counts, and the file version of each inode |
+//! | `inode_limit` | keeps the inodes within the memory limit |
 //! | `attr` | converts the client's attributes into the kernel's |
+//! | `creators` | owners of new files in stores that keep none |
+//! | [`kernel`] | the release of Linux that each ability needs |
 //! | `handles` | open file and directory handles |
 //! | `writer_processes` | decides whether a `close` uploads the file |
 //! | `logs` | [`LogNames`]; decides which files are logs |
@@ -52,6 +55,7 @@ mod adapter;
 mod attr;
 mod caller;
 pub mod control;
+mod creators;
 pub mod dead;
 mod descriptors;
 mod device_requests;
@@ -64,7 +68,9 @@ mod handle_cache;
 mod handles;
 mod in_memory_dir;
 mod inode;
+mod inode_limit;
 mod invalidation;
+pub mod kernel;
 mod kernel_listings;
 mod kernel_readahead;
 mod latency;

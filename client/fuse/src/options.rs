@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use millpond_client::ClusterLocks;
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
 
 use crate::logs::LogNames;
 use crate::metrics::FuseMetrics;
@@ -86,6 +88,8 @@ pub struct MountOptions {
     pub log_names: LogNames,
     /// The metrics that the mount updates. Default: `None`, metrics that are not exported.
     pub metrics: Option<Arc<FuseMetrics>>,
+    /// The metrics that `.millpond/metrics` shows. Default: `None`, the file is empty.
+    pub registry: Option<Arc<Mutex<Registry>>>,
     /// The address of the process's admin endpoint that `.millpond/config` shows. Default: `None`.
     pub admin: Option<std::net::SocketAddr>,
 }
@@ -119,6 +123,7 @@ impl Default for MountOptions {
             send_killed: false,
             log_names: LogNames::default(),
             metrics: None,
+            registry: None,
             admin: None,
         }
     }

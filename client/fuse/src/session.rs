@@ -5,8 +5,8 @@
 use fuser::{Config, FopenFlags, InitFlags, KernelConfig, MountOption, SessionACL};
 
 use crate::kernel_listings::ListingCaching;
-use crate::kernel_readahead;
 use crate::options::MountOptions;
+use crate::{kernel, kernel_readahead};
 
 /// Returns the mount options and the thread settings of the session.
 pub fn config(options: &MountOptions) -> Config {
@@ -23,7 +23,11 @@ pub fn config(options: &MountOptions) -> Config {
         // The kernel checks permissions, with the attributes that the mount reports.
         MountOption::DefaultPermissions,
         MountOption::FSName(options.source()),
-        MountOption::Subtype("millpond".to_owned()),
+        // fuser passes `Subtype` to fusermount only, so root's mounts would have the type `fuse`.
+        match kernel::is_at_least(kernel::SUBTYPE) {
+            true => MountOption::CUSTOM("subtype=millpond".to_owned()),
+            false => MountOption::Subtype("millpond".to_owned()),
+        },
     ];
     config.mount_options.extend(options.flags.options());
     config.acl = if options.allow_other {
@@ -60,6 +64,8 @@ pub fn negotiate(config: &mut KernelConfig) {
         InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
         // Look-ups by inode number, for NFS: see `adapter::lookup_by_inode`.
         InitFlags::FUSE_EXPORT_SUPPORT,
+        // For containers with user namespaces. fuser accepts it only with `allow_other`.
+        InitFlags::FUSE_ALLOW_IDMAP,
     ];
     // Not FUSE_CACHE_SYMLINKS: see `link_targets`. Not FUSE_ATOMIC_O_TRUNC: the kernel refuses to
     // truncate a running program (ETXTBSY), but with this flag only after the open has emptied it.

@@ -22,10 +22,18 @@ hostNetwork: false
 
 # Settings for the pods that reach the stores: cache nodes, mounters and both parts of the CSI driver.
 stores:
-  # Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID. It need not exist.
+  # Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID. It need not exist. Running pods get
+  # its changes.
   secret: millpond-store
-  # Annotations of their service accounts, for a workload identity.
+  workloadIdentity:
+    # eks, gke or aks; empty for none.
+    provider: ""
+    # eks: the ARN of the role, or empty with EKS Pod Identity. gke: the address of Google's service account, or empty if
+    # the rights are granted to the Kubernetes accounts. aks: the client id of the managed identity.
+    id: ""
+  # Further annotations of their service accounts, and labels of their pods.
   serviceAccountAnnotations: {}
+  podLabels: {}
   # Volumes of their pods, for file:// stores, keysets and key files.
   volumes: []
   volumeMounts: []
@@ -38,6 +46,8 @@ coordinator:
     limits: {memory: 1Gi}
   disk:
     size: 1Gi
+    # false: an emptyDir in place of a claim. A new pod then enters as a new member.
+    persistent: true
     # Empty for the default class.
     storageClass: ""
   # Time between the restarts of an upgrade. The others may see a pod's old address for as long as DNS caches it.
@@ -55,11 +65,17 @@ cache:
   disk:
     # Nine tenths of it hold blocks.
     size: 100Gi
+    persistent: true
     storageClass: ""
   # Longest time for which a node that stops moves blocks to the others.
   drainSeconds: 600
   nodeSelector: {}
   tolerations: []
+
+writeBack:
+  # Set it if a mount uses write-back. The disks then hold files that no store has yet, so the chart refuses disks that
+  # end with their pods.
+  enabled: false
 
 bootstrap:
   # Lifetime of the tokens. They are renewed after half of it, on the schedule below.
@@ -72,7 +88,8 @@ bootstrap:
 csi:
   enabled: true
   kubeletDir: /var/lib/kubelet
-  # Directory on each host for the records, logs, staged writes and disk caches of mounts. It must allow execution.
+  # Directory on each host for the records, logs, staged writes and disk caches of mounts. Where it is
+  # noexec, mounts run the release of their mounter.
   stateDir: /var/lib/millpond/csi
   # Defaults of all volumes: docs/CSI.md.
   mountOptions: [memory_limit=512MiB]
@@ -88,6 +105,8 @@ csi:
       requests: {cpu: 20m, memory: 64Mi}
       limits: {memory: 512Mi}
   mounter:
+    # OpenTelemetry collector for the traces and metrics of mounts, such as http://collector.monitoring.svc:4317.
+    otlpEndpoint: ""
     # For all mounts of a host together. Each takes up to its memory_limit and 100Mi.
     resources:
       requests: {cpu: 250m, memory: 1Gi}

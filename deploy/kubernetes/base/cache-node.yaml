@@ -49,7 +49,9 @@ spec:
     matchLabels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: cache-node}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: cache-node}
+      labels:
+        app.kubernetes.io/component: cache-node
+        app.kubernetes.io/name: millpond
       annotations: {kubectl.kubernetes.io/default-container: cache-node}
     spec:
       serviceAccountName: millpond-cache-node
@@ -133,6 +135,7 @@ spec:
             # Not `millpond node drain` in a preStop hook: after that, a node owns no blocks when it comes back.
             - {name: MILLPOND_DRAIN_ON_EXIT, value: "true"}
             - {name: MILLPOND_DRAIN_TIMEOUT, value: 600s}
+            - {name: MILLPOND_STORE_ENV_DIR, value: /run/store-env}
           envFrom:
             - secretRef: {name: "millpond-store", optional: true}
           ports:
@@ -157,6 +160,7 @@ spec:
             - {name: token, mountPath: /etc/millpond/token, readOnly: true}
             - {name: zone, mountPath: /run/zone, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            - {name: millpond-store-env, mountPath: /run/store-env, readOnly: true}
           resources:
             limits:
               memory: 4Gi
@@ -177,6 +181,7 @@ spec:
             sources:
               - serviceAccountToken: {path: token}
               - configMap: {name: kube-root-ca.crt}
+        - {name: millpond-store-env, secret: {secretName: "millpond-store", optional: true}}
   volumeClaimTemplates:
     - metadata:
         name: data

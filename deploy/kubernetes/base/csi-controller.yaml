@@ -64,7 +64,9 @@ spec:
     matchLabels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: csi-controller}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: csi-controller}
+      labels:
+        app.kubernetes.io/component: csi-controller
+        app.kubernetes.io/name: millpond
       annotations: {kubectl.kubernetes.io/default-container: driver}
     spec:
       serviceAccountName: millpond-csi-controller
@@ -94,6 +96,7 @@ spec:
                 millpond-coordinator-1.millpond-coordinator.$(NAMESPACE).svc:7000,\
                 millpond-coordinator-2.millpond-coordinator.$(NAMESPACE).svc:7000"
             - {name: MILLPOND_TOKEN_FILE, value: /etc/millpond/token/token}
+            - {name: MILLPOND_STORE_ENV_DIR, value: /run/store-env}
           envFrom:
             - secretRef: {name: "millpond-store", optional: true}
           readinessProbe:
@@ -103,6 +106,7 @@ spec:
             - {name: socket, mountPath: /csi}
             - {name: token, mountPath: /etc/millpond/token, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            - {name: millpond-store-env, mountPath: /run/store-env, readOnly: true}
           resources:
             limits:
               memory: 1Gi
@@ -131,8 +135,14 @@ spec:
             capabilities: {drop: [ALL]}
         - name: resizer
           image: "registry.k8s.io/sig-storage/csi-resizer:v1.14.0"
-          # Volumes grow while they are in use, so the resizer need not watch all pods.
-          args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=1m, --handle-volume-inuse-error=false]
+          args:
+            - --csi-address=/csi/csi.sock
+            - --leader-election
+            - --timeout=1m
+            # Volumes grow while they are in use, so the resizer need not watch all pods.
+            - --handle-volume-inuse-error=false
+            # It needs kubelets of 1.32. With older ones, a second expansion would hang.
+            - --feature-gates=RecoverVolumeExpansionFailure=false
           volumeMounts:
             - {name: socket, mountPath: /csi}
           resources:
@@ -149,3 +159,4 @@ spec:
         - {name: socket, emptyDir: {}}
         - {name: token, secret: {secretName: millpond-client-token}}
         - {name: tmp, emptyDir: {}}
+        - {name: millpond-store-env, secret: {secretName: "millpond-store", optional: true}}

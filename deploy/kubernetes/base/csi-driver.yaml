@@ -22,4 +22,6 @@ spec:
   podInfoOnMount: true
   # Otherwise the kubelet would change the owner of every file in a store.
   fsGroupPolicy: None
+  # The kubelet then repeats its call with the present Secret, so that rotated keys reach running mounts.
+  requiresRepublish: true
   volumeLifecycleModes: [Persistent, Ephemeral]

@@ -35,7 +35,9 @@ spec:
     matchLabels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: csi-node}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: csi-node}
+      labels:
+        app.kubernetes.io/component: csi-node
+        app.kubernetes.io/name: millpond
       annotations: {kubectl.kubernetes.io/default-container: driver}
     spec:
       serviceAccountName: millpond-csi-node
@@ -83,6 +85,8 @@ spec:
             - --endpoint=unix:///csi/csi.sock
             - "--state-dir=/var/lib/millpond/csi"
             - "--mounter=/var/lib/millpond/csi/mounter.sock"
+            - "--admin=0.0.0.0:7201"
+            - --insecure-plaintext
           args:
             - --upgrade-mounts
             - "--mount-option=memory_limit=512MiB"
@@ -97,8 +101,11 @@ spec:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - {name: MILLPOND_TOKEN_FILE, value: /etc/millpond/token/token}
+            - {name: MILLPOND_STORE_ENV_DIR, value: /run/store-env}
           envFrom:
             - secretRef: {name: "millpond-store", optional: true}
+          ports:
+            - {name: admin, containerPort: 7201}
           readinessProbe:
             exec: {command: [test, -S, "/csi/csi.sock"]}
             timeoutSeconds: 5
@@ -108,6 +115,7 @@ spec:
             - {name: kubelet, mountPath: "/var/lib/kubelet", mountPropagation: Bidirectional}
             - {name: state, mountPath: "/var/lib/millpond/csi"}
             - {name: token, mountPath: /etc/millpond/token, readOnly: true}
+            - {name: millpond-store-env, mountPath: /run/store-env, readOnly: true}
           resources:
             limits:
               memory: 512Mi
@@ -144,6 +152,7 @@ spec:
         - {name: kubelet, hostPath: {path: "/var/lib/kubelet", type: Directory}}
         - {name: state, hostPath: {path: "/var/lib/millpond/csi", type: DirectoryOrCreate}}
         - {name: token, secret: {secretName: millpond-client-token}}
+        - {name: millpond-store-env, secret: {secretName: "millpond-store", optional: true}}
         - {name: zone, emptyDir: {}}
         # Mounted only in the init container, so that the others cannot call the API server.
         - name: kubernetes-api

@@ -22,7 +22,9 @@ spec:
     matchLabels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: mounter}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: mounter}
+      labels:
+        app.kubernetes.io/component: mounter
+        app.kubernetes.io/name: millpond
     spec:
       serviceAccountName: millpond-mounter
       enableServiceLinks: false
@@ -42,6 +44,8 @@ spec:
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [millpond, csi, mounter, "--socket=/var/lib/millpond/csi/mounter.sock"]
+          env:
+            - {name: MILLPOND_STORE_ENV_DIR, value: /run/store-env}
           envFrom:
             - secretRef: {name: "millpond-store", optional: true}
           readinessProbe:
@@ -51,6 +55,7 @@ spec:
             - {name: kubelet, mountPath: "/var/lib/kubelet", mountPropagation: Bidirectional}
             - {name: state, mountPath: "/var/lib/millpond/csi"}
             - {name: token, mountPath: /etc/millpond/token, readOnly: true}
+            - {name: millpond-store-env, mountPath: /run/store-env, readOnly: true}
           resources:
             limits:
               memory: 8Gi
@@ -63,3 +68,4 @@ spec:
         - {name: kubelet, hostPath: {path: "/var/lib/kubelet", type: Directory}}
         - {name: state, hostPath: {path: "/var/lib/millpond/csi", type: DirectoryOrCreate}}
         - {name: token, secret: {secretName: millpond-client-token}}
+        - {name: millpond-store-env, secret: {secretName: "millpond-store", optional: true}}

@@ -18,6 +18,7 @@ spec:
       source: s3://my-bucket/datasets
       option.region: eu-central-1
     nodeStageSecretRef: {name: bucket-keys, namespace: millpond}
+    nodePublishSecretRef: {name: bucket-keys, namespace: millpond} # Brings rotated keys to running pods.
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -118,9 +118,9 @@ def test_the_programs_know_each_setting(variant: str, name: str, list_flag: str,
     command = [str(program(name)), f"{list_flag}={coordinators}", *arguments, "--print-config"]
     printed = subprocess.run(command, env=values, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert printed.returncode == 0, printed.stderr
-    # The programs ignore unknown variables.
+    # The programs ignore unknown variables. One is read by the stores, and is no setting.
     keys = {key.removeprefix("MILLPOND_").lower() for key in values if key.startswith("MILLPOND_")}
-    assert keys <= tomllib.loads(printed.stdout).keys()
+    assert keys - {"store_env_dir"} <= tomllib.loads(printed.stdout).keys()
 
 
 def test_an_overlay_can_choose_the_namespace_and_the_image(tmp_path: Path) -> None:
@@ -160,3 +160,83 @@ def test_a_second_cluster_can_do_without_the_driver() -> None:
     names = [name for name, _ in pod_templates(parse(helm_template("--set=csi.enabled=false")))]
     assert "millpond-cache-node" in names
     assert not [name for name in names if "csi" in name or "mounter" in name]
+
+
+@pytest.mark.parametrize(
+    ("provider", "annotation"),
+    [
+        ("eks", "eks.amazonaws.com/role-arn"),
+        ("gke", "iam.gke.io/gcp-service-account"),
+        ("aks", "azure.workload.identity/client-id"),
+    ],
+)
+def test_exactly_the_pods_that_reach_stores_get_the_identity_and_the_keys(provider: str, annotation: str) -> None:
+    objects = parse(helm_template(f"--set=stores.workloadIdentity.provider={provider},stores.workloadIdentity.id=me"))
+    for name, pod in pod_templates(objects):
+        has_access = name.removeprefix("millpond-") in {"cache-node", "mounter", "csi-node", "csi-controller"}
+        account = find(objects, "ServiceAccount", pod["spec"]["serviceAccountName"])["metadata"]
+        assert account.get("annotations") == ({annotation: "me"} if has_access else None)
+        label = pod["metadata"]["labels"].get("azure.workload.identity/use")
+        assert label == ("true" if has_access and provider == "aks" else None)
+        container = pod["spec"]["containers"][0]
+        variables = {variable["name"]: variable.get("value") for variable in container["env"]}
+        mounted = [mount["mountPath"] for mount in container.get("volumeMounts", [])]
+        assert (variables.get("MILLPOND_STORE_ENV_DIR") in mounted) == has_access
+
+
+@pytest.mark.parametrize(
+    ("values", "remedy"),
+    [
+        ("stores.workloadIdentity.provider=gke,hostNetwork=true", "set hostNetwork=false"),
+        ("stores.workloadIdentity.provider=aks", "to the client id"),
+        ("stores.workloadIdentity.id=me", "eks, gke or aks"),
+        ("writeBack.enabled=true,cache.disk.persistent=false", "set cache.disk.persistent=true"),
+        ("writeBack.enabled=true,coordinator.disk.persistent=false", "set coordinator.disk.persistent=true"),
+    ],
+)
+def test_the_chart_refuses_values_that_cannot_work_together(values: str, remedy: str) -> None:
+    with pytest.raises(AssertionError, match=remedy):
+        helm_template(f"--set={values}")
+
+
+def test_disks_that_are_not_persistent_need_no_claims() -> None:
+    objects = parse(helm_template("--set=cache.disk.persistent=false,coordinator.disk.persistent=false"))
+    for name, size in [("millpond-cache-node", "100Gi"), ("millpond-coordinator", "1Gi")]:
+        spec = find(objects, "StatefulSet", name)["spec"]
+        assert "volumeClaimTemplates" not in spec
+        assert {"name": "data", "emptyDir": {"sizeLimit": size}} in spec["template"]["spec"]["volumes"]
+
+
+def test_the_metrics_of_volumes_are_scraped_at_the_driver() -> None:
+    objects = rendered("overlays/monitoring")
+    [endpoint] = find(objects, "PodMonitor", "millpond-csi-node")["spec"]["podMetricsEndpoints"]
+    driver = dict(pod_templates(objects))["millpond-csi-node"]["spec"]["containers"][0]
+    [port] = driver["ports"]
+    assert (endpoint["port"], endpoint["relabelings"][0]["replacement"]) == (port["name"], "millpond-client")
+    assert f"--admin=0.0.0.0:{port['containerPort']}" in driver["command"]
+
+
+def manual_examples(page: str) -> list[Object]:
+    blocks = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / "docs" / page).read_text(), re.DOTALL)
+    return [item for block in blocks for item in parse(block)]
+
+
+def test_the_manifests_of_the_manual_work_under_the_chart() -> None:
+    chart = rendered("base")
+    rules = find(chart, "Role", "millpond-csi-controller")["rules"]
+    [readable] = [rule["resourceNames"] for rule in rules if rule["resources"] == ["secrets"]]
+    taken = {(item["kind"], item["metadata"]["name"]) for item in chart}
+    objects = [item for item in manual_examples("CSI.md") if "kind" in item]
+    assert objects
+    for item in objects:
+        kubernetes_validate.validate(item, "1.27", strict=True)
+        assert (item["kind"], item["metadata"]["name"]) not in taken
+        assert {name for key, name in item.get("parameters", {}).items() if key.endswith("secret-name")} <= {*readable}
+
+
+def test_the_values_of_the_manual_render(tmp_path: Path) -> None:
+    for values in manual_examples("KUBERNETES.md"):
+        if "resources" not in values:
+            (tmp_path / "values.json").write_text(json.dumps(values))
+            objects = parse(helm_template(f"--values={tmp_path}/values.json"))
+            kubernetes_validate.validate(find(objects, "StatefulSet", "millpond-cache-node"), "1.27", strict=True)

@@ -5,6 +5,8 @@ zoneLabels: [example.com/rack, topology.kubernetes.io/zone]
 hostNetwork: true
 stores:
   serviceAccountAnnotations: {example.com/role: reader}
+  podLabels: {example.com/egress: stores}
+  workloadIdentity: {provider: aks, id: client}
   volumes: [{name: shared, persistentVolumeClaim: {claimName: shared}}]
   volumeMounts: [{name: shared, mountPath: /srv/shared}]
 coordinator:
@@ -22,6 +24,8 @@ csi:
   kubeletDir: /var/snap/kubelet
   preferOwnZone: false
   inlineEndpoints: ["http://minio.minio.svc:9000"]
+  mounter: {otlpEndpoint: "http://collector.monitoring.svc:4317"}
   controller: {secrets: []}
   storageClass: {name: ""}
 podMonitors: {enabled: true, labels: {release: prometheus}}
+writeBack: {enabled: true}

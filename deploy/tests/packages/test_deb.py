@@ -34,6 +34,17 @@ def test_it_runs_on_a_bare_system_and_a_purge_leaves_nothing(bare: Machine, dev_
     assert bare.run("find /etc /usr /var -name '*millpond*'") == ""
 
 
+def test_updatedb_and_needrestart_leave_mounts_alone(bare: Machine) -> None:
+    bare.run(f"""echo 'PRUNEFS="NFS afs"' >/etc/updatedb.conf; {INSTALL_DEB}; {INSTALL_DEB}""")
+    assert bare.run("cat /etc/updatedb.conf") == 'PRUNEFS="fuse.millpond NFS afs"'
+    rules = 'do "/etc/needrestart/conf.d/millpond.conf"; %rc = %{$nrconf{override_rc}};'
+    ask = f"perl -e '{rules} print @rc{{grep $ARGV[0] =~ $_, keys %rc}}'"
+    assert bare.run(f"{ask} millpond-mount@mnt-data.service") == "0"
+    assert bare.run(f"{ask} millpond-cache-node.service") == ""
+    bare.run("dpkg --purge millpond")
+    assert bare.run("cat /etc/updatedb.conf") == 'PRUNEFS="NFS afs"'
+
+
 @needs_fuse
 def test_an_upgrade_keeps_edited_settings_and_open_files(bare: Machine) -> None:
     bare.run(f"{INSTALL_DEB}; {STORE}; {NEXT_DEB}")

@@ -1,5 +1,7 @@
 //! Judges the settings and limits of this host.
 
+use millpond_fuse::kernel::{ABILITIES, parse_release};
+
 use super::finding::{Check, DoctorFinding};
 use super::host_facts::{HostFacts, MemoryFacts};
 use crate::output::human;
@@ -25,29 +27,26 @@ pub(super) fn check(host: &HostFacts) -> Vec<DoctorFinding> {
 /// Names the features that the kernel is too old for.
 fn kernel(release: &str) -> DoctorFinding {
     let check = Check("kernel");
-    let mut numbers = release
-        .split(|c: char| !c.is_ascii_digit())
-        .map(str::parse::<u32>);
-    let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
+    let Some(version) = parse_release(release) else {
         return check.skipped(
             format!("the release {release:?} has no number"),
             "make sure that it is Linux 5.6 or later",
         );
     };
-    if (major, minor) < (5, 6) {
-        let message = format!(
-            "Linux {release} lacks openat2, which keeps links from leading out of a file:// store"
-        );
-        check.warning(
-            message,
-            "upgrade to Linux 5.6 or later; 6.9 also has passthrough",
-        )
-    } else if (major, minor) < (6, 9) {
-        check.ok(format!(
-            "Linux {release}; passthrough of cached files would need 6.9"
-        ))
-    } else {
-        check.ok(format!("Linux {release}"))
+    let lacking = ABILITIES.iter().filter(|(since, _)| version < *since);
+    let lacking: Vec<_> = lacking
+        .map(|((major, minor), ability)| format!("{ability} ({major}.{minor})"))
+        .collect();
+    if lacking.is_empty() {
+        return check.ok(format!("Linux {release}"));
+    }
+    let message = format!(
+        "Linux {release} lacks, unless its vendor has added them: {}",
+        lacking.join("; ")
+    );
+    match version < (5, 6) {
+        true => check.warning(message, "upgrade to Linux 5.6 or later"),
+        false => check.ok(message),
     }
 }
 
@@ -128,6 +127,27 @@ mod tests {
             open_files: Some(OPEN_FILES),
             memory: vec![MemoryFacts { name, limit, free }],
             udp_buffer: Some(UDP_BUFFER),
+        }
+    }
+
+    #[test]
+    fn each_ability_that_a_kernel_lacks_is_named_and_in_the_manual() {
+        let manual = std::fs::read_to_string(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../docs/INSTALL.md"
+        ));
+        let manual = manual.unwrap().replace('`', "");
+        let finding = format!("{:?}", kernel("6.6.0-azure"));
+        for ((major, minor), ability) in ABILITIES {
+            assert_eq!(
+                finding.contains(ability),
+                (major, minor) > (6, 6),
+                "{finding}"
+            );
+            assert!(
+                manual.contains(&format!("| {major}.{minor} | {ability} |")),
+                "{ability}"
+            );
         }
     }
 

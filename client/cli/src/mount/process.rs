@@ -116,6 +116,7 @@ impl MountProcess<'_> {
             options.fs_name = file_system_name(self.fs);
         }
         options.admin = self.admin;
+        options.registry = Some(Arc::clone(self.registry));
         options.locks = locks.open(self.fs, self.dir)?;
         options.metrics = Some(Arc::new(FuseMetrics::new(&mut self.registry.lock())));
         Ok(options)

@@ -160,6 +160,9 @@ settings! {
     /// Size limit of --staging-dir [default: 16GiB]
     #[arg(long, value_name = "SIZE")]
     staging_size: Option<String> => Size = Size::gib(16),
+    /// Percentage of its disk that --staging-dir leaves free once it holds 256MiB [default: 0]
+    #[arg(long, value_name = "PERCENT")]
+    staging_reserve: Option<u8> => u8 = 0,
     /// Fail with ESTALE on close if the file was replaced in its store since it was opened
     ///
     /// Without it, the file that is closed last replaces the others.

@@ -120,6 +120,7 @@ impl MountSettings {
             read_only: mount.read_only,
             staging_dir: mount.staging_dir.clone(),
             staging_size: mount.staging_size.bytes(),
+            staging_reserve: mount.staging_reserve,
             if_match: mount.if_match,
             log_interval: mount.log_interval,
             rename_limit: mount.rename_limit,
@@ -128,6 +129,11 @@ impl MountSettings {
         client
             .validate()
             .map_err(|error| UsageError(error.to_string()))?;
+        if mount.staging_reserve > 100 {
+            return Err(
+                UsageError::new("--staging-reserve is a percentage: write 0 to 100").into(),
+            );
+        }
         let read_ahead_kb = u32::try_from(mount.read_ahead.bytes() >> 10)
             .map_err(|_| ConfigError::invalid("mount.read_ahead", "it must be below 4TiB"))?;
         if mount.locks == LocksMode::Cluster && mount.coordinators.is_empty() {

@@ -1,6 +1,7 @@
 //! `millpond csi` with real mounts, driven as the kubelet and the sidecars drive it.
 
 mod crashes;
+mod managed_hosts;
 mod refusals;
 mod volumes;
 

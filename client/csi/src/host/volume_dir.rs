@@ -15,7 +15,7 @@ use super::blocking;
 use super::record::MountRecord;
 use crate::error::io_status;
 use crate::launch::{CONFIG_FILE, LOCK_FILE};
-use crate::volume::VolumeMount;
+use crate::volume::{SourceAccess, TextMap, VolumeMount};
 
 /// The directories of a volume.
 #[derive(Debug, Clone)]
@@ -69,17 +69,29 @@ impl VolumeDir {
         if section.contains_key("cache_size") {
             section.insert("cache_dir".into(), text(&self.cache));
         }
-        if let Some(token) = &mount.access.token {
-            self.write(TOKEN_FILE, token.clone()).await?;
+        let options = self.write_secrets(&mount.access).await?;
+        if mount.access.token.is_some() {
             section.insert("token_file".into(), text(&self.path.join(TOKEN_FILE)));
         }
-        section.insert("options".into(), mount.access.store_options.clone().into());
+        section.insert("options".into(), options.into());
         let config = toml::Table::from_iter([("mount".to_owned(), section.into())]);
         self.write(CONFIG_FILE, config.to_string()).await?;
         match self.is_running() {
             true => Ok(()),
             false => self.set_quota(mount.capacity).await,
         }
+    }
+
+    /// Writes the secrets that a running mount reads again. Returns the remaining options of the store.
+    pub(super) async fn write_secrets(&self, access: &SourceAccess) -> Result<TextMap, Status> {
+        if let Some(token) = &access.token {
+            self.write(TOKEN_FILE, token.clone()).await?;
+        }
+        let Some((options, keys)) = access.with_key_file(&self.path.join(KEY_FILE)) else {
+            return Ok(access.store_options.clone());
+        };
+        self.write(KEY_FILE, keys).await?;
+        Ok(options)
     }
 
     /// Returns the quota in bytes; 0 for none.
@@ -209,6 +221,7 @@ const VOLUMES: &str = "volumes";
 
 const RECORD_FILE: &str = "volume.json";
 const TOKEN_FILE: &str = "token";
+const KEY_FILE: &str = "keys.env";
 
 /// Directories in which a mount keeps the changes that its store does not have yet.
 const UNFINISHED: [&str; 2] = ["staging", "renames"];

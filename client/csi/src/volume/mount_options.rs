@@ -90,6 +90,14 @@ impl MountOptions {
         self.0.insert("nodes_only", true.into());
     }
 
+    /// Keeps staged writes from filling the host's disk so far that the kubelet evicts pods, which it
+    /// does below 15 % of free space.
+    pub(super) fn set_default_reserve(&mut self) {
+        self.0
+            .entry("staging_reserve")
+            .or_insert(Value::Integer(16));
+    }
+
     /// Has `millpond top` count the mount under the volume's `name`, unless it has a label.
     pub(super) fn set_default_label(&mut self, name: &str) {
         let plain = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
@@ -214,6 +222,7 @@ const FOR_EVERYBODY: &[(&str, ValueKind)] = &[
 const FOR_ADMINISTRATORS: &[(&str, ValueKind)] = &[
     ("memory_limit", ValueKind::Size),
     ("staging_size", ValueKind::Size),
+    ("staging_reserve", ValueKind::Number),
     ("read_ahead", ValueKind::Size),
     ("cache_size", ValueKind::Size),
     ("rename_limit", ValueKind::Number),

@@ -7,6 +7,7 @@ use millpond_ufs::options::VOLUME_OPTIONS;
 use millpond_ufs::{all_options, known_options};
 use tonic::Status;
 
+use super::key_file::VARIABLES;
 use super::{SourceAccess, TextMap, VolumeSource};
 
 /// Secrets by their keys. `Debug` shows only the keys.
@@ -17,7 +18,11 @@ impl Secrets {
     /// Takes the field `secrets` of a request.
     pub(crate) fn new(secrets: &TextMap) -> Self {
         let entries = secrets.iter().map(|(key, value)| {
-            let alias = AWS_NAMES.iter().find(|(name, _)| name == key);
+            let mut aliases = VARIABLES
+                .into_iter()
+                .map(|(option, name)| (name, option))
+                .chain(OTHER_VARIABLES);
+            let alias = aliases.find(|(name, _)| name == key);
             let key = alias.map_or(key.as_str(), |(_, option)| option);
             // Secrets that are made from files or with `echo` end in a newline.
             (
@@ -107,13 +112,15 @@ impl fmt::Debug for Secrets {
 /// Key of the token for a cluster.
 const TOKEN: &str = "token";
 
-/// The keys that secrets for other S3 programs have, and the options that they stand for.
-const AWS_NAMES: [(&str, &str); 5] = [
-    ("AWS_ACCESS_KEY_ID", "access_key_id"),
-    ("AWS_SECRET_ACCESS_KEY", "secret_access_key"),
-    ("AWS_SESSION_TOKEN", "session_token"),
+/// Further keys that secrets for other programs have, and the options that they stand for.
+const OTHER_VARIABLES: [(&str, &str); 7] = [
     ("AWS_REGION", "region"),
     ("AWS_ENDPOINT_URL", "endpoint"),
+    ("AWS_ENDPOINT_URL_S3", "endpoint"),
+    ("AWS_DEFAULT_REGION", "region"),
+    ("AWS_SECURITY_TOKEN", "session_token"),
+    ("AZURE_STORAGE_ACCOUNT", "account"),
+    ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
 ];
 
 /// Least length of a value that is removed from messages. Shorter ones occur in ordinary words.

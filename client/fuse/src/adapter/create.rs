@@ -113,6 +113,7 @@ async fn create_file(
         }
         exclusive = false;
     }
+    let user = attributes.uid;
     let created = mount.fs.create(&path, attributes, exclusive).await;
     let writer = created.map_err(|error| log_failure("create", &error))?;
     mount.note_entry_change(parent.0);
@@ -133,7 +134,7 @@ async fn create_file(
     // it is detached, and the second attempt gets a new inode. `writer` stays until the end,
     // because a file whose last writer is gone is uploaded.
     for _ in 0..2 {
-        let entry = entry::register_lookup(mount, parent.0, &name, &draft.attr())?;
+        let entry = entry::register_created(mount, (parent.0, &name), &draft.attr(), user)?;
         let ino = entry.attr.ino;
         let handle = Some(Writer::reopen(draft));
         if let Ok((opened, _)) = open::register_draft_open(mount, ino, Arc::clone(draft), handle) {

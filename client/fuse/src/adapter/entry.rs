@@ -33,6 +33,20 @@ pub(super) fn register_lookup(
     kernel_entry(mount, &mut inodes, lookup, attr, version)
 }
 
+/// Like [`register_lookup`], for an entry that `user` has just made.
+pub(super) fn register_created(
+    mount: &MountState,
+    (parent, name): (u64, &str),
+    attr: &Attr,
+    user: Option<u32>,
+) -> Result<KernelEntry, Errno> {
+    let mut entry = register_lookup(mount, parent, name, attr)?;
+    let (defaults, ino) = (&mount.attr_defaults, entry.attr.ino.0);
+    defaults.creators.note(ino, attr, || user);
+    entry.attr.uid = defaults.file_attr(ino, attr).uid;
+    Ok(entry)
+}
+
 /// Like [`register_lookup`] in a volume, unless `attr` contradicts what the table knows of the
 /// name, the inode or its version.
 pub(super) fn register_if_known(

@@ -26,7 +26,7 @@ pub(super) fn link(
         parent,
         name,
         reply,
-        "link",
+        ("link", None),
         move |mount, target| async move {
             let from = linkable_path(&mount, ino).ok_or_else(|| ClientError::NotFound {
                 path: target.path.clone(),

@@ -23,7 +23,7 @@ pub(super) fn mkdir(
         parent,
         name,
         reply,
-        "mkdir",
+        ("mkdir", Some(owner.uid)),
         move |mount, target| async move { mount.fs.mkdir(&target.path, &attributes).await },
     );
 }

@@ -34,7 +34,7 @@ pub(super) fn mknod(
         parent,
         name,
         reply,
-        "mknod",
+        ("mknod", Some(owner.uid)),
         move |mount, target| async move {
             match special {
                 None => mount.fs.make_file(&target.path, &attributes).await,

@@ -29,13 +29,14 @@ pub(super) fn new_attributes(owner: Owner, mode: u32) -> Attributes {
     }
 }
 
-/// Runs `call`, which makes the entry `name` in `parent`, and answers with the new entry.
+/// Runs `call`, which makes the entry `name` in `parent`, and answers with the new entry. `user`
+/// is the creator of its inode, if that is new.
 pub(super) fn make_entry<F>(
     mount: &Arc<MountState>,
     parent: INodeNo,
     name: &OsStr,
     reply: ReplyEntry,
-    op: &'static str,
+    (op, user): (&'static str, Option<u32>),
     call: impl FnOnce(Arc<MountState>, TargetEntry) -> F + Send + 'static,
 ) where
     F: Future<Output = Result<Attr, ClientError>> + Send,
@@ -58,7 +59,7 @@ pub(super) fn make_entry<F>(
             attempt.made(&task, &target.path, made).await
         };
         let answer = |made| match made {
-            Some(Ok(attr)) => reply_created(&task, &target, &attr, reply),
+            Some(Ok(attr)) => reply_created(&task, &target, &attr, user, reply),
             Some(Err(error)) => reply.fail(log_failure(op, &error)),
             None => reply.fail(Errno::EINTR),
         };
@@ -68,11 +69,17 @@ pub(super) fn make_entry<F>(
 }
 
 /// Answers with the entry that was made.
-fn reply_created(mount: &MountState, target: &TargetEntry, attr: &Attr, reply: EntryReply) {
+fn reply_created(
+    mount: &MountState,
+    target: &TargetEntry,
+    attr: &Attr,
+    user: Option<u32>,
+    reply: EntryReply,
+) {
     mount.note_entry_change(target.parent);
     let cached = mount.fs.look_up_cached(&target.path);
     let valid = cached.map(|found| found.valid).unwrap_or_default();
-    let entry = entry::register_lookup(mount, target.parent, &target.name, attr);
+    let entry = entry::register_created(mount, (target.parent, &target.name), attr, user);
     let entry = entry.map(|entry| (entry, valid));
     reply.send(mount, entry, FuseOutcome::Miss);
 }

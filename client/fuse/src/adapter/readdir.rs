@@ -342,10 +342,11 @@ impl DirReply for ReplyDirectoryPlus {
             // The listing has the store's time.
             valid = Duration::ZERO;
         }
-        let fresh = FileAttr {
+        let mut fresh = FileAttr {
             ino: INodeNo(ino),
             ..item.attr
         };
+        mount.attr_defaults.creators.apply(&mut fresh);
         let mut attr = entry::shown_attr(inodes, lookup, version, fresh);
         if lookup.version_conflict {
             // Only a look-up decides whether the inode switches to the new version. Until then the

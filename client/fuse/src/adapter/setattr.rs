@@ -8,6 +8,7 @@ use millpond_client::{AttributeChange, ClientError, Draft, Writer};
 use tracing::Instrument;
 
 use super::{entry, hard_links, open, open_readers, read_only, setid_bits, volume};
+use crate::caller::CallingUser;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyAttr;
@@ -16,6 +17,7 @@ use crate::{caller, control, quota};
 /// The attributes to change.
 #[derive(Debug)]
 pub(crate) struct SetattrRequest {
+    caller: CallingUser,
     /// The new size, for `truncate`.
     size: Option<u64>,
     /// True if the file loses its set-user-ID and set-group-ID bits.
@@ -35,6 +37,7 @@ impl SetattrRequest {
         clears_setid_bits: bool,
     ) -> Self {
         Self {
+            caller: CallingUser::current(),
             size,
             clears_setid_bits,
             attributes: AttributeChange {
@@ -107,6 +110,12 @@ async fn change_attributes(
         Some(size) => Some(truncate(mount, ino, fh, size).await?),
         None => mount.inodes.lock().draft(ino.0),
     };
+    if let (Some(0), Some(draft)) = (wanted.size, &draft) {
+        mount
+            .attr_defaults
+            .creators
+            .note(ino.0, &draft.attr(), || wanted.caller.uid());
+    }
     let _paths = volume::keep_paths(mount).await;
     if wanted.clears_setid_bits && wanted.attributes.mode.is_none() {
         let mode = match &draft {

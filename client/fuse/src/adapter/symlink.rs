@@ -30,7 +30,7 @@ pub(super) fn symlink(
         parent,
         name,
         reply,
-        "symlink",
+        ("symlink", Some(owner.uid)),
         move |mount, target_entry| async move {
             let target = target.ok_or_else(|| ClientError::BadPath {
                 path: target_entry.path.clone(),

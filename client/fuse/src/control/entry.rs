@@ -27,6 +27,7 @@ pub(super) enum ControlEntry {
     Access,
     Stats,
     Config,
+    Metrics,
     Prefetch,
     Record,
     Refresh,
@@ -36,10 +37,11 @@ pub(super) enum ControlEntry {
 
 impl ControlEntry {
     /// The entries of the control directory itself.
-    pub(super) const CHILDREN: [Self; 7] = [
+    pub(super) const CHILDREN: [Self; 8] = [
         Self::Access,
         Self::Stats,
         Self::Config,
+        Self::Metrics,
         Self::Prefetch,
         Self::Record,
         Self::Refresh,
@@ -78,6 +80,7 @@ impl ControlEntry {
             Self::Trace(_) => CONTROL_BIT | 7,
             Self::Refresh => CONTROL_BIT | 8,
             Self::Access => CONTROL_BIT | 9,
+            Self::Metrics => CONTROL_BIT | 10,
         }
     }
 
@@ -88,6 +91,7 @@ impl ControlEntry {
             Self::Access => ACCESS_DIRECTORY,
             Self::Stats => "stats",
             Self::Config => "config",
+            Self::Metrics => "metrics",
             Self::Prefetch => "prefetch",
             Self::Record => "record",
             Self::Refresh => "refresh",
@@ -101,7 +105,7 @@ impl ControlEntry {
         match self {
             Self::Directory | Self::Access | Self::Traces => FileType::Directory,
             Self::Prefetch | Self::Record | Self::Refresh => FileType::NamedPipe,
-            Self::Stats | Self::Config | Self::Trace(_) => FileType::RegularFile,
+            Self::Stats | Self::Config | Self::Metrics | Self::Trace(_) => FileType::RegularFile,
         }
     }
 
@@ -111,7 +115,7 @@ impl ControlEntry {
             // Everyone who may use the mount may send hints and report changes. Traces show what
             // others have opened, so they are for the owner of the mount only.
             Self::Directory => 0o555,
-            Self::Stats | Self::Config => 0o444,
+            Self::Stats | Self::Config | Self::Metrics => 0o444,
             Self::Prefetch | Self::Refresh => 0o222,
             Self::Record => 0o200,
             Self::Access | Self::Traces => 0o500,
@@ -139,7 +143,10 @@ mod tests {
             assert!(entry.ino() < FIRST_SNAPSHOT_INO);
             let fixed =
                 ControlEntry::with_fixed_ino(entry.ino()).map(|fixed| fixed.name().to_owned());
-            let stays = !matches!(entry, ControlEntry::Stats | ControlEntry::Config);
+            let stays = !matches!(
+                entry,
+                ControlEntry::Stats | ControlEntry::Config | ControlEntry::Metrics
+            );
             assert_eq!(
                 fixed.is_some(),
                 stays && fixed.as_deref() == Some(entry.name())

@@ -53,7 +53,7 @@ fn the_control_directory_is_found_by_name_but_not_listed() {
     assert_eq!(sorted_names(rig.dir()), ["f"]);
     let inside = rig.path(".millpond");
     let all = [
-        "access", "config", "prefetch", "record", "refresh", "stats", "traces",
+        "access", "config", "metrics", "prefetch", "record", "refresh", "stats", "traces",
     ];
     assert_eq!(sorted_names(&inside), all);
     assert!(sorted_names(&inside.join("traces")).is_empty());

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use millpond_disk::wait_for_room;
+use millpond_disk::{is_full, wait_for_room};
 use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -49,6 +49,8 @@ pub(crate) struct Staging {
     /// The id of the present boot.
     boot: String,
     disk: ByteBudget,
+    /// Percentage of the disk that stays free.
+    reserve: u8,
     /// Disk space of files that could not be sent. It counts as staged.
     unsent: AtomicU64,
     freeing: Mutex<()>,
@@ -72,6 +74,9 @@ pub(crate) struct Staging {
 /// Least memory for staging files if no directory is writable. One file at a time can be sent through it.
 const LEAST_MEMORY_FILES: u64 = 32 << 20;
 
+/// Bytes that may be staged whatever the reserve is, so that files can still be streamed to a store.
+const STAGED_DESPITE_RESERVE: u64 = 256 << 20;
+
 /// Least memory that a draft borrows from the tier, in bytes.
 const LEAST_LENT: u64 = 4 << 10;
 
@@ -81,6 +86,7 @@ impl Staging {
     pub(crate) fn new(
         dir: Option<PathBuf>,
         limit: u64,
+        reserve: u8,
         memory: WriteBudget,
         tier: &Arc<LocalMemory>,
     ) -> Arc<Self> {
@@ -90,6 +96,7 @@ impl Staging {
             records: OnceLock::new(),
             boot: note::boot_id(),
             disk: ByteBudget::new(limit),
+            reserve,
             unsent: AtomicU64::new(0),
             freeing: Mutex::new(()),
             memory: ByteBudget::new(memory.drafts),
@@ -101,6 +108,21 @@ impl Staging {
             tier: Arc::clone(tier),
             direct: DirectWrites::default(),
             files: AtomicU64::new(0),
+        })
+    }
+
+    /// Reports whether the disk keeps its reserve if `more` bytes are staged.
+    fn keeps_reserve(&self, more: u64) -> bool {
+        if self.reserve == 0 || self.disk.used().saturating_add(more) <= STAGED_DESPITE_RESERVE {
+            return true;
+        }
+        let space = self
+            .notes
+            .as_ref()
+            .and_then(|notes| rustix::fs::statvfs(notes.dir()).ok());
+        space.is_none_or(|space| {
+            space.f_bavail.saturating_sub(more / space.f_frsize.max(1))
+                >= space.f_blocks / 100 * u64::from(self.reserve)
         })
     }
 
@@ -163,10 +185,6 @@ impl Staging {
     /// [frees unsent files](Self::free_unsent). Blocks the thread.
     pub(crate) fn with_disk_room<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut written = wait_for_room(&write);
-        let is_full = |error: &io::Error| {
-            use io::ErrorKind::{QuotaExceeded, StorageFull};
-            matches!(error.kind(), StorageFull | QuotaExceeded)
-        };
         while written.as_ref().is_err_and(is_full) && self.free_unsent() {
             written = write();
         }
@@ -258,6 +276,8 @@ pub(crate) struct StagedBytes {
     staging: Arc<Staging>,
     kind: BudgetKind,
     bytes: AtomicU64,
+    /// A size beyond which the share does not grow, because the disk was full there.
+    ceiling: AtomicU64,
     /// The memory that the tier lends for it.
     room: Mutex<Option<TierReservation>>,
 }
@@ -297,6 +317,7 @@ impl StagedBytes {
             staging: Arc::clone(staging),
             kind,
             bytes: AtomicU64::new(0),
+            ceiling: AtomicU64::new(u64::MAX),
             room: Mutex::default(),
         }
     }
@@ -313,7 +334,12 @@ impl StagedBytes {
     /// Changes the share to `bytes`; `false` if there is no room. Callers of one draft must not call this concurrently.
     pub(crate) fn set(&self, bytes: u64) -> bool {
         let before = self.bytes.load(Ordering::Relaxed);
-        if bytes > before && !self.budget().take(bytes - before) {
+        let is_too_high = bytes > self.ceiling.load(Ordering::Relaxed);
+        let take = |more| {
+            (!matches!(self.kind, BudgetKind::Disk) || self.staging.keeps_reserve(more))
+                && self.budget().take(more)
+        };
+        if bytes > before && (is_too_high || !take(bytes - before)) {
             return false;
         }
         if bytes < before {
@@ -324,6 +350,12 @@ impl StagedBytes {
             self.borrow(bytes);
         }
         true
+    }
+
+    /// Keeps the share from growing beyond `bytes`; `None` leaves that to the budget.
+    pub(crate) fn set_ceiling(&self, bytes: Option<u64>) {
+        self.ceiling
+            .store(bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// Borrows memory for `bytes` from the tier.
@@ -375,7 +407,7 @@ mod tests {
             sending: 1 << 20,
         };
         let tier = LocalMemory::new(4 << 20);
-        let staging = Staging::new(None, 100, memory, &tier);
+        let staging = Staging::new(None, 100, 0, memory, &tier);
         let (a, b) = (
             StagedBytes::on_disk(&staging),
             StagedBytes::on_disk(&staging),
@@ -396,7 +428,7 @@ mod tests {
             sending: 1 << 20,
         };
         let tier = LocalMemory::new(4 << 20);
-        let staging = Staging::new(None, 100, memory, &tier);
+        let staging = Staging::new(None, 100, 0, memory, &tier);
         let draft = StagedBytes::in_memory(&staging);
         assert!(draft.set(5000) && draft.set(6000));
         assert_eq!(tier.reserved(), 8192);

@@ -16,7 +16,13 @@ metadata:
 apiVersion: v1
 kind: ServiceAccount
 {{ include "millpond.metadata" . }}
-  {{- with and (index . 2) (first .).Values.stores.serviceAccountAnnotations }}
+  {{- $stores := (first .).Values.stores }}
+  {{- $annotations := merge dict ($stores.serviceAccountAnnotations | default dict) }}
+  {{- $keys := dict "eks" "eks.amazonaws.com/role-arn" "gke" "iam.gke.io/gcp-service-account" "aks" "azure.workload.identity/client-id" }}
+  {{- with ($stores.workloadIdentity).id }}
+  {{- $_ := set $annotations (get $keys $stores.workloadIdentity.provider) . }}
+  {{- end }}
+  {{- with and (index . 2) $annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 {{- end }}
@@ -100,7 +106,30 @@ resources:
     {{- end }}"
 {{- end }}
 
+{{/* Labels of a pod that reaches the stores. Arguments: the root, the component. */}}
+{{- define "millpond.storePodLabels" -}}
+{{- $stores := (first .).Values.stores }}
+{{- $labels := merge (include "millpond.labels" (last .) | fromYaml) ($stores.podLabels | default dict) }}
+{{- if eq (dig "workloadIdentity" "provider" "" $stores) "aks" }}
+{{- $_ := set $labels "azure.workload.identity/use" "true" }}
+{{- end }}
+{{- toYaml $labels }}
+{{- end }}
+
+{{/* The Secret is also a volume, because the kubelet renews those in running pods, and variables not. */}}
+{{- define "millpond.storeVolumes" -}}
+- {name: millpond-store-env, secret: {secretName: {{ quote .Values.stores.secret }}, optional: true}}
+{{- with .Values.stores.volumes }}{{ toYaml . | nindent 0 }}{{ end }}
+{{- end }}
+
+{{- define "millpond.storeMounts" -}}
+- {name: millpond-store-env, mountPath: /run/store-env, readOnly: true}
+{{- with .Values.stores.volumeMounts }}{{ toYaml . | nindent 0 }}{{ end }}
+{{- end }}
+
+{{/* Ends the list `env` of a container that reaches the stores. */}}
 {{- define "millpond.storeEnvironment" -}}
+{{ "  " }}- {name: MILLPOND_STORE_ENV_DIR, value: /run/store-env}
 envFrom:
   - secretRef: {name: {{ quote .Values.stores.secret }}, optional: true}
 {{- end }}
@@ -121,8 +150,11 @@ readinessProbe:
   timeoutSeconds: 2
 {{- end }}
 
-{{/* The claim of a StatefulSet. Arguments: the component, its values for the disk. */}}
+{{/* The disk of a StatefulSet, after the volumes of its pod. Arguments: the component, its values for the disk. */}}
 {{- define "millpond.claim" -}}
+{{- if not (dig "persistent" true (last .)) -}}
+{{ "      " }}- {name: data, emptyDir: {sizeLimit: {{ (last .).size }}}}
+{{- else -}}
 volumeClaimTemplates:
   - metadata:
       name: data
@@ -133,6 +165,7 @@ volumeClaimTemplates:
       storageClassName: {{ quote . }}
       {{- end }}
       resources: {requests: {storage: {{ (last .).size }}}}
+{{- end }}
 {{- end }}
 
 {{/* A part of a size, in Millpond's notation. Arguments: the size in Mi, Gi or Ti, the percentage. */}}
@@ -180,12 +213,12 @@ readinessProbe:
 - {name: kubelet, mountPath: {{ quote .Values.csi.kubeletDir }}, mountPropagation: Bidirectional}
 - {name: state, mountPath: {{ quote .Values.csi.stateDir }}}
 - {name: token, mountPath: /etc/millpond/token, readOnly: true}
-{{- with .Values.stores.volumeMounts }}{{ toYaml . | nindent 0 }}{{ end }}
+{{ include "millpond.storeMounts" . }}
 {{- end }}
 
 {{- define "millpond.csiVolumes" -}}
 - {name: kubelet, hostPath: {path: {{ quote .Values.csi.kubeletDir }}, type: Directory}}
 - {name: state, hostPath: {path: {{ quote .Values.csi.stateDir }}, type: DirectoryOrCreate}}
 - {name: token, secret: {secretName: millpond-client-token}}
-{{- with .Values.stores.volumes }}{{ toYaml . | nindent 0 }}{{ end }}
+{{ include "millpond.storeVolumes" . }}
 {{- end }}

@@ -33,7 +33,7 @@ spec:
     matchLabels: {{ include "millpond.labels" "cache-node" }}
   template:
     metadata:
-      labels: {{ include "millpond.labels" "cache-node" }}
+      labels: {{- include "millpond.storePodLabels" (list . "cache-node") | nindent 8 }}
       annotations: {kubectl.kubernetes.io/default-container: cache-node}
     spec:
       {{- include "millpond.pod" (list . "cache-node" .Values.cache) | nindent 6 }}
@@ -86,12 +86,12 @@ spec:
             - {name: token, mountPath: /etc/millpond/token, readOnly: true}
             - {name: zone, mountPath: /run/zone, readOnly: true}
             - {name: tmp, mountPath: /tmp}
-            {{- with .Values.stores.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- include "millpond.storeMounts" . | nindent 12 }}
           resources: {{- toYaml .Values.cache.resources | nindent 12 }}
           {{- include "millpond.unprivileged" . | nindent 10 }}
       volumes:
         - {name: token, secret: {secretName: millpond-node-token}}
         - {name: tmp, emptyDir: {}}
         {{- include "millpond.zoneVolumes" . | nindent 8 }}
-        {{- with .Values.stores.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- include "millpond.storeVolumes" . | nindent 8 }}
   {{- include "millpond.claim" (list "cache-node" .Values.cache.disk) | nindent 2 }}

@@ -51,7 +51,7 @@ spec:
     matchLabels: {{ include "millpond.labels" "csi-controller" }}
   template:
     metadata:
-      labels: {{ include "millpond.labels" "csi-controller" }}
+      labels: {{- include "millpond.storePodLabels" (list . "csi-controller") | nindent 8 }}
       annotations: {kubectl.kubernetes.io/default-container: driver}
     spec:
       {{- include "millpond.pod" (list . "csi-controller" .Values.coordinator) | nindent 6 }}
@@ -69,7 +69,7 @@ spec:
             - {name: socket, mountPath: /csi}
             - {name: token, mountPath: /etc/millpond/token, readOnly: true}
             - {name: tmp, mountPath: /tmp}
-            {{- with .Values.stores.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- include "millpond.storeMounts" . | nindent 12 }}
           resources: {{- toYaml .Values.csi.controller.resources | nindent 12 }}
           {{- include "millpond.unprivileged" . | nindent 10 }}
         - name: provisioner
@@ -82,8 +82,16 @@ spec:
           {{- include "millpond.unprivileged" . | nindent 10 }}
         - name: resizer
           image: {{ quote .Values.csi.sidecars.resizer }}
-          # Volumes grow while they are in use, so the resizer need not watch all pods.
-          args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=1m, --handle-volume-inuse-error=false]
+          args:
+            - --csi-address=/csi/csi.sock
+            - --leader-election
+            - --timeout=1m
+            # Volumes grow while they are in use, so the resizer need not watch all pods.
+            - --handle-volume-inuse-error=false
+            {{- if contains ":v1." .Values.csi.sidecars.resizer }}
+            # It needs kubelets of 1.32. With older ones, a second expansion would hang.
+            - --feature-gates=RecoverVolumeExpansionFailure=false
+            {{- end }}
           volumeMounts:
             - {name: socket, mountPath: /csi}
           resources: {{- toYaml .Values.csi.sidecars.resources | nindent 12 }}
@@ -92,5 +100,5 @@ spec:
         - {name: socket, emptyDir: {}}
         - {name: token, secret: {secretName: millpond-client-token}}
         - {name: tmp, emptyDir: {}}
-        {{- with .Values.stores.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- include "millpond.storeVolumes" . | nindent 8 }}
 {{- end }}

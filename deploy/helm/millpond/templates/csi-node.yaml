@@ -13,7 +13,7 @@ spec:
     matchLabels: {{ include "millpond.labels" "csi-node" }}
   template:
     metadata:
-      labels: {{ include "millpond.labels" "csi-node" }}
+      labels: {{- include "millpond.storePodLabels" (list . "csi-node") | nindent 8 }}
       annotations: {kubectl.kubernetes.io/default-container: driver}
     spec:
       {{- include "millpond.pod" (list . "csi-node" .Values.csi) | nindent 6 }}
@@ -40,6 +40,8 @@ spec:
             - --endpoint=unix:///csi/csi.sock
             - {{ print "--state-dir=" .Values.csi.stateDir | quote }}
             - {{ print "--mounter=" .Values.csi.stateDir "/mounter.sock" | quote }}
+            - "--admin={{ .Values.listenAddress }}:7201"
+            - --insecure-plaintext
           args:
             - --upgrade-mounts
             {{- range .Values.csi.mountOptions }}
@@ -54,6 +56,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - {name: MILLPOND_TOKEN_FILE, value: /etc/millpond/token/token}
           {{- include "millpond.storeEnvironment" . | nindent 10 }}
+          ports:
+            - {name: admin, containerPort: 7201}
           {{- include "millpond.socketProbe" "/csi/csi.sock" | nindent 10 }}
           volumeMounts:
             - {name: socket, mountPath: /csi}

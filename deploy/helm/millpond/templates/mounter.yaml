@@ -13,7 +13,7 @@ spec:
     matchLabels: {{ include "millpond.labels" "mounter" }}
   template:
     metadata:
-      labels: {{ include "millpond.labels" "mounter" }}
+      labels: {{- include "millpond.storePodLabels" (list . "mounter") | nindent 8 }}
     spec:
       {{- include "millpond.pod" (list . "mounter" .Values.csi) | nindent 6 }}
       automountServiceAccountToken: false
@@ -29,6 +29,10 @@ spec:
         - name: mounter
           {{- include "millpond.image" . | nindent 10 }}
           command: [millpond, csi, mounter, {{ print "--socket=" .Values.csi.stateDir "/mounter.sock" | quote }}]
+          env:
+            {{- with .Values.csi.mounter.otlpEndpoint }}
+            - {name: MILLPOND_OTLP_ENDPOINT, value: {{ quote . }}}
+            {{- end }}
           {{- include "millpond.storeEnvironment" . | nindent 10 }}
           {{- include "millpond.socketProbe" (print .Values.csi.stateDir "/mounter.sock") | nindent 10 }}
           volumeMounts:

@@ -1,5 +1,7 @@
 {{- if .Values.podMonitors.enabled }}
-{{- range $component, $job := dict "coordinator" "millpond-coordinator" "cache-node" "millpond-node" }}
+{{- $jobs := dict "coordinator" "millpond-coordinator" "cache-node" "millpond-node" }}
+{{- if .Values.csi.enabled }}{{ $_ := set $jobs "csi-node" "millpond-client" }}{{ end }}
+{{- range $component, $job := $jobs }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -16,7 +18,14 @@ spec:
       relabelings:
         # The alerts and dashboards in deploy/monitoring need this name.
         - {action: replace, targetLabel: job, replacement: {{ $job }}}
+        {{- if eq $component "csi-node" }}
+        - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_node_name]}
+      metricRelabelings:
+        # The alerts and dashboards take each instance for one mount.
+        - {action: replace, targetLabel: instance, sourceLabels: [instance, volume], separator: /}
+        {{- else }}
         # The pod's name outlasts its address.
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+        {{- end }}
 {{- end }}
 {{- end }}

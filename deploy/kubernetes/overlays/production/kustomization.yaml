@@ -2,6 +2,8 @@
 # and set the number of these hosts below, and the sizes here and in cache-node.yaml.
 #
 # Each disk needs a PersistentVolume of the class millpond-nvme, like that of ../../examples/local-volume.yaml.
+#
+# Cache nodes and mounters use the hosts' network. With GKE's workload identity, remove hostNetwork from both patches.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

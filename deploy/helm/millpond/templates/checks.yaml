@@ -1,0 +1,15 @@
+{{- /* Refuses values that contradict each other. It renders nothing. */}}
+{{- range $part := list "cache" "coordinator" }}
+{{- if and ($.Values.writeBack).enabled (not (dig "disk" "persistent" true (get $.Values $part))) }}
+{{- fail (printf "writeBack.enabled needs persistent disks for cache nodes and coordinators, which hold the only copy of files until they are uploaded: set %s.disk.persistent=true" $part) }}
+{{- end }}
+{{- end }}
+{{- with .Values.stores.workloadIdentity }}
+{{- if and .id (not .provider) }}
+{{- fail "stores.workloadIdentity.id needs stores.workloadIdentity.provider: eks, gke or aks" }}
+{{- else if and (eq .provider "aks") (not .id) }}
+{{- fail "set stores.workloadIdentity.id to the client id of the managed identity" }}
+{{- else if and (eq .provider "gke") $.Values.hostNetwork }}
+{{- fail "GKE gives pods on the host's network the account of their host, not their workload identity: set hostNetwork=false" }}
+{{- end }}
+{{- end }}
