@@ -209,6 +209,18 @@ pub struct NodeArgs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_rate: Option<Size>,
 
+    /// Directory for the files of write-back mounts that the store does not have yet [default: DATA_DIR/shards]
+    ///
+    /// Unlike the cache, it must be on a disk that survives a restart of the host.
+    #[arg(long, value_name = "DIR")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shard_dir: Option<PathBuf>,
+
+    /// Most bytes in --shard-dir [default: half of its file system]
+    #[arg(long, value_name = "SIZE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shard_size: Option<Size>,
+
     /// Longest time for --drain-on-exit; the node then leaves with the remaining blocks [default: unlimited]
     ///
     /// Keep it below the time after which the supervisor kills the node. The most read blocks are moved first.
@@ -291,6 +303,10 @@ pub struct NodeSettings {
     pub drain_on_exit: bool,
     /// Largest rate at which blocks are handed over, in bytes per second.
     pub drain_rate: Size,
+    /// Directory of the shards of write-back mounts. In the data directory if absent.
+    pub shard_dir: Option<PathBuf>,
+    /// Most bytes of shards. Half of the file system if absent.
+    pub shard_size: Option<Size>,
     /// Longest time for handing blocks over after a signal. `None` means no limit.
     #[serde(with = "humantime_serde")]
     pub drain_timeout: Option<Duration>,
@@ -328,6 +344,8 @@ impl Default for NodeSettings {
             weight: None,
             drain_on_exit: false,
             drain_rate: DEFAULT_DRAIN_RATE,
+            shard_dir: None,
+            shard_size: None,
             drain_timeout: None,
             otlp_endpoint: None,
             log: LogConfig::default(),
@@ -376,6 +394,10 @@ pub struct NodeConfig {
     pub drain_on_exit: bool,
     /// Largest rate at which blocks are handed over, in bytes per second. Never 0.
     pub drain_rate: Size,
+    /// Directory of the shards of write-back mounts.
+    pub shard_dir: PathBuf,
+    /// Most bytes of shards. `None` means half of the file system.
+    pub shard_size: Option<Size>,
     /// Longest time for handing blocks over after a signal. `None` means no limit.
     pub drain_timeout: Option<Duration>,
 }
@@ -467,6 +489,10 @@ impl NodeSettings {
             encryption,
             coordinators,
             token_file: self.token_file,
+            shard_dir: self
+                .shard_dir
+                .unwrap_or_else(|| self.data_dir.join("shards")),
+            shard_size: self.shard_size,
             data_dir: self.data_dir,
             listen: self.listen,
             advertise: self.advertise,

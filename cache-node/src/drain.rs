@@ -2,44 +2,31 @@
 //! the UFS again.
 
 use std::collections::HashSet;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
-use millpond_net::block_client::{BlockClient, PeerAddr, VerifiedData};
-use millpond_proto::wire::frame::{NodeOp, NodeRequest, Retention, Tier};
+use millpond_net::block_client::BlockClient;
 use millpond_proto::{BlockId, ErrorKind};
-use millpond_store::Block;
 
 use crate::agent::LeaveNotice;
+use crate::catalog::CatalogEntry;
 use crate::metrics::PutOutcome;
 use crate::server::NodeService;
+use crate::transfer::{PUT_TIMEOUT, send_block};
 
 /// Number of blocks that are handed over at the same time.
 const PARALLEL_BLOCKS: usize = 4;
 
 /// Longest wait for the cluster view in which other nodes own the blocks.
 const VIEW_PATIENCE: Duration = Duration::from_secs(10);
-
-/// Longest time for handing over one block.
-const PUT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Pauses before a block is offered again. Together they last longer than the cluster needs to notice a dead node and
-/// to choose another owner.
-const PAUSES: [Duration; 4] = [
-    Duration::from_millis(200),
-    Duration::from_secs(1),
-    Duration::from_secs(3),
-    Duration::from_secs(6),
-];
 
 /// Number of blocks in a row that reach no owner, despite all retries, after which the drain ends. When a whole cluster
 /// is stopped, the last view may name owners that are gone, and each block would wait for them.
@@ -79,6 +66,9 @@ impl Drain {
         if owns_nothing.await.is_none() {
             warn!(node = %me, "no new view in time, this node still owns its blocks: nothing is handed over");
             return;
+        }
+        if let Some(node) = &self.service.ufs.write_back {
+            node.wait_until_unneeded().await;
         }
         let blocks = self.blocks_by_demand().await;
         info!(node = %me, blocks = blocks.len(), "handing blocks over to their owners");
@@ -124,7 +114,7 @@ impl Drain {
     }
 
     /// Offers a block to its new owner, and again after temporary failures. Keeps to the rate with the help of `due`,
-    /// the time at which the next block may be sent. Returns `None` if the block was evicted here in the meantime.
+    /// the time at which the next block may be sent. Returns `None` if the block or its file is gone.
     async fn hand_over(&self, id: BlockId, due: &Mutex<Instant>) -> Option<PutOutcome> {
         let block_size = self.service.view.load().view().block_size;
         // Shares the memory limit of fills, so that draining takes no additional memory.
@@ -137,16 +127,13 @@ impl Drain {
         };
         let block = self.service.store.read_whole(&id).await?;
         self.wait_for_rate(block.len(), due).await;
-        let mut pauses = PAUSES.into_iter();
-        loop {
-            let outcome = self.offer(id, &block).await;
-            match (outcome, pauses.next()) {
-                (PutOutcome::Refused(kind), Some(pause)) if kind.is_transient() => {
-                    sleep(pause).await
-                }
-                _ => return Some(outcome),
-            }
+        let entry = self.service.quotas.catalog.get(id.file);
+        if entry.as_ref().is_some_and(|entry| entry.is_gone) {
+            return None;
         }
+        let source = entry.as_ref().and_then(CatalogEntry::source);
+        let file = source.as_ref().zip(entry.map(|entry| entry.size));
+        Some(send_block(&self.service.view, &self.peers, id, &block, file).await)
     }
 
     /// Waits until a block of `bytes` may be sent without exceeding the rate. `due` is the time at which the next block
@@ -160,59 +147,6 @@ impl Drain {
             start
         };
         sleep_until(start).await;
-    }
-
-    /// Offers a block once to its current owner.
-    async fn offer(&self, id: BlockId, block: &Block) -> PutOutcome {
-        // Loaded for each attempt, because the block may have another owner after a failure.
-        let placement = self.service.view.load();
-        let owner = placement.ring().owner(&id);
-        let owner = owner.and_then(|owner| placement.view().member(owner));
-        let Some(owner) = owner.filter(|owner| owner.id != self.service.me) else {
-            return PutOutcome::Refused(ErrorKind::Unavailable);
-        };
-        let peer = PeerAddr {
-            id: owner.id,
-            addr: owner.addr.clone(),
-        };
-        let len = block.len() as u32;
-        let start = id.index * placement.view().block_size.bytes();
-        let request = NodeRequest {
-            len,
-            // The size of the whole file is not known here. The new owner accepts a short block only as the last one of
-            // its file.
-            file_size: start + u64::from(len),
-            retention: retention_of(block),
-            ..NodeRequest::new(NodeOp::Put, placement.epoch(), id)
-        };
-        let data = VerifiedData {
-            bytes: block.data.clone(),
-            checksums: block.checksums.to_vec(),
-        };
-        let deadline = Instant::now() + PUT_TIMEOUT;
-        match self.peers.put(&peer, &request, &data, deadline).await {
-            // A put first asks whether the node wants the block. The bytes are sent only if it does.
-            Ok(Tier::None) => PutOutcome::Full,
-            Ok(_) => PutOutcome::Kept,
-            Err(error) => {
-                debug!(block = %id, owner = %owner.id, %error, "not handed over");
-                PutOutcome::Refused(error.kind())
-            }
-        }
-    }
-}
-
-/// Returns the block's policy and remaining lifetime, which the new owner applies to it.
-fn retention_of(block: &Block) -> Retention {
-    let left = block.expires_at.map(|until| {
-        let left = until.duration_since(SystemTime::now());
-        let seconds = left.map_or(0, |left| left.as_secs());
-        // A block that has just expired is sent with one second left and expires there.
-        NonZeroU32::new(u32::try_from(seconds).unwrap_or(u32::MAX)).unwrap_or(NonZeroU32::MIN)
-    });
-    Retention {
-        profile: block.policy.into(),
-        seconds: left,
     }
 }
 

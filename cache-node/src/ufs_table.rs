@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use millpond_write_back::{WriteBackNode, log_of};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tracing::{info, warn};
 
-use millpond_proto::{MetadataOptions, Mount, MountTable};
+use millpond_proto::{MetadataOptions, Mount, MountId, MountTable};
 use millpond_ufs::{StoreAccounts, Ufs, UfsContext, UfsError};
 
 /// URI and options of a UFS. Mounts that have both in common share one. If the options of a mount change, it gets
-/// another UFS.
-type UfsKey = (String, BTreeMap<String, String>);
+/// another UFS. A write-back mount always has its own.
+type UfsKey = (String, BTreeMap<String, String>, Option<MountId>);
 
 /// An entry of the table. The UFS may not be open yet.
 #[derive(Debug, Default)]
@@ -28,6 +29,8 @@ pub struct UfsTable {
     context: UfsContext,
     /// The counters of each mount's store.
     pub accounts: StoreAccounts,
+    /// The node's part in write-back. Without it, the stores of such mounts cannot be opened.
+    pub write_back: Option<Arc<WriteBackNode>>,
     opened: Mutex<HashMap<UfsKey, Arc<UfsSlot>>>,
 }
 
@@ -37,6 +40,7 @@ impl UfsTable {
         Self {
             context,
             accounts: StoreAccounts::default(),
+            write_back: None,
             opened: Mutex::default(),
         }
     }
@@ -48,15 +52,15 @@ impl UfsTable {
     /// As [`millpond_volume::open()`].
     pub async fn get(&self, mount: &Mount) -> Result<Arc<dyn Ufs>, UfsError> {
         let key = key_of(mount);
-        let (uri, options) = key.clone();
+        let (uri, options, _) = key.clone();
         // The table is locked only for this look-up. Opening a UFS may take long.
         let slot = Arc::clone(self.opened.lock().entry(key).or_default());
         let open = async || {
-            let ufs = millpond_volume::open(
-                &uri,
-                &options,
-                self.context.counted_in(self.accounts.of(mount.id)),
-            );
+            let mut context = self.context_of(mount.id);
+            if let Some(node) = &self.write_back {
+                context = node.cluster().context_for(mount, context);
+            }
+            let ufs = millpond_volume::open(&uri, &options, context);
             ufs.await
                 .inspect(|ufs| info!(mount = %mount.path, ufs = ufs.uri(), "opened the UFS"))
                 .inspect_err(|error| {
@@ -67,6 +71,11 @@ impl UfsTable {
                 })
         };
         slot.ufs.get_or_try_init(open).await.map(Arc::clone)
+    }
+
+    /// Returns the context whose calls count as those of `mount`.
+    pub(crate) fn context_of(&self, mount: MountId) -> UfsContext {
+        self.context.counted_in(self.accounts.of(mount))
     }
 
     /// Removes each UFS that no mount in `mounts` uses. Running reads keep theirs open.
@@ -87,6 +96,7 @@ fn key_of(mount: &Mount) -> UfsKey {
     (
         mount.ufs.clone(),
         MetadataOptions::driver_options(&mount.options),
+        log_of(mount),
     )
 }
 

@@ -1,5 +1,6 @@
 //! The metrics, environment and limits that a process passes when it opens a store.
 
+use std::fmt;
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
@@ -7,6 +8,7 @@ use prometheus_client::registry::Registry;
 use crate::environment::Environment;
 use crate::layer::SlotPool;
 use crate::metrics::UfsMetrics;
+use crate::ufs::Ufs;
 use crate::usage::StoreUsage;
 
 /// The metrics, environment and limits of a process, for all stores that it opens.
@@ -21,6 +23,20 @@ pub struct UfsContext {
     pub concurrency: usize,
     /// Limit on the calls in flight of all mounts together.
     pub in_flight: InFlightLimit,
+    /// Wraps a store with the option `write_back`. Without it, such a store cannot be opened.
+    pub write_back: Option<WriteBackLayer>,
+}
+
+/// The layer that [`UfsContext::with_write_back`] installs.
+#[derive(Clone)]
+pub struct WriteBackLayer(pub(crate) Arc<WrapStore>);
+
+type WrapStore = dyn Fn(Arc<dyn Ufs>) -> Arc<dyn Ufs> + Send + Sync;
+
+impl fmt::Debug for WriteBackLayer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WriteBackLayer")
+    }
 }
 
 /// A limit on the calls that a process has in flight at all its stores together. Clones share the
@@ -54,6 +70,7 @@ impl UfsContext {
             environment: Arc::new(Environment::of_process()),
             concurrency: DEFAULT_CONCURRENCY,
             in_flight: InFlightLimit::default(),
+            write_back: None,
         }
     }
 
@@ -68,6 +85,19 @@ impl UfsContext {
         }
     }
 
+    /// Returns the context in which `wrap` gets a store with the option `write_back`, below its
+    /// encryption. A trial of the store passes it through unchanged.
+    #[must_use]
+    pub fn with_write_back(
+        self,
+        wrap: impl Fn(Arc<dyn Ufs>) -> Arc<dyn Ufs> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            write_back: Some(WriteBackLayer(Arc::new(wrap))),
+            ..self
+        }
+    }
+
     /// Creates a context with an empty environment and metrics that are not exported, for tests and
     /// tools that run once.
     pub fn detached() -> Self {
@@ -76,6 +106,7 @@ impl UfsContext {
             environment: Arc::new(Environment::default()),
             concurrency: DEFAULT_CONCURRENCY,
             in_flight: InFlightLimit::default(),
+            write_back: None,
         }
     }
 }

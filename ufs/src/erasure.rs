@@ -21,7 +21,7 @@
 mod backend;
 mod background;
 mod change;
-mod code;
+pub mod code;
 mod disk;
 mod fault;
 mod format;

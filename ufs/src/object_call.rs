@@ -31,6 +31,9 @@ pub const AES256: &str = "AES256";
 /// Name of the number of tags in [`ObjectHeaders::standard`] of a description, if the store tells it.
 pub const TAG_COUNT: &str = "x-amz-tagging-count";
 
+/// Name of the user metadata by which write-back recognises the objects that it has shipped.
+pub const WRITE_ID: &str = "millpond-write-id";
+
 /// The tags of an object: values by name.
 pub type ObjectTags = BTreeMap<String, String>;
 
@@ -44,6 +47,13 @@ pub struct ObjectHeaders {
     /// Tags of a new object. Empty in an [`ObjectInfo`], because reading tags takes another request
     /// and another permission.
     pub tags: ObjectTags,
+}
+
+impl ObjectHeaders {
+    /// Reports whether these are no headers of a user, but only a [`WRITE_ID`].
+    pub(crate) fn is_only_write_id(&self) -> bool {
+        self.standard.is_empty() && self.tags.is_empty() && self.user.keys().eq([WRITE_ID])
+    }
 }
 
 /// The description of one version of an object.

@@ -104,8 +104,17 @@ pub fn open<'a>(
         ));
         // Outside of the limits, so that durations include the wait for a slot.
         let metered: Arc<dyn Ufs> = Arc::new(Metered::new(driver, metrics));
+        let store =
+            match (options.text("write_back"), &context.write_back) {
+                (None | Some("off"), _) => metered,
+                (Some(_), Some(layer)) => layer.0(metered),
+                (Some(_), None) => return Err(options.invalid(
+                    "write_back",
+                    "it needs a cluster: add the store with `millpond mounts add`, and mount that",
+                )),
+            };
         // Outermost, so that each request that decoding needs is limited and counted.
-        EncodedUfs::wrap(metered, &options).await
+        EncodedUfs::wrap(store, &options).await
     })
 }
 

@@ -311,6 +311,15 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         self.remove(path).await
     }
 
+    /// Removes a file that the caller has renamed by writing it anew. Write-back then need not ship
+    /// it under this name.
+    ///
+    /// # Errors
+    /// The errors of [`remove`](Self::remove).
+    async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
+        self.remove(path).await
+    }
+
     /// Creates an empty directory at `path`.
     ///
     /// # Errors

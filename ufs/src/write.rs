@@ -137,6 +137,9 @@ pub struct Attributes {
     // attributes.
     #[serde(skip)]
     pub replaces: bool,
+    /// The writer has just found nothing at the path, so write-back need not ask the store.
+    #[serde(skip)]
+    pub is_new: bool,
     /// Headers, user metadata and tags of a new file, which replace all old ones. Stores without
     /// [`Abilities::attributes`] keep these, too.
     #[serde(skip)]

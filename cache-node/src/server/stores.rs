@@ -1,9 +1,11 @@
 //! Carries out calls on stores for clients that have no credentials for them, or want the cached headers of an object.
+//! Calls about the shards of write-back mounts take the same way.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use millpond_net::block_client::VerifiedData;
 
 use millpond_net::NetError;
 use millpond_net::block_server::{DataOffer, Reply};
@@ -31,7 +33,7 @@ impl NodeService {
         request: &NodeRequest,
         reply: Reply,
     ) -> Result<(), NetError> {
-        let answer = self.run_store_call(caller, request, Bytes::new()).await;
+        let answer = self.run_store_call(caller, request, None).await;
         send_answer(reply, answer).await
     }
 
@@ -54,7 +56,7 @@ impl NodeService {
             };
             let received = offer.accept().await;
             let data = received.map_err(|(kind, message)| RequestRefusal::new(kind, message))?;
-            self.run_store_call(caller, request, data.bytes).await
+            self.run_store_call(caller, request, Some(data)).await
         };
         let answer = answer.await;
         send_answer(offer.into_reply(), answer).await
@@ -65,8 +67,16 @@ impl NodeService {
         &self,
         caller: &PeerIdentity,
         request: &NodeRequest,
-        data: Bytes,
+        data: Option<VerifiedData>,
     ) -> Result<Bytes, RequestRefusal> {
+        if let (Some(PathQuery::WriteBack { mount, call }), Some(node)) =
+            (&request.query, &self.ufs.write_back)
+        {
+            check_path_access(caller, self.known_mount(*mount).await?.path.as_str())?;
+            let answer = Box::pin(node.answer(*mount, call, data)).await;
+            return answer.map_err(|error| RequestRefusal::new(error.kind(), error.to_string()));
+        }
+        let data = data.map(|data| data.bytes).unwrap_or_default();
         let Some(PathQuery::Store { mount, call }) = &request.query else {
             let message = "the request does not name a store";
             return Err(RequestRefusal::new(ErrorKind::Invalid, message));

@@ -92,6 +92,13 @@ pub enum PathQuery {
         /// Id of the client that makes the changes.
         origin: u64,
     },
+    /// Makes a call about the shards of a write-back mount. It travels like [`Store`](Self::Store).
+    WriteBack {
+        /// The mount.
+        mount: MountId,
+        /// The call, as `millpond-write-back` encodes it.
+        call: Vec<u8>,
+    },
 }
 
 /// A path in the store behind a mount.

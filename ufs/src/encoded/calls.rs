@@ -162,7 +162,13 @@ impl Ufs for EncodedUfs {
             .inner
             .copy(&source, &target, &etag::stored_condition(condition))
             .await?;
-        self.shown_metadata(to, stored).await
+        let copied = etag::shown_metadata(stored.clone(), 0).version;
+        let mut shown = self.shown_metadata(to, stored).await?;
+        // Another writer may have replaced the copy already.
+        shown
+            .version
+            .take_if(|version| copied.as_ref() != Some(version));
+        Ok(shown)
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {

@@ -171,6 +171,8 @@ impl EncodedUfs {
         self.rewrite(from, file, to, &condition).await?;
         // After a power failure, a local directory must have one of the two.
         self.sync(to).await?;
-        self.remove(from).await
+        self.inner
+            .remove_old_name(&self.stored_path(UfsOp::Remove, from)?)
+            .await
     }
 }

@@ -10,16 +10,18 @@ pub(super) const MAX_DISKS: usize = 32;
 
 /// Lengths of coded pages are multiples of this.
 // Only for those does the library keep its output the same across releases.
-pub(super) const ALIGNMENT: usize = 64;
+pub const ALIGNMENT: usize = 64;
 
 /// The library fails only for wrong numbers or lengths of pages.
 const CHECKED: &str = "the geometry is valid, and the pages of a stripe are aligned and alike";
 
 /// The numbers of data and parity shards. Places below `data` hold data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Geometry {
-    pub(super) data: usize,
-    pub(super) parity: usize,
+pub struct Geometry {
+    /// Number of shards that hold data.
+    pub data: usize,
+    /// Number of shards that may be lost.
+    pub parity: usize,
 }
 
 impl Geometry {
@@ -52,7 +54,7 @@ impl Geometry {
     }
 
     /// Appends the parity pages to each of `stripes`, which have their data pages.
-    pub(super) fn add_parity(self, stripes: &mut [Vec<Bytes>]) {
+    pub fn add_parity(self, stripes: &mut [Vec<Bytes>]) {
         let mut encoder =
             ReedSolomonEncoder::new(self.data, self.parity, ALIGNMENT).expect(CHECKED);
         for stripe in stripes {
@@ -72,14 +74,14 @@ impl Geometry {
 // The library's decoder solves for the missing places at every call, which takes far longer than
 // the arithmetic on a page. The code is linear, so decoding a unit matrix once gives the factors.
 #[derive(Debug)]
-pub(super) struct Recovery {
+pub struct Recovery {
     /// The factor of each source, by data place. Empty for the sources themselves.
     factors: Vec<Vec<GfElement>>,
 }
 
 impl Recovery {
     /// Solves for `sources`, which are as many different places as there are data shards.
-    pub(super) fn new(geometry: Geometry, sources: &[usize]) -> Self {
+    pub fn new(geometry: Geometry, sources: &[usize]) -> Self {
         // A block has the low bytes of 32 field elements, and then their high bytes.
         const HIGH: usize = ALIGNMENT / 2;
         let Geometry { data, parity } = geometry;
@@ -103,7 +105,7 @@ impl Recovery {
     }
 
     /// Computes the missing data page of `place` from the `pages` of the sources, in their order.
-    pub(super) fn restore(&self, place: usize, pages: &[&Bytes]) -> Bytes {
+    pub fn restore(&self, place: usize, pages: &[&Bytes]) -> Bytes {
         /// Blocks at a time, so that the terms stay in the first-level cache.
         const STEP: usize = 128;
         let (engine, log) = (DefaultEngine::new(), &tables::get_exp_log().log);

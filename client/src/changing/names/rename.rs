@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, PathChange, Refusal, change};
+use millpond_proto::wire::manage::{Rename, RenamedFile};
+use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 
 use super::remove::may_have_happened;
@@ -53,7 +54,13 @@ impl ChangeService {
             };
         }
         let held = self.lock_for_rename(from, to, mode).await?;
+        let is_logged = self
+            .cluster
+            .snapshot()
+            .store(source.mount)
+            .is_some_and(|store| store.log.is_some());
         match source.abilities.atomic_rename {
+            _ if is_logged => Box::pin(self.rename_in_log(&source, &target, mode)).await,
             true => self.rename_at_once(&source, &target, mode).await,
             false => self.rename_by_copy(&source, &target, mode).await,
         }?;
@@ -80,6 +87,37 @@ impl ChangeService {
         self.drafts.move_paths(from, to);
         self.lock_drafts(to).await?.rebase_and_unlock(self).await;
         self.keep_empty_parent(&source).await;
+        Ok(())
+    }
+
+    /// Renames on a write-back mount: in one commit, unless the directory is too large for that.
+    async fn rename_in_log(
+        self: &Arc<Self>,
+        source: &Target,
+        target: &Target,
+        mode: RenameMode,
+    ) -> Result<(), ClientError> {
+        let recursive =
+            self.metadata.look_up(&source.path).await?.is_dir() || mode == RenameMode::Exchange;
+        let changes = rename_changes(source, target, recursive);
+        let moving = async {
+            Ok(source
+                .ufs
+                .rename(&source.below, &target.below, mode)
+                .await?)
+        };
+        match self.make_long_change(&changes, moving).await {
+            Err(error)
+                if error.kind() == ErrorKind::Unsupported && !source.abilities.atomic_rename =>
+            {
+                return self.rename_by_copy(source, target, mode).await;
+            }
+            moved => moved?,
+        }
+        self.marked.remove(&source.path);
+        if change::parent(&source.path) != change::parent(&target.path) {
+            self.keep_empty_parent(source).await;
+        }
         Ok(())
     }
 
@@ -112,7 +150,12 @@ impl ChangeService {
                     }
                 }
                 result => result,
+            }?;
+            let file = renamed_file(&before, None);
+            if mode != RenameMode::Exchange && (file.is_some() || before.is_directory()) {
+                self.report_rename(source, target, file).await;
             }
+            Ok(())
         };
         let changes = rename_changes(source, target, recursive);
         self.make_change("renaming", source, &changes, call).await
@@ -155,22 +198,70 @@ impl ChangeService {
                 RenameMode::NoReplace => Condition::Absent,
                 RenameMode::Replace | RenameMode::Exchange => Condition::Any,
             };
-            let moving = async { Ok(move_file(source, target, &before, &condition).await?) };
+            let moving = async {
+                let copy = copy_file(source, target, &before, &condition).await?;
+                let file = self.verified_copy(source, &before, &copy).await;
+                remove_original(source, &before).await?;
+                if file.is_some() {
+                    self.report_rename(source, target, file).await;
+                }
+                Ok(())
+            };
             self.make_long_change(&changes, moving).await?;
         }
         self.keep_empty_parent(source).await;
         Ok(())
     }
+
+    /// Returns the versions for the nodes, if `copy` is sure to have the content of `before`. The
+    /// source may have been replaced just before the store copied it.
+    async fn verified_copy(
+        &self,
+        source: &Target,
+        before: &Metadata,
+        copy: &Metadata,
+    ) -> Option<RenamedFile> {
+        if self.cluster.snapshot().has_no_nodes() {
+            return None;
+        }
+        let file = renamed_file(before, Some(copy.version.clone()?))?;
+        let is_same = copy.version == before.version
+            || source
+                .ufs
+                .stat(&source.below)
+                .await
+                .is_ok_and(|now| now.version == before.version);
+        is_same.then_some(file)
+    }
+
+    /// Lets the cached blocks of `file`, or else of a directory, follow from `source` to `target`.
+    async fn report_rename(&self, source: &Target, target: &Target, file: Option<RenamedFile>) {
+        let rename = Rename {
+            from: source.below.clone(),
+            to: target.below.clone(),
+            file,
+        };
+        Box::pin(self.metadata.report_renames(source.mount, [rename])).await;
+    }
 }
 
-/// Copies a file and removes the original. `before` describes the version to be moved, `condition` what may be
-/// replaced.
-async fn move_file(
+/// Describes the rename of `before` to the version `new`; `None` unless it is a file with blocks.
+pub(super) fn renamed_file(before: &Metadata, new: Option<FileVersion>) -> Option<RenamedFile> {
+    let old = before.version.clone()?;
+    (before.kind == EntryKind::File && before.size > 0).then_some(RenamedFile {
+        size: before.size,
+        old,
+        new,
+    })
+}
+
+/// Copies a file. `before` describes the version to be moved, `condition` what may be replaced.
+async fn copy_file(
     source: &Target,
     target: &Target,
     before: &Metadata,
     condition: &Condition,
-) -> Result<(), UfsError> {
+) -> Result<Metadata, UfsError> {
     let ufs = &source.ufs;
     let copied = ufs.copy(&source.below, &target.below, condition).await;
     match copied {
@@ -181,12 +272,15 @@ async fn move_file(
             if now.version != before.version {
                 return Err(error);
             }
-            ufs.copy(&source.below, &target.below, condition).await?;
+            ufs.copy(&source.below, &target.below, condition).await
         }
-        result => {
-            result?;
-        }
+        result => result,
     }
+}
+
+/// Removes the file that was copied in the version `before`.
+async fn remove_original(source: &Target, before: &Metadata) -> Result<(), UfsError> {
+    let ufs = &source.ufs;
     let Err(error) = ufs.remove(&source.below).await else {
         return Ok(());
     };

@@ -1,0 +1,266 @@
+//! The way of a process to the logs and the nodes, and the choice of nodes for a file.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use millpond_net::block_client::{BlockClient, VerifiedData};
+use millpond_net::control::{ControlClient, Routing, ViewWatch};
+use millpond_proto::wire::frame::{NodeOp, NodeRequest};
+use millpond_proto::wire::query::{PathQuery, encode};
+use millpond_proto::{BlockId, ErrorKind, FileId, Member, MemberState, Mount, MountId, NodeId};
+use millpond_ufs::{Metadata, UfsContext};
+use millpond_write_log::Layout;
+use parking_lot::Mutex;
+use rand::seq::SliceRandom as _;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+use crate::failure::{Failure, Result};
+use crate::overlay::WriteBackUfs;
+use crate::shards::{Label, ShardId};
+use crate::{LogCopy, WriteBackNode};
+
+/// Longest time for a node's answer. Syncing a long shard takes a while; a dead node is noticed
+/// much sooner, by its silence.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The coordinators and nodes of a cluster, as write-back uses them.
+#[derive(Debug)]
+pub struct Cluster {
+    control: ControlClient,
+    pub(crate) nodes: BlockClient,
+    pub(crate) views: watch::Receiver<Option<Arc<Routing>>>,
+    logs: Mutex<HashMap<MountId, Arc<LogCopy>>>,
+    /// The node of this process, which is called without the network.
+    pub(crate) own_node: OnceLock<(NodeId, Weak<WriteBackNode>)>,
+    tasks: TaskTracker,
+}
+
+/// A call to a node about one mount. New variants go to the end.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum NodeCall {
+    /// Stores the call's data as the piece in this slot.
+    Write(ShardId, u64),
+    /// Syncs a shard and ends its writing, if its pieces add up to this digest.
+    Seal(ShardId, Label, u64),
+    /// Answered with the piece in this slot.
+    Read(ShardId, u64),
+    /// Says that the writer of an unsealed shard lives.
+    Touch(ShardId),
+    /// Deletes an unsealed shard.
+    Abort(ShardId),
+    /// Answered with the entries of a directory in its last listing, or only with the named one:
+    /// `Option<Vec<UfsEntry>>`, which is `None` if the directory does not exist.
+    LastListing(String, Option<String>),
+    /// Tells the new state of a path that was changed without a record.
+    Changed(String, Option<Metadata>),
+}
+
+impl Cluster {
+    /// Returns the cluster whose views `watch` follows.
+    pub fn new(watch: &ViewWatch, nodes: BlockClient) -> Arc<Self> {
+        Arc::new(Self {
+            control: watch.control().clone(),
+            nodes,
+            views: watch.subscribe(),
+            logs: Mutex::default(),
+            own_node: OnceLock::new(),
+            tasks: TaskTracker::new(),
+        })
+    }
+
+    /// Returns the context in which the store of `mount` gets write-back, if its options ask for it.
+    pub fn context_for(self: &Arc<Self>, mount: &Mount, context: UfsContext) -> UfsContext {
+        let Ok(Some(layout)) = Layout::from_options(&mount.options) else {
+            return context;
+        };
+        let (cluster, log) = (Arc::clone(self), self.log(mount.id));
+        context.with_write_back(move |store| {
+            Arc::new(WriteBackUfs::new(
+                store,
+                Arc::clone(&cluster),
+                Arc::clone(&log),
+                layout,
+            ))
+        })
+    }
+
+    /// Returns this process's copy of the log of `mount`.
+    pub(crate) fn log(&self, mount: MountId) -> Arc<LogCopy> {
+        let new = || Arc::new(LogCopy::new(self.control.clone(), mount));
+        Arc::clone(self.logs.lock().entry(mount).or_insert_with(new))
+    }
+
+    /// Runs `task` until the returned handle is dropped.
+    pub(crate) fn spawn(
+        &self,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortOnDropHandle<()> {
+        AbortOnDropHandle::new(self.tasks.spawn(task))
+    }
+
+    pub(crate) fn routing(&self) -> Option<Arc<Routing>> {
+        self.views.borrow().clone()
+    }
+
+    pub(crate) fn me(&self) -> Option<NodeId> {
+        self.own_node.get().map(|(me, _)| *me)
+    }
+
+    fn state_of(&self, node: NodeId) -> Option<MemberState> {
+        Some(self.routing()?.view.member(node)?.state)
+    }
+
+    pub(crate) fn is_running(&self, node: NodeId) -> bool {
+        !matches!(
+            self.state_of(node),
+            None | Some(MemberState::Dead | MemberState::Left)
+        )
+    }
+
+    /// Reports whether `node` is neither gone nor about to leave.
+    pub(crate) fn may_keep_shards(&self, node: NodeId) -> bool {
+        matches!(
+            self.state_of(node),
+            Some(MemberState::Active | MemberState::Joining)
+        )
+    }
+
+    /// Returns the running nodes, in the same order in every process.
+    pub(crate) fn running_nodes(&self) -> Vec<NodeId> {
+        let routing = self.routing();
+        let members = routing.iter().flat_map(|routing| &routing.view.members);
+        members
+            .map(|member| member.id)
+            .filter(|node| self.is_running(*node))
+            .collect()
+    }
+
+    /// Chooses up to `count` nodes for further shards of a file that has some on `holders`.
+    pub(crate) fn choose_nodes(&self, holders: &[NodeId], count: usize) -> Vec<NodeId> {
+        let Some(routing) = self.routing() else {
+            return Vec::new();
+        };
+        let (taken, mut free): (Vec<_>, Vec<_>) = routing
+            .view
+            .serving()
+            .partition(|it| holders.contains(&it.id));
+        free.shuffle(&mut rand::rng());
+        spread(taken, free, count, |node| self.nodes.is_down(node))
+    }
+
+    /// Sends `call` to `node`, with `data` if there is any, and returns the answer.
+    pub(crate) fn call<'a>(
+        &'a self,
+        node: NodeId,
+        mount: MountId,
+        call: NodeCall,
+        data: Option<&'a VerifiedData>,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            if let Some((me, own)) = self.own_node.get()
+                && *me == node
+                && let Some(own) = own.upgrade()
+            {
+                return own.carry_out(mount, call, data.cloned()).await;
+            }
+            let routing = self.routing().filter(|_| self.is_running(node));
+            let peer = routing.and_then(|routing| Some((routing.peer(node)?, routing.view.epoch)));
+            let (peer, epoch) = peer.ok_or_else(|| {
+                Failure::new(ErrorKind::Unavailable, format!("{node} is not running"))
+            })?;
+            let request = NodeRequest {
+                len: data.map_or(0, |data| data.bytes.len() as u32),
+                query: Some(PathQuery::WriteBack {
+                    mount,
+                    call: encode(&call)?,
+                }),
+                ..NodeRequest::new(NodeOp::Store, epoch, BlockId::new(FileId([0; 16]), 0))
+            };
+            let deadline = Instant::now() + CALL_TIMEOUT;
+            let response = match data {
+                Some(data) => {
+                    self.nodes
+                        .request_with_data(&peer, &request, data, deadline)
+                        .await?
+                }
+                None => self.nodes.request(&peer, &request, deadline).await?,
+            };
+            Ok(response.read_data().await?.bytes)
+        })
+    }
+}
+
+/// Returns the id of `mount` if it uses write-back. Such a mount shares its open store with no other.
+pub fn log_of(mount: &Mount) -> Option<MountId> {
+    Layout::from_options(&mount.options).ok()?.map(|_| mount.id)
+}
+
+/// Takes up to `count` nodes from `free`, so that as few as possible share a host or a zone with
+/// each other and with `taken`. Nodes that have just failed come last.
+fn spread<'a>(
+    mut taken: Vec<&'a Member>,
+    mut free: Vec<&'a Member>,
+    count: usize,
+    is_down: impl Fn(NodeId) -> bool,
+) -> Vec<NodeId> {
+    let host = |member: &'a Member| member.addr.rsplit_once(':').map(|(host, _)| host);
+    let next = || {
+        let (best, _) = free.iter().enumerate().min_by_key(|(_, node)| {
+            let on_host = taken
+                .iter()
+                .filter(|other| host(other) == host(node))
+                .count();
+            (
+                is_down(node.id),
+                on_host,
+                taken.iter().filter(|other| other.zone == node.zone).count(),
+            )
+        })?;
+        let node = free.swap_remove(best);
+        taken.push(node);
+        Some(node.id)
+    };
+    std::iter::from_fn(next).take(count).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_go_to_other_hosts_and_zones_first() {
+        let places = [
+            ("a", "east"),
+            ("a", "east"),
+            ("b", "east"),
+            ("c", "west"),
+            ("d", "north"),
+        ];
+        let members: Vec<_> = (1..)
+            .zip(places)
+            .map(|(id, (host, zone))| Member {
+                id: NodeId(id),
+                addr: format!("{host}:{id}"),
+                admin: String::new(),
+                zone: zone.to_owned(),
+                weight: 100,
+                capacity: 0,
+                state: MemberState::Active,
+                incarnation: 1,
+            })
+            .collect();
+        let chosen = spread(
+            vec![&members[0]],
+            members[1..].iter().collect(),
+            9,
+            |node| node.0 == 5,
+        );
+        assert_eq!(chosen, [4, 3, 2, 5].map(NodeId));
+    }
+}

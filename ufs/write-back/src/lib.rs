@@ -1,0 +1,29 @@
+//! Replicated write-back: a change is acknowledged when cache nodes have its data on disk and the
+//! coordinators have its record, and is shipped to the store afterwards.
+//!
+//! The package `millpond-write-log` has the rules of the log. This one does the work around it.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `cluster` | [`Cluster`]: the way of a process to the nodes, and the choice of nodes for a file |
+//! | `log_copy` | [`LogCopy`]: a process's copy of a mount's log, and waits for shipping |
+//! | `details` | the attributes in a record, and the write id on a shipped object |
+//! | `shards` | files cut into shards: their geometry, writer, reader, and format on disk |
+//! | `overlay` | the `Ufs` of a write-back mount: the log's records laid over the store |
+//! | `node` | [`WriteBackNode`]: keeps shards, ships records, repairs and releases |
+//! | [`export`] | saves unshipped files to a local directory |
+
+mod cluster;
+mod details;
+pub mod export;
+mod failure;
+mod log_copy;
+mod node;
+mod overlay;
+mod shards;
+
+pub use cluster::{Cluster, log_of};
+pub use failure::Failure;
+pub use log_copy::LogCopy;
+pub use node::{NodeHooks, WriteBackNode};
+pub use shards::store::{ShardConfig, ShardStore};

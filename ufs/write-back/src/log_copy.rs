@@ -1,0 +1,211 @@
+//! A process's copy of the log of one mount, and waits for shipping.
+
+use std::time::Duration;
+
+use millpond_net::control::ControlClient;
+use millpond_proto::{ErrorKind, FileVersion, MountId};
+use millpond_write_log::{
+    Expected, LogAnswer, LogCall, LogOp, LogPosition, RecordState, WriteId, WriteLog,
+};
+use moka::sync::Cache;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::failure::{Failure, Result};
+
+/// Time for which a call is repeated while no coordinator leads.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Pause between these attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A time well below the shortest for which the log keeps a record.
+const RECENT: Duration = Duration::from_millis(100);
+
+/// Time for which the leader holds a question for the next change.
+const POLL_MS: u64 = 2_000;
+
+/// Time without progress after which a wait for shipping fails.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Number of shipped files whose version in the store is remembered.
+const MAX_SHIPPED: u64 = 20_000;
+
+/// A copy of a log. It follows the leader's with every call.
+#[derive(Debug)]
+pub struct LogCopy {
+    control: ControlClient,
+    pub(crate) mount: MountId,
+    log: watch::Sender<WriteLog>,
+    /// The leader's clock, and the moment at which it was read.
+    clock: Mutex<(u64, Instant)>,
+    /// The start of the last successful refresh. Locked during a refresh.
+    refreshed: tokio::sync::Mutex<Option<Instant>>,
+    /// The store's versions of shipped files, for those that stay open after their release.
+    pub(crate) shipped: Cache<(WriteId, String), FileVersion>,
+}
+
+impl LogCopy {
+    /// Returns an empty copy of the log of `mount`.
+    pub fn new(control: ControlClient, mount: MountId) -> Self {
+        Self {
+            control,
+            mount,
+            log: watch::Sender::default(),
+            clock: Mutex::new((0, Instant::now())),
+            refreshed: tokio::sync::Mutex::default(),
+            shipped: Cache::new(MAX_SHIPPED),
+        }
+    }
+
+    /// Looks at the copy as it is.
+    pub fn read<T>(&self, look: impl FnOnce(&WriteLog) -> T) -> T {
+        look(&self.log.borrow())
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<WriteLog> {
+        self.log.subscribe()
+    }
+
+    /// Returns the present time by the leader's clock.
+    pub(crate) fn now_ms(&self) -> u64 {
+        let (then, at) = *self.clock.lock();
+        then + at.elapsed().as_millis() as u64
+    }
+
+    /// Reports whether the leader has answered so lately that it cannot have released unseen records.
+    pub(crate) fn is_recent(&self) -> bool {
+        self.clock.lock().1.elapsed() < RECENT
+    }
+
+    /// Brings in all changes that were acknowledged before the call, and returns the head. Callers
+    /// that arrive during a question share the next one.
+    ///
+    /// # Errors
+    /// No coordinator leads.
+    pub async fn refresh(&self) -> Result<u64> {
+        let asked = Instant::now();
+        let mut refreshed = self.refreshed.lock().await;
+        if refreshed.is_none_or(|started| started <= asked) {
+            let started = Instant::now();
+            self.sync(None, 0, asked).await?;
+            *refreshed = Some(started);
+        }
+        Ok(self.read(|log| log.header().head))
+    }
+
+    /// Waits a moment for the next change.
+    pub(crate) async fn poll(&self) -> Result<()> {
+        self.sync(None, POLL_MS, Instant::now()).await
+    }
+
+    /// Changes the log. The copy is up to date afterwards, also if `op` is refused.
+    ///
+    /// # Errors
+    /// The log refuses `op`; or no coordinator leads, and it may have taken place.
+    pub async fn change(&self, op: LogOp) -> Result<()> {
+        self.sync(Some(op), 0, Instant::now()).await
+    }
+
+    /// Waits until the store has every change that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// Shipping is blocked, or no coordinator leads.
+    pub async fn flush(&self) -> Result<()> {
+        let head = self.refresh().await?;
+        self.ship_until(|log| log.high_water() >= head).await
+    }
+
+    /// Has the present records shipped without delay, and waits until `is_done` holds.
+    ///
+    /// # Errors
+    /// `Timeout` if shipping is blocked; `Unavailable` if no coordinator leads.
+    pub async fn ship_until(&self, is_done: impl Fn(&WriteLog) -> bool) -> Result<()> {
+        if self.read(&is_done) {
+            return Ok(());
+        }
+        self.change(LogOp::Hurry(u64::MAX)).await?;
+        let progress = |log: &WriteLog| {
+            (
+                log.pending().next().map(|it| it.number),
+                log.header().failures,
+            )
+        };
+        let ((mut first, mut failures), mut since) = (self.read(progress), Instant::now());
+        while !self.read(&is_done) {
+            let now = self.read(progress);
+            // A long file makes progress as long as its shipper renews the lease and reports no failure.
+            let claim = self.read(|log| log.pending().next()?.claim().cloned());
+            let is_at_work =
+                now.1 == failures && claim.is_some_and(|claim| claim.holds(self.now_ms()));
+            if now.0 != first {
+                ((first, failures), since) = (now, Instant::now());
+            } else if is_at_work {
+                since = Instant::now();
+            } else if since.elapsed() > STALL_TIMEOUT {
+                let blocked = self.read(|log| log.header().blocked.clone());
+                let cause = blocked
+                    .map_or_else(|| "no cache node ships them".to_owned(), |(_, cause)| cause);
+                let text = format!(
+                    "earlier changes do not reach the store: {cause}; see `millpond write-back status`"
+                );
+                return Err(Failure::new(ErrorKind::Timeout, text));
+            }
+            self.poll().await?;
+        }
+        Ok(())
+    }
+
+    async fn sync(&self, op: Option<LogOp>, wait_ms: u64, asked: Instant) -> Result<()> {
+        let known = self.read(|log| log.header().position);
+        let call = LogCall::Sync {
+            mount: self.mount,
+            known,
+            op,
+            wait_ms,
+        };
+        let mut cause = "no coordinator leads".to_owned();
+        while asked.elapsed() < LEADER_TIMEOUT {
+            match self.control.write_back::<LogAnswer>(&call).await {
+                Err(error) if error.kind().is_transient() => cause = error.to_string(),
+                answer => return self.follow(answer?, known),
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Err(Failure::new(
+            ErrorKind::Unavailable,
+            format!("write-back needs the coordinators: {cause}"),
+        ))
+    }
+
+    /// Takes the answer to a call that was sent when the copy was at `known`.
+    fn follow(&self, answer: LogAnswer, known: LogPosition) -> Result<()> {
+        *self.clock.lock() = (answer.now_ms, Instant::now());
+        self.log.send_if_modified(|log| {
+            let own = log.header().position;
+            let is_whole = answer.delta.is_whole();
+            if is_whole {
+                let whole = WriteLog::from(answer.delta);
+                let new = whole.header().position;
+                // The answer to a later call may have arrived first.
+                if own != known && new.log == own.log && new.revision <= own.revision {
+                    return false;
+                }
+                *log = whole;
+            } else if !log.follow(answer.delta) {
+                return false;
+            }
+            for record in log.changed_since(if is_whole { 0 } else { own.revision }) {
+                if let (Some(content), RecordState::Shipped(Expected::Version(version))) =
+                    (record.content(), &record.state)
+                {
+                    self.shipped
+                        .insert((content.id, record.path.clone()), version.clone());
+                }
+            }
+            true
+        });
+        answer.refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+}

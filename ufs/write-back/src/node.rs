@@ -1,0 +1,273 @@
+//! A cache node's part in write-back.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `schedule` | the choice of the records that this node ships |
+//! | `lease` | a shipper's claim on one record |
+//! | `shipment` | the way of one record into the store, and conflicts with other programs |
+//! | `sending` | the upload of a file from its shards |
+//! | `upkeep` | repair and release of shards |
+//! | `listings` | the last listings of directories, for outages of the store |
+
+mod lease;
+mod listings;
+mod schedule;
+mod sending;
+mod shipment;
+mod upkeep;
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Debug;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use millpond_net::block_client::VerifiedData;
+use millpond_proto::metadata::MetadataOptions;
+use millpond_proto::wire::query::{decode, encode};
+use millpond_proto::{ErrorKind, Mount, MountId, NodeId};
+use millpond_ufs::{Ufs, UfsContext};
+use millpond_write_log::LogOp;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::listings::Listings;
+use crate::cluster::NodeCall;
+use crate::failure::{Failure, Result, blocking};
+use crate::{Cluster, LogCopy, ShardStore, log_of};
+
+/// Interval of a node's routine checks, and the pause after a failure.
+const TICK: Duration = Duration::from_secs(1);
+
+/// The services of a cache node that write-back needs.
+pub trait NodeHooks: Debug + Send + Sync + 'static {
+    /// Returns the context in which the store of `mount` is opened.
+    fn context(&self, mount: MountId) -> UfsContext;
+
+    /// Drops the cached metadata of a path of the namespace, also at the node's clients.
+    fn forget(&self, path: String, recursive: bool);
+}
+
+/// Keeps shards, and ships the records of all write-back mounts.
+#[derive(Debug)]
+pub struct WriteBackNode {
+    me: NodeId,
+    cluster: Arc<Cluster>,
+    shards: Arc<ShardStore>,
+    listings: Mutex<HashMap<MountId, Listings>>,
+    /// One permit for each MiB that shipping may hold in memory, and their number.
+    memory: (Semaphore, u32),
+    /// The last time at which a piece found no room.
+    was_full: Mutex<Option<Instant>>,
+}
+
+/// One mount as this node ships it.
+#[derive(Debug)]
+struct Shipper {
+    node: Arc<WriteBackNode>,
+    log: Arc<LogCopy>,
+    /// The store below write-back and encryption.
+    store: Arc<dyn Ufs>,
+    /// True once the store was tested for checking the conditions of writes.
+    knows_conditions: AtomicBool,
+}
+
+impl WriteBackNode {
+    /// Returns the node `me` of `cluster`, whose shipping takes at most `memory` bytes.
+    pub fn new(me: NodeId, cluster: Arc<Cluster>, shards: ShardStore, memory: u64) -> Arc<Self> {
+        let permits = (memory >> 20).clamp(1, 1024) as u32;
+        let node = Arc::new(Self {
+            me,
+            cluster,
+            shards: Arc::new(shards),
+            listings: Mutex::default(),
+            memory: (Semaphore::new(permits as usize), permits),
+            was_full: Mutex::default(),
+        });
+        node.cluster
+            .own_node
+            .get_or_init(|| (me, Arc::downgrade(&node)));
+        node
+    }
+
+    /// Returns the node's cluster.
+    pub const fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
+    }
+
+    /// Carries out the encoded `call` of a process that may use `mount`.
+    ///
+    /// # Errors
+    /// `Busy` without room; `NotFound` for an unknown shard or listing; failures of the disk.
+    pub async fn answer(
+        &self,
+        mount: MountId,
+        call: &[u8],
+        data: Option<VerifiedData>,
+    ) -> Result<Bytes> {
+        self.carry_out(mount, decode(call)?, data).await
+    }
+
+    pub(crate) async fn carry_out(
+        &self,
+        mount: MountId,
+        call: NodeCall,
+        data: Option<VerifiedData>,
+    ) -> Result<Bytes> {
+        let shards = Arc::clone(&self.shards);
+        match call {
+            NodeCall::Read(id, slot) => {
+                return blocking(move || shards.read(mount, id, slot)).await;
+            }
+            NodeCall::Write(id, slot) => {
+                let piece =
+                    data.ok_or_else(|| Failure::new(ErrorKind::Invalid, "the piece is empty"))?;
+                let written = blocking(move || shards.write(mount, id, slot, &piece)).await;
+                if written
+                    .as_ref()
+                    .is_err_and(|error| error.kind() == ErrorKind::Busy)
+                {
+                    *self.was_full.lock() = Some(Instant::now());
+                }
+                written?;
+            }
+            NodeCall::Seal(..) if !self.cluster.may_keep_shards(self.me) => {
+                return Err(Failure::new(
+                    ErrorKind::Unavailable,
+                    "the node is not in service",
+                ));
+            }
+            NodeCall::Seal(id, label, digest) => {
+                blocking(move || shards.seal(mount, id, &label, digest)).await?
+            }
+            NodeCall::Touch(id) => blocking(move || shards.touch(mount, id)).await?,
+            NodeCall::Abort(id) => blocking(move || shards.abort(mount, id)).await?,
+            NodeCall::LastListing(dir, name) => {
+                // The caller may know of shipped records that have not arrived here yet.
+                self.cluster.log(mount).refresh().await?;
+                let entries =
+                    self.with_listings(mount, |listings| listings.entries(&dir, name.as_deref()));
+                return Ok(encode(&entries.ok_or_else(Failure::not_found)?)?.into());
+            }
+            NodeCall::Changed(path, metadata) => {
+                self.cluster.log(mount).refresh().await?;
+                self.with_listings(mount, |listings| listings.set(&path, metadata));
+            }
+        }
+        Ok(Bytes::new())
+    }
+
+    /// Works for each mount that uses write-back or still has shards here. Never returns.
+    pub async fn run(self: Arc<Self>, hooks: Arc<dyn NodeHooks>) {
+        let (mut views, mut workers) = (self.cluster.views.clone(), BTreeMap::new());
+        loop {
+            let mut wanted: BTreeMap<_, _> = self
+                .shards
+                .mounts()
+                .into_iter()
+                .map(|id| (id, None))
+                .collect();
+            let routing = views.borrow_and_update().clone();
+            for mount in routing
+                .iter()
+                .flat_map(|routing| routing.view.mounts.iter())
+            {
+                if log_of(mount).is_some() {
+                    wanted.insert(
+                        mount.id,
+                        Some(Mount {
+                            options: MetadataOptions::driver_options(&mount.options),
+                            ..mount.clone()
+                        }),
+                    );
+                }
+            }
+            self.listings
+                .lock()
+                .retain(|id, _| matches!(wanted.get(id), Some(Some(_))));
+            workers.retain(|id, (mount, _)| wanted.get(id) == Some(&*mount));
+            for (id, mount) in wanted {
+                workers.entry(id).or_insert_with(|| {
+                    (
+                        mount.clone(),
+                        self.cluster
+                            .spawn(Arc::clone(&self).work(id, mount, Arc::clone(&hooks))),
+                    )
+                });
+            }
+            if let Ok(Err(_)) = timeout(10 * TICK, views.changed()).await {
+                sleep(TICK).await;
+            }
+        }
+    }
+
+    async fn work(self: Arc<Self>, id: MountId, mount: Option<Mount>, hooks: Arc<dyn NodeHooks>) {
+        let log = self.cluster.log(id);
+        let follow = async {
+            loop {
+                if let Err(error) = log.poll().await {
+                    tracing::debug!(mount = %id, %error, "cannot follow the write-back log");
+                    sleep(TICK).await;
+                }
+            }
+        };
+        let ship = async {
+            let Some(mount) = &mount else { return };
+            let store = open_store(mount, &*hooks, &log).await;
+            let shipper = Arc::new(Shipper {
+                node: Arc::clone(&self),
+                log: Arc::clone(&log),
+                store,
+                knows_conditions: AtomicBool::new(false),
+            });
+            tokio::join!(
+                shipper.ship_records(),
+                shipper.keep_listings(),
+                shipper.test_conditions(),
+                shipper.correct_caches(mount, &*hooks)
+            );
+        };
+        tokio::join!(
+            follow,
+            Box::pin(ship),
+            self.release_shards(&log),
+            Box::pin(self.repair_shards(&log))
+        );
+    }
+}
+
+/// Opens the store of `mount` as write-back sees it, and tries until that succeeds.
+async fn open_store(mount: &Mount, hooks: &dyn NodeHooks, log: &LogCopy) -> Arc<dyn Ufs> {
+    loop {
+        let below = Arc::new(OnceLock::new());
+        let slot = Arc::clone(&below);
+        let context = hooks
+            .context(mount.id)
+            .with_write_back(move |store| Arc::clone(slot.get_or_init(|| store)));
+        let opened = millpond_ufs::open(&mount.ufs, &mount.options, context).await;
+        // Shipping needs no keys, so a failure of the layers above does not count.
+        if let Some(store) = below.get() {
+            return Arc::clone(store);
+        }
+        let first = log.read(|log| {
+            Some(
+                log.pending()
+                    .next()
+                    .filter(|first| first.claim().is_none())?
+                    .number,
+            )
+        });
+        if let (Err(error), Some(number)) = (opened, first) {
+            tracing::warn!(mount = %mount.path, %error, "cannot ship");
+            let _ = log
+                .change(LogOp::Failed {
+                    number,
+                    cause: error.to_string(),
+                })
+                .await;
+        }
+        sleep(5 * TICK).await;
+    }
+}

@@ -1,0 +1,75 @@
+//! The store of a write-back mount, with the pending records of its log laid over it.
+//!
+//! Every call first reads the log and **then** asks the store. In the other order, a record that is
+//! shipped in between would be found in neither.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `calls` | the calls of [`Ufs`] |
+//! | `lookup` | look-ups and listings |
+//! | `outage` | answers while the store is down |
+//! | `reading` | the bytes of a file, before and after it is shipped |
+//! | `changes` | commits; changes of one name; changes without a record |
+//! | `rename` | renames and copies |
+//! | `upload` | files on their way to the nodes |
+//! | `properties` | attributes, headers and tags |
+
+mod calls;
+mod changes;
+mod lookup;
+mod outage;
+mod properties;
+mod reading;
+mod rename;
+mod upload;
+
+use std::sync::Arc;
+
+use millpond_ufs::Ufs;
+use millpond_write_log::Layout;
+use parking_lot::Mutex;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{Cluster, LogCopy};
+
+/// The [`Ufs`] of a write-back mount. Clones share everything.
+#[derive(Debug, Clone)]
+pub(crate) struct WriteBackUfs {
+    store: Arc<dyn Ufs>,
+    cluster: Arc<Cluster>,
+    log: Arc<LogCopy>,
+    layout: Layout,
+    /// Runs from the time at which the store fails until it answers again.
+    probe: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
+}
+
+impl WriteBackUfs {
+    pub(crate) fn new(
+        store: Arc<dyn Ufs>,
+        cluster: Arc<Cluster>,
+        log: Arc<LogCopy>,
+        layout: Layout,
+    ) -> Self {
+        Self {
+            store,
+            cluster,
+            log,
+            layout,
+            probe: Arc::default(),
+        }
+    }
+}
+
+/// Returns the directory and the name of `path`.
+pub(crate) fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+/// Returns the part of `path` below the directory `dir`, if it lies there.
+pub(crate) fn below<'a>(dir: &str, path: &'a str) -> Option<&'a str> {
+    if dir.is_empty() {
+        Some(path)
+    } else {
+        path.strip_prefix(dir)?.strip_prefix('/')
+    }
+}

@@ -1,0 +1,312 @@
+//! The calls of [`Ufs`] on a write-back mount.
+
+use std::ops::Range;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use millpond_proto::{FileVersion, Refusal, SpecialFile};
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+use millpond_ufs::ufs::{ByteStream, EntryStream, RangeChooser};
+use millpond_ufs::write::UnfinishedStream;
+use millpond_ufs::{
+    Abilities, AttributeChange, Attributes, Condition, Metadata, NamePage, RenameMode, Space, Ufs,
+    UfsError, UfsOp, Upload,
+};
+use millpond_write_log::{Change, WriteId};
+
+use super::WriteBackUfs;
+use super::changes::CommitKind;
+use super::upload::UPLOAD_PREFIX;
+use crate::failure::{Failure, Result, if_found};
+
+impl WriteBackUfs {
+    /// Returns the function that names the call in its error.
+    fn error_of(&self, op: UfsOp, path: &str) -> impl FnOnce(Failure) -> UfsError {
+        move |failure| failure.of_call(op, self.store.object_uri(path))
+    }
+
+    /// Runs `call` with a copy of the log that has all acknowledged changes.
+    async fn with_fresh_log<T>(
+        &self,
+        op: UfsOp,
+        path: &str,
+        call: impl Future<Output = Result<T>>,
+    ) -> Result<T, UfsError> {
+        self.log.refresh().await.map_err(self.error_of(op, path))?;
+        Box::pin(call).await.map_err(self.error_of(op, path))
+    }
+}
+
+#[async_trait]
+impl Ufs for WriteBackUfs {
+    fn uri(&self) -> &str {
+        self.store.uri()
+    }
+
+    fn object_uri(&self, path: &str) -> String {
+        self.store.object_uri(path)
+    }
+
+    fn abilities(&self) -> Abilities {
+        Abilities {
+            copy_parts: false,
+            ..self.store.abilities()
+        }
+    }
+
+    fn caveat(&self) -> Option<String> {
+        self.store.caveat()
+    }
+
+    fn list(&self, dir: &str) -> EntryStream {
+        let (ufs, dir) = (self.clone(), dir.to_owned());
+        stream::once(async move {
+            ufs.with_fresh_log(UfsOp::List, &dir, ufs.entries(&dir))
+                .await
+        })
+        .try_flatten()
+        .boxed()
+    }
+
+    fn unfinished_uploads(&self, dir: &str) -> UnfinishedStream {
+        self.store.unfinished_uploads(dir)
+    }
+
+    async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
+        self.with_fresh_log(UfsOp::Stat, path, async {
+            self.find(path).await?.existing().cloned()
+        })
+        .await
+    }
+
+    async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {
+        self.with_fresh_log(UfsOp::List, dir, self.search(dir, start, most))
+            .await
+    }
+
+    async fn read(
+        &self,
+        path: &str,
+        version: &FileVersion,
+        range: Range<u64>,
+    ) -> Result<ByteStream, UfsError> {
+        let Some(id) = self.content_of(path, version).filter(|_| !range.is_empty()) else {
+            return self.store.read(path, version, range).await;
+        };
+        let pieces = self
+            .read_content(path, id, range)
+            .await
+            .map_err(self.error_of(UfsOp::Read, path))?;
+        let uri = self.object_uri(path);
+        Ok(pieces
+            .map_err(move |failure| failure.of_call(UfsOp::Read, uri.clone()))
+            .boxed())
+    }
+
+    async fn read_chosen(
+        &self,
+        path: &str,
+        version: &FileVersion,
+        choose: RangeChooser<'_>,
+    ) -> Result<Option<(Range<u64>, ByteStream)>, UfsError> {
+        if self.content_of(path, version).is_none() {
+            return self.store.read_chosen(path, version, choose).await;
+        }
+        let Some(range) = choose() else {
+            return Ok(None);
+        };
+        Ok(Some((
+            range.clone(),
+            self.read(path, version, range).await?,
+        )))
+    }
+
+    async fn open_local(
+        &self,
+        path: &str,
+        version: &FileVersion,
+    ) -> Result<Option<std::fs::File>, UfsError> {
+        match WriteId::of_version(version) {
+            Some(_) => Ok(None),
+            None => self.store.open_local(path, version).await,
+        }
+    }
+
+    async fn read_link(&self, path: &str) -> Result<String, UfsError> {
+        self.with_fresh_log(UfsOp::ReadLink, path, self.link_target(path))
+            .await
+    }
+
+    async fn check_name(&self, path: &str) -> Result<(), UfsError> {
+        self.check_new_name(path)
+            .await
+            .map_err(self.error_of(UfsOp::Put, path))
+    }
+
+    async fn find_conditions(&self) -> Result<(), UfsError> {
+        // The log checks them, also while the store is down.
+        Ok(())
+    }
+
+    async fn space(&self) -> Result<Option<Space>, UfsError> {
+        self.store.space().await
+    }
+
+    async fn sync(&self, path: &str) -> Result<(), UfsError> {
+        // A record is durable when it is acknowledged. The store may lack its path.
+        if !self.store.abilities().local_files
+            || self
+                .log
+                .read(|log| log.latest(path).is_some_and(|it| it.is_pending()))
+        {
+            return Ok(());
+        }
+        if_found(self.store.sync(path).await)
+            .map(drop)
+            .map_err(self.error_of(UfsOp::Sync, path))
+    }
+
+    async fn put(
+        &self,
+        path: &str,
+        data: Bytes,
+        attributes: &Attributes,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        self.put_file(path, data, attributes, condition)
+            .await
+            .map_err(self.error_of(UfsOp::Put, path))
+    }
+
+    async fn upload(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+    ) -> Result<Box<dyn Upload>, UfsError> {
+        self.begin_upload(path, attributes)
+            .await
+            .map_err(self.error_of(UfsOp::Upload, path))
+    }
+
+    async fn abort_upload(&self, path: &str, id: &str) -> Result<(), UfsError> {
+        match id.starts_with(UPLOAD_PREFIX) {
+            // The nodes delete the shards of a dead writer themselves.
+            true => Ok(()),
+            false => self.store.abort_upload(path, id).await,
+        }
+    }
+
+    async fn copy(
+        &self,
+        from: &str,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        self.copy_file(from, to, condition)
+            .await
+            .map_err(self.error_of(UfsOp::Copy, from))
+    }
+
+    async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
+        self.move_entry(from, to, mode)
+            .await
+            .map_err(self.error_of(UfsOp::Rename, from))
+    }
+
+    async fn remove(&self, path: &str) -> Result<(), UfsError> {
+        self.remove_file(path, Change::Remove, CommitKind::Plain)
+            .await
+            .map_err(self.error_of(UfsOp::Remove, path))
+    }
+
+    async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
+        let removed = match self
+            .remove_file(path, Change::RemoveMember, CommitKind::Plain)
+            .await
+        {
+            // The directory may hide an object of its name, which no record can describe.
+            Err(Failure::Refused(Refusal::IsADirectory, _)) => {
+                self.write_through(&[], self.store.remove_member(path))
+                    .await
+            }
+            removed => removed,
+        };
+        removed.map_err(self.error_of(UfsOp::Remove, path))
+    }
+
+    async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
+        self.remove_file(path, Change::Remove, CommitKind::Rename)
+            .await
+            .map_err(self.error_of(UfsOp::Remove, path))
+    }
+
+    async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
+        self.make_directory(path, attributes)
+            .await
+            .map_err(self.error_of(UfsOp::CreateDir, path))
+    }
+
+    async fn remove_dir(&self, path: &str) -> Result<(), UfsError> {
+        self.remove_directory(path)
+            .await
+            .map_err(self.error_of(UfsOp::RemoveDir, path))
+    }
+
+    async fn symlink(
+        &self,
+        path: &str,
+        target: &str,
+        attributes: &Attributes,
+    ) -> Result<(), UfsError> {
+        self.make_link(path, target, attributes)
+            .await
+            .map_err(self.error_of(UfsOp::Link, path))
+    }
+
+    async fn hard_link(&self, from: &str, to: &str) -> Result<(), UfsError> {
+        self.write_through(&[from, to], self.store.hard_link(from, to))
+            .await
+            .map_err(self.error_of(UfsOp::Link, to))
+    }
+
+    async fn make_special(
+        &self,
+        path: &str,
+        special: SpecialFile,
+        attributes: &Attributes,
+    ) -> Result<(), UfsError> {
+        self.write_through(&[path], self.store.make_special(path, special, attributes))
+            .await
+            .map_err(self.error_of(UfsOp::MakeSpecial, path))
+    }
+
+    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+        self.with_fresh_log(UfsOp::GetAttributes, path, self.attributes_of(path))
+            .await
+    }
+
+    async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
+        self.check_new_attributes(path, attributes)
+            .await
+            .map_err(self.error_of(UfsOp::SetAttributes, path))
+    }
+
+    async fn set_attributes(
+        &self,
+        path: &str,
+        change: &AttributeChange,
+    ) -> Result<Metadata, UfsError> {
+        self.with_fresh_log(
+            UfsOp::SetAttributes,
+            path,
+            self.change_attributes(path, change),
+        )
+        .await
+    }
+
+    async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
+        self.with_fresh_log(call.op(), path, self.call_object(path, call))
+            .await
+    }
+}

@@ -1,0 +1,341 @@
+//! Commits, the changes of one name, and changes that go to the store without a record.
+
+use futures::TryStreamExt as _;
+use futures::future::{BoxFuture, join_all};
+use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::name::{NameFault, find_fault, is_well_formed};
+use millpond_ufs::{Attributes, Condition, EntryKind, UfsError};
+use millpond_write_log::{Change, Commit, Content, LogOp, LogRefusal, NewRecord, WriteId};
+
+use super::WriteBackUfs;
+use super::lookup::Found;
+use super::reading::replaced;
+use crate::cluster::NodeCall;
+use crate::details::Details;
+use crate::failure::{Failure, Result, if_found};
+use crate::shards::Label;
+
+/// Most times that a change is planned again because others were faster.
+pub(super) const MAX_RACES: usize = 1000;
+
+/// Length of a key that every store takes.
+const MAX_KEY: usize = 1024;
+
+/// Longest target of a link, as on Linux.
+const MAX_TARGET: usize = 4095;
+
+/// The kinds of commit that the log tells apart.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum CommitKind<'a> {
+    Plain,
+    /// The removed paths live on under other names.
+    Rename,
+    /// It brings the new shards with this label.
+    Shards(&'a Label),
+}
+
+impl Found {
+    /// Returns the record that replaces this state at `path`.
+    pub(super) fn then(&self, path: &str, change: Change, details: String) -> NewRecord {
+        NewRecord {
+            path: path.to_owned(),
+            change,
+            details,
+            replaces: self.replaces.clone(),
+        }
+    }
+}
+
+impl WriteBackUfs {
+    /// Commits the records that `plan` makes from the present state. It is called again if another
+    /// process changes their paths meanwhile, and after a wait for room in the log.
+    pub(super) async fn commit<'a>(
+        &self,
+        kind: CommitKind<'_>,
+        plan: impl Fn() -> BoxFuture<'a, Result<Vec<NewRecord>>>,
+    ) -> Result<()> {
+        self.check_writable()?;
+        let (id, mut absent_until) = (rand::random(), None);
+        // The writer of shards has refreshed the copy while it sent them.
+        if !(matches!(kind, CommitKind::Shards(_)) && self.log.is_recent()) {
+            self.log.refresh().await?;
+        }
+        for _ in 0..MAX_RACES {
+            let (mut log, seen) = self
+                .log
+                .read(|log| (log.header().position.log, log.header().head));
+            let records = plan().await?;
+            let Some(first) = records.first().map(|first| first.path.clone()) else {
+                return Ok(());
+            };
+            let mut term = None;
+            if let CommitKind::Shards(label) = kind {
+                (log, term) = (label.log, Some(label.term));
+            }
+            let is_rename = matches!(kind, CommitKind::Rename);
+            let commit = Commit {
+                id,
+                log,
+                seen,
+                absent_until: absent_until.unwrap_or(seen),
+                term,
+                is_rename,
+                records,
+            };
+            let refusal = match self.log.change(LogOp::Commit(commit)).await {
+                Err(Failure::Log(refusal @ (LogRefusal::Outdated | LogRefusal::Full))) => refusal,
+                result => return result,
+            };
+            // A repetition of the call may have been applied after the one that was answered.
+            let (head, is_done) = self.log.read(|log| {
+                (
+                    log.header().head,
+                    log.history(&first).any(|it| it.commit == id),
+                )
+            });
+            if is_done {
+                return Ok(());
+            }
+            absent_until = Some(head);
+            if refusal == LogRefusal::Full {
+                self.wait_for_room().await?;
+            }
+        }
+        Err(LogRefusal::Outdated.into())
+    }
+
+    /// Slows a writer to the pace of shipping while the log is full.
+    pub(super) async fn wait_for_room(&self) -> Result<()> {
+        self.log
+            .ship_until(|log| !log.is_full())
+            .await
+            .map_err(|error| match error.kind() {
+                ErrorKind::Timeout => Failure::refused(
+                    Refusal::NoSpace,
+                    format!("the write-back log is full, and {error}"),
+                ),
+                _ => error,
+            })
+    }
+
+    /// Refuses a path that the store could not take. Ordinary ones pass without a call, which would
+    /// queue behind the requests to a slow store.
+    pub(super) async fn check_new_name(&self, path: &str) -> Result<()> {
+        let fault = path.split('/').find_map(find_fault);
+        if fault.is_some() || path.contains('\\') || self.store.uri().len() + path.len() > MAX_KEY {
+            self.store.check_name(path).await?;
+        }
+        match fault {
+            Some(NameFault::TooLong) => Err(Failure::refused(
+                Refusal::NameTooLong,
+                "a name is longer than 255 bytes",
+            )),
+            _ if path.is_empty() || !is_well_formed(path) => Err(Failure::new(
+                ErrorKind::Invalid,
+                "the path has empty, . or .. components",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn check_writable(&self) -> Result<()> {
+        match self.store.abilities().write {
+            true => Ok(()),
+            false => Err(Failure::refused(
+                Refusal::ReadOnly,
+                "this store is read-only",
+            )),
+        }
+    }
+
+    /// Makes a change of `paths` in the store itself, after all that were acknowledged before.
+    pub(super) async fn write_through<T>(
+        &self,
+        paths: &[&str],
+        change: impl Future<Output = Result<T, UfsError>>,
+    ) -> Result<T> {
+        self.log.flush().await?;
+        let result = change.await?;
+        self.tell_nodes(paths).await;
+        Ok(result)
+    }
+
+    /// Updates the nodes' last listings after a change without a record, as far as that is possible.
+    pub(super) async fn tell_nodes(&self, paths: &[&str]) {
+        for &path in paths {
+            let Ok(metadata) = if_found(self.store.stat(path).await) else {
+                continue;
+            };
+            let tell = |node| {
+                self.cluster.call(
+                    node,
+                    self.log.mount,
+                    NodeCall::Changed(path.to_owned(), metadata.clone()),
+                    None,
+                )
+            };
+            join_all(self.cluster.running_nodes().into_iter().map(tell)).await;
+        }
+    }
+
+    /// Returns the state of `path` if a file may be put there under `condition`.
+    pub(super) async fn find_replaceable(
+        &self,
+        path: &str,
+        condition: &Condition,
+    ) -> Result<Found> {
+        let found = self.find(path).await?;
+        match condition {
+            Condition::Absent if found.metadata.is_some() => return Err(exists()),
+            // An object store keeps a key beside a prefix of its name.
+            _ if found.is_directory() && self.store.abilities().local_files => {
+                return Err(is_a_directory());
+            }
+            Condition::Version(wanted) => {
+                let version = found
+                    .metadata
+                    .as_ref()
+                    .and_then(|it| it.version.as_ref())
+                    .ok_or_else(replaced)?;
+                let logged = found
+                    .record
+                    .as_ref()
+                    .and_then(|record| record.content())
+                    .map(|content| content.id);
+                let is_same = version == wanted
+                    || logged.is_some() && logged == self.content_of(path, wanted)
+                    || logged.is_none()
+                        && self.stored_condition(path, condition).await?
+                            == Condition::Version(version.clone());
+                if !is_same {
+                    return Err(replaced());
+                }
+            }
+            _ => {}
+        }
+        Ok(found)
+    }
+
+    /// Returns `condition` with the version that the store has given to a shipped file.
+    pub(super) async fn stored_condition(
+        &self,
+        path: &str,
+        condition: &Condition,
+    ) -> Result<Condition> {
+        let Condition::Version(version) = condition else {
+            return Ok(condition.clone());
+        };
+        let Some(id) = WriteId::of_version(version) else {
+            return Ok(condition.clone());
+        };
+        if_found(self.shipped_version(path, id).await)?
+            .flatten()
+            .map(Condition::Version)
+            .ok_or_else(replaced)
+    }
+
+    pub(super) async fn remove_file(
+        &self,
+        path: &str,
+        change: Change,
+        kind: CommitKind<'_>,
+    ) -> Result<()> {
+        self.commit(kind, || {
+            Box::pin(async {
+                let found = self.find(path).await?;
+                match &found.metadata {
+                    None if change == Change::RemoveMember => Ok(Vec::new()),
+                    _ if found.existing()?.is_directory() => Err(is_a_directory()),
+                    _ => Ok(vec![found.then(path, change.clone(), String::new())]),
+                }
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn remove_directory(&self, path: &str) -> Result<()> {
+        if path.is_empty() {
+            return Err(Failure::refused(
+                Refusal::InUse,
+                "it is the root of the mount",
+            ));
+        }
+        self.commit(CommitKind::Plain, || {
+            Box::pin(async {
+                let found = self.find(path).await?;
+                self.check_empty_directory(path, &found).await?;
+                Ok(vec![found.then(path, Change::RemoveDir, String::new())])
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn check_empty_directory(&self, path: &str, found: &Found) -> Result<()> {
+        if !found.existing()?.is_directory() {
+            return Err(Failure::refused(Refusal::NotADirectory, "it is a file"));
+        }
+        let mut pages = self.entries(path).await?;
+        while let Some(page) = pages.try_next().await? {
+            if !page.is_empty() {
+                return Err(Failure::refused(Refusal::NotEmpty, "it is not empty"));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn make_directory(&self, path: &str, attributes: &Attributes) -> Result<()> {
+        match Details::new(EntryKind::Directory, attributes, self.store.abilities()).to_text() {
+            Some(details) => self.make_entry(path, Change::MakeDir, details).await,
+            None => {
+                self.write_through(&[path], self.store.create_dir(path, attributes))
+                    .await
+            }
+        }
+    }
+
+    pub(super) async fn make_link(
+        &self,
+        path: &str,
+        target: &str,
+        attributes: &Attributes,
+    ) -> Result<()> {
+        let abilities = self.store.abilities();
+        let mut details = Details::new(EntryKind::Symlink, attributes, abilities);
+        details.target = Some(target.to_owned());
+        // No record may be acknowledged that the store could refuse.
+        let is_usual = abilities.symlinks
+            && target.trim() == target
+            && (1..=MAX_TARGET).contains(&target.len());
+        let Some(details) = details.to_text().filter(|_| is_usual) else {
+            return self
+                .write_through(&[path], self.store.symlink(path, target, attributes))
+                .await;
+        };
+        let content = Content {
+            id: WriteId(rand::random()),
+            size: target.len() as u64,
+            shards: None,
+            source: None,
+        };
+        self.make_entry(path, Change::Put(content), details).await
+    }
+
+    async fn make_entry(&self, path: &str, change: Change, details: String) -> Result<()> {
+        self.commit(CommitKind::Plain, || {
+            Box::pin(async {
+                let found = self.find_replaceable(path, &Condition::Absent).await?;
+                self.check_new_name(path).await?;
+                Ok(vec![found.then(path, change.clone(), details.clone())])
+            })
+        })
+        .await
+    }
+}
+
+pub(super) fn exists() -> Failure {
+    Failure::refused(Refusal::Exists, "a file or directory of that name exists")
+}
+
+pub(super) fn is_a_directory() -> Failure {
+    Failure::refused(Refusal::IsADirectory, "it is a directory")
+}

@@ -1,0 +1,359 @@
+//! Look-ups and listings. They use the copy of the log as it is: their callers refresh it.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use futures::future::ready;
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use millpond_proto::ErrorKind;
+use millpond_ufs::ufs::EntryStream;
+use millpond_ufs::{Metadata, NamePage, UfsEntry, UfsError};
+use millpond_write_log::{Change, Expected, Record, RecordState, WriteLog, ancestors};
+
+use super::outage::Answer;
+use super::{WriteBackUfs, below, split};
+use crate::details::{metadata_of, state_of};
+use crate::failure::{Failure, Result, if_found};
+
+/// Entries of a page that comes from the log alone.
+const PAGE_LEN: usize = 1000;
+
+/// The state of a path.
+#[derive(Debug, Clone)]
+pub(super) struct Found {
+    /// `None` if nothing is there.
+    pub(super) metadata: Option<Metadata>,
+    /// The record that made this state, pending or shipped.
+    pub(super) record: Option<Arc<Record>>,
+    /// The state that a new record at the path replaces in the store.
+    pub(super) replaces: Expected,
+}
+
+impl Found {
+    pub(super) const fn nothing(replaces: Expected) -> Self {
+        Self {
+            metadata: None,
+            record: None,
+            replaces,
+        }
+    }
+
+    pub(super) fn of_record(record: Arc<Record>) -> Result<Self> {
+        Ok(Self {
+            metadata: metadata_of(&record)?,
+            record: Some(record),
+            replaces: Expected::Earlier,
+        })
+    }
+
+    /// Returns the state that the store reports for a path whose latest record is `latest`.
+    pub(super) fn of_stored(metadata: Option<Metadata>, latest: Option<Arc<Record>>) -> Self {
+        let replaces = state_of(metadata.as_ref());
+        let is_current = |record: &Arc<Record>| matches!((&record.state, &replaces), (RecordState::Shipped(left), Expected::Version(_)) if *left == replaces);
+        Self {
+            metadata,
+            record: latest.filter(is_current),
+            replaces,
+        }
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        self.metadata.as_ref().is_some_and(Metadata::is_directory)
+    }
+
+    pub(super) fn existing(&self) -> Result<&Metadata> {
+        self.metadata.as_ref().ok_or_else(Failure::not_found)
+    }
+}
+
+/// The effect of pending records on one name in a directory.
+#[derive(Debug)]
+enum Pending {
+    /// Its record leaves this.
+    Entry(Option<Metadata>),
+    /// It is a directory, because of records below it. The store may know more.
+    Parent,
+}
+
+impl WriteBackUfs {
+    pub(super) async fn find(&self, path: &str) -> Result<Found> {
+        let (latest, has_members, is_covered) = self.log.read(|log| {
+            let has_members =
+                pending_below(log, path).any(|(_, record)| !record.change.is_removal());
+            (
+                log.latest(path).cloned(),
+                has_members,
+                covers(log, split(path).0),
+            )
+        });
+        let mut found = match latest {
+            Some(record) if record.is_pending() => Found::of_record(record)?,
+            _ if is_covered => Found::nothing(Expected::Absent),
+            // The store could add nothing to that.
+            _ if has_members && !self.store.abilities().attributes => {
+                Found::nothing(Expected::Unversioned)
+            }
+            latest => self.find_stored(path, latest).await?,
+        };
+        if has_members && !found.is_directory() {
+            (found.metadata, found.record) = (Some(Metadata::directory()), None);
+        }
+        Ok(found)
+    }
+
+    async fn find_stored(&self, path: &str, latest: Option<Arc<Record>>) -> Result<Found> {
+        let (dir, name) = split(path);
+        let last_known = async {
+            if let Some(record) = &latest {
+                return Found::of_record(Arc::clone(record)).ok();
+            }
+            let metadata = match path {
+                "" => Some(Metadata::directory()),
+                _ => self
+                    .last_listing(dir, Some(name))
+                    .await?
+                    .and_then(|mut found| Some(found.pop()?.metadata)),
+            };
+            Some(Found {
+                metadata,
+                ..Found::nothing(Expected::OlderThan(self.log.now_ms()))
+            })
+        };
+        let answer = self.ask(self.store.stat(path), last_known).await;
+        match answer {
+            Answer::Store(stat) => Ok(Found::of_stored(if_found(stat)?, latest)),
+            Answer::LastKnown(found) => Ok(found),
+        }
+    }
+
+    /// Lists `dir`. Returns when the first page is there.
+    pub(super) async fn entries(&self, dir: &str) -> Result<EntryStream> {
+        let (pending, is_covered, is_made) = self.log.read(|log| {
+            let is_made = log
+                .latest(dir)
+                .is_some_and(|it| it.is_pending() && it.change == Change::MakeDir);
+            (pending_names(log, dir, ""), covers(log, dir), is_made)
+        });
+        let pending = pending?;
+        let stored = if is_covered {
+            None
+        } else {
+            self.stored_pages(dir).await?
+        };
+        let pages = match stored {
+            Some(pages) if pending.is_empty() => return Ok(pages),
+            Some(pages) => pages,
+            None if is_made
+                || pending
+                    .values()
+                    .any(|name| !matches!(name, Pending::Entry(None))) =>
+            {
+                stream::empty().boxed()
+            }
+            None => return Err(Failure::not_found()),
+        };
+        Ok(lay_over(
+            pages,
+            pending,
+            !self.store.abilities().local_files,
+        ))
+    }
+
+    /// Returns the store's listing of `dir`; `None` if it has no such directory.
+    async fn stored_pages(&self, dir: &str) -> Result<Option<EntryStream>> {
+        let mut pages = self.store.list(dir).fuse();
+        let answer = self
+            .ask(pages.try_next(), self.last_listing(dir, None))
+            .await;
+        Ok(match answer {
+            Answer::Store(first) => {
+                if_found(first)?.map(|first| stream::iter(first.map(Ok)).chain(pages).boxed())
+            }
+            Answer::LastKnown(entries) => {
+                entries.map(|entries| stream::iter(entries).chunks(PAGE_LEN).map(Ok).boxed())
+            }
+        })
+    }
+
+    /// Returns the names in `dir` that begin with `start`.
+    pub(super) async fn search(&self, dir: &str, start: &str, most: usize) -> Result<NamePage> {
+        let (pending, is_covered) = self
+            .log
+            .read(|log| (pending_names(log, dir, start), covers(log, dir)));
+        let pending = pending?;
+        let mut page = NamePage {
+            names: Vec::new(),
+            is_complete: true,
+        };
+        if !is_covered {
+            page = match self
+                .ask(self.store.names(dir, start, most), ready(Some(())))
+                .await
+            {
+                Answer::Store(page) => page?,
+                Answer::LastKnown(()) => {
+                    return Err(Failure::new(ErrorKind::Unavailable, "the store is down"));
+                }
+            };
+        }
+        page.names.retain(|name| !pending.contains_key(name));
+        let present = pending
+            .into_iter()
+            .filter(|(_, pending)| !matches!(pending, Pending::Entry(None)));
+        page.names.extend(present.map(|(name, _)| name));
+        page.is_complete &= page.names.len() <= most;
+        page.names.truncate(most);
+        Ok(page)
+    }
+}
+
+/// Returns the pending records that say what is below `dir`, each with its path from there.
+pub(super) fn pending_below<'a>(
+    log: &'a WriteLog,
+    dir: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a Arc<Record>)> {
+    // Most paths have nothing below them, which the index tells without a pass over the backlog.
+    let candidates = log
+        .paths_below(dir)
+        .next()
+        .into_iter()
+        .flat_map(|_| log.pending());
+    let members = candidates.filter_map(move |record| Some((below(dir, &record.path)?, record)));
+    members.filter(|(_, record)| {
+        log.latest(&record.path)
+            .is_some_and(|latest| latest.number == record.number)
+    })
+}
+
+/// Reports whether the log alone says what is in `dir`: that or a directory above it is yet to be
+/// made or removed.
+pub(super) fn covers(log: &WriteLog, dir: &str) -> bool {
+    let mut records = ancestors(dir)
+        .chain([dir])
+        .filter_map(|dir| log.latest(dir));
+    records.any(|record| {
+        record.is_pending() && matches!(record.change, Change::MakeDir | Change::RemoveDir)
+    })
+}
+
+fn pending_names(log: &WriteLog, dir: &str, start: &str) -> Result<BTreeMap<String, Pending>> {
+    let (mut names, mut parents) = (BTreeMap::new(), HashSet::new());
+    for (path, record) in pending_below(log, dir).filter(|(path, _)| path.starts_with(start)) {
+        match path.split_once('/') {
+            None => _ = names.insert(path.to_owned(), Pending::Entry(metadata_of(record)?)),
+            Some((name, _)) if !record.change.is_removal() => _ = parents.insert(name),
+            Some(_) => {}
+        }
+    }
+    for name in parents {
+        if !matches!(names.get(name), Some(Pending::Entry(Some(metadata))) if metadata.is_directory())
+        {
+            names.insert(name.to_owned(), Pending::Parent);
+        }
+    }
+    Ok(names)
+}
+
+/// Merges the `pending` names into the store's `pages`, in their order if they have one.
+fn lay_over(
+    pages: EntryStream,
+    pending: BTreeMap<String, Pending>,
+    is_sorted: bool,
+) -> EntryStream {
+    let key = |entry: &UfsEntry| {
+        format!(
+            "{}{}",
+            entry.name,
+            if entry.metadata.is_directory() {
+                "/"
+            } else {
+                ""
+            }
+        )
+    };
+    let entry = |(name, pending): (&String, &Pending)| {
+        let metadata = match pending {
+            Pending::Entry(metadata) => metadata.clone()?,
+            Pending::Parent => Metadata::directory(),
+        };
+        let entry = UfsEntry {
+            name: name.clone(),
+            metadata,
+        };
+        Some((key(&entry), entry))
+    };
+    let mut unlisted: BTreeMap<_, _> = pending.iter().filter_map(entry).collect();
+    let merge = move |page: Option<Vec<UfsEntry>>| {
+        let mut entries: Vec<UfsEntry> = match page {
+            None => std::mem::take(&mut unlisted).into_values().collect(),
+            Some(mut page) => {
+                let last = page.last().filter(|_| is_sorted).map(key);
+                page.retain(|entry| match pending.get(&entry.name) {
+                    Some(Pending::Parent) => unlisted.remove(&key(entry)).is_some(),
+                    logged => logged.is_none(),
+                });
+                while let Some(next) = unlisted
+                    .first_entry()
+                    .filter(|next| Some(next.key()) <= last.as_ref())
+                {
+                    page.push(next.remove());
+                }
+                page
+            }
+        };
+        entries.sort_by_cached_key(key);
+        stream::iter(entries).chunks(PAGE_LEN).map(Ok)
+    };
+    // The pages, then `None`; after an error, nothing.
+    let with_end = stream::try_unfold(Some(pages), |pages: Option<EntryStream>| async {
+        let Some(mut pages) = pages else {
+            return Ok::<_, UfsError>(None);
+        };
+        let page = pages.try_next().await?;
+        let rest = page.is_some().then_some(pages);
+        Ok(Some((page, rest)))
+    });
+    with_end.map_ok(merge).try_flatten().boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pending_names_replace_stored_ones_in_their_order() {
+        let file = |size| Metadata::file(size, None, None);
+        let entry = |name: &str, metadata| UfsEntry {
+            name: name.to_owned(),
+            metadata,
+        };
+        let private = Metadata {
+            mode: Some(0o700),
+            ..Metadata::directory()
+        };
+        let pages = [
+            vec![entry("b", file(1)), entry("c", file(1))],
+            vec![entry("d", private.clone()), entry("e", file(1))],
+        ];
+        let pending = [
+            ("a", Pending::Entry(Some(file(2)))),
+            ("b", Pending::Entry(None)),
+            ("c", Pending::Entry(Some(file(2)))),
+            ("d", Pending::Parent),
+            ("f", Pending::Parent),
+        ];
+        let merged = lay_over(
+            stream::iter(pages).map(Ok).boxed(),
+            pending.map(|(name, it)| (name.to_owned(), it)).into(),
+            true,
+        );
+        let expected = [
+            entry("a", file(2)),
+            entry("c", file(2)),
+            entry("d", private),
+            entry("e", file(1)),
+            entry("f", Metadata::directory()),
+        ];
+        assert_eq!(merged.try_concat().await.unwrap(), expected);
+    }
+}

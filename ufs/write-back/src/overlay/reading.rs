@@ -1,0 +1,203 @@
+//! The bytes of a file, wherever they are on their way to the store.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use millpond_proto::{ErrorKind, FileVersion};
+use millpond_write_log::{Expected, Record, RecordState, WriteId};
+
+use super::WriteBackUfs;
+use crate::details::{is_same_content, version_with_id};
+use crate::failure::{Failure, Result, if_found};
+use crate::shards::reader::ShardReader;
+
+type Pieces = BoxStream<'static, Result<Bytes>>;
+
+/// Attempts to find a file that is being moved, shipped or repaired, and the pause between them.
+const ATTEMPTS: u32 = 4;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+impl WriteBackUfs {
+    /// Returns the logged content that the file at `path` has in `version`.
+    pub(super) fn content_of(&self, path: &str, version: &FileVersion) -> Option<WriteId> {
+        WriteId::of_version(version).or_else(|| self.log.read(|log| {
+            let record = log.latest(path).filter(|record| record.shards().is_some())?;
+            let is_shipped = matches!(&record.state, RecordState::Shipped(Expected::Version(left)) if left == version);
+            Some(record.content()?.id).filter(|_| is_shipped)
+        }))
+    }
+
+    /// Reads `range` of the content `id`. If its place changes meanwhile, the rest comes from the new one.
+    pub(super) async fn read_content(
+        &self,
+        path: &str,
+        id: WriteId,
+        range: Range<u64>,
+    ) -> Result<Pieces> {
+        let pieces = self.open_content(path, id, range.clone()).await?;
+        let state = (self.clone(), path.to_owned(), range, pieces);
+        let all = stream::try_unfold(state, move |(ufs, path, mut rest, mut pieces)| async move {
+            let piece = match pieces.try_next().await {
+                Err(Failure::Other(..)) => {
+                    pieces = ufs.open_content(&path, id, rest.clone()).await?;
+                    pieces.try_next().await?
+                }
+                piece => piece?,
+            };
+            rest.start += piece.as_ref().map_or(0, |piece| piece.len() as u64);
+            Ok(piece.map(|piece| (piece, (ufs, path, rest, pieces))))
+        });
+        Ok(all.boxed())
+    }
+
+    /// Starts a read. The leader is asked only if the copy of the log does not lead to the bytes.
+    fn open_content<'a>(
+        &'a self,
+        path: &'a str,
+        id: WriteId,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Pieces>> {
+        Box::pin(async move {
+            let is_known = || self.log.read(|log| log.with_content(id).next().is_some());
+            if !is_known()
+                && !self.log.shipped.contains_key(&(id, path.to_owned()))
+                && let Err(error) = self.log.refresh().await
+            {
+                return self.open_released(path, id, range).await.map_err(|_| error);
+            }
+            let mut attempt = 0;
+            while is_known() {
+                let error = match self.open_logged(id, range.clone()).await {
+                    Ok(pieces) => return Ok(pieces),
+                    Err(error) => error,
+                };
+                tokio::time::sleep(RETRY_PAUSE * attempt).await;
+                attempt += 1;
+                if attempt == ATTEMPTS
+                    || matches!(&error, Failure::Store(it) if it.kind().is_transient())
+                {
+                    return Err(error);
+                }
+                self.log.refresh().await?;
+                if error.kind() == ErrorKind::Stale
+                    && self
+                        .log
+                        .read(|log| log.with_content(id).all(|it| !it.is_pending()))
+                {
+                    break;
+                }
+            }
+            self.open_released(path, id, range).await
+        })
+    }
+
+    /// Reads from the shards, or else from an object that the records name.
+    async fn open_logged(&self, id: WriteId, range: Range<u64>) -> Result<Pieces> {
+        let records: Vec<_> = self.log.read(|log| log.with_content(id).cloned().collect());
+        let latest = records.first().ok_or_else(replaced)?;
+        if latest
+            .content()
+            .is_some_and(|content| range.end > content.size)
+        {
+            return Err(Failure::new(
+                ErrorKind::Invalid,
+                "the range ends beyond the file",
+            ));
+        }
+        let mut failure = replaced();
+        if let Some(reader) = ShardReader::of(&self.cluster, self.log.mount, latest) {
+            let mut pieces = reader.stream(range.clone());
+            match pieces.try_next().await {
+                Ok(first) => return Ok(stream::iter(first.map(Ok)).chain(pieces).boxed()),
+                Err(error) if latest.is_pending() => failure = error,
+                Err(_) => {}
+            }
+        }
+        match self.find_object(&records).await? {
+            Some((path, Some(version))) => Ok(self
+                .store
+                .read(&path, &version, range)
+                .await?
+                .err_into()
+                .boxed()),
+            _ => Err(failure),
+        }
+    }
+
+    /// Returns the path and version of an object with the content that `records` put.
+    pub(super) async fn find_object(
+        &self,
+        records: &[Arc<Record>],
+    ) -> Result<Option<(String, Option<FileVersion>)>> {
+        for record in records {
+            let source = record.content().and_then(|content| content.source.as_ref());
+            let places = match (&record.state, source) {
+                (RecordState::Shipped(left), _) => vec![(&record.path, left)],
+                // A local directory may have moved the file just now.
+                (_, Some(source)) if source.version != Expected::Earlier => vec![
+                    (&source.path, &source.version),
+                    (&record.path, &source.version),
+                ],
+                _ => Vec::new(),
+            };
+            for (path, expected) in places {
+                let Some(there) = if_found(self.store.stat(path).await)? else {
+                    continue;
+                };
+                match (expected, there.version) {
+                    (Expected::Version(expected), Some(version))
+                        if is_same_content(expected, &version) =>
+                    {
+                        return Ok(Some((path.clone(), Some(version))));
+                    }
+                    (Expected::Unversioned, None) => return Ok(Some((path.clone(), None))),
+                    _ => {}
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn open_released(&self, path: &str, id: WriteId, range: Range<u64>) -> Result<Pieces> {
+        let read = || async {
+            let version = self.shipped_version(path, id).await?.ok_or_else(replaced)?;
+            Ok::<Pieces, Failure>(
+                self.store
+                    .read(path, &version, range.clone())
+                    .await?
+                    .err_into()
+                    .boxed(),
+            )
+        };
+        match read().await {
+            // New attributes give the object another version, and leave its write id.
+            Err(Failure::Store(error)) if error.kind() == ErrorKind::Stale => {
+                self.log.shipped.invalidate(&(id, path.to_owned()));
+                read().await
+            }
+            pieces => pieces,
+        }
+    }
+
+    /// Returns the version that the content `id` has got at `path` in the store.
+    pub(super) async fn shipped_version(
+        &self,
+        path: &str,
+        id: WriteId,
+    ) -> Result<Option<FileVersion>> {
+        let key = (id, path.to_owned());
+        if let Some(version) = self.log.shipped.get(&key) {
+            return Ok(Some(version));
+        }
+        let version = version_with_id(&*self.store, path, id).await?;
+        Ok(version.inspect(|version| self.log.shipped.insert(key, version.clone())))
+    }
+}
+
+pub(super) fn replaced() -> Failure {
+    Failure::new(ErrorKind::Stale, "the file was replaced")
+}

@@ -1,0 +1,501 @@
+//! The shards on a node's disk. Nothing here is evicted: only the log releases a sealed shard. All
+//! calls that touch the disk block.
+
+use std::collections::HashMap;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use aws_lc_rs::aead::LessSafeKey;
+use bytes::Bytes;
+use millpond_disk::wait_for_room;
+use millpond_net::block_client::VerifiedData;
+use millpond_proto::wire::query::encode;
+use millpond_proto::{ErrorKind, MountId};
+use parking_lot::Mutex;
+
+use super::file::{HEADER, ShardFile, UNSEALED, file_name, parse_name};
+use super::{Label, PIECE, ShardId, Stripe, piece_digest};
+use crate::failure::{Failure, Result};
+
+/// Time after which the unsealed shard of a silent writer is deleted.
+pub(crate) const WRITER_LEASE: Duration = Duration::from_secs(60);
+
+/// Highest slot. It allows shards of 64 TiB.
+const MAX_SLOT: u64 = 1 << 26;
+
+/// The settings of a [`ShardStore`].
+#[derive(Debug)]
+pub struct ShardConfig {
+    /// The directory, which is created with the first shard.
+    pub dir: PathBuf,
+    /// Most bytes; `None` is half of the file system.
+    pub limit: Option<u64>,
+    /// Encrypts the shards.
+    pub key: Option<LessSafeKey>,
+}
+
+/// The directory with a node's shards.
+#[derive(Debug)]
+pub struct ShardStore {
+    dir: PathBuf,
+    limit: u64,
+    key: Option<LessSafeKey>,
+    /// The open directory, once it exists. It is locked against other nodes.
+    locked_dir: Mutex<Option<Arc<File>>>,
+    used: AtomicU64,
+    shards: Mutex<HashMap<(MountId, ShardId), SharedShard>>,
+}
+
+/// Locked while the shard's file changes.
+type SharedShard = Arc<Mutex<Shard>>;
+
+#[derive(Debug)]
+struct Shard {
+    bytes: u64,
+    /// The time of the writer's last call.
+    touched: Instant,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// With the digest of each written slot. They are only in memory, so a shard that a restart may
+    /// have torn cannot be sealed.
+    Open(HashMap<u64, u64>),
+    Sealed(Seal),
+    Deleted,
+}
+
+/// The facts by which a sealed shard is released.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Seal {
+    /// The identity of the log that may release it, and the term in which it was sealed.
+    pub(crate) log: u64,
+    pub(crate) term: u64,
+    /// The last record that was seen to need it.
+    pub(crate) record: Option<u64>,
+}
+
+impl Stage {
+    const fn sealed(label: &Label) -> Self {
+        Self::Sealed(Seal {
+            log: label.log,
+            term: label.term,
+            record: None,
+        })
+    }
+}
+
+impl ShardStore {
+    /// Finds the sealed shards in the directory, and deletes the unsealed ones.
+    ///
+    /// # Errors
+    /// The directory cannot be read, or another node uses it.
+    pub fn open(ShardConfig { dir, limit, key }: ShardConfig) -> io::Result<Self> {
+        let dir = std::path::absolute(dir)?;
+        let space = dir
+            .ancestors()
+            .find_map(|dir| rustix::fs::statvfs(dir).ok())
+            .filter(|it| it.f_blocks > 0);
+        let limit = limit.unwrap_or_else(|| {
+            space.map_or(u64::MAX, |it| it.f_blocks.saturating_mul(it.f_frsize) / 2)
+        });
+        let store = Self {
+            dir,
+            limit,
+            key,
+            locked_dir: Mutex::default(),
+            used: AtomicU64::new(0),
+            shards: Mutex::default(),
+        };
+        if store.dir.try_exists()? {
+            store.lock_dir()?;
+            for entry in fs::read_dir(&store.dir)? {
+                store.load(&entry?)?;
+            }
+        }
+        Ok(store)
+    }
+
+    fn load(&self, entry: &fs::DirEntry) -> io::Result<()> {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.strip_suffix(UNSEALED).and_then(parse_name).is_some() {
+            return fs::remove_file(entry.path());
+        }
+        let Some((mount, id)) = parse_name(&name) else {
+            return Ok(());
+        };
+        match self.shard_file(File::open(entry.path())?, id).label() {
+            Ok(label) => {
+                let bytes = entry.metadata()?.blocks() * 512;
+                self.used.fetch_add(bytes, Ordering::Relaxed);
+                let shard = Shard {
+                    bytes,
+                    touched: Instant::now(),
+                    stage: Stage::sealed(&label),
+                };
+                self.shards
+                    .lock()
+                    .insert((mount, id), Arc::new(Mutex::new(shard)));
+            }
+            Err(error) => {
+                tracing::warn!(path = %entry.path().display(), %error, "an unreadable shard is left alone")
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the directory, which is created and locked by the first call.
+    fn lock_dir(&self) -> io::Result<Arc<File>> {
+        let mut locked = self.locked_dir.lock();
+        if let Some(dir) = &*locked {
+            return Ok(Arc::clone(dir));
+        }
+        wait_for_room(|| {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&self.dir)
+        })?;
+        for parent in self.dir.ancestors().skip(1) {
+            // Those that cannot be synced belong to others, and are not new.
+            let _ = File::open(parent).and_then(|parent| parent.sync_all());
+        }
+        let dir = File::open(&self.dir)?;
+        if matches!(dir.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            return Err(io::Error::other(
+                "another node uses this --shard-dir: give each its own",
+            ));
+        }
+        Ok(Arc::clone(locked.insert(Arc::new(dir))))
+    }
+
+    /// Reports whether shipped shards should make room.
+    pub(crate) fn is_short(&self) -> bool {
+        self.used.load(Ordering::Relaxed) > self.limit / 2
+    }
+
+    pub(crate) fn has(&self, mount: MountId, id: ShardId) -> bool {
+        self.shards.lock().contains_key(&(mount, id))
+    }
+
+    pub(crate) fn mounts(&self) -> Vec<MountId> {
+        self.shards.lock().keys().map(|(mount, _)| *mount).collect()
+    }
+
+    /// Stores a piece. A sealed shard has it already.
+    pub(crate) fn write(
+        &self,
+        mount: MountId,
+        id: ShardId,
+        slot: u64,
+        piece: &VerifiedData,
+    ) -> Result<()> {
+        check_slot(slot, piece.bytes.len())?;
+        self.lock_dir()?;
+        let new = || {
+            Arc::new(Mutex::new(Shard {
+                bytes: 0,
+                touched: Instant::now(),
+                stage: Stage::Open(HashMap::new()),
+            }))
+        };
+        let shard = Arc::clone(self.shards.lock().entry((mount, id)).or_insert_with(new));
+        let shard = &mut *shard.lock();
+        shard.touched = Instant::now();
+        let digests = match &mut shard.stage {
+            Stage::Open(digests) => digests,
+            Stage::Sealed(_) => return Ok(()),
+            Stage::Deleted => return Err(missing()),
+        };
+        if digests.remove(&slot).is_none() {
+            let label = if shard.bytes == 0 { 2 * HEADER } else { 0 };
+            shard.bytes +=
+                self.reserve(label + HEADER + (piece.bytes.len() as u64).next_multiple_of(HEADER))?;
+        }
+        let path = self.path(mount, id, UNSEALED);
+        let file = wait_for_room(|| {
+            OpenOptions::new()
+                .write(true)
+                .create(digests.is_empty())
+                .truncate(false)
+                .open(&path)
+        })?;
+        self.shard_file(file, id).write(slot, &piece.bytes)?;
+        digests.insert(slot, piece_digest(slot, &piece.checksums));
+        Ok(())
+    }
+
+    fn reserve(&self, bytes: u64) -> Result<u64> {
+        let add = |used: u64| Some(used + bytes).filter(|used| *used <= self.limit);
+        match self
+            .used
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+        {
+            Ok(_) => Ok(bytes),
+            Err(_) => Err(Failure::new(
+                ErrorKind::Busy,
+                "its room for shards is used up (--shard-size)",
+            )),
+        }
+    }
+
+    /// Makes a shard survive a power failure, if it has exactly the pieces that add up to `digest`.
+    pub(crate) fn seal(
+        &self,
+        mount: MountId,
+        id: ShardId,
+        label: &Label,
+        digest: u64,
+    ) -> Result<()> {
+        let shard = self.get(mount, id)?;
+        let mut shard = shard.lock();
+        match &mut shard.stage {
+            Stage::Open(digests) => {
+                let mut stripes = Stripe::within(label.layout, &label.parts, 0..u64::MAX);
+                let sum = stripes.try_fold(0_u64, |sum, stripe| {
+                    Some(sum.wrapping_add(*digests.get(&stripe.slot)?))
+                });
+                if sum != Some(digest) {
+                    return Err(Failure::new(
+                        ErrorKind::Corrupt,
+                        "the shard lacks pieces that were sent",
+                    ));
+                }
+                // After a failed sync, another one may succeed without the data.
+                digests.clear();
+                let path = self.path(mount, id, UNSEALED);
+                let file = self.shard_file(OpenOptions::new().write(true).open(&path)?, id);
+                file.write(0, &encode(label)?)?;
+                file.file.sync_data()?;
+                fs::rename(path, self.path(mount, id, ""))?;
+                self.lock_dir()?.sync_all()?;
+            }
+            Stage::Sealed(_) => {}
+            Stage::Deleted => return Err(missing()),
+        }
+        (shard.stage, shard.touched) = (Stage::sealed(label), Instant::now());
+        Ok(())
+    }
+
+    /// Reads a piece. A sealed shard that turns out to be gone is forgotten, so that it is rebuilt.
+    pub(crate) fn read(&self, mount: MountId, id: ShardId, slot: u64) -> Result<Bytes> {
+        check_slot(slot, 0)?;
+        let shard = self.get(mount, id)?;
+        let mut shard = shard.lock();
+        let suffix = if matches!(shard.stage, Stage::Open(_)) {
+            UNSEALED
+        } else {
+            ""
+        };
+        let file = File::open(self.path(mount, id, suffix));
+        if file
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        {
+            self.delete(mount, id, &mut shard);
+        }
+        drop(shard);
+        let piece = self.shard_file(file?, id).read(slot);
+        piece.inspect_err(
+            |error| tracing::warn!(shard = file_name(mount, id), %error, "cannot read a shard"),
+        )
+    }
+
+    pub(crate) fn touch(&self, mount: MountId, id: ShardId) -> Result<()> {
+        self.get(mount, id)?.lock().touched = Instant::now();
+        Ok(())
+    }
+
+    /// Deletes a shard unless it is sealed: its writer cannot know that no record names it.
+    pub(crate) fn abort(&self, mount: MountId, id: ShardId) -> Result<()> {
+        let shard = self.get(mount, id)?;
+        let mut shard = shard.lock();
+        if matches!(shard.stage, Stage::Open(_)) {
+            self.delete(mount, id, &mut shard);
+        }
+        Ok(())
+    }
+
+    /// Deletes the unsealed shards of dead writers, and the sealed ones that `keep` rejects. It gets
+    /// the time since the sealing, too.
+    pub(crate) fn retain(
+        &self,
+        mount: MountId,
+        mut keep: impl FnMut(ShardId, &mut Seal, Duration) -> bool,
+    ) {
+        let shards: Vec<_> = self
+            .shards
+            .lock()
+            .iter()
+            .filter(|((of, _), _)| *of == mount)
+            .map(|((_, id), shard)| (*id, Arc::clone(shard)))
+            .collect();
+        for (id, shard) in shards {
+            let mut shard = shard.lock();
+            let idle = shard.touched.elapsed();
+            let is_kept = match &mut shard.stage {
+                Stage::Sealed(seal) => keep(id, seal, idle),
+                Stage::Open(_) | Stage::Deleted => idle < WRITER_LEASE,
+            };
+            if !is_kept {
+                self.delete(mount, id, &mut shard);
+            }
+        }
+    }
+
+    fn delete(&self, mount: MountId, id: ShardId, shard: &mut Shard) {
+        let suffix = match std::mem::replace(&mut shard.stage, Stage::Deleted) {
+            Stage::Open(_) => UNSEALED,
+            Stage::Sealed(_) => "",
+            Stage::Deleted => return,
+        };
+        if let Err(error) = fs::remove_file(self.path(mount, id, suffix))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(shard = file_name(mount, id), %error, "cannot delete a shard");
+        }
+        self.used.fetch_sub(shard.bytes, Ordering::Relaxed);
+        self.shards.lock().remove(&(mount, id));
+    }
+
+    fn get(&self, mount: MountId, id: ShardId) -> Result<SharedShard> {
+        self.shards
+            .lock()
+            .get(&(mount, id))
+            .cloned()
+            .ok_or_else(missing)
+    }
+
+    fn path(&self, mount: MountId, id: ShardId, suffix: &str) -> PathBuf {
+        self.dir.join(file_name(mount, id) + suffix)
+    }
+
+    const fn shard_file(&self, file: File, id: ShardId) -> ShardFile<'_> {
+        ShardFile {
+            file,
+            id,
+            key: self.key.as_ref(),
+        }
+    }
+}
+
+fn check_slot(slot: u64, len: usize) -> Result<()> {
+    match (1..=MAX_SLOT).contains(&slot) && len as u64 <= PIECE {
+        true => Ok(()),
+        false => Err(Failure::new(
+            ErrorKind::Invalid,
+            "no shard has such a piece",
+        )),
+    }
+}
+
+fn missing() -> Failure {
+    Failure::new(ErrorKind::NotFound, "the node does not have this shard")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use aws_lc_rs::aead::{AES_256_GCM, UnboundKey};
+    use millpond_write_log::WriteId;
+
+    use super::*;
+    use crate::shards::writer::with_checksums;
+
+    const MOUNT: MountId = MountId(1);
+    const ID: ShardId = ShardId {
+        content: WriteId(7),
+        place: 0,
+    };
+
+    fn open(dir: &Path, encrypts: bool) -> io::Result<ShardStore> {
+        let key =
+            encrypts.then(|| LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &[1; 32]).unwrap()));
+        ShardStore::open(ShardConfig {
+            dir: dir.join("shards"),
+            limit: Some(20_000),
+            key,
+        })
+    }
+
+    fn write(store: &ShardStore, text: &'static str) -> u64 {
+        let piece = with_checksums(text.into());
+        store.write(MOUNT, ID, 1, &piece).unwrap();
+        piece_digest(1, &piece.checksums)
+    }
+
+    fn seal(store: &ShardStore, digest: u64) -> Result<()> {
+        let label = Label {
+            log: 1,
+            term: 0,
+            written_ms: 0,
+            path: "f".to_owned(),
+            layout: "2".parse().unwrap(),
+            parts: vec![(6, 1)],
+        };
+        store.seal(MOUNT, ID, &label, digest)
+    }
+
+    #[test]
+    fn a_sealed_shard_survives_aborts_writes_and_restarts_and_shows_damage() {
+        for encrypts in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let store = open(dir.path(), encrypts).unwrap();
+            seal(&store, write(&store, "secret")).unwrap();
+            write(&store, "others");
+            store.abort(MOUNT, ID).unwrap();
+            assert!(
+                open(dir.path(), encrypts).is_err(),
+                "two nodes share a directory"
+            );
+            drop(store);
+            let store = open(dir.path(), encrypts).unwrap();
+            assert_eq!(store.read(MOUNT, ID, 1).unwrap(), "secret");
+
+            let path = store.path(MOUNT, ID, "");
+            let mut bytes = fs::read(&path).unwrap();
+            assert_eq!(bytes.ends_with(b"secret"), !encrypts);
+            *bytes.last_mut().unwrap() ^= 1;
+            fs::write(path, bytes).unwrap();
+            assert_eq!(
+                store.read(MOUNT, ID, 1).unwrap_err().kind(),
+                ErrorKind::Corrupt
+            );
+        }
+    }
+
+    #[test]
+    fn a_shard_with_a_late_or_lost_piece_is_not_sealed() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path(), false).unwrap();
+        let (new, old) = (write(&store, "second"), write(&store, "first!"));
+        assert!(seal(&store, new).is_err());
+        drop(store);
+        assert!(seal(&open(dir.path(), false).unwrap(), old).is_err());
+    }
+
+    #[test]
+    fn a_full_store_refuses_until_shards_are_released() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path(), false).unwrap();
+        seal(&store, write(&store, "secret")).unwrap();
+        let another = || {
+            store.write(
+                MOUNT,
+                ShardId { place: 1, ..ID },
+                1,
+                &with_checksums("x".into()),
+            )
+        };
+        assert_eq!(another().unwrap_err().kind(), ErrorKind::Busy);
+        store.retain(MOUNT, |_, _, _| false);
+        another().unwrap();
+    }
+}
