@@ -19,7 +19,13 @@ services:
     depends_on:
       database: {condition: service_healthy}
 
+  # Backups of the database pass through a temporary file, and /tmp is read-only in these containers.
+  node-1: {environment: &temporary {TMPDIR: /var/lib/millpond}}
+  node-2: {environment: *temporary}
+  node-3: {environment: *temporary}
+
   mount:
+    environment: *temporary
     command:
       - millpond
       - mount

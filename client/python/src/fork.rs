@@ -16,6 +16,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{PoisonError, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
+use millpond_client::ForkGuard;
 use pyo3::Python;
 
 use crate::process::Process;
@@ -28,7 +29,7 @@ static CURRENT: AtomicPtr<Process> = AtomicPtr::new(ptr::null_mut());
 
 thread_local! {
     /// Set on the forking thread, from just before the fork until just after it.
-    static PAUSE: Cell<Option<Pause>> = const { Cell::new(None) };
+    static PAUSE: Cell<Option<(ForkGuard, Pause)>> = const { Cell::new(None) };
 }
 
 /// Keeps all threads out of the client's code until it is dropped.
@@ -89,7 +90,7 @@ extern "C" fn pause() {
     for _ in 0..threads {
         let _ = arrivals.recv_timeout(deadline.saturating_duration_since(Instant::now()));
     }
-    PAUSE.set(Some(pause));
+    PAUSE.set(Some((ForkGuard::acquire(), pause)));
 }
 
 extern "C" fn resume_parent() {
@@ -97,7 +98,10 @@ extern "C" fn resume_parent() {
 }
 
 extern "C" fn reset_child() {
-    std::mem::forget(PAUSE.take());
+    if let Some((databases, pause)) = PAUSE.take() {
+        drop(databases);
+        std::mem::forget(pause);
+    }
     if let Some(parent) = started_process() {
         parent.is_inherited.store(true, Ordering::Relaxed);
         CURRENT.store(ptr::null_mut(), Ordering::Release);

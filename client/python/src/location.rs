@@ -125,9 +125,9 @@ impl Location {
 
     /// Returns the length of the first part of the path that is a symbolic link, if that may be the cause of `error`.
     async fn linked_ancestor(&self, error: &ClientError) -> Option<usize> {
-        // Only in local directories, where a look-up costs no request.
+        // Only in local directories and volumes, where a look-up costs no request to a store.
         let abilities = self.client.abilities(&self.path).await.ok()?;
-        if !abilities.local_files || error.kind().is_transient() {
+        if !(abilities.local_files || abilities.hard_links) || error.kind().is_transient() {
             return None;
         }
         for (end, _) in self.path.match_indices('/').skip(1) {

@@ -4,6 +4,7 @@
 //! last changed it, so that a small write leaves the other blocks cached.
 
 use millpond_proto::{BlockId, BlockSize, FileId, FileVersion};
+use millpond_ufs::Ufs;
 use millpond_ufs::inodes::{BlockMap, SizedVersion};
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +42,18 @@ impl BlockNames {
         }
     }
 
+    /// Names the unchanged blocks after earlier versions, if `ufs` is a volume. Without its map,
+    /// they keep the file's own version. That is right too, but not cached.
+    pub(crate) async fn with_earlier(mut self, ufs: &dyn Ufs) -> Self {
+        if let Some((volume, (number, _))) = ufs.inodes().zip(self.version.inode()) {
+            match volume.block_map(number).await {
+                Ok(map) => self.earlier = Some(Box::new((ufs.uri().to_owned(), map))),
+                Err(error) => tracing::debug!(inode = number, %error, "no map of the blocks"),
+            }
+        }
+        self
+    }
+
     /// Returns the name of the block `index`.
     pub fn get(&self, block_size: BlockSize, index: u64) -> BlockName<'_> {
         let earlier = self.earlier.as_deref().and_then(|(volume, map)| {
@@ -72,21 +85,11 @@ impl OpenFile {
         if !shares_blocks(&self.version, self.size, block_size) {
             return self.own_block_name(index);
         }
-        Box::pin(self.block_names.get_or_init(|| self.ask_for_block_names()))
+        let ask =
+            || BlockNames::own(self.id, self.version.clone(), self.size).with_earlier(&*self.ufs);
+        Box::pin(self.block_names.get_or_init(ask))
             .await
             .get(block_size, index)
-    }
-
-    /// Without the map, the blocks have the file's own version. That is right too, but not cached.
-    pub(crate) async fn ask_for_block_names(&self) -> BlockNames {
-        let mut names = BlockNames::own(self.id, self.version.clone(), self.size);
-        if let Some((volume, (number, _))) = self.ufs.inodes().zip(self.version.inode()) {
-            match volume.block_map(number).await {
-                Ok(map) => names.earlier = Some(Box::new((self.ufs.uri().to_owned(), map))),
-                Err(error) => tracing::debug!(path = self.path, %error, "no map of the blocks"),
-            }
-        }
-        names
     }
 }
 

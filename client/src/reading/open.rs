@@ -32,18 +32,14 @@ impl ReadService {
         path: impl FnOnce() -> String,
         attr: &Attr,
     ) -> Option<BlockNames> {
-        let (id, version) = (attr.file_id?, attr.version.clone()?);
-        if shares_blocks(&version, attr.size, self.data.layout.block_size())
+        let version = attr.version.as_ref()?;
+        let names = BlockNames::own(attr.file_id?, version.clone(), attr.size);
+        if shares_blocks(version, attr.size, self.data.layout.block_size())
             && let Ok(Some(target)) = self.cluster.find_target(&path()).await
         {
-            return Some(
-                self.file_at_target(&target, attr)
-                    .ok()?
-                    .ask_for_block_names()
-                    .await,
-            );
+            return Some(names.with_earlier(&*target.ufs).await);
         }
-        Some(BlockNames::own(id, version, attr.size))
+        Some(names)
     }
 
     /// Reports whether other hosts may have changed the volume at `path`, with no cluster to tell this one.
@@ -202,7 +198,10 @@ impl ReadService {
                 self.cluster.metrics.count_metadata(CacheOutcome::Hit);
                 known.attr_of(path)
             }
-            None => Box::pin(self.metadata.look_up(path)).await,
+            None => Box::pin(self.metadata.find_for_reader(path))
+                .await?
+                .known
+                .attr_of(path),
         }
     }
 

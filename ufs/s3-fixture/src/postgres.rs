@@ -179,7 +179,7 @@ fn command(program: &str) -> Command {
         .filter(|bin| bin.join("initdb").exists())
         .max();
     let usual = std::env::var_os("PATH").unwrap_or_default();
-    let path = std::env::join_paths(of_debian.into_iter().chain(std::env::split_paths(&usual)));
+    let path = std::env::join_paths(std::env::split_paths(&usual).chain(of_debian));
     let mut command = Command::new(program);
     command.env_clear().env("PATH", path.unwrap_or(usual));
     command

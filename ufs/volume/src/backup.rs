@@ -8,6 +8,7 @@ mod restore;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
@@ -17,7 +18,7 @@ use serde::Serialize;
 
 use crate::Volume;
 use crate::blocks::private;
-use crate::database::{Access, blocking, unpack_time};
+use crate::database::{Access, blocking, nanos, unpack_time};
 use crate::extents::{len, split};
 use crate::failure::{Failure, Result};
 use dump::in_temporary_file;
@@ -30,6 +31,10 @@ const SUFFIX: &str = ".dump";
 
 /// Backups that are kept. The earlier ones help if the last one is damaged.
 const KEPT: usize = 3;
+
+/// Longest time for which a backup keeps garbage in a volume without regular backups. It is then
+/// renewed. Deleting its blocks instead would damage even files that were only compacted since.
+const MAX_GARBAGE_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Bytes of a part of the upload, unless the store allows too few parts.
 const PART: u64 = 8 << 20;
@@ -57,8 +62,10 @@ pub(crate) async fn make_if_due(volume: &Volume) -> Result<()> {
     let is_due = volume.database.transact(Access::LookUp, |tx| {
         tx.exists(
             "SELECT 1 FROM volume
-             WHERE backup_interval BETWEEN 1 AND ?1 - coalesce(backed_up, created)",
-            [tx.now],
+             WHERE backup_interval BETWEEN 1 AND ?1 - coalesce(backed_up, created)
+                OR backup_interval = 0
+                    AND EXISTS (SELECT 1 FROM garbage WHERE since BETWEEN backed_up AND ?2)",
+            [tx.now, tx.now - nanos(MAX_GARBAGE_AGE)],
         )
     });
     if is_due.await? {

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use millpond_proto::ErrorKind;
 use tokio::sync::Semaphore;
+use tokio_util::task::TaskTracker;
 
 use crate::failure::{Failure, Result};
 use crate::inodes::ROOT;
@@ -30,6 +31,7 @@ pub use address::DatabaseAddress;
 use address::Place;
 pub(crate) use plan::RowCache;
 use postgres::Postgres;
+pub use sqlite::ForkGuard;
 use sqlite::Sqlite;
 pub(crate) use transaction::Transaction;
 pub(crate) use value::{FromRow, FromValue, Row, Value};
@@ -85,6 +87,8 @@ trait Engine: Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct Database {
     engine: Arc<dyn Engine>,
+    /// Has a token for each running transaction that writes.
+    writers: TaskTracker,
     pub(crate) address: DatabaseAddress,
     /// The directory at which paths begin.
     pub(crate) root: u64,
@@ -100,6 +104,7 @@ impl Database {
             };
             Ok(Self {
                 engine,
+                writers: TaskTracker::new(),
                 address,
                 root: ROOT,
             })
@@ -137,8 +142,9 @@ impl Database {
         let (engine, root, since) = (Arc::clone(&self.engine), self.root, Instant::now());
         // The semaphore is never closed.
         let slot = engine.slots(access).acquire_owned().await;
+        let writer = access.writes().then(|| self.writers.token());
         blocking(move || {
-            let (_slot, mut result) = (slot, None);
+            let (_slot, _writer, mut result) = (slot, writer, None);
             engine.transact(access, since, &mut |tx| {
                 tx.root = root;
                 result = Some(work(tx)?);
@@ -147,6 +153,12 @@ impl Database {
             result.ok_or_else(interrupted)
         })
         .await
+    }
+
+    /// Waits until no transaction writes, including those whose futures were dropped.
+    pub(crate) async fn wait_for_writers(&self) {
+        self.writers.close();
+        self.writers.wait().await;
     }
 
     /// Makes all commits so far survive a power failure. Other transactions go on meanwhile.

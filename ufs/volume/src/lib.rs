@@ -58,7 +58,7 @@ pub use backup::{Backup, RestoreOptions, restore};
 pub use check::{CheckOptions, CheckReport, Problem};
 pub use collection::Collected;
 pub use compaction::Compacted;
-pub use database::DatabaseAddress;
+pub use database::{DatabaseAddress, ForkGuard};
 pub use format::{FormatOptions, format};
 pub use status::{SessionStatus, VolumeStatus};
 pub use volume::Volume;

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
@@ -19,6 +20,9 @@ pub(crate) const HEARTBEATS_PER_LEASE: u32 = 10;
 
 /// Bytes of all inline slices, beyond which short writes go to the store too.
 const MAX_INLINE_BYTES: u64 = 1 << 30;
+
+/// Longest time for which a session that ends waits for its transactions.
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state that heartbeats bring into the database. So opening a file writes nothing.
 #[derive(Debug)]
@@ -176,6 +180,9 @@ impl SessionTasks {
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
+        // A heartbeat that is still on its way would bring the row back for one lease.
+        let _ = tokio::time::timeout(LAST_WRITES_TIMEOUT, self.volume.database.wait_for_writers())
+            .await;
         let session = Arc::clone(&self.volume.session);
         let ended = self.volume.database.transact(Access::Change, move |tx| {
             match session.held().is_empty() {

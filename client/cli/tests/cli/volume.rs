@@ -1,6 +1,8 @@
 //! Formatted volumes through the program: real programs on a mount, and kills of its process.
 
+mod deployed;
 mod hosts;
+mod outage;
 
 use std::fs::{self, File};
 use std::io;

@@ -121,7 +121,7 @@ fn run_suite(store: &str, dir: &Path, patterns: &[&str]) {
     std::fs::create_dir(&tested).unwrap();
     open(&tested, 0o777);
     let suite = Command::new("timeout")
-        .args(["300", "pjdfstest", "-c"])
+        .args(["900", "pjdfstest", "-c"])
         .arg(&config)
         .arg("-p")
         .arg(&tested)
@@ -129,6 +129,7 @@ fn run_suite(store: &str, dir: &Path, patterns: &[&str]) {
         .output()
         .unwrap();
     let report = String::from_utf8_lossy(&suite.stdout) + String::from_utf8_lossy(&suite.stderr);
+    assert_ne!(suite.status.code(), Some(124), "timed out after: {report}");
     assert!(report.contains("Summary:"), "{report}");
 
     let mut seen = Vec::new();

@@ -208,6 +208,22 @@ fn a_change_invalidates_the_entries_that_it_concerns_and_no_others() {
 }
 
 #[test]
+fn new_times_of_a_directory_leave_its_names_cached() {
+    let (cache, now) = (cache(), Instant::now());
+    cache.put_directory("/", listing(&["d", "other"]), asked(now));
+    cache.put_directory("/d", listing(&["x"]), asked(now));
+    cache.put("/d", present("old"), asked(now));
+    cache.forget_own_times(&change("/d", false), now);
+    assert_eq!(version(&cache, "/d", now), None);
+    for (path, known) in [("/d/x", "listed"), ("/d/y", "-"), ("/other", "listed")] {
+        assert_eq!(version(&cache, path, now).as_deref(), Some(known));
+    }
+    // An answer that was on its way.
+    cache.put("/d", present("old"), asked(now));
+    assert_eq!(version(&cache, "/d", now), None);
+}
+
+#[test]
 fn a_listing_answers_for_all_other_names_after_an_own_change() {
     let cache = cache();
     let now = Instant::now();

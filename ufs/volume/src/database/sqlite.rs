@@ -1,5 +1,7 @@
 //! A database in a local file. It has one writer at a time, so no change needs a plan.
 
+mod pool;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -9,17 +11,17 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use millpond_proto::{ErrorKind, Refusal};
-use parking_lot::Mutex;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OpenFlags, params_from_iter};
 use tokio::sync::Semaphore;
 
 use super::transaction::{RowSink, Statements};
 use super::{
-    Access, CONNECTIONS, Engine, Row, RowCache, SCHEMA, Transaction, Value, Work, interrupted,
-    pack_time,
+    Access, CONNECTIONS, Engine, Row, RowCache, SCHEMA, Transaction, Value, Work, pack_time,
 };
 use crate::failure::{Failure, Result};
+pub use pool::ForkGuard;
+use pool::Pool;
 
 /// Longest wait for a transaction of another process.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,8 +29,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct Sqlite {
     path: PathBuf,
-    /// Each has a page cache of 2 MB.
-    idle: Mutex<Vec<Connection>>,
+    pool: Pool,
     writer_slot: Arc<Semaphore>,
     reader_slots: Arc<Semaphore>,
 }
@@ -37,9 +38,8 @@ impl Sqlite {
     pub(super) fn open(path: &Path) -> Result<Self> {
         // SQLite puts its log beside the file that a link leads to.
         let path = path.canonicalize()?;
-        let connections = (0..CONNECTIONS).map(|_| connect(&path));
         Ok(Self {
-            idle: Mutex::new(connections.collect::<Result<_>>()?),
+            pool: Pool::open(CONNECTIONS, || connect(&path))?,
             writer_slot: Arc::new(Semaphore::new(1)),
             reader_slots: Arc::new(Semaphore::new(CONNECTIONS - 1)),
             path,
@@ -75,10 +75,10 @@ impl Engine for Sqlite {
     }
 
     fn transact(&self, access: Access, _: Instant, work: Work<'_>) -> Result<()> {
-        let connection = self.idle.lock().pop().ok_or_else(interrupted)?;
-        let result = transact(&connection, access, work);
-        self.idle.lock().push(connection);
-        result
+        self.pool.lend(
+            || connect(&self.path),
+            |connection| transact(connection, access, work),
+        )
     }
 
     fn sync(&self) -> Result<()> {
@@ -86,7 +86,11 @@ impl Engine for Sqlite {
         // closing this descriptor releases none.
         let mut log = self.path.clone().into_os_string();
         log.push("-wal");
-        Ok(File::open(log)?.sync_data()?)
+        match File::open(log) {
+            // The last connection was closed for a fork, which moved the log into the main file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.path.exists() => Ok(()),
+            log => Ok(log?.sync_data()?),
+        }
     }
 
     fn cache(&self) -> Option<&RowCache> {

@@ -10,6 +10,7 @@ use super::support::{LONG, Rig, Server, assert_fails, context, new_database, pat
 over_both_databases!(
     a_backup_keeps_its_blocks_and_the_old_database_deletes_none_after_a_restore,
     the_worker_makes_backups_and_keeps_three,
+    a_single_backup_keeps_garbage_only_for_a_day,
 );
 
 async fn a_backup_keeps_its_blocks_and_the_old_database_deletes_none_after_a_restore(
@@ -114,6 +115,35 @@ async fn the_worker_makes_backups_and_keeps_three(server: Server) {
             .count(),
         3
     );
+}
+
+async fn a_single_backup_keeps_garbage_only_for_a_day(server: Server) {
+    let settings = FormatOptions {
+        lease: Duration::from_secs(1),
+        retention: Duration::ZERO,
+        backup_interval: Duration::ZERO,
+        ..Default::default()
+    };
+    let rig = Rig::format(server, &StoreOptions::new(), settings).await;
+    let backups = || {
+        rig.store
+            .keys()
+            .into_iter()
+            .filter(|key| key.starts_with("backups/"))
+    };
+    rig.put("early", pattern(1, LONG)).await;
+    rig.ufs.remove("early").await.unwrap();
+    wait_for("the deletion", async || rig.blocks().is_empty()).await;
+    assert_eq!(backups().count(), 0);
+
+    let late = rig.put("late", pattern(2, LONG)).await;
+    rig.volume.back_up().await.unwrap();
+    rig.ufs.remove("late").await.unwrap();
+    wait_for("the worker", async || rig.read(&late).await.is_err()).await;
+    assert_eq!((backups().count(), rig.blocks().len()), (1, 1));
+    rig.sql("UPDATE volume SET backed_up = 1; UPDATE garbage SET since = 2");
+    wait_for("the deletion", async || rig.blocks().is_empty()).await;
+    assert_eq!(backups().count(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture, Relay};
 use millpond_ufs::{Attributes, Condition, RenameMode, UfsContext};
 use millpond_volume::{FormatOptions, StoreOptions};
 
-use super::support::{LONG, Rig, assert_fails, open, pattern};
+use super::support::{LONG, Rig, assert_fails, open, pattern, wait_for};
 
 /// Returns a volume whose heartbeats are too rare to matter.
 async fn quiet_volume(url: &str) -> Rig {
@@ -143,4 +143,24 @@ async fn calls_fail_while_the_server_is_down_and_work_again_when_it_is_back() {
     assert!(rig.read(&completed.unwrap()).await.unwrap() == pattern(1, LONG));
     assert_eq!(rig.content("kept").await, "x");
     assert_eq!(rig.check(false).await, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_heartbeat_does_not_bring_a_closed_session_back() {
+    let Some(server) = PostgresFixture::shared() else {
+        return;
+    };
+    let rig = Rig::new(Some(server)).await;
+    rig.sql(
+        "CREATE FUNCTION delay() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_sleep(1); RETURN NEW; END';
+         CREATE TRIGGER delay BEFORE INSERT ON sessions FOR EACH ROW EXECUTE FUNCTION delay()",
+    );
+    let sql = "SELECT 1 FROM pg_stat_activity
+               WHERE datname = current_database() AND wait_event = 'PgSleep'";
+    let is_beating = || !server.sql(&rig.database, sql).unwrap().is_empty();
+    wait_for("a heartbeat", async || is_beating()).await;
+    rig.ufs.inodes().unwrap().close().await;
+    wait_for("its end", async || !is_beating()).await;
+    assert!(rig.volume.status().await.unwrap().sessions.is_empty());
 }

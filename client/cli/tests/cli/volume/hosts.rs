@@ -20,7 +20,7 @@ use crate::cli::support::mount_fixture::{MILLPOND, MountFixture, millpond, succe
 
 const MIB: usize = 1 << 20;
 
-fn shared_volume(in_s3: bool) -> Option<TestVolume> {
+pub(super) fn shared_volume(in_s3: bool) -> Option<TestVolume> {
     TestVolume::with_database(
         in_s3,
         Some(PostgresFixture::shared()?.new_database().unwrap()),
@@ -136,7 +136,9 @@ fn cluster_with(volume: &TestVolume, lease: u64, option: &str) -> Cluster {
     add.extend(volume.flags.iter().map(String::as_str));
     succeeds(&cluster.command(&add));
     for name in ["one", "two"] {
-        cluster.mount_with(name, &[]);
+        let mut command = Command::new(MILLPOND);
+        command.stderr(File::create(cluster.path(&format!("{name}.log"))).unwrap());
+        cluster.mount_by(name, command, &[]);
     }
     cluster
 }
@@ -176,6 +178,8 @@ fn nodes_keep_a_file_through_a_rename_and_all_but_one_block_through_a_write() {
         s3.faults().fail_all(403);
         assert!(fs::read(cluster.path("two/g")).unwrap() == content);
         s3.faults().clear();
+        let log = fs::read_to_string(cluster.path("one.log")).unwrap();
+        assert!(!log.contains("could not be aborted"), "{log}");
     }
 }
 

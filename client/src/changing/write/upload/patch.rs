@@ -38,6 +38,9 @@ pub(super) async fn send(draft: &Draft, target: &Target) -> Result<Option<Arc<At
         }
         patched => patched?,
     };
+    if let Some(early) = draft.state().upload.running_mut() {
+        early.mark_ended();
+    }
     let expected = draft
         .state()
         .base_inode()
