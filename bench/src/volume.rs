@@ -152,8 +152,10 @@ fn round_trips(fixture: &Fixture<'_>, case: &str) -> Result<Vec<Row>> {
 fn amplification(fixture: &Fixture<'_>, case: &str) -> Result<Vec<Row>> {
     let volume = fixture.format(Place::Servers)?;
     let mount = fixture.mount(&volume, None)?;
-    let written = work::random_writes(fixture.context, &[mount.root.join("0")])?.bytes as f64;
-    let live = fs::metadata(mount.root.join("long"))?.len() as f64;
+    // Enough flushes that all parts of the file need compaction.
+    let (path, flushes) = (mount.root.join("long"), fixture.context.pick(64, 24));
+    let written = work::overwrite(fixture.context, &path, flushes, None)?.bytes as f64;
+    let live = fs::metadata(path)?.len() as f64;
     let stored = || {
         volume.run(&["volume", "status"])?["stored_bytes"]
             .as_f64()

@@ -117,17 +117,32 @@ pub(super) fn long_write(context: &Context, dirs: &[PathBuf]) -> Result<Sample> 
     })
 }
 
-/// Overwrites pages of the file `long` above the directory, and syncs after each 256.
+/// Overwrites pages of the file `long` above the directory.
 pub(super) fn random_writes(context: &Context, dirs: &[PathBuf]) -> Result<Sample> {
-    let (path, mebibytes) = (dirs[0].with_file_name("long"), context.pick(1024, 32));
+    overwrite(
+        context,
+        &dirs[0].with_file_name("long"),
+        u64::MAX,
+        Some(context.duration),
+    )
+}
+
+/// Makes a long file unless it exists. Then writes 256 pages at random and syncs, `count` times.
+pub(super) fn overwrite(
+    context: &Context,
+    path: &Path,
+    count: u64,
+    duration: Option<Duration>,
+) -> Result<Sample> {
+    let mebibytes = context.pick(1024, 32);
     if !path.exists() {
-        write(&path, &pattern(context.seed, 0, 1 << 20), mebibytes)?;
+        write(path, &pattern(context.seed, 0, 1 << 20), mebibytes)?;
     }
     let (file, mut random) = (
         File::options().write(true).open(path)?,
         StdRng::seed_from_u64(context.seed),
     );
-    repeat(u64::MAX, Some(context.duration), |_| {
+    repeat(count, duration, |_| {
         for _ in 0..256 {
             file.write_all_at(PAGE, random.random_range(0..mebibytes * 256) * 4096)?;
         }
