@@ -85,7 +85,13 @@ impl DataService {
             Some((dir, capacity)) => {
                 let id = cluster.peers.is_some().then_some(view.cluster);
                 let (metrics, tasks) = (cluster.metrics.disk.clone(), cluster.tasks.clone());
-                Some(LocalDisk::open(dir, *capacity, id, metrics, tasks).await?)
+                match LocalDisk::open(dir, *capacity, id, metrics, tasks).await {
+                    Err(ClientError::Disk(error)) if error.is_full() => {
+                        tracing::warn!(%error, "the disk is too full for a new cache directory, so only memory caches data; free some room and start again");
+                        None
+                    }
+                    opened => Some(opened?),
+                }
             }
             None => None,
         };

@@ -5,6 +5,7 @@
 //! | `cache` | attributes and whole directories, for a limited time |
 //! | `lookup`, `listing` | questions to the stores, each asked once for all waiting callers |
 //! | `owner` | the same questions to the cache node that owns a path |
+//! | `outage`, `last_known` | stores that are down; the expired answers that serve meanwhile |
 //! | `object_info` | headers and user metadata of objects |
 //! | `name_search` | look-ups of new names, many of which one request answers |
 //! | `own_changes`, `change_batches`, `node_notices` | changes of this client: forgotten here, and reported to the nodes in batches |
@@ -14,11 +15,13 @@ pub(crate) mod cache;
 pub(crate) mod change_batches;
 pub(crate) mod change_feed;
 pub(crate) mod key_answers;
+mod last_known;
 pub(crate) mod listing;
 pub(crate) mod lookup;
 pub(crate) mod name_search;
 pub(crate) mod node_notices;
 pub(crate) mod object_info;
+pub(crate) mod outage;
 pub(crate) mod own_changes;
 pub(crate) mod owner;
 pub(crate) mod remote_changes;
@@ -55,6 +58,7 @@ pub(crate) struct MetadataService {
     /// Changes that wait to be reported to the nodes.
     batches: ChangeBatches,
     silent_nodes: SilentNodes,
+    outages: outage::Outages,
     pub(crate) lease: Lease,
     /// Identifies this client's own changes at the nodes, which do not report them back.
     origin: u64,
@@ -69,6 +73,7 @@ shareable!(MetadataService {
     feed,
     batches,
     silent_nodes,
+    outages,
     lease,
     origin
 });
@@ -90,6 +95,7 @@ impl MetadataService {
             feed: ChangeFeed::new(),
             batches: ChangeBatches::default(),
             silent_nodes: SilentNodes::default(),
+            outages: outage::Outages::default(),
             lease: Lease::new(),
             origin: rand::random(),
             cluster,

@@ -43,6 +43,10 @@ pub(crate) struct ClientMetrics {
     pub(crate) disk: DiskMetrics,
     /// Look-ups and listing pages that failed at the store and were repeated.
     pub(crate) metadata_retries: Counter,
+    /// Look-ups and listings that got the last known state.
+    pub(crate) stale_answers: Counter,
+    /// Stores that are down.
+    pub(crate) unreachable_stores: Gauge,
 }
 
 /// One metric per origin of data.
@@ -243,6 +247,16 @@ impl ClientMetrics {
             "metadata_retries",
             "Look-ups and listings that failed and were repeated",
         );
+        let stale_answers = counter(
+            "stale_answers",
+            "Look-ups and listings that got the last known state because the store was down",
+        );
+        let unreachable_stores = Gauge::<i64>::default();
+        registry.register(
+            "unreachable_stores",
+            "Stores that cannot be reached now",
+            unreachable_stores.clone(),
+        );
         let cached_bytes = Gauge::<i64>::default();
         registry.register(
             "cached_bytes",
@@ -277,6 +291,8 @@ impl ClientMetrics {
             written_blocks,
             disk,
             metadata_retries,
+            stale_answers,
+            unreachable_stores,
         }
     }
 

@@ -23,6 +23,12 @@ pub const MODE_OPTION: &str = "metadata";
 /// Mount option that sets how long cached attributes stay valid in mode `ttl`.
 pub const TTL_OPTION: &str = "metadata_ttl";
 
+/// Mount option that sets how long expired attributes and listings serve while the store is down.
+pub const STALE_OPTION: &str = "stale_if_error";
+
+/// The value of [`STALE_OPTION`] for mounts that do not set it.
+pub const DEFAULT_STALE_IF_ERROR: Duration = Duration::from_secs(24 * 3600);
+
 /// The rule by which cached attributes, names and listings of a mount expire.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -71,10 +77,12 @@ pub struct MetadataOptions {
     pub mode: Option<MetadataMode>,
     /// The lifetime of attributes, if the mount sets one.
     pub ttl: Option<Duration>,
+    /// The value of [`STALE_OPTION`], if the mount sets one.
+    pub stale_if_error: Option<Duration>,
 }
 
 impl MetadataOptions {
-    /// Reads [`MODE_OPTION`] and [`TTL_OPTION`]. A TTL alone selects mode `ttl`. Without either, a mount with
+    /// Reads the options. A TTL alone selects mode `ttl`. Without a mode or a TTL, a mount with
     /// [`Profile::Dataset`] gets mode `immutable`.
     ///
     /// # Errors
@@ -85,32 +93,36 @@ impl MetadataOptions {
             Some(text) => Some(text.parse().map_err(|why| bad(MODE_OPTION, why))?),
             None => None,
         };
-        let ttl = match options.get(TTL_OPTION) {
-            Some(text) => Some(parse_duration(text).ok_or_else(|| {
-                let why = format!("{text:?} is not a time such as 500ms, 1s, 5m or 1h");
-                bad(TTL_OPTION, why)
-            })?),
-            None => None,
+        let time = |option: &'static str| {
+            let parse = |text: &String| {
+                parse_duration(text).ok_or_else(|| {
+                    bad(
+                        option,
+                        format!("{text:?} is not a time such as 500ms, 1s, 5m or 1h"),
+                    )
+                })
+            };
+            options.get(option).map(parse).transpose()
         };
-        match (mode, ttl) {
+        let (ttl, stale_if_error) = (time(TTL_OPTION)?, time(STALE_OPTION)?);
+        let mode = match (mode, ttl) {
             (Some(mode @ (MetadataMode::Strict | MetadataMode::Immutable)), Some(_)) => {
                 let why =
                     format!("it has no effect with {MODE_OPTION}={mode}; remove one of the two");
-                Err(bad(TTL_OPTION, why))
+                return Err(bad(TTL_OPTION, why));
             }
-            (None, Some(_)) => Ok(Self {
-                mode: Some(MetadataMode::Ttl),
-                ttl,
-            }),
-            (None, None) => Ok(Self {
-                mode: match Profile::from_options(options)? {
-                    Profile::Dataset => Some(MetadataMode::Immutable),
-                    Profile::Default | Profile::Pin => None,
-                },
-                ttl,
-            }),
-            (mode, ttl) => Ok(Self { mode, ttl }),
-        }
+            (None, Some(_)) => Some(MetadataMode::Ttl),
+            (None, None) => match Profile::from_options(options)? {
+                Profile::Dataset => Some(MetadataMode::Immutable),
+                Profile::Default | Profile::Pin => None,
+            },
+            (mode, _) => mode,
+        };
+        Ok(Self {
+            mode,
+            ttl,
+            stale_if_error,
+        })
     }
 
     /// Returns `options` without those that Millpond itself interprets. The rest belongs to the driver of the store.
@@ -119,6 +131,7 @@ impl MetadataOptions {
         let ours = [
             MODE_OPTION,
             TTL_OPTION,
+            STALE_OPTION,
             PROFILE_OPTION,
             CACHE_TTL_OPTION,
             CACHE_IDLE_OPTION,

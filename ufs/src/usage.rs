@@ -112,6 +112,11 @@ impl StoreUsage {
         }
     }
 
+    /// Counts a call that got the last known state in place of an answer of the store.
+    pub fn count_stale_answer(&self) {
+        self.0.lock().usage.stale_answers += 1;
+    }
+
     /// Counts a wait for a slot or a budget.
     pub(crate) fn count_wait(&self, took: Duration) {
         let mut counts = self.0.lock();

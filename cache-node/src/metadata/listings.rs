@@ -17,6 +17,7 @@ use millpond_proto::{ErrorKind, PathChange};
 use millpond_ufs::{UfsEntry, UfsError};
 
 use super::ResolvedPath;
+use super::digests::ListingDigests;
 use crate::metrics::{AnswerSource, NodeMetrics};
 
 /// Memory that a listing takes beside its pages, in bytes.
@@ -33,8 +34,12 @@ const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The listings that this node caches.
 pub(super) struct PagedListings {
+    pub(super) digests: Arc<ListingDigests>,
     /// The latest listing of each directory, by its path in the namespace.
     latest: Cache<Arc<str>, Arc<PagedListing>>,
+    /// The last of them that reached its end. It outlives later ones that fail, for clients that take
+    /// an old listing while the store is down.
+    complete: Cache<Arc<str>, Arc<PagedListing>>,
     /// The listings that clients are reading, by id.
     reading: Mutex<HashMap<u64, Arc<PagedListing>>>,
     /// Total size of the pages of all listings in bytes.
@@ -101,13 +106,18 @@ impl PagedListings {
             let bytes = LISTING_OVERHEAD + listing.state.lock().bytes;
             u32::try_from(bytes).unwrap_or(u32::MAX)
         };
-        Self {
-            latest: Cache::builder()
+        let cache = || {
+            Cache::builder()
                 .max_capacity(capacity)
                 .weigher(weigh)
                 .eviction_policy(EvictionPolicy::lru())
                 .support_invalidation_closures()
-                .build(),
+                .build()
+        };
+        Self {
+            digests: Arc::new(ListingDigests::new(capacity / 4)),
+            latest: cache(),
+            complete: cache(),
             reading: Mutex::default(),
             total_bytes: Arc::default(),
             capacity,
@@ -132,11 +142,13 @@ impl PagedListings {
     ) -> Result<Arc<PagedListing>, PageError> {
         // Locked throughout, so that simultaneous callers start one listing only.
         let mut reading = self.reading.lock();
-        if let Some(listing) = self.latest.get(&*at.path)
-            && oldest.allows(true, listing.requested_at.elapsed())
-            && !is_outdated(&at.path, listing.seq)
-            && listing.is_readable_from_start()
-        {
+        let known = [&self.complete, &self.latest].map(|cache| cache.get(&*at.path));
+        let is_usable = |listing: &Arc<PagedListing>| {
+            oldest.allows(true, listing.requested_at.elapsed())
+                && !is_outdated(&at.path, listing.seq)
+                && listing.is_readable_from_start()
+        };
+        if let Some(listing) = known.into_iter().flatten().find(is_usable) {
             listing.state.lock().used = Instant::now();
             reading.insert(listing.id, Arc::clone(&listing));
             return Ok(listing);
@@ -152,7 +164,7 @@ impl PagedListings {
             path: at.path.as_str().into(),
             requested_at: now,
             seq,
-            source: tokio::sync::Mutex::new(at.ufs.list(&at.below)),
+            source: tokio::sync::Mutex::new(self.digests.list(at)),
             state: Mutex::new(PagedListingState {
                 pages: VecDeque::new(),
                 first: 0,
@@ -284,15 +296,16 @@ impl PagedListings {
         Ok(())
     }
 
-    /// Inserts the listing again with its present weight, if it is still the latest one of its directory.
+    /// Inserts the complete listing again with its present weight, if it is still the latest one of its directory.
     fn reweigh_latest(&self, listing: &Arc<PagedListing>) {
         let is_latest = self
             .latest
             .get(&listing.path)
             .is_some_and(|latest| Arc::ptr_eq(&latest, listing));
         if is_latest {
-            self.latest
-                .insert(Arc::clone(&listing.path), Arc::clone(listing));
+            for cache in [&self.latest, &self.complete] {
+                cache.insert(Arc::clone(&listing.path), Arc::clone(listing));
+            }
         }
     }
 
@@ -304,23 +317,23 @@ impl PagedListings {
         }
     }
 
-    /// Removes the listings that `change` concerns from `latest`. Clients that are reading one finish it.
+    /// Removes the listings that `change` concerns. Clients that are reading one finish it.
     pub(super) fn forget(&self, change: &PathChange) {
-        self.latest.invalidate(&*change.path);
-        // The listing of the parent has an entry for the changed path.
-        if let Some(parent) = millpond_proto::change::parent(&change.path) {
-            self.latest.invalidate(parent);
-        }
-        if !change.recursive {
-            return;
-        }
-        let change = change.clone();
-        let result = self
-            .latest
-            .invalidate_entries_if(move |path, _| change.concerns_listing(path));
-        if result.is_err() {
-            // Cannot happen, because the cache was built with support for this.
-            self.latest.invalidate_all();
+        for cache in [&self.latest, &self.complete] {
+            cache.invalidate(&*change.path);
+            // The listing of the parent has an entry for the changed path.
+            if let Some(parent) = millpond_proto::change::parent(&change.path) {
+                cache.invalidate(parent);
+            }
+            if !change.recursive {
+                continue;
+            }
+            let change = change.clone();
+            let result = cache.invalidate_entries_if(move |path, _| change.concerns_listing(path));
+            if result.is_err() {
+                // Cannot happen, because the cache was built with support for this.
+                cache.invalidate_all();
+            }
         }
     }
 }
@@ -453,6 +466,7 @@ mod tests {
         let options = BTreeMap::new();
         let opened = millpond_ufs::open(&uri, &options, UfsContext::detached());
         let place = ResolvedPath {
+            mount: millpond_proto::MountId(1),
             path: "/d".to_owned(),
             below: String::new(),
             ufs: opened.await.unwrap(),

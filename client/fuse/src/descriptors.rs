@@ -63,6 +63,13 @@ pub(crate) fn replace(descriptor: RawFd, by: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
+/// Writes `message` to `descriptor` in one call. The caller must keep the owner of `descriptor` alive.
+pub(crate) fn write(descriptor: RawFd, message: &[u8]) -> io::Result<()> {
+    // SAFETY: the number stays open during the call.
+    rustix::io::write(unsafe { BorrowedFd::borrow_raw(descriptor) }, message)?;
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs::File;
@@ -94,3 +101,4 @@ mod tests {
         assert!(here.try_clone().is_ok() && dir.try_clone().is_ok());
     }
 }
+

@@ -4,13 +4,14 @@
 //! A number is derived from the parent's number and the name. So a path has the same number at each
 //! look-up, also after the kernel forgot it and the table dropped it. The table holds exactly the
 //! inodes that the kernel knows, and their ancestors. It grows and shrinks with the kernel's cache
-//! and has no limit of its own. Names are stored once; paths are assembled by walking up to the
-//! root.
+//! and `inode_limit` keeps that small. Names are stored once; paths are assembled by walking up to
+//! the root.
 
 mod affected;
 mod forgotten;
 mod handle_group;
 mod hashing;
+mod idle;
 mod map;
 mod names;
 mod numbered;
@@ -105,6 +106,8 @@ struct Inode {
     version_attr: Option<CompactAttr>,
     /// True if this process has read the version that the inode is bound to.
     was_read: bool,
+    /// True if it came while the table was small, as the mount points of a starting pod do.
+    is_early: bool,
     /// Number of `getattr` requests after which the kernel surely has the size. See [`size_check`].
     unconfirmed_getattrs: u8,
     /// The open handles. `None` if the file was never opened.
@@ -703,6 +706,7 @@ impl Inode {
             attr_version: None,
             version_attr: None,
             was_read: false,
+            is_early: false,
             unconfirmed_getattrs: 0,
             opens: None,
             end: None,

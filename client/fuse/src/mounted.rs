@@ -26,7 +26,7 @@ use crate::own_mount::OwnMount;
 use crate::passthrough::Passthrough;
 use crate::takeover::{KeptMount, SavedState};
 use crate::unmount::UnmountError;
-use crate::{control, invalidation, mount_flags, preflight, session};
+use crate::{control, inode_limit, invalidation, mount_flags, preflight, session};
 
 /// A [`FileSystem`] mounted at a directory. Dropping it unmounts lazily, without waiting;
 /// [`MountedFs::unmount`] does so in order.
@@ -150,6 +150,7 @@ impl MountedFs {
             ended.clone(),
         );
         mount.spawn_service(following);
+        mount.spawn_service(inode_limit::enforce(Arc::clone(&mount), ended.clone()));
         if mount.locks.is_some() {
             mount.spawn_service(watch_lost_locks(Arc::clone(&mount), ended.clone()));
         }

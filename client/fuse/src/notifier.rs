@@ -15,6 +15,12 @@ use fuser::{Notifier, Session};
 use crate::descriptors;
 use crate::device_requests::DeviceRequests;
 
+/// The code of the notification that fuser lacks.
+const FUSE_NOTIFY_PRUNE: u32 = 9;
+
+/// Most inodes in one such notification.
+const MAX_PRUNED: usize = 4096;
+
 /// Sends invalidations to the kernel.
 #[derive(Debug)]
 pub(crate) struct KernelNotifier {
@@ -40,6 +46,12 @@ impl KernelNotifier {
         &self.notifier
     }
 
+    /// Has the kernel forget the ones of `inodes` that nobody uses. Fails before Linux 6.18.
+    pub(crate) fn prune(&self, inodes: &[u64]) -> io::Result<()> {
+        let write = |some: &[u64]| descriptors::write(self.descriptor, &prune_message(some));
+        self.send(|_| inodes.chunks(MAX_PRUNED).try_for_each(write))
+    }
+
     /// Runs `notify`, which may wait for requests in flight. It must use no file and must not log.
     pub(crate) fn send(
         &self,
@@ -63,4 +75,22 @@ impl KernelNotifier {
             sent.map_err(|_| io::Error::other("the thread that sends invalidations panicked"))?
         })
     }
+}
+
+/// Encodes a `fuse_out_header`, a `fuse_notify_prune_out` and `inodes`.
+fn prune_message(inodes: &[u64]) -> Vec<u8> {
+    let len = size_of::<[u32; 8]>() + size_of_val(inodes);
+    let head = [
+        len as u32,
+        FUSE_NOTIFY_PRUNE,
+        0,
+        0,
+        inodes.len() as u32,
+        0,
+        0,
+        0,
+    ];
+    let head = head.into_iter().flat_map(u32::to_ne_bytes);
+    head.chain(inodes.iter().flat_map(|ino| ino.to_ne_bytes()))
+        .collect()
 }

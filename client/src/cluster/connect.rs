@@ -94,7 +94,7 @@ async fn renew_certificate(
         let due = identity.renew_at().unwrap_or_else(|_| SystemTime::now());
         sleep(time_until(due)).await;
         let fresh = certify(&control).await.and_then(|fresh| {
-            fresh.save(&dir)?;
+            save_identity(&fresh, &dir)?;
             control.replace_identity(&fresh)?;
             Ok(fresh)
         });
@@ -188,7 +188,7 @@ async fn obtain_identity(control: &ControlClient, dir: &Path) -> Result<TlsIdent
     let fresh = certify(control).await;
     match (fresh, saved_identity(dir)) {
         (Ok(identity), _) => {
-            identity.save(dir)?;
+            save_identity(&identity, dir)?;
             control.replace_identity(&identity)?;
             Ok(identity)
         }
@@ -196,6 +196,19 @@ async fn obtain_identity(control: &ControlClient, dir: &Path) -> Result<TlsIdent
         (Err(_), Some(kept)) => Ok(kept),
         (Err(error), None) => Err(error),
     }
+}
+
+/// Saves `identity` for the next client. A full disk does not keep this one from using it.
+fn save_identity(identity: &TlsIdentity, dir: &Path) -> Result<(), ClientError> {
+    let Err(error) = identity.save(dir) else {
+        return Ok(());
+    };
+    let cause = std::error::Error::source(&error).and_then(|cause| cause.downcast_ref());
+    if !cause.is_some_and(millpond_disk::is_full) {
+        return Err(error.into());
+    }
+    tracing::warn!(%error, "the disk is full, so the new certificate is kept in memory only");
+    Ok(())
 }
 
 /// Returns the certificate that an earlier client saved in `dir`, if there is one.

@@ -3,17 +3,20 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use millpond_net::block_client::PeerAddr;
 use millpond_net::control::Routing;
 use millpond_proto::credentials::is_nodes_only;
 use millpond_proto::hedge::HedgeLimit;
+use millpond_proto::metadata::DEFAULT_STALE_IF_ERROR;
 use millpond_proto::profile::caches_writes;
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
 use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::remote::RemoteUfs;
 use millpond_ufs::{Ufs, UfsContext, UfsError};
+use millpond_write_back::log_of;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -113,6 +116,15 @@ impl Snapshot {
         }
     }
 
+    /// Returns how long expired metadata of `mount` serves while its store is down.
+    pub(crate) fn stale_if_error(&self, mount: MountId) -> Duration {
+        let set = self
+            .metadata
+            .get(&mount)
+            .and_then(|options| options.stale_if_error);
+        set.unwrap_or(DEFAULT_STALE_IF_ERROR)
+    }
+
     /// Reports whether files written to `mount` are also put into the cache nodes.
     pub(crate) fn caches_writes(&self, mount: MountId) -> bool {
         let mount = self.view().mounts.by_id(mount);
@@ -174,6 +186,8 @@ pub(crate) struct LazyStore {
     options: BTreeMap<String, String>,
     /// The mount by which the nodes know this store, if the client reaches it only through them.
     reached_through: Option<MountId>,
+    /// The mount whose write-back log lies over this store.
+    pub(crate) log: Option<MountId>,
     opened: OnceCell<Arc<dyn Ufs>>,
     /// The measured speed of the store.
     pub(crate) pace: Arc<Mutex<Pace>>,
@@ -186,6 +200,7 @@ impl LazyStore {
             uri: mount.ufs.clone(),
             options: MetadataOptions::driver_options(&mount.options),
             reached_through: nodes_only_mount(mount),
+            log: log_of(mount),
             opened: OnceCell::new(),
             pace: Arc::new(Mutex::new(Pace::new())),
         }
@@ -195,6 +210,7 @@ impl LazyStore {
     fn matches_mount(&self, mount: &Mount) -> bool {
         self.uri == mount.ufs
             && self.reached_through == nodes_only_mount(mount)
+            && self.log == log_of(mount)
             && self.options == MetadataOptions::driver_options(&mount.options)
     }
 

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use millpond_disk::{CacheLimit, DirLock, DiskError, Health};
+use millpond_disk::{CacheLimit, DirKind, DirLock, DiskError, Health};
 use millpond_proto::{ClusterId, FileId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -70,6 +70,8 @@ struct Inner {
     capacity: u64,
     /// The capacity, or less while the file system is almost full.
     limit: AtomicU64,
+    /// The most cached files for which the file system has inodes.
+    max_files: AtomicU64,
     /// Locked while files are created, removed or opened by name. Taken before `index`.
     names: Mutex<()>,
     index: Mutex<Index>,
@@ -119,7 +121,7 @@ impl LocalDisk {
             .map_err(|_| ClientError::ShutDown)?
             .map_err(|source| ClientError::Disk(Arc::new(source)))?;
         let inner = Arc::new(inner);
-        let limit = CacheLimit::new(dir, capacity);
+        let limit = CacheLimit::new(dir, DirKind::Files, capacity);
         inner
             .tasks
             .start(space::follow_free_space(Arc::downgrade(&inner), limit));
@@ -186,6 +188,7 @@ impl Inner {
             layout,
             capacity,
             limit: AtomicU64::new(capacity),
+            max_files: AtomicU64::new(u64::MAX),
             names: Mutex::default(),
             index: Mutex::new(Index::new(most_open())),
             used: Arc::default(),
@@ -205,7 +208,7 @@ impl Inner {
             charge.add(file.space);
             inner.index.lock().restore(file.id, Arc::new(charge));
         }
-        inner.make_room(0, None);
+        inner.evict_to_limits();
         tracing::debug!(
             dir = %inner.layout.dir().path().display(),
             files = inner.index.lock().len(),

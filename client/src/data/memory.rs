@@ -46,7 +46,7 @@ pub(crate) struct MemoryLookup {
 }
 
 /// Memory of the tier that is reserved for data to come. It is given back when this is dropped.
-pub(crate) struct TierReservation {
+pub struct TierReservation {
     tier: Arc<LocalMemory>,
     left: u64,
     /// The buffers that were evicted for it, at most `left` bytes.
@@ -237,6 +237,14 @@ impl TierReservation {
             && let Some(buffer) = self.evicted.pop()
         {
             occupied -= buffer.len() as u64;
+        }
+    }
+
+    /// Changes the reservation to `bytes`, and evicts cached data if it grows.
+    pub fn resize(&mut self, bytes: u64) {
+        match bytes.checked_sub(self.left) {
+            Some(more) => self.take(more),
+            None => self.give_back(self.left - bytes),
         }
     }
 

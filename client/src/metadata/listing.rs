@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use millpond_proto::{MetadataMode, MetadataTrust};
 
 use crate::attr::{Attr, DirEntry};
@@ -96,9 +96,32 @@ pub(crate) fn list(service: Arc<MetadataService>, path: String) -> Pages {
     if let Some(pages) = list_cached(&service, &path) {
         return pages;
     }
-    stream::once(async move { read_directory(service, path).await })
+    stream::once(read_or_last_known(service, path))
         .try_flatten()
         .boxed()
+}
+
+/// Returns the pages of a directory from its store, or the last known ones if the store is down.
+async fn read_or_last_known(
+    service: Arc<MetadataService>,
+    path: String,
+) -> Result<Pages, ClientError> {
+    let fresh = async {
+        let mut pages = read_directory(Arc::clone(&service), path.clone()).await?;
+        Ok(match pages.try_next().await? {
+            Some(first) => stream::iter([Ok(first)]).chain(pages).boxed(),
+            None => stream::empty().boxed(),
+        })
+    };
+    let last_known = |grace| {
+        let directory = service.last_known_directory(&path, grace);
+        directory
+            .map(|found| found.map(cached_pages).map(Ok))
+            .boxed()
+    };
+    service
+        .or_last_known(&path, fresh.boxed(), last_known)
+        .await
 }
 
 /// Returns the pages of the directory at `path` if it is cached, and records that somebody has asked for it.

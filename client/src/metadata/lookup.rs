@@ -70,6 +70,12 @@ impl MetadataService {
         }
     }
 
+    /// Does the same as [`cached`](Self::cached), and counts a hit.
+    pub(super) fn cached_hit(&self, path: &str) -> Option<CachedAnswer> {
+        self.cached(path)
+            .inspect(|_| self.cluster.metrics.count_metadata(CacheOutcome::Hit))
+    }
+
     /// Returns the cached listing of the directory at the normalized `path`.
     pub(crate) fn cached_directory(&self, path: &str) -> Option<Arc<Directory>> {
         let (generation, now) = (self.cluster.snapshot().generation, Instant::now());
@@ -93,8 +99,7 @@ impl MetadataService {
 
     /// Looks up the normalized `path`, in the cache or at the store.
     pub(crate) async fn find(self: &Arc<Self>, path: &str) -> Result<CachedAnswer, ClientError> {
-        if let Some(known) = self.cached(path) {
-            self.cluster.metrics.count_metadata(CacheOutcome::Hit);
+        if let Some(known) = self.cached_hit(path) {
             return Ok(known);
         }
         self.cluster.metrics.count_metadata(CacheOutcome::Miss);

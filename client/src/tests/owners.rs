@@ -1,5 +1,7 @@
 //! Several clients of real cache nodes: the requests that they cost the store, and the changes that they hear of.
 
+mod outage;
+
 use std::net::SocketAddr;
 use std::time::Instant;
 
@@ -146,6 +148,8 @@ impl RealNode {
             heat: Heat::default(),
             quotas: Arc::default(),
             pins: Default::default(),
+            suspects: Default::default(),
+            renames: Default::default(),
             // No test here stores a list.
             lists: millpond_cache_node::jobs::ListStore::new("/nonexistent".as_ref()),
             usage: Default::default(),

@@ -112,6 +112,11 @@ impl DiskError {
         }
     }
 
+    /// Reports whether the disk had no room.
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if crate::is_full(source))
+    }
+
     /// Returns a [`DiskError::Io`] for `path`.
     pub fn io(doing: &'static str, path: &Path, source: io::Error) -> Self {
         Self::Io {

@@ -1,57 +1,80 @@
 //! Keeps room on a disk for data that exist nowhere else.
 //!
-//! Each cache directory shrinks so that its file system keeps some space free, whatever its own limit is. A writer that
-//! finds the disk full waits a moment for that. So the two need not know each other, nor be in one process.
+//! Each cache directory shrinks so that its file system keeps some bytes and inodes free, whatever
+//! its own limit is. A writer that finds the disk full waits a moment for that. So the two need not
+//! know each other, nor be in one process.
 
+mod reserve;
+
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Most bytes that caches leave free.
-const MOST_HEADROOM: u64 = 256 << 20;
+use self::reserve::{Reserve, Sample};
+use crate::dir::DirKind;
 
-/// On a small file system, they leave this part of it free.
-const HEADROOM_DIVISOR: u64 = 32;
+/// Most room that a node leaves free.
+const MAX_RESERVE: Room = Room {
+    bytes: 256 << 20,
+    files: 4096,
+};
 
-/// Pause between two checks of a file system that is almost full, and between two attempts of a writer.
+/// Pause between two checks of an almost full file system, and between two attempts of a writer.
 const SHORT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Pause between two checks of other file systems.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 
 /// Longest time that a writer waits for caches to shrink.
-const PATIENCE: Duration = Duration::from_millis(2500);
+const ROOM_TIMEOUT: Duration = Duration::from_millis(2500);
 
-/// The limit of one cache directory, which follows the free space of its file system.
+/// The magic numbers of btrfs and ZFS, which free removed files only with their next commit.
+const FREE_AT_COMMIT: [u32; 2] = [0x9123_683e, 0x2fc1_2fc1];
+
+/// An amount of both things that a file system can run out of.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Room {
+    /// Disk space.
+    pub bytes: u64,
+    /// Inodes.
+    pub files: u64,
+}
+
+/// The limit of one cache directory, which follows the free room of its file system.
 #[derive(Debug, Clone)]
 pub struct CacheLimit {
     dir: PathBuf,
-    capacity: u64,
-    limit: u64,
+    bytes: Reserve,
+    files: Reserve,
     pause: Duration,
 }
 
 impl CacheLimit {
     /// Returns the limit of `dir`, which is `capacity` bytes while there is room.
-    pub fn new(dir: &Path, capacity: u64) -> Self {
+    pub fn new(dir: &Path, kind: DirKind, capacity: u64) -> Self {
         Self {
             dir: dir.to_owned(),
-            capacity,
-            limit: capacity,
+            bytes: Reserve::new(kind, capacity, MAX_RESERVE.bytes),
+            files: Reserve::new(kind, u64::MAX, MAX_RESERVE.files),
             pause: SHORT_PAUSE,
         }
     }
 
-    /// Asks for the free space, and returns the limit for a cache that takes `used` bytes. Blocks the thread.
-    pub fn check(&mut self, used: u64) -> u64 {
-        // Some file systems report no size at all.
-        if let Ok(space) = rustix::fs::statvfs(&self.dir)
-            && space.f_blocks > 0
-        {
-            let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
-            self.follow(used, bytes(space.f_bavail), bytes(space.f_blocks));
+    /// Measures the free room, and returns the limit for a cache that takes `used`, of which
+    /// `pinned` is evicted last. Blocks the thread.
+    pub fn check(&mut self, used: Room, pinned: Room) -> Room {
+        let before = (self.bytes, self.files);
+        self.measure(used, pinned);
+        let evicts = self.bytes.limit() < before.0.limit().min(used.bytes);
+        if evicts && self.commit_removals() {
+            (self.bytes, self.files) = before;
+            self.measure(used, pinned);
         }
-        self.limit
+        Room {
+            bytes: self.bytes.limit(),
+            files: self.files.limit(),
+        }
     }
 
     /// Returns the time until the next check.
@@ -59,23 +82,48 @@ impl CacheLimit {
         self.pause
     }
 
-    /// Adapts the limit to `free` bytes of `total`.
-    fn follow(&mut self, used: u64, free: u64, total: u64) {
-        let headroom = (total / HEADROOM_DIVISOR).min(MOST_HEADROOM);
-        let fitting = used
-            .saturating_add(free)
-            .saturating_sub(headroom)
-            .min(self.capacity);
-        // Small changes are ignored, because resizing a cache costs time.
-        if fitting == self.capacity || fitting.abs_diff(self.limit) > headroom / 4 {
-            self.limit = fitting;
+    /// Adapts both limits to the figures of the file system.
+    fn measure(&mut self, used: Room, pinned: Room) {
+        let Ok(space) = rustix::fs::statvfs(&self.dir) else {
+            return;
+        };
+        let bytes = Sample {
+            total: space.f_blocks.saturating_mul(space.f_frsize),
+            free: space.f_bavail.saturating_mul(space.f_frsize),
+            used: used.bytes,
+            pinned: pinned.bytes,
+        };
+        let files = Sample {
+            total: space.f_files,
+            free: space.f_favail,
+            used: used.files,
+            pinned: pinned.files,
+        };
+        let now = Instant::now();
+        self.bytes.follow(bytes, now);
+        // XFS and ZFS make inodes from free space, so they lack inodes whenever they lack bytes.
+        if !self.bytes.is_short() {
+            self.files.follow(files, now);
         }
-        self.pause = if free / 16 < headroom {
-            SHORT_PAUSE
-        } else {
-            LONG_PAUSE
+        self.pause = match self.bytes.is_near(bytes) || self.files.is_near(files) {
+            true => SHORT_PAUSE,
+            false => LONG_PAUSE,
         };
     }
+
+    /// Has the file system free its removed files now, if it would do so later. Reports whether it has.
+    fn commit_removals(&self) -> bool {
+        rustix::fs::statfs(&self.dir).is_ok_and(|fs| FREE_AT_COMMIT.contains(&(fs.f_type as u32)))
+            && File::open(&self.dir).is_ok_and(|dir| rustix::fs::syncfs(dir).is_ok())
+    }
+}
+
+/// Reports whether `error` says that space or inodes are used up, on the disk or in a quota.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 /// Runs `write` again while it finds the disk full, until caches have had the time to shrink. Blocks the thread.
@@ -92,7 +140,8 @@ pub fn wait_for_room<T>(mut write: impl FnMut() -> io::Result<T>) -> io::Result<
         match write() {
             Err(error)
                 if error.kind() == io::ErrorKind::StorageFull
-                    && Instant::now() < *end.get_or_insert_with(|| Instant::now() + PATIENCE) =>
+                    && Instant::now()
+                        < *end.get_or_insert_with(|| Instant::now() + ROOM_TIMEOUT) =>
             {
                 std::thread::sleep(SHORT_PAUSE);
             }
@@ -104,20 +153,6 @@ pub fn wait_for_room<T>(mut write: impl FnMut() -> io::Result<T>) -> io::Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_cache_shrinks_and_grows_with_the_free_space() {
-        let mut limit = CacheLimit::new(Path::new("."), 10 << 30);
-        let mut at = |used: u64, free: u64| {
-            limit.follow(used << 20, free << 20, 100 << 30);
-            (limit.limit >> 20, limit.pause)
-        };
-        assert_eq!(at(5000, 50_000), (10_240, LONG_PAUSE));
-        assert_eq!(at(5000, 0), (4744, SHORT_PAUSE));
-        assert_eq!(at(4744, 250), (4744, SHORT_PAUSE));
-        assert_eq!(at(100, 0), (0, SHORT_PAUSE));
-        assert_eq!(at(0, 50_000), (10_240, LONG_PAUSE));
-    }
 
     #[test]
     fn a_write_is_repeated_only_while_the_disk_is_full() {

@@ -23,5 +23,5 @@ pub mod health;
 pub use breaker::{BreakerState, DiskBreaker, IoFailure};
 pub use dir::{CacheDir, ClaimState, DirKind, DirLock};
 pub use error::DiskError;
-pub use headroom::{CacheLimit, wait_for_room};
+pub use headroom::{CacheLimit, Room, is_full, wait_for_room};
 pub use health::Health;

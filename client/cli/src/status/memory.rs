@@ -30,7 +30,7 @@ pub(super) struct MountMemory {
     freed: Option<u64>,
     /// Pages of the program's file, which the kernel can drop when memory is short.
     program: u64,
-    /// Number of names that the kernel knows. Each takes about 200 bytes.
+    /// Number of names that the kernel knows. Each takes about 400 bytes.
     inodes: u64,
     /// Number of open files.
     open_files: u64,

@@ -341,11 +341,15 @@ fn after_a_failed_write_the_store_keeps_its_version_also_after_a_takeover() {
     assert!(written > 0 && stored(&fixture, "new").unwrap().len() as u64 == written);
 }
 
-/// A file system of 32 MiB, until this is dropped.
-struct SmallDisk(PathBuf);
+/// A file system of 600 inodes and usually 32 MiB, until this is dropped.
+pub(super) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     fn new(dir: PathBuf) -> Option<Self> {
+        Self::of_size(dir, 32)
+    }
+
+    pub(super) fn of_size(dir: PathBuf, mib: u32) -> Option<Self> {
         if !nix::unistd::geteuid().is_root() {
             millpond_s3_fixture::skip("a small file system needs root");
             return None;
@@ -356,7 +360,7 @@ impl SmallDisk {
             &dir,
             Some("tmpfs"),
             MsFlags::empty(),
-            Some("size=32m"),
+            Some(&*format!("size={mib}m,nr_inodes=600")),
         )
         .unwrap();
         Some(Self(dir))
@@ -426,9 +430,72 @@ fn caches_give_way_to_written_data() {
     let mut names = (0..40).cycle();
     wait_for("a full disk", || {
         fs::read(reading.dir().join(names.next().unwrap().to_string())).unwrap();
-        disk.free() < 3 << 20
+        disk.free() < 4 << 20
     });
     let data = millpond_s3_fixture::pattern(2, 0, 7 << 20);
     fs::write(writing.dir().join("d/07"), &data).unwrap();
     assert!(stored(&writing, "d/07").unwrap() == data);
+}
+
+#[test]
+fn a_new_file_may_be_longer_than_the_staging_disk() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let Some(disk) = SmallDisk::new(fixture.root().join("disk")) else {
+        return;
+    };
+    let _mount = SupervisedMount::start(
+        &fixture,
+        &fixture.uri(),
+        &["--staging-dir", &disk.path("staging")],
+    );
+    let data = millpond_s3_fixture::pattern(3, 0, 70 << 20);
+    fs::write(fixture.dir().join("long"), &data).unwrap();
+    assert!(stored(&fixture, "long").unwrap() == data);
+}
+
+#[test]
+fn a_cache_evicts_when_inodes_run_out() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let Some(disk) = SmallDisk::new(fixture.root().join("disk")) else {
+        return;
+    };
+    let mount = SupervisedMount::start(
+        &fixture,
+        &fixture.uri(),
+        &["--cache-dir", &disk.path("cache")],
+    );
+    for n in 0..=300 {
+        let len = if n == 300 { 8 << 20 } else { 10 };
+        fs::write(fixture.store().join(format!("new-{n}")), vec![1; len]).unwrap();
+    }
+    for n in 0..=300 {
+        fs::read(fixture.dir().join(format!("new-{n}"))).unwrap();
+    }
+    wait_for("the last file on the disk", || disk.free() < 24 << 20);
+    assert!(rustix::fs::statvfs(&disk.0).unwrap().f_favail > 10);
+    assert!(!mount.log().contains("cannot write"), "{}", mount.log());
+}
+
+#[test]
+fn a_mount_starts_on_a_full_disk() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let Some(disk) = SmallDisk::new(fixture.root().join("disk")) else {
+        return;
+    };
+    fs::write(disk.path("core"), vec![1; 33 << 20]).unwrap_err();
+    fs::write(fixture.store().join("file"), "content").unwrap();
+    let flags = [
+        "--cache-dir",
+        &disk.path("cache"),
+        "--staging-dir",
+        &disk.path("staging"),
+    ];
+    let _mount = SupervisedMount::start(&fixture, &fixture.uri(), &flags);
+    assert_eq!(fs::read(fixture.dir().join("file")).unwrap(), b"content");
 }

@@ -2,16 +2,35 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::sync::Arc;
 
 use millpond_client::RecordId;
+use tokio::sync::Notify;
 
 use super::Inode;
 use super::hashing::InodeHashing;
 
+/// A change of the size is reported at every multiple of this many inodes.
+const SIZE_STEP: usize = 1024;
+
+/// Bytes that an inode takes in the hash table, in the allocator and for its past opens.
+const INODE_OVERHEAD: usize = 128;
+
+/// Bytes of an inode in the shared records, without its name.
+const RECORD_BYTES: usize = 128;
+
+/// The longest usual name. It bounds the error that renames leave in the total length.
+const MAX_NAME: usize = 255;
+
 /// The inodes by number. Every access that may change one is noted, so that none goes unsaved.
 #[derive(Debug, Default)]
 pub(super) struct InodeMap {
-    inodes: HashMap<u64, Inode, InodeHashing>,
+    // Boxed, because a hash table has up to three times its entries while it grows, and never shrinks.
+    inodes: HashMap<u64, Box<Inode>, InodeHashing>,
+    /// The total length of the names. A rename counts only when its inode is removed.
+    name_bytes: usize,
+    /// Notified when the number of inodes has changed noticeably.
+    pub(super) resized: Arc<Notify>,
     /// `None` if inodes are not saved.
     changes: Option<InodeChanges>,
 }
@@ -31,7 +50,7 @@ impl InodeMap {
     }
 
     pub(super) fn get(&self, ino: &u64) -> Option<&Inode> {
-        self.inodes.get(ino)
+        self.inodes.get(ino).map(Box::as_ref)
     }
 
     pub(super) fn get_mut(&mut self, ino: &u64) -> Option<&mut Inode> {
@@ -46,7 +65,7 @@ impl InodeMap {
 
     /// Returns an inode for a change of something that is not saved, or is saved already.
     pub(super) fn get_mut_unnoted(&mut self, ino: u64) -> Option<&mut Inode> {
-        self.inodes.get_mut(&ino)
+        self.inodes.get_mut(&ino).map(Box::as_mut)
     }
 
     /// Notes a change of something that is saved with the inode, but kept beside it.
@@ -66,7 +85,25 @@ impl InodeMap {
             inode.is_unsaved = true;
             changes.changed.push(ino);
         }
-        self.inodes.insert(ino, inode);
+        inode.is_early = self.len() < SIZE_STEP;
+        self.name_bytes += inode.name.len();
+        self.inodes.insert(ino, Box::new(inode));
+        self.report_size();
+    }
+
+    fn report_size(&self) {
+        if self.len().is_multiple_of(SIZE_STEP) {
+            self.resized.notify_one();
+        }
+    }
+
+    /// Returns an estimate of the memory that the inodes take.
+    pub(super) fn bytes(&self) -> usize {
+        let saved = self
+            .changes
+            .as_ref()
+            .map_or(0, |_| self.len() * RECORD_BYTES + self.name_bytes);
+        self.len() * (size_of::<Inode>() + INODE_OVERHEAD) + self.name_bytes + saved
     }
 
     /// Removes an inode that has neither look-ups nor children, and returns it.
@@ -77,7 +114,12 @@ impl InodeMap {
         if entry.get().lookups > 0 || entry.get().children > 0 {
             return None;
         }
-        let inode = entry.remove();
+        let inode = *entry.remove();
+        self.name_bytes = self
+            .name_bytes
+            .saturating_sub(inode.name.len())
+            .min(self.len() * MAX_NAME);
+        self.report_size();
         if let Some(changes) = &mut self.changes {
             changes.removed.extend(inode.record);
         }
@@ -89,7 +131,7 @@ impl InodeMap {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&u64, &Inode)> {
-        self.inodes.iter()
+        self.inodes.iter().map(|(ino, inode)| (ino, &**inode))
     }
 
     /// Reports whether anything has to be saved.
@@ -108,7 +150,7 @@ impl InodeMap {
         let changed = &mut self.changes.as_mut()?.changed;
         // It may have been removed since.
         let ino = std::iter::from_fn(|| changed.pop()).find(|ino| self.inodes.contains_key(ino))?;
-        let inode = self.inodes.get_mut(&ino)?;
+        let inode = self.get_mut_unnoted(ino)?;
         inode.is_unsaved = false;
         Some((ino, inode))
     }

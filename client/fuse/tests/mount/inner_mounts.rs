@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use crate::mount::support::{Rig, S3Server, TTL, wait_for};
+use crate::mount::support::{Rig, S3Server, TTL, memory, wait_for};
 
 /// A bind mount, which ends when this is dropped.
 struct InnerMount(PathBuf);
@@ -74,4 +74,30 @@ fn inner_mounts_outlive_a_failing_store_and_a_refresh() {
             check();
         }
     }
+}
+
+#[test]
+fn a_walk_stays_within_the_memory_limit_and_spares_names_in_use() {
+    if !nix::unistd::geteuid().is_root() {
+        return millpond_s3_fixture::skip("only root can mount inside a mount");
+    }
+    let ((store, uri), inner) = (memory(), tempfile::NamedTempFile::new().unwrap());
+    for n in 0..30_000 {
+        store.put(&format!("{}/{n}", n % 100), "of the store");
+    }
+    let Some(rig) = Rig::with_client(&uri, [].into(), |config| config.memory = 8 << 20, |_| {})
+    else {
+        return;
+    };
+    fs::write(&inner, "of the pod").unwrap();
+    let _mount = InnerMount::new(inner.path().to_owned(), rig.path("0/0"));
+    let open = fs::File::open(rig.path("1/1")).unwrap();
+
+    let entries = (0..100).flat_map(|dir| fs::read_dir(rig.path(&dir.to_string())).unwrap());
+    let files = entries.filter(|entry| entry.as_ref().unwrap().metadata().unwrap().is_file());
+    assert_eq!(files.count(), 30_000);
+    wait_for("forgotten names", || rig.mounted().stats().inodes < 16_000);
+    assert!(rig.fs.memory().promised > 0);
+    assert_eq!(fs::read_to_string(rig.path("0/0")).unwrap(), "of the pod");
+    assert_eq!(std::io::read_to_string(open).unwrap(), "of the store");
 }

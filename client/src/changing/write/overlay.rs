@@ -30,7 +30,7 @@ impl ChangeService {
         let path = namespace::normalize(path)?;
         match self.draft_answer(path) {
             Some(drafted) => Ok(drafted),
-            None => Ok(self.metadata.find(path).await?.into()),
+            None => Ok(self.metadata.find_for_reader(path).await?.into()),
         }
     }
 

@@ -73,7 +73,11 @@ impl CacheDirLayout {
         ignore_missing(fs::remove_file(self.map(file)))?;
         let number = self.next_trash.fetch_add(1, Ordering::Relaxed);
         let trash = self.dir.path().join(TRASH).join(number.to_string());
-        ignore_missing(fs::rename(self.data(file), &trash))?;
+        match fs::rename(self.data(file), &trash) {
+            // A new name can need room, which only the removal brings.
+            Err(error) if millpond_disk::is_full(&error) => fs::remove_file(self.data(file))?,
+            renamed => ignore_missing(renamed)?,
+        }
         Ok(trash)
     }
 }

@@ -85,6 +85,10 @@ impl Inner {
             return Ok(Some(file));
         }
         // Room is made before the names are locked, since an eviction locks them too.
+        if self.file_count() >= self.max_files.load(Ordering::Relaxed) && !self.evict_one(Some(&id))
+        {
+            return Ok(None);
+        }
         let charge = Arc::new(SpaceCharge::new(Arc::clone(&self.used)));
         if !self.charge_space(&charge, map_footprint(size), id) {
             return Ok(None);
@@ -128,10 +132,18 @@ impl Inner {
         }
     }
 
-    /// Evicts files other than `keep` until `bytes` more fit, or none is left that may be evicted.
-    pub(super) fn make_room(&self, bytes: u64, keep: Option<&FileId>) {
-        let limit = self.limit.load(Ordering::Relaxed);
-        while self.used.load(Ordering::Relaxed) + bytes > limit && self.evict_one(keep) {}
+    /// Returns the number of cached files.
+    pub(super) fn file_count(&self) -> u64 {
+        self.index.lock().len() as u64
+    }
+
+    /// Evicts files until the tier is within its limits, or none is left that may be evicted.
+    pub(super) fn evict_to_limits(&self) {
+        let is_over = || {
+            self.used.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed)
+                || self.file_count() > self.max_files.load(Ordering::Relaxed)
+        };
+        while is_over() && self.evict_one(None) {}
     }
 
     /// Evicts the least recently used file other than `keep`. Returns `false` if none may be evicted.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use millpond_disk::CacheLimit;
+use millpond_disk::{CacheLimit, Room};
 
 use super::Inner;
 
@@ -18,6 +18,9 @@ pub(super) struct SpaceCharge {
 /// Unit in which file systems allocate space, in bytes.
 const ALLOCATION: u64 = 4096;
 
+/// A cached file takes an inode for its bytes, and one for its map.
+const INODES_PER_FILE: u64 = 2;
+
 /// Returns the disk space that a file of `bytes` takes.
 pub(super) const fn footprint(bytes: u64) -> u64 {
     bytes.next_multiple_of(ALLOCATION)
@@ -27,9 +30,13 @@ pub(super) const fn footprint(bytes: u64) -> u64 {
 pub(super) async fn follow_free_space(tier: Weak<Inner>, mut limit: CacheLimit) {
     while let Some(tier) = tier.upgrade().filter(|tier| !tier.is_closed()) {
         let checking = tokio::task::spawn_blocking(move || {
-            let bytes = limit.check(tier.used.load(Ordering::Relaxed));
-            tier.limit.store(bytes, Ordering::Relaxed);
-            tier.make_room(0, None);
+            let files = tier.file_count() * INODES_PER_FILE;
+            let bytes = tier.used.load(Ordering::Relaxed);
+            let room = limit.check(Room { bytes, files }, Room::default());
+            tier.limit.store(room.bytes, Ordering::Relaxed);
+            tier.max_files
+                .store(room.files / INODES_PER_FILE, Ordering::Relaxed);
+            tier.evict_to_limits();
             tier.update_gauges();
             limit
         });

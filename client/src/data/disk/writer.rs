@@ -349,7 +349,7 @@ impl Inner {
             tracing::warn!(%dir, %error, "cannot write to the cache directory, pausing");
         }
         // Other programs fill the disk too. The least recently used files make room for what is being read now.
-        if error.kind() == io::ErrorKind::StorageFull {
+        if millpond_disk::is_full(error) {
             self.evict_one(Some(&id));
         }
         WriteOutcome::Failed

@@ -132,7 +132,9 @@ impl Directory {
 
 /// Returns how much of `span`, a time that began at `since`, is left at `now`.
 pub(crate) fn remaining(since: Instant, span: Duration, now: Instant) -> Duration {
-    span.saturating_sub(now.saturating_duration_since(since))
+    // During an outage `now` lies in the past, where even a span of zero has not ended.
+    span.saturating_add(since.saturating_duration_since(now))
+        .saturating_sub(now.saturating_duration_since(since))
 }
 
 /// Returns the bytes that `entry` takes in memory.

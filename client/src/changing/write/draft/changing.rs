@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use millpond_proto::Refusal;
 
@@ -107,36 +108,64 @@ impl Draft {
         copied: bool,
     ) -> Result<(), ClientError> {
         loop {
+            self.reserve_room(file, range, copied).await?;
+            let (offset, line) = (range.start, self.staged_line(range, copied));
+            let (cut, data) = (self.state.lock().layout_for_append(offset), data.clone());
+            let write = move |file: &StagedFile| match cut {
+                Some(cut) => file.append(&cut, offset, &data),
+                None => file.write(offset, &data),
+            };
+            let Err(error) = self.change_file("write", file, line, write).await else {
+                return Ok(());
+            };
+            self.clear_rest(file, range).await;
+            let fitted = file.held.bytes();
+            if error.refusal() != Some(Refusal::NoSpace) || !self.drop_stored_bytes(copied).await? {
+                return Err(error);
+            }
+            // The caches have nothing left to give, so later writes do not wait for them.
+            file.held.set_ceiling(Some(fitted / 4 * 3));
+        }
+    }
+
+    /// Drops staged bytes that the store has or can take now. Reports whether there were any.
+    fn drop_stored_bytes(&self, copied: bool) -> BoxFuture<'_, Result<bool, ClientError>> {
+        Box::pin(async move {
+            Ok(changed_parts::make_room(self).await?
+                || (!copied && self.send_log_for_room().await?))
+        })
+    }
+
+    /// Takes the room for `range` from the staging budget, and frees some if necessary.
+    async fn reserve_room(
+        &self,
+        file: &StagedFile,
+        range: &Range<u64>,
+        copied: bool,
+    ) -> Result<(), ClientError> {
+        loop {
             let after = self.state.lock().content.staged_len_with(range);
             if file.held.set(after) {
-                break;
+                return Ok(());
             }
             let has_more_room = self.free_unsent().await?
-                || changed_parts::make_room(self).await?
-                || (!copied && self.send_log_for_room().await?)
-                || Box::pin(patch::take_room_from_others(self)).await;
-            // Other drafts may have freed room meanwhile.
-            if !has_more_room && !file.held.set(after) {
+                || self.drop_stored_bytes(copied).await?
+                || patch::take_room_from_others(self).boxed().await;
+            if has_more_room {
+                continue;
+            }
+            // Other drafts and programs may have freed room meanwhile.
+            file.held.set_ceiling(None);
+            if !file.held.set(after) {
                 tracing::warn!(
                     path = self.path(),
                     limit = self.service.staging.limit(),
                     unsent = self.service.staging.unsent_bytes(),
-                    "no room for written data: staged files and files that could not be sent have reached --staging-size; remove unsent files or raise the limit"
+                    "no room for written data: staged files and files that could not be sent have reached --staging-size or --staging-reserve; remove unsent files or raise the limit"
                 );
                 return Err(self.refusal_error("write", Refusal::NoSpace));
             }
         }
-        let (offset, line) = (range.start, self.staged_line(range, copied));
-        let cut = self.state.lock().layout_for_append(offset);
-        let write = move |file: &StagedFile| match cut {
-            Some(cut) => file.append(&cut, offset, &data),
-            None => file.write(offset, &data),
-        };
-        let written = self.change_file("write", file, line, write).await;
-        if written.is_err() {
-            self.clear_rest(file, range).await;
-        }
-        written
     }
 
     /// Clears the bytes that a failed write to `range` may have left in the staging file.

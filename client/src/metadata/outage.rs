@@ -1,0 +1,168 @@
+//! Finds out whether a store is down.
+//!
+//! A call that takes long starts probes of its store. The store is down once they have got no answer
+//! for as long again, and until the first answer. A refusal of access is an answer.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt as _, stream};
+use millpond_proto::MountId;
+use millpond_proto::wire::query::MaxAge;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::metadata::MetadataService;
+
+/// Time after which a call counts as slow.
+const SLOW_CALL: Duration = Duration::from_secs(2);
+
+/// Pause between the starts of two probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Most probes of one store at a time.
+const MAX_PROBES: usize = 4;
+
+/// The name that probes look up. It need not exist.
+// Not the path of the slow call: one broken object is no outage.
+const PROBE_NAME: &str = "millpond-outage-probe";
+
+/// The stores that are being probed.
+#[derive(Debug, Default)]
+pub(super) struct Outages(Mutex<BTreeMap<MountId, watch::Receiver<DownSince>>>);
+
+/// The start of an outage; `None` while it is only suspected.
+type DownSince = Option<Instant>;
+
+/// A store that a client cannot reach.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreOutage {
+    /// The path of its mount in the namespace.
+    pub path: String,
+    /// The length of the outage so far.
+    pub seconds: u64,
+    /// The mount's option `stale_if_error`.
+    pub stale_if_error_seconds: u64,
+}
+
+impl MetadataService {
+    /// Returns the stores that are down.
+    pub(crate) fn store_outages(&self) -> Vec<StoreOutage> {
+        let snapshot = self.cluster.snapshot();
+        let outages = snapshot.view().mounts.iter().filter_map(|mount| {
+            Some(StoreOutage {
+                seconds: self.down_since(mount.id)?.elapsed().as_secs(),
+                path: mount.path.to_string(),
+                stale_if_error_seconds: snapshot.stale_if_error(mount.id).as_secs(),
+            })
+        });
+        outages.collect()
+    }
+
+    /// Returns the start of the outage, if the store of `mount` is down.
+    pub(super) fn down_since(&self, mount: MountId) -> DownSince {
+        *self.outages.0.lock().get(&mount)?.borrow()
+    }
+
+    /// Returns when the store of `mount` is down. Meant to run beside a call to that store.
+    pub(super) async fn wait_for_outage(self: &Arc<Self>, mount: MountId) {
+        loop {
+            sleep(self.slow_call()).await;
+            if self.suspect(mount).wait_for(Option::is_some).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the time after which a call is slow. An outage is found well within the deadline.
+    fn slow_call(&self) -> Duration {
+        SLOW_CALL.min(self.cluster.config.deadline / 4)
+    }
+
+    /// Has the store probed, once for all callers. The channel closes when the store answers.
+    fn suspect(self: &Arc<Self>, mount: MountId) -> watch::Receiver<DownSince> {
+        let mut probed = self.outages.0.lock();
+        let start = || {
+            let (service, (verdict, receiver)) = (Arc::clone(self), watch::channel(None));
+            self.cluster
+                .tasks
+                .start(async move { service.follow_outage(mount, verdict).await });
+            receiver
+        };
+        probed.entry(mount).or_insert_with(start).clone()
+    }
+
+    /// Probes the store until it answers, and reports an outage if that takes long.
+    async fn follow_outage(&self, mount: MountId, verdict: watch::Sender<DownSince>) {
+        let (since, mut answer) = (Instant::now(), pin!(self.wait_for_answer(mount)));
+        // A probe that queues behind the mount's own rate limit says little about the store.
+        let wait = match self.cluster.accounts.stores.limited_percent(mount) > 50 {
+            true => self.cluster.config.deadline / 2,
+            false => self.slow_call(),
+        };
+        if timeout(wait, &mut answer).await.is_err() {
+            let snapshot = self.cluster.snapshot();
+            let store = snapshot
+                .view()
+                .mounts
+                .by_id(mount)
+                .map(|mount| mount.ufs.as_str());
+            tracing::warn!(
+                store,
+                stale_if_error = ?snapshot.stale_if_error(mount),
+                "the store cannot be reached: cached files are served in their last known version"
+            );
+            self.cluster.metrics.unreachable_stores.inc();
+            verdict.send_replace(Some(since));
+            answer.await;
+            self.cluster.metrics.unreachable_stores.dec();
+            tracing::info!(
+                store,
+                seconds = since.elapsed().as_secs(),
+                "the store answers again"
+            );
+        }
+        self.outages.0.lock().remove(&mount);
+    }
+
+    /// Returns when the store answers. Probes overlap, because each backs off within its driver.
+    async fn wait_for_answer(&self, mount: MountId) {
+        let later = stream::repeat(()).then(|()| sleep(PROBE_INTERVAL));
+        let starts = stream::iter([()]).chain(later);
+        let probe = |()| timeout(self.cluster.config.deadline, self.probe(mount));
+        let mut answers = starts.map(probe).buffer_unordered(MAX_PROBES).boxed();
+        while answers.next().await != Some(Ok(true)) {}
+    }
+
+    /// Reports whether the store answers this client or a node. A removed mount counts as an answer.
+    async fn probe(&self, mount: MountId) -> bool {
+        let snapshot = self.cluster.snapshot();
+        if snapshot.store(mount).is_none() {
+            return true;
+        }
+        let direct = async {
+            let failure = match self.cluster.open_store(&snapshot, mount).await {
+                Ok(ufs) => ufs.stat(PROBE_NAME).await.err().map(|error| error.kind()),
+                Err(error) => Some(error.kind()),
+            };
+            failure.is_none_or(|kind| !kind.is_transient())
+        };
+        let by_owner = async {
+            let mut question = self.owner_query(&snapshot, mount, PROBE_NAME)?;
+            question.oldest = MaxAge {
+                presence_ms: 0,
+                absence_ms: 0,
+            };
+            self.ask_owner(&question).await
+        };
+        tokio::select! {
+            true = direct => true,
+            Some(_) = by_owner => true,
+            else => false,
+        }
+    }
+}
