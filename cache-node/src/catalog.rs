@@ -3,19 +3,29 @@
 //! The tiers know only ids. Quotas, pins, idle times and `millpond free` need the catalog to find the blocks of a mount or a
 //! directory. It is a hint: a block of an unknown file is served all the same, and its next read adds the file.
 
+mod paths;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use millpond_proto::clock::unix_ms;
-use millpond_proto::{BlockId, BlockSize, FileId, MountId};
+use millpond_proto::wire::frame::BlockSource;
+use millpond_proto::{BlockId, BlockSize, FileId, FileVersion, MountId};
 use millpond_store::Policy;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
-/// Name of the catalog's file in the data directory.
-const FILE: &str = "catalog";
+pub(crate) use self::paths::Depth;
+use self::paths::PathIndex;
+
+/// Name of the catalog's file in the data directory. A later entry of a file replaces an earlier one.
+const FILE: &str = "catalog-2";
+/// Name of the file in which earlier releases kept entries without versions.
+const UNVERSIONED_FILE: &str = "catalog";
 /// Name of the file in which earlier releases kept only the mounts and sizes.
 const EARLIER_FILE: &str = "owners";
 /// Number of parts. A pass over millions of files locks one at a time, so reads hardly wait for it.
@@ -27,6 +37,11 @@ const MAX_BLOCKS: u64 = 1 << 24;
 #[derive(Debug)]
 pub struct FileCatalog {
     shards: Vec<Mutex<Shard>>,
+    /// Locked after a shard.
+    paths: Mutex<PathIndex>,
+    /// The files that are new or renamed since the last save.
+    unsaved: Mutex<Vec<FileId>>,
+    on_unsaved: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -42,19 +57,27 @@ pub struct CatalogEntry {
     /// Its mount.
     pub mount: MountId,
     /// Its path below the mount; empty if an earlier release recorded the file.
-    pub below: Box<str>,
+    pub below: Arc<str>,
     /// Its length in bytes.
     pub size: u64,
     /// Time of its last read at this node, in Unix milliseconds.
     pub read_ms: u64,
     /// The policy that the pins and the mount's options last prescribed for its blocks; `None` if that is not known.
     pub rule: Option<Policy>,
+    /// Its version; `None` if an earlier release recorded the file.
+    pub version: Option<FileVersion>,
+    /// True if the store was found not to have this version any more.
+    #[serde(skip)]
+    pub is_gone: bool,
 }
 
 impl Default for FileCatalog {
     fn default() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            paths: Mutex::default(),
+            unsaved: Mutex::default(),
+            on_unsaved: Notify::new(),
         }
     }
 }
@@ -63,17 +86,55 @@ impl FileCatalog {
     /// Records a read of `file`. If its path is not known yet, `describe` makes its entry.
     pub fn record(&self, file: FileId, describe: impl FnOnce() -> CatalogEntry) {
         if !self.touch(file) {
-            let mut shard = self.shard(file).lock();
             let mut entry = describe();
-            if let Some(earlier) = shard.files.get(&file) {
+            if let Some(earlier) = self.get(file) {
                 entry.rule = earlier.rule;
             }
-            shard.files.insert(file, entry);
-            shard.changed = true;
+            self.replace(file, entry);
         }
     }
 
-    /// Records a read of `file`. Returns false if its path is not known.
+    /// Sets the entry of `file`, and has it saved soon.
+    pub(crate) fn replace(&self, file: FileId, entry: CatalogEntry) {
+        self.insert(file, entry);
+        self.unsaved.lock().push(file);
+        self.on_unsaved.notify_one();
+    }
+
+    fn insert(&self, file: FileId, entry: CatalogEntry) {
+        let (mut shard, mut paths) = (self.shard(file).lock(), self.paths.lock());
+        if let Some(earlier) = shard.files.get(&file) {
+            paths.remove(file, earlier);
+        }
+        paths.insert(file, &entry);
+        shard.files.insert(file, entry);
+        shard.changed = true;
+    }
+
+    /// Returns the entry of `file`.
+    pub(crate) fn get(&self, file: FileId) -> Option<CatalogEntry> {
+        self.shard(file).lock().files.get(&file).cloned()
+    }
+
+    /// Records that the store no longer has `file`.
+    pub(crate) fn mark_gone(&self, file: FileId) {
+        if let Some(entry) = self.shard(file).lock().files.get_mut(&file) {
+            entry.is_gone = true;
+        }
+    }
+
+    /// Returns the files at `depth` of the path `below`, in the order of their paths.
+    pub(crate) fn files_at<'a>(
+        &'a self,
+        mount: MountId,
+        below: &'a str,
+        depth: Depth,
+    ) -> impl Iterator<Item = (FileId, CatalogEntry)> + 'a {
+        paths::walk(&self.paths, mount, below, depth)
+            .filter_map(|file| Some((file, self.get(file)?)))
+    }
+
+    /// Records a read of `file`. Returns false if its path or version is not known.
     pub fn touch(&self, file: FileId) -> bool {
         let now_ms = unix_ms(SystemTime::now());
         let shard = &mut *self.shard(file).lock();
@@ -82,7 +143,7 @@ impl FileCatalog {
         };
         entry.read_ms = now_ms;
         shard.changed = true;
-        !entry.below.is_empty()
+        entry.version.is_some()
     }
 
     /// Returns the mount and the length of `block`, or `None` if its file is not known.
@@ -118,8 +179,9 @@ impl FileCatalog {
             .files
             .get(&file)
             .is_some_and(|entry| entry.read_ms <= read_ms)
+            && let Some(entry) = shard.files.remove(&file)
         {
-            shard.files.remove(&file);
+            self.paths.lock().remove(file, &entry);
             shard.changed = true;
         }
     }
@@ -137,17 +199,21 @@ impl FileCatalog {
     /// # Errors
     /// The saved files are damaged or cannot be read. A missing file counts as empty.
     pub fn load(&self, dir: &Path) -> io::Result<()> {
-        let Some(saved) = read_if_present(&dir.join(FILE))? else {
+        if let Some(saved) = read_if_present(&dir.join(FILE))? {
+            return decode_each(&saved, |(file, entry)| self.insert(file, entry));
+        }
+        let Some(saved) = read_if_present(&dir.join(UNVERSIONED_FILE))? else {
             return self.load_earlier(dir);
         };
-        let mut rest = saved.as_slice();
-        while !rest.is_empty() {
-            let ((file, entry), after) =
-                postcard::take_from_bytes(rest).map_err(io::Error::other)?;
-            self.shard(file).lock().files.insert(file, entry);
-            rest = after;
-        }
-        Ok(())
+        decode_each(&saved, |(file, mount, below, size, read_ms, rule)| {
+            self.insert(
+                file,
+                CatalogEntry {
+                    read_ms,
+                    ..CatalogEntry::new(mount, below, size, rule)
+                },
+            );
+        })
     }
 
     /// Adds the files that an earlier release saved. They count as read now.
@@ -189,6 +255,31 @@ impl FileCatalog {
         std::fs::rename(&aside, dir.join(FILE))
     }
 
+    /// Waits until there may be entries for [`save_new`](Self::save_new).
+    pub(crate) async fn wait_for_new(&self) {
+        self.on_unsaved.notified().await;
+    }
+
+    /// Appends the new entries to the saved catalog. After a crash, nothing could end the pins of
+    /// blocks without an entry.
+    pub(crate) fn save_new(&self, dir: &Path) -> io::Result<()> {
+        let files = std::mem::take(&mut *self.unsaved.lock());
+        let encoded = files
+            .into_iter()
+            .filter_map(|file| Some((file, self.get(file)?)))
+            .try_fold(Vec::new(), |encoded, file| {
+                postcard::to_extend(&file, encoded)
+            });
+        let mut out = std::fs::File::options()
+            .append(true)
+            .create(true)
+            .open(dir.join(FILE))?;
+        let len = out.metadata()?.len();
+        // A part of an entry would make all later ones unreadable.
+        io::Write::write_all(&mut out, &encoded.map_err(io::Error::other)?)
+            .inspect_err(|_| drop(out.set_len(len)))
+    }
+
     fn shard(&self, file: FileId) -> &Mutex<Shard> {
         &self.shards[usize::from(file.0[0]) % SHARDS]
     }
@@ -203,7 +294,18 @@ impl CatalogEntry {
             size,
             read_ms: unix_ms(SystemTime::now()),
             rule,
+            version: None,
+            is_gone: false,
         }
+    }
+
+    /// Returns the source of the file's blocks, if its version is known.
+    pub(crate) fn source(&self) -> Option<BlockSource> {
+        Some(BlockSource {
+            mount: self.mount,
+            path: self.below.to_string(),
+            version: self.version.clone()?,
+        })
     }
 }
 
@@ -214,6 +316,19 @@ pub(crate) fn blocks_of(
     block_size: BlockSize,
 ) -> impl Iterator<Item = BlockId> {
     (0..block_size.count(size).min(MAX_BLOCKS)).map(move |index| BlockId::new(file, index))
+}
+
+/// Calls `add` for each record in `saved`.
+fn decode_each<'a, T: Deserialize<'a>>(
+    mut saved: &'a [u8],
+    mut add: impl FnMut(T),
+) -> io::Result<()> {
+    while !saved.is_empty() {
+        let (record, rest) = postcard::take_from_bytes(saved).map_err(io::Error::other)?;
+        add(record);
+        saved = rest;
+    }
+    Ok(())
 }
 
 /// Returns the content of a file; `None` if it does not exist.
@@ -246,8 +361,9 @@ mod tests {
         let mount = catalog.block_mount(&BlockId::new(file, 0), BlockSize::DEFAULT);
         assert_eq!(mount, Some((MountId(3), 100)));
         assert!(!catalog.touch(file));
-        catalog.record(file, || {
-            CatalogEntry::new(MountId(3), "a/b", 100, Some(Policy::Pin))
+        catalog.record(file, || CatalogEntry {
+            version: Some(FileVersion::Modified(1)),
+            ..CatalogEntry::new(MountId(3), "a/b", 100, Some(Policy::Pin))
         });
         assert!(catalog.touch(file));
         catalog.save(dir.path()).unwrap();
@@ -255,5 +371,40 @@ mod tests {
         let restarted = FileCatalog::default();
         restarted.load(dir.path()).unwrap();
         assert_eq!(entries(&restarted), entries(&catalog));
+    }
+
+    #[test]
+    fn entries_without_versions_are_loaded_and_found_by_their_paths() {
+        let dir = tempfile::tempdir().unwrap();
+        let encode = |(n, path)| {
+            postcard::to_allocvec(&(
+                FileId([n; 16]),
+                MountId(3),
+                path,
+                9_u64,
+                7_u64,
+                Some(Policy::Pin),
+            ))
+            .unwrap()
+        };
+        let saved: Vec<u8> = (0..)
+            .zip(["a", "a.x", "a/b/1", "a/b/2", "a/b0", "a0"])
+            .flat_map(encode)
+            .collect();
+        std::fs::write(dir.path().join(UNVERSIONED_FILE), saved).unwrap();
+        let catalog = FileCatalog::default();
+        catalog.load(dir.path()).unwrap();
+        let at = |path, depth| {
+            Vec::from_iter(
+                catalog
+                    .files_at(MountId(3), path, depth)
+                    .map(|(file, _)| file.0[0]),
+            )
+        };
+        assert_eq!(at("a", Depth::File), [0]);
+        assert_eq!(at("a", Depth::Tree), [0, 2, 3, 4]);
+        assert_eq!(at("a", Depth::Entries), [2, 4]);
+        assert_eq!(at("", Depth::Entries), [0, 1, 2, 5]);
+        assert_eq!(catalog.files_at(MountId(2), "", Depth::Tree).count(), 0);
     }
 }

@@ -4,6 +4,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
+use millpond_net::NetError;
+use millpond_store::is_full;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -132,7 +134,14 @@ impl NodeDataDir {
                 theirs: member.cluster,
             });
         }
-        identity.save(&self.path)?;
+        match identity.save(&self.path) {
+            Err(NetError::File { source, .. })
+                if is_full(&source) && self.member == Some(member) =>
+            {
+                tracing::warn!(dir = %self.path.display(), "the disk is full: the next start uses the previous certificate");
+            }
+            saved => saved?,
+        }
         if self.member != Some(member) {
             write_node_file(&self.path, self.id, Some(member))?;
             self.member = Some(member);
@@ -179,8 +188,10 @@ fn lock(dir: &Path) -> Result<File, DataDirLockError> {
         file.rewind()?;
         writeln!(file, "{}", std::process::id())
     };
-    write_pid(&mut file).map_err(DataDirLockError::Io)?;
-    Ok(file)
+    match write_pid(&mut file) {
+        Err(error) if !is_full(&error) => Err(DataDirLockError::Io(error)),
+        _ => Ok(file),
+    }
 }
 
 /// Parses `node.json`. Returns the directory's id, and the node's place in its cluster if it has joined.

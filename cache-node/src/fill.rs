@@ -294,13 +294,22 @@ async fn fill_block(
     };
     if let Some(allowance) = &job.allowance
         && !allowance
-            .admit(&inner.store, job.block, job.block_len(), job.policy)
+            .admit(
+                &inner.store,
+                job.block,
+                job.block_len(),
+                job.policy,
+                job.demand,
+            )
             .await
     {
         // The quota leaves no room for the block. Its readers have received the bytes already.
         return Ok(tier);
     }
-    let block = block.with_policy(job.policy).with_ttl(job.ttl);
+    let block = block
+        .with_policy(job.policy)
+        .with_ttl(job.ttl)
+        .with_demand(job.demand);
     inner.store.insert(job.block, block).await;
     Ok(tier)
 }

@@ -13,6 +13,7 @@
 //! | `progress` | counts, rate and failures |
 //! | `lists` | the lists of paths that this node keeps |
 
+mod begin_load;
 mod change;
 mod listing;
 mod lists;
@@ -23,5 +24,6 @@ mod progress;
 mod run;
 mod worker;
 
+pub(crate) use self::nodes::JobNodes;
 pub use lists::ListStore;
 pub(crate) use worker::JobWorker;

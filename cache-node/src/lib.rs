@@ -14,6 +14,8 @@
 //! | [`quotas`] | limits what one mount may keep in the tiers |
 //! | [`jobs`] | runs the jobs that load, free, pin and unpin files |
 //! | [`catalog`], [`pins`], `retention` | the paths of cached files; pinned paths; applies pins and idle times to cached blocks |
+//! | [`reconcile`] | releases the blocks of deleted and replaced files |
+//! | [`renames`], `transfer` | lets blocks follow renames; sends a block to its owner |
 //! | [`usage`] | counts and reports reads |
 //! | `own_client` | the clients of the cluster in this process |
 //! | [`ufs_table`] | the open UFS of each mount |
@@ -40,8 +42,11 @@ mod own_client;
 pub mod peers;
 pub mod pins;
 pub mod quotas;
+pub mod reconcile;
+pub mod renames;
 mod retention;
 pub mod server;
+mod transfer;
 pub mod ufs_table;
 pub mod usage;
 pub mod view;

@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 use millpond_proto::profile::cache_quota;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::{BlockId, ClusterView, Mount, MountId, MountTable, NodeId};
-use millpond_store::{BlockStore, Policy, Quota};
+use millpond_store::{BlockStore, Demand, Policy, Quota};
 
 use crate::catalog::FileCatalog;
 use crate::view::CurrentView;
@@ -67,18 +67,27 @@ impl Quotas {
 
     /// Takes blocks out of the accounts, because they are removed from the tiers.
     pub fn remove(&self, blocks: &[BlockId]) {
-        for account in self.accounts.lock().values_mut() {
-            blocks.iter().for_each(|block| account.remove(block));
-        }
+        self.update(blocks, Quota::remove);
     }
 
     /// Records whether blocks are pinned.
     pub fn set_pinned(&self, blocks: &[BlockId], pin: bool) {
+        self.update(blocks, |account, block| account.set_pinned(block, pin));
+    }
+
+    /// Calls `change` for each account with each of `blocks`.
+    pub(crate) fn update(&self, blocks: &[BlockId], change: impl Fn(&mut Quota, &BlockId)) {
         for account in self.accounts.lock().values_mut() {
-            blocks
-                .iter()
-                .for_each(|block| account.set_pinned(block, pin));
+            blocks.iter().for_each(|block| change(account, block));
         }
+    }
+
+    /// Lets loaded blocks take the room of those that are not used from now on.
+    pub(crate) fn begin_load(&self) {
+        self.accounts
+            .lock()
+            .values_mut()
+            .for_each(Quota::begin_load);
     }
 
     /// Counts the use of a cached block of `len` bytes.
@@ -173,11 +182,12 @@ impl Allowance {
         block: BlockId,
         len: u32,
         policy: Policy,
+        demand: Demand,
     ) -> bool {
         let evicted = {
             let mut accounts = self.quotas.accounts.lock();
             let account = accounts.entry(self.mount).or_default();
-            account.admit(block, len, policy, self.bytes)
+            account.admit_for(demand, block, len, policy, self.bytes)
         };
         let Some(evicted) = evicted else {
             return false;
@@ -378,7 +388,7 @@ mod tests {
             let allowance = quotas.allowance(mount, &first, NodeId(1)).unwrap();
             assert!(
                 allowance
-                    .admit(&store, block(index), BLOCK, Policy::default())
+                    .admit(&store, block(index), BLOCK, Policy::default(), Demand::Read)
                     .await
             );
             store

@@ -1,8 +1,9 @@
 //! Applies pins, profiles and idle times to the blocks that are already cached, and keeps the catalog small and saved.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
 use millpond_proto::clock::unix_ms;
@@ -10,12 +11,13 @@ use millpond_proto::profile::cache_idle;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::wire::manage::BlockChange;
 use millpond_proto::{BlockId, BlockSize, FileId, MountId, MountPath, MountTable};
-use millpond_store::{BlockStore, Policy};
+use millpond_store::{BlockStore, Policy, Quota};
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::catalog::{CatalogEntry, blocks_of};
+use crate::catalog::{CatalogEntry, FileCatalog, blocks_of};
 use crate::pins::{PinSet, mount_policy};
 use crate::server::NodeService;
 
@@ -23,6 +25,8 @@ use crate::server::NodeService;
 const IDLE_CHECKS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 /// Pause between two saves of the catalog, for each started 100,000 files.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
+/// Pause between two appends of new entries to the saved catalog.
+const APPEND_PAUSE: Duration = Duration::from_millis(20);
 /// Number of files above twice their number after the last pruning at which the next one is due.
 const PRUNE_SLACK: usize = 4096;
 /// Time after a read for which a file stays in the catalog without a block. Its first block may still be on its way.
@@ -44,8 +48,9 @@ impl RetentionKeeper {
     /// Works until `stop` is cancelled, and then saves the catalog.
     pub(crate) fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            stop.run_until_cancelled(self.keep()).await;
-            self.save().await;
+            stop.run_until_cancelled(futures::future::join(self.keep(), self.keep_saved()))
+                .await;
+            self.save(FileCatalog::save).await;
         })
     }
 
@@ -53,7 +58,7 @@ impl RetentionKeeper {
     async fn keep(&self) {
         let (service, catalog) = (&self.service, &self.service.quotas.catalog);
         let mut pins = service.pins.subscribe();
-        let (mut applied, mut saved, mut pruned_to) = (None, Instant::now(), 0);
+        let (mut applied, mut pruned_to) = (None, 0);
         loop {
             let mounts = service.view.load().view().mounts.clone();
             let known = pins.borrow_and_update().clone();
@@ -76,10 +81,7 @@ impl RetentionKeeper {
                 service.prune_catalog().await;
                 pruned_to = catalog.file_count();
             }
-            if saved.elapsed() >= SAVE_EVERY * (1 + catalog.file_count() / 100_000) as u32 {
-                self.save().await;
-                saved = Instant::now();
-            }
+
             let pause = shortest
                 .unwrap_or(Duration::MAX)
                 .clamp(IDLE_CHECKS.0, IDLE_CHECKS.1);
@@ -90,12 +92,26 @@ impl RetentionKeeper {
         }
     }
 
-    /// Saves the catalog.
-    async fn save(&self) {
-        let (service, dir) = (Arc::clone(&self.service), self.dir.clone());
-        if let Ok(Err(error)) = spawn_blocking(move || service.quotas.catalog.save(&dir)).await {
-            warn!(dir = %self.dir.display(), %error, "cannot save the catalog of cached files");
+    /// Saves new entries of the catalog at once, and all of it now and then. Never returns.
+    async fn keep_saved(&self) {
+        let catalog = &self.service.quotas.catalog;
+        loop {
+            self.save(FileCatalog::save).await;
+            let due = Instant::now() + SAVE_EVERY * (1 + catalog.file_count() / 100_000) as u32;
+            while Instant::now() < due && timeout_at(due, catalog.wait_for_new()).await.is_ok() {
+                let is_saved = self.save(FileCatalog::save_new).await;
+                sleep(if is_saved { APPEND_PAUSE } else { SAVE_EVERY }).await;
+            }
         }
+    }
+
+    /// Saves the catalog by `write`, and reports whether that worked.
+    async fn save(&self, write: fn(&FileCatalog, &Path) -> io::Result<()>) -> bool {
+        let (service, dir) = (Arc::clone(&self.service), self.dir.clone());
+        let saved = spawn_blocking(move || write(&service.quotas.catalog, &dir)).await;
+        let Ok(Err(error)) = saved else { return true };
+        warn!(dir = %self.dir.display(), %error, "cannot save the catalog of cached files");
+        false
     }
 }
 
@@ -121,7 +137,13 @@ impl NodeService {
             }
         }
         match change {
-            BlockChange::Renew => self.are_cached(blocks),
+            BlockChange::Renew => {
+                self.quotas.update(blocks, Quota::renew);
+                for block in blocks {
+                    self.store.keep_loaded(block).await;
+                }
+                self.are_cached(blocks)
+            }
             BlockChange::Free => {
                 self.quotas.remove(blocks);
                 self.store.remove_all(blocks).await
@@ -144,7 +166,9 @@ impl NodeService {
     pub(crate) async fn sweep(&self, path: MountPath, change: BlockChange) -> u64 {
         let mounts = self.view.load().view().mounts.clone();
         let found = self.find_blocks(move |entry| {
-            let mount = mounts.by_id(entry.mount)?;
+            let mount = mounts
+                .by_id(entry.mount)
+                .filter(|_| !entry.is_gone || change == BlockChange::Free)?;
             path.covers(&mount.path.join(&entry.below))
                 .then_some(entry.mount)
         });
@@ -167,6 +191,9 @@ impl NodeService {
     /// Gives the blocks of each file the policy that `mounts` and `pins` prescribe, if that has changed.
     async fn apply_rules(&self, mounts: MountTable, pins: Arc<PinSet>) {
         let found = self.find_blocks(move |entry| {
+            if entry.is_gone {
+                return None;
+            }
             // The blocks of a removed mount must not stay pinned for ever.
             let mount = mounts.by_id(entry.mount);
             let rule = mount.map_or_else(Policy::default, |mount| pins.policy(mount, &entry.below));
@@ -230,8 +257,22 @@ impl NodeService {
         let _ = pruned.await;
     }
 
+    /// Ends the pins and holds of blocks, and makes them the first to go from tiers and quotas.
+    pub(crate) async fn release(&self, blocks: &[BlockId]) {
+        self.store.release(blocks).await;
+        self.quotas.update(blocks, Quota::release);
+    }
+
+    /// Returns the cached blocks of `file`, which has `size` bytes.
+    pub(crate) fn blocks_here(&self, file: FileId, size: u64) -> Vec<BlockId> {
+        let block_size = self.view.load().view().block_size;
+        cached_blocks(&self.store, file, size, block_size)
+            .map(|(id, _)| id)
+            .collect()
+    }
+
     /// Gives blocks a policy in the tiers and in the quota accounts. Returns for each block whether it is cached.
-    async fn set_policy(&self, blocks: &[BlockId], policy: Policy) -> Vec<bool> {
+    pub(crate) async fn set_policy(&self, blocks: &[BlockId], policy: Policy) -> Vec<bool> {
         self.quotas.set_pinned(blocks, policy == Policy::Pin);
         self.store.set_policy(blocks, policy).await;
         // Not whether the policy has changed: a new pin reaches the blocks before its job does.

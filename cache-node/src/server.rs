@@ -32,7 +32,7 @@ use millpond_proto::wire::local::LocalRequest;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
 use millpond_proto::{Epoch, ErrorKind, Mount, MountId, NodeId};
-use millpond_store::BlockStore;
+use millpond_store::{BlockStore, Demand, Quota};
 use millpond_ufs::Ufs;
 use millpond_ufs::remote::CallServer;
 
@@ -43,6 +43,8 @@ use crate::metadata::NodeMetadata;
 use crate::metrics::NodeMetrics;
 use crate::pins::Pins;
 use crate::quotas::Quotas;
+use crate::reconcile::Suspects;
+use crate::renames::Renames;
 use crate::ufs_table::UfsTable;
 use crate::usage::NodeUsage;
 use crate::view::CurrentView;
@@ -88,6 +90,10 @@ pub struct NodeService {
     pub stores: CallServer,
     /// The pinned paths.
     pub pins: Pins,
+    /// The paths whose cached files are to be compared with their stores.
+    pub suspects: Suspects,
+    /// The recent renames.
+    pub renames: Renames,
     /// The lists of paths that this node keeps for jobs.
     pub lists: ListStore,
     /// The counters for `millpond top`.
@@ -240,7 +246,10 @@ impl NodeService {
             Err(refusal) => return send_answer(reply, Err(refusal)).await,
         };
         match self.find_cached(&request, &mut reply).await {
-            Ok(Some(cached)) => return self.send_hit(&request, cached, reply).await,
+            Ok(Some(cached)) => {
+                self.quotas.update(&[request.block], Quota::touch);
+                return self.send_hit(&request, cached, reply).await;
+            }
             Ok(None) => {}
             Err(_) => return send_answer(reply, Err(RequestRefusal::out_of_memory())).await,
         }
@@ -333,6 +342,7 @@ impl NodeService {
         let BlockOrigin { mount, ufs, source } = self.verified_origin(request).await?;
         let placement = self.view.load();
         let holders = placement.holders(&request.block, self.me, Instant::now());
+        let former = self.former_blocks(&*ufs, source, request.file_size, request.block);
         Ok(FillJob {
             block: request.block,
             range: range.file_range(),
@@ -340,7 +350,12 @@ impl NodeService {
             ufs,
             path: source.path.clone(),
             version: source.version.clone(),
-            policy: self.pins.policy(&mount, &source.path),
+            policy: self.policy_of(request.block.file, &mount, &source.path),
+            demand: match request.offset == 0 || request.op == NodeOp::Peek {
+                true => Demand::Read,
+                false => Demand::Continuation,
+            },
+            former,
             ttl: mount_ttl(&mount),
             allowance: self.quotas.allowance(&mount, placement.view(), self.me),
             holders,
@@ -378,12 +393,15 @@ impl NodeService {
         }
         // Recorded for every mount: it may get a quota, a pin or an idle time later, which then includes this file.
         self.quotas.catalog.record(derived, || {
-            CatalogEntry::new(
-                mount.id,
-                path,
-                request.file_size,
-                Some(self.pins.policy(&mount, path)),
-            )
+            // The versions of a volume's file share blocks, so a second one is no news.
+            if version.inode().is_none() {
+                self.suspect_other_versions(derived, mount.id, path);
+            }
+            let rule = Some(self.pins.policy(&mount, path));
+            CatalogEntry {
+                version: Some(version.clone()),
+                ..CatalogEntry::new(mount.id, path, request.file_size, rule)
+            }
         });
         Ok(BlockOrigin { mount, ufs, source })
     }

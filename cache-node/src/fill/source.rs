@@ -44,8 +44,13 @@ pub(super) async fn read_from_peers(
     deadline: Instant,
     metrics: &NodeMetrics,
 ) -> Option<Block> {
-    for &node in &job.holders {
-        match peers.peek(node, job, deadline).await {
+    let holders = job.holders.iter().map(|node| (*node, job.block));
+    for (node, block) in job.former.iter().copied().chain(holders) {
+        let asked = FillJob {
+            block,
+            ..job.clone()
+        };
+        match peers.peek(node, &asked, deadline).await {
             Ok(block) if block.data.len() == job.block_len() as usize => {
                 metrics.peer_bytes.inc_by(u64::from(job.block_len()));
                 return Some(block);

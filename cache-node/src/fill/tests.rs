@@ -270,6 +270,8 @@ fn job(ufs: &Arc<FakeUfs>, index: u64) -> FillJob {
         policy: Policy::default(),
         ttl: None,
         allowance: None,
+        demand: millpond_store::Demand::Read,
+        former: Vec::new(),
         holders: Vec::new(),
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use millpond_proto::{BlockId, FileVersion, NodeId};
-use millpond_store::{Block, Policy};
+use millpond_store::{Block, Demand, Policy};
 use millpond_ufs::Ufs;
 
 use crate::quotas::Allowance;
@@ -33,12 +33,16 @@ pub struct FillJob {
     pub version: FileVersion,
     /// Eviction policy that the tiers apply to the block.
     pub policy: Policy,
+    /// The reason for the fill.
+    pub demand: Demand,
     /// Longest time that the block is cached; `None` for no limit.
     pub ttl: Option<Duration>,
     /// The mount's quota on this node; `None` if the mount has no quota.
     pub allowance: Option<Allowance>,
     /// Nodes that may hold the block. They are asked in this order, before the UFS.
     pub holders: Vec<NodeId>,
+    /// The ids that the block had before its file was renamed, with the nodes to ask for them first.
+    pub former: Vec<(NodeId, BlockId)>,
 }
 
 impl FillJob {

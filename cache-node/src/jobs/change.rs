@@ -67,6 +67,21 @@ impl JobRun {
         }
     }
 
+    /// Reports whether a node remembers a file at or below `path`, whose blocks may be gone already.
+    pub(super) async fn is_known_to_nodes(&self, path: &MountPath) -> bool {
+        let call = CacheCall::Knows(path.clone());
+        let answers = join_all(
+            self.nodes
+                .all()
+                .into_iter()
+                .map(|node| self.nodes.call::<bool>(node, &call)),
+        )
+        .await;
+        answers
+            .iter()
+            .any(|answer| matches!(answer, Ok(Some(true))))
+    }
+
     /// Makes `change` to the blocks that nodes know at and below `path` and no listing shows: those of replaced and deleted
     /// files. Returns the number of bytes that changed.
     pub(super) async fn sweep(&self, path: &MountPath, change: BlockChange) -> u64 {

@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// The nodes, as one job reaches them.
 #[derive(Debug)]
-pub(super) struct JobNodes {
+pub(crate) struct JobNodes {
     peers: BlockClient,
     pub(super) view: Arc<CurrentView>,
     /// For each node whose last call failed, the time of the first such call.
@@ -30,7 +30,7 @@ pub(super) struct JobNodes {
 }
 
 impl JobNodes {
-    pub(super) fn new(peers: BlockClient, view: Arc<CurrentView>) -> Self {
+    pub(crate) fn new(peers: BlockClient, view: Arc<CurrentView>) -> Self {
         Self {
             peers,
             view,
@@ -39,7 +39,7 @@ impl JobNodes {
     }
 
     /// Returns the nodes that may have blocks.
-    pub(super) fn all(&self) -> Vec<NodeId> {
+    pub(crate) fn all(&self) -> Vec<NodeId> {
         let placement = self.view.load();
         let members = placement.view().members.iter().map(|member| member.id);
         members
@@ -77,7 +77,7 @@ impl JobNodes {
     }
 
     /// Sends `call` to `node` once. Returns `None` if the node is gone.
-    pub(super) async fn call_once<T: DeserializeOwned>(
+    pub(crate) async fn call_once<T: DeserializeOwned>(
         &self,
         node: NodeId,
         call: &CacheCall,

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use millpond_store::is_full;
 use tracing::warn;
 
 use millpond_process::{Size, UsageError};
@@ -36,7 +37,9 @@ pub(super) fn prepare(config: &NodeConfig) -> anyhow::Result<Vec<DiskTierDir>> {
             Err(error) => {
                 let cause = error_chain(&error);
                 warn!(dir = %dir.display(), %cause, "a directory of the disk tier cannot be used and is left out");
-                first_error.get_or_insert(error);
+                if !matches!(&error, NodeError::Io { source, .. } if is_full(source)) {
+                    first_error.get_or_insert(error);
+                }
                 continue;
             }
         };
@@ -70,7 +73,14 @@ pub(super) fn prepare(config: &NodeConfig) -> anyhow::Result<Vec<DiskTierDir>> {
 fn create_writable(dir: &Path) -> Result<(), NodeError> {
     fs::create_dir_all(dir).map_err(io_error(dir, "create the directory of the disk tier"))?;
     let probe = dir.join(".probe");
-    fs::write(&probe, b"x").map_err(io_error(dir, "write to the directory of the disk tier"))?;
+    match fs::write(&probe, b"x") {
+        // A full disk works: its blocks are served, and evicted for new ones.
+        Err(error) if is_full(&error) => {
+            let _ = fs::remove_file(&probe);
+            return Ok(());
+        }
+        written => written.map_err(io_error(dir, "write to the directory of the disk tier"))?,
+    }
     fs::remove_file(&probe).map_err(io_error(dir, "delete in the directory of the disk tier"))
 }
 
@@ -95,12 +105,14 @@ fn dir_capacity(dir: &Path, configured: Option<Size>) -> anyhow::Result<Option<u
     // Without the blocks that the file system reserves for root.
     let free = space.f_bavail.saturating_mul(space.f_frsize);
     // The tier's own blocks count as free space. Otherwise the default would shrink with each restart.
-    let capacity = default_disk_capacity(free, file_bytes(dir));
-    if capacity < MIN_DEFAULT_CAPACITY {
+    let cached = file_bytes(dir);
+    // Nor do they go because others have filled the disk: the tier gives way by itself.
+    let capacity = default_disk_capacity(free.max(cached), cached);
+    if capacity < MIN_DEFAULT_CAPACITY && cached == 0 {
         warn!(dir = %dir.display(), free_bytes = free, "no disk tier here: the disk is almost full");
         return Ok(None);
     }
-    Ok(Some(capacity.0))
+    Ok(Some(capacity.0.max(MIN_DEFAULT_CAPACITY.0)))
 }
 
 /// Returns a function that turns an error into one that names the failed action, `doing`, and the directory.

@@ -3,7 +3,7 @@
 use millpond_net::block_server::SharedBlock;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::wire::local::LocalRequest;
-use millpond_store::Hit;
+use millpond_store::{Hit, Quota};
 
 use super::NodeService;
 
@@ -15,6 +15,7 @@ impl NodeService {
             return self.recheck_damaged(request).await;
         }
         self.quotas.catalog.touch(request.block.file);
+        self.quotas.update(&[request.block], Quota::touch);
         // The file is preferred even if the block is in memory. The client reads its pages from the kernel's page
         // cache, which costs less than sending them, and need not ask again for the same block.
         if let Some(shared) = self.store.open_file(&request.block).await {

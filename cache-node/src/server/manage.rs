@@ -7,14 +7,16 @@ use millpond_net::NetError;
 use millpond_net::block_server::Reply;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
-use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence};
+use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence, Rename};
 use millpond_proto::wire::query::{PathAttr, PathQuery};
 use millpond_proto::{BlockId, ErrorKind, MountId, NodeId};
-use millpond_store::Policy;
+use millpond_store::{Demand, Policy};
 
+use super::access::check_path_access;
 use super::paths::encode_answer;
 use super::validation::BlockRange;
 use super::{NodeService, RequestRefusal, send_answer};
+use crate::catalog::Depth;
 use crate::fill::JoinedFill;
 
 impl NodeService {
@@ -42,7 +44,10 @@ impl NodeService {
         call: CacheCall,
     ) -> Result<Vec<u8>, RequestRefusal> {
         // Nodes act only on jobs, and the coordinators accept those only from operators.
-        let is_for_clients = matches!(call, CacheCall::Locate(_) | CacheCall::PutList { .. });
+        let is_for_clients = matches!(
+            call,
+            CacheCall::Locate(_) | CacheCall::Renamed { .. } | CacheCall::PutList { .. }
+        );
         if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
             let message = format!(
                 "{caller} may not change the cache: that takes a job, such as `millpond free`"
@@ -92,10 +97,56 @@ impl NodeService {
                 data,
                 last,
             } => encode_answer(&self.lists.put(id, offset, data, last).await?),
+            CacheCall::Listed(dirs) => {
+                self.suspect_listed(dirs);
+                encode_answer(&())
+            }
+            CacheCall::Digest { dir, max_age_ms } => encode_answer(
+                &self
+                    .metadata
+                    .digests()
+                    .get(&dir, Duration::from_millis(max_age_ms)),
+            ),
+            CacheCall::BeginLoad { paths, age_ms } => {
+                encode_answer(&self.begin_load(paths, Duration::from_millis(age_ms)).await)
+            }
+            CacheCall::Knows(path) => {
+                let placement = self.view.load();
+                let at = placement.view().mounts.resolve(path.as_str());
+                encode_answer(
+                    &at.is_some_and(|(mount, below)| {
+                        self.has_files_at(mount.id, below, Depth::Tree)
+                    }),
+                )
+            }
+            CacheCall::Renamed { mount, renames } => {
+                encode_answer(&self.accept_renames(caller, mount, renames).await?)
+            }
             CacheCall::GetList { id, offset } => {
                 encode_answer(&self.lists.piece(id, offset).await?)
             }
         }
+    }
+
+    /// Follows the renames of a caller who may write to `mount`, and so decides its content anyway.
+    async fn accept_renames(
+        &self,
+        caller: &PeerIdentity,
+        mount: MountId,
+        renames: Vec<Rename>,
+    ) -> Result<(), RequestRefusal> {
+        let mount = self.known_mount(mount).await?;
+        check_path_access(caller, mount.path.as_str())?;
+        if !self.open_ufs(&mount).await?.abilities().write {
+            return Err(RequestRefusal::new(
+                ErrorKind::Denied,
+                format!("{} is read-only", mount.path),
+            ));
+        }
+        renames
+            .into_iter()
+            .for_each(|rename| self.follow_rename(mount.id, rename));
+        Ok(())
     }
 
     /// Returns the state of a block.
@@ -120,6 +171,7 @@ impl NodeService {
             .source
             .as_ref()
             .map_or(MountId(0), |source| source.mount);
+        job.demand = Demand::Load;
         if pin {
             job.policy = Policy::Pin;
         }

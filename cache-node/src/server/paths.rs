@@ -93,9 +93,17 @@ impl NodeService {
                 self.metadata
                     .forget_announced(&changes, origin, publish)
                     .await;
+                // The refresh of a tree is followed by listings, which cost the store less.
+                changes
+                    .iter()
+                    .filter(|change| !change.recursive)
+                    .for_each(|change| self.suspect_change(change));
                 encode_answer(&())
             }
-            PathQuery::Store { .. } | PathQuery::Manage(_) | PathQuery::Batch(_) => {
+            PathQuery::Store { .. }
+            | PathQuery::WriteBack { .. }
+            | PathQuery::Manage(_)
+            | PathQuery::Batch(_) => {
                 let message = "the request does not match its operation";
                 Err(RequestRefusal::new(ErrorKind::Invalid, message))
             }
@@ -118,7 +126,11 @@ impl NodeService {
                 for number in ended {
                     self.metadata.end_changes(origin, number);
                 }
+                let changes: Vec<_> = begun.iter().map(|(_, change)| change.clone()).collect();
                 self.metadata.begin_changes(begun, origin).await;
+                changes
+                    .iter()
+                    .for_each(|change| self.suspect_change(change));
                 encode_answer(&())
             }
             PathQuery::Lease { seen, origin } => {
@@ -151,6 +163,7 @@ impl NodeService {
         let ufs = self.open_ufs(&mount).await?;
         Ok(ResolvedPath {
             path: mount.path.join(&at.below),
+            mount: mount.id,
             below: at.below.clone(),
             ufs,
         })

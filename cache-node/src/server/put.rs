@@ -1,8 +1,8 @@
-//! Accepts blocks that clients have just written, and those of draining nodes.
+//! Accepts blocks that clients have just written, and those of draining nodes and renamed files.
 //!
 //! The content cannot be verified against the store, because no store provides checksums for parts of an object. So
 //! blocks are accepted from clients only for mounts with `cache_writes=true`, and from nodes only while the cluster has
-//! them drain. They never replace a block that is already here.
+//! them drain or after a rename. They never replace a block that is already here.
 
 use std::time::Duration;
 
@@ -13,11 +13,12 @@ use millpond_net::block_server::DataOffer;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::profile::caches_writes;
 use millpond_proto::wire::frame::{NodeRequest, Retention, Tier};
-use millpond_proto::{ErrorKind, MemberState, NodeId};
-use millpond_store::{Block, Policy};
+use millpond_proto::{ErrorKind, MemberState, NodeId, Profile};
+use millpond_store::{Block, Demand, Policy};
 
 use super::validation::{BlockRange, RequestRefusal};
 use super::{BlockOrigin, MOUNT_PATIENCE, NodeService, mount_ttl};
+use crate::catalog::Depth;
 use crate::metrics::PutOutcome;
 use crate::quotas::Allowance;
 
@@ -68,12 +69,17 @@ impl NodeService {
             let message = "only whole blocks are accepted";
             return Err(RequestRefusal::new(ErrorKind::Invalid, message));
         }
+        let renamed = request
+            .source
+            .as_ref()
+            .filter(|source| caller.role != PeerRole::Client && self.renames.leads_to(source));
         let RetentionRules {
             policy,
             ttl,
             allowance,
         } = match caller.role {
             PeerRole::Client => self.written_block_rules(request).await?,
+            PeerRole::Node(_) if renamed.is_some() => self.renamed_block_rules(request).await?,
             PeerRole::Node(node) => self.drained_block_rules(node, request).await?,
             PeerRole::Coordinator | PeerRole::GroupMember => {
                 let message = "only clients and nodes may offer blocks";
@@ -97,13 +103,22 @@ impl NodeService {
         };
         if let Some(allowance) = allowance
             && !allowance
-                .admit(&self.store, request.block, request.len, policy)
+                .admit(
+                    &self.store,
+                    request.block,
+                    request.len,
+                    policy,
+                    Demand::Read,
+                )
                 .await
         {
             return Ok((PutOutcome::Full, Tier::None));
         }
         let block = block.with_policy(policy).with_ttl(ttl);
         self.store.insert(request.block, block).await;
+        if let Some(source) = renamed {
+            self.renames.forward(request.block.file, source);
+        }
         // The tiers may have refused the block or evicted it at once.
         Ok(match self.store.locate(&request.block) {
             Tier::None => (PutOutcome::Full, Tier::None),
@@ -124,9 +139,33 @@ impl NodeService {
         }
         let placement = self.view.load();
         Ok(RetentionRules {
-            policy: self.pins.policy(&mount, &source.path),
+            policy: self.policy_of(request.block.file, &mount, &source.path),
             ttl: mount_ttl(&mount),
             allowance: self.quotas.allowance(&mount, placement.view(), self.me),
+        })
+    }
+
+    /// Returns the rules for a block that follows the rename of its file.
+    async fn renamed_block_rules(
+        &self,
+        request: &NodeRequest,
+    ) -> Result<RetentionRules, RequestRefusal> {
+        let is_known = self.quotas.catalog.touch(request.block.file);
+        let BlockOrigin { mount, source, .. } = self.verified_origin(request).await?;
+        if !is_known {
+            // The file may have been removed before this node knew of it.
+            self.suspects
+                .add(mount.id, &source.path, Depth::File, Duration::ZERO);
+        }
+        Ok(RetentionRules {
+            policy: match request.retention.profile {
+                Profile::Pin => Policy::Pin,
+                _ => self.policy_of(request.block.file, &mount, &source.path),
+            },
+            ttl: remaining_ttl(request.retention),
+            allowance: self
+                .quotas
+                .allowance(&mount, self.view.load().view(), self.me),
         })
     }
 
@@ -147,13 +186,19 @@ impl NodeService {
             let message = format!("{node} is not draining in the view of this node");
             return Err(RequestRefusal::new(ErrorKind::Denied, message));
         }
-        let Retention { profile, seconds } = request.retention;
-        let ttl = seconds.map(|seconds| Duration::from_secs(seconds.get().into()));
+        // Records the file in the catalog. A block without a known source is still worth having.
+        let _ = self.verified_origin(request).await;
         Ok(RetentionRules {
-            policy: profile.into(),
-            ttl,
-            // The draining node does not know the mount of its block. The quota counts the block when it is read here.
+            policy: request.retention.profile.into(),
+            ttl: remaining_ttl(request.retention),
             allowance: None,
         })
     }
+}
+
+/// Returns the time that a block from another node has left.
+fn remaining_ttl(retention: Retention) -> Option<Duration> {
+    retention
+        .seconds
+        .map(|seconds| Duration::from_secs(seconds.get().into()))
 }

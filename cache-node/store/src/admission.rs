@@ -71,9 +71,9 @@ impl RefusalReason {
 
     /// Returns the reason for a write that failed with `error`.
     pub(crate) fn from_error(error: &io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full,
-            _ => Self::Failed,
+        match millpond_disk::is_full(error) {
+            true => Self::Full,
+            false => Self::Failed,
         }
     }
 }

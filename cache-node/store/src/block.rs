@@ -8,7 +8,7 @@ use bytes::Bytes;
 use millpond_proto::checksum::{PAGE_SIZE, crc32c, page_checksums, piece_count, pieces};
 use millpond_proto::wire::frame::Tier;
 
-use crate::policy::Policy;
+use crate::policy::{Demand, Policy};
 
 /// A whole block of a file. Only the last block of a file is shorter than the cluster's block size. Cheap to clone.
 #[derive(Clone)]
@@ -20,6 +20,8 @@ pub struct Block {
     pub checksums: Arc<[u32]>,
     /// The treatment of the block by a full tier.
     pub policy: Policy,
+    /// The reason for which the block is inserted. It is not stored on disk.
+    pub demand: Demand,
     /// Time at which the block is dropped, even if there is room. `None` for no such time.
     pub expires_at: Option<SystemTime>,
 }
@@ -37,6 +39,7 @@ impl Block {
             data,
             checksums,
             policy: Policy::default(),
+            demand: Demand::default(),
             expires_at: None,
         }
     }
@@ -49,6 +52,7 @@ impl Block {
             data,
             checksums: checksums.into(),
             policy: Policy::default(),
+            demand: Demand::default(),
             expires_at: None,
         })
     }
@@ -57,6 +61,13 @@ impl Block {
     #[must_use]
     pub const fn with_policy(mut self, policy: Policy) -> Self {
         self.policy = policy;
+        self
+    }
+
+    /// Returns the block with another reason for its insert.
+    #[must_use]
+    pub const fn with_demand(mut self, demand: Demand) -> Self {
+        self.demand = demand;
         self
     }
 

@@ -279,6 +279,7 @@ impl DiskTier {
             dir: monitor.dir().to_owned(),
             reads: monitor.state(DiskAccess::Read),
             writes: monitor.state(DiskAccess::Write),
+            is_full: self.inner.blocks.is_full(),
         }
     }
 
@@ -290,6 +291,21 @@ impl DiskTier {
     /// Counts a use of the block without reading it. Never waits.
     pub(crate) fn touch(&self, id: &BlockId) {
         self.inner.blocks.index.get_ready(id);
+    }
+
+    /// Counts a block as loaded just now. Never waits.
+    pub(crate) fn renew(&self, id: &BlockId) {
+        self.inner.blocks.index.renew(id);
+    }
+
+    /// Lets loaded blocks take the room of held ones that are not used from now on.
+    pub(crate) fn begin_load(&self) {
+        self.inner.blocks.index.begin_load();
+    }
+
+    /// Reports whether a write of `bytes` may evict a block. Never waits.
+    pub(crate) fn lacks_room(&self, bytes: u64) -> bool {
+        self.inner.blocks.index.lacks_room(bytes)
     }
 
     /// Gives a block another policy, and reports whether that changed it. Blocks the thread for one `chmod`.

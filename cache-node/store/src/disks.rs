@@ -26,13 +26,19 @@ impl Disks {
         for config in configs.into_iter().filter(|config| config.capacity > 0) {
             let dir = config.dir.clone();
             let opened = tokio::task::spawn_blocking(move || DiskTier::open(config)).await;
-            tiers.push(opened.unwrap_or_else(|panic| {
+            let opened = opened.unwrap_or_else(|panic| {
                 Err(DiskError::Io {
                     doing: "open",
                     path: dir,
                     source: std::io::Error::other(panic),
                 })
-            })?);
+            });
+            match opened {
+                Err(error) if error.is_full() => {
+                    tracing::warn!(%error, "the disk is full, so it is not used until the next start")
+                }
+                opened => tiers.push(opened?),
+            }
         }
         Ok(Self { tiers })
     }

@@ -5,28 +5,16 @@
 //! in every epoch, and Belady's MIN, the optimum, has no more hits.
 //!
 //! Held blocks are evicted when nobody reads them any more, because data sets are replaced and files get new versions.
-//! Time is counted in requested blocks. A block is evicted when it has been idle for much longer than the longest
-//! recent reuse distance.
+//! [`idle`] has the rule.
 
-use std::mem;
+mod idle;
 
 use hashlink::LinkedHashMap;
+use millpond_disk::Room;
 use millpond_proto::BlockId;
 
-/// A held block may be evicted after it was idle for this many times the longest recent reuse distance. In shuffled
-/// epochs that distance is close to two epochs.
-const IDLE_FACTOR: u64 = 4;
-
-/// Idle limit per held block while no reuse distance is known yet, in requested blocks. A tier that holds less than
-/// 1/256 of its data set is of no use anyway.
-const FIRST_IDLE_FACTOR: u64 = 256;
-
-/// Smallest idle limit, in requested blocks.
-const MIN_IDLE_LIMIT: u64 = 256;
-
-/// Reads of the same block count as one use while at most this many other blocks are requested. A block is often read
-/// in pieces.
-const BURST: u64 = 64;
+use self::idle::IdleRule;
+use crate::policy::Demand;
 
 /// The held and the pinned blocks of one cache, each with a value of type `V`.
 ///
@@ -38,9 +26,9 @@ pub(crate) struct HeldBlocks<V> {
     /// Pinned blocks, least recently used first. They are evicted only when no held block is left.
     pinned: LinkedHashMap<BlockId, HeldBlock<V>>,
     bytes: u64,
-    /// Number of blocks requested so far.
-    clock: u64,
-    reuse: ReuseDistances,
+    /// The part of `bytes` that is pinned.
+    pinned_bytes: u64,
+    idle: IdleRule,
 }
 
 /// A held or pinned block. `last_used` is the clock at its latest use.
@@ -51,44 +39,49 @@ struct HeldBlock<V> {
     last_used: u64,
 }
 
-/// The longest recent reuse distances: how many blocks are requested between two uses of the same block.
-#[derive(Debug, Default)]
-struct ReuseDistances {
-    /// Number of distances that were recorded in this round. A round has as many as there are held blocks.
-    recorded: u64,
-    /// The longest distance of this round, 0 if none was recorded.
-    longest_so_far: u64,
-    /// The longest distance of the previous round, 0 if there was none.
-    longest_before: u64,
-}
-
 impl<V> HeldBlocks<V> {
     pub(crate) fn new() -> Self {
         Self {
             blocks: LinkedHashMap::new(),
             pinned: LinkedHashMap::new(),
             bytes: 0,
-            clock: 0,
-            reuse: ReuseDistances::default(),
+            pinned_bytes: 0,
+            idle: IdleRule::default(),
         }
     }
 
     /// Returns the block's value and counts that as a use. Returns `None` if the block is neither held nor pinned.
     pub(crate) fn get(&mut self, id: &BlockId) -> Option<&V> {
-        // Pinned blocks have no part in the reuse distances, because no idle limit applies to them.
+        // Pinned blocks have no part in the reuse distances, because they are never idle.
         if self.pinned.to_back(id).is_some() {
             return self.pinned.back().map(|(_, held)| &held.value);
         }
-        self.blocks.to_back(id)?;
-        let len = self.blocks.len() as u64;
-        let held = self.blocks.get_mut(id)?;
-        // A reader returns soon to a small set of blocks. With `BURST` alone, its returns would never count as uses.
-        if self.clock - held.last_used >= (len / 4).min(BURST) {
-            self.clock += 1;
-            let distance = self.clock - mem::replace(&mut held.last_used, self.clock);
-            self.reuse.record(distance, len);
+        let held = self.blocks.to_back(id)?;
+        held.last_used = match held.last_used {
+            IdleRule::NEVER => self.idle.tick(),
+            last_used => self.idle.record_hit(last_used),
+        };
+        Some(&held.value)
+    }
+
+    /// Makes a block the most recently used one. Unlike a read, that says nothing about others.
+    pub(crate) fn renew(&mut self, id: &BlockId) {
+        if let Some(held) = self.blocks.to_back(id).or_else(|| self.pinned.to_back(id)) {
+            held.last_used = self.idle.tick();
         }
-        self.blocks.back().map(|(_, held)| &held.value)
+    }
+
+    /// Ends the pin or the hold of a block, and makes it the next to be evicted.
+    pub(crate) fn release(&mut self, id: &BlockId) {
+        self.set_pinned(id, false);
+        if let Some(held) = self.blocks.to_front(id) {
+            held.last_used = IdleRule::NEVER;
+        }
+    }
+
+    /// Lets loaded blocks take the room of those that are not used from now on.
+    pub(crate) const fn begin_load(&mut self) {
+        self.idle.begin_load();
     }
 
     /// Returns the block's value without counting a use. Returns `None` if the block is neither held nor pinned.
@@ -97,12 +90,17 @@ impl<V> HeldBlocks<V> {
         held.map(|held| &held.value)
     }
 
-    /// Counts the request of a block that is not held. Reports whether a block of `weight` bytes may be held, if all
-    /// held blocks together may take `room` bytes: the free room and that of idle blocks must suffice.
-    pub(crate) fn record_miss(&mut self, weight: u64, room: u64) -> bool {
-        self.clock += 1;
-        let idle_limit = self.idle_limit();
-        let is_idle = |held: &&HeldBlock<V>| self.clock - held.last_used > idle_limit;
+    /// Counts the request of a block that the cache lacks.
+    pub(crate) fn record_miss(&mut self, id: &BlockId, demand: Demand) {
+        if demand == Demand::Read && !self.blocks.is_empty() {
+            self.idle.record_miss(id);
+        }
+    }
+
+    /// Reports whether a block of `weight` bytes may be held, if all held blocks together may take
+    /// `room` bytes: the free room and that of idle blocks must suffice.
+    pub(crate) fn admits(&self, weight: u64, room: u64, demand: Demand) -> bool {
+        let is_idle = |held: &&HeldBlock<V>| self.idle.is_idle(held.last_used, demand);
         // The blocks are ordered by their latest use, so the idle ones come first.
         let mut idle = self.blocks.values().take_while(is_idle);
         let mut bytes = self.bytes;
@@ -115,7 +113,7 @@ impl<V> HeldBlocks<V> {
         true
     }
 
-    /// Holds a block that [`record_miss`](Self::record_miss) has admitted. Returns the blocks that were evicted for it.
+    /// Holds a block that [`admits`](Self::admits) has admitted. Returns the blocks that were evicted for it.
     pub(crate) fn insert(
         &mut self,
         id: BlockId,
@@ -147,9 +145,10 @@ impl<V> HeldBlocks<V> {
         room: u64,
         pin: bool,
     ) -> Vec<(BlockId, V)> {
+        self.remove(&id);
         // Evicted first, so that the blocks never exceed the room, not even for a moment.
         let evicted = self.evict_down_to(room.saturating_sub(weight));
-        let last_used = self.clock;
+        let last_used = self.idle.tick();
         let held = HeldBlock {
             value,
             weight,
@@ -159,9 +158,8 @@ impl<V> HeldBlocks<V> {
             true => &mut self.pinned,
             false => &mut self.blocks,
         };
-        if let Some(before) = blocks.insert(id, held) {
-            self.bytes -= before.weight;
-        }
+        blocks.insert(id, held);
+        self.pinned_bytes += if pin { weight } else { 0 };
         self.bytes += weight;
         evicted
     }
@@ -171,12 +169,28 @@ impl<V> HeldBlocks<V> {
     pub(crate) fn evict_down_to(&mut self, room: u64) -> Vec<(BlockId, V)> {
         let mut evicted = Vec::new();
         while self.bytes > room
-            && let Some((id, held)) = self.blocks.pop_front().or_else(|| self.pinned.pop_front())
+            && let Some((&id, _)) = self.blocks.front().or_else(|| self.pinned.front())
         {
-            self.bytes -= held.weight;
-            evicted.push((id, held.value));
+            evicted.extend(self.remove(&id).map(|value| (id, value)));
         }
         evicted
+    }
+
+    /// Evicts idle blocks until `bytes` are free or none is left, and returns them.
+    pub(crate) fn evict_idle(&mut self, bytes: u64, demand: Demand) -> Vec<(BlockId, V)> {
+        let mut freed = 0;
+        for held in self.blocks.values() {
+            if freed >= bytes || !self.idle.is_idle(held.last_used, demand) {
+                break;
+            }
+            freed += held.weight;
+        }
+        self.evict_down_to(self.bytes - freed)
+    }
+
+    /// Evicts blocks until all take at most `room` bytes or are pinned, and returns them.
+    pub(crate) fn evict_unpinned_down_to(&mut self, room: u64) -> Vec<(BlockId, V)> {
+        self.evict_down_to(room.max(self.pinned_bytes))
     }
 
     /// Reports whether the block is pinned.
@@ -186,32 +200,26 @@ impl<V> HeldBlocks<V> {
 
     /// Makes a held block a pinned one, or the other way round. Does nothing if the block is neither.
     pub(crate) fn set_pinned(&mut self, id: &BlockId, pin: bool) {
-        let (from, to) = match pin {
-            true => (&mut self.blocks, &mut self.pinned),
-            false => (&mut self.pinned, &mut self.blocks),
-        };
-        if let Some(mut held) = from.remove(id) {
-            held.last_used = self.clock;
-            to.insert(*id, held);
+        let from = if pin { &self.blocks } else { &self.pinned };
+        if let Some(weight) = from.get(id).map(|held| held.weight)
+            && let Some(value) = self.remove(id)
+        {
+            self.insert_into(*id, weight, value, u64::MAX, pin);
         }
     }
 
     /// Reports whether a block of `weight` bytes fits into `room` without the eviction of a pinned block.
     pub(crate) fn fits_beside_pinned(&self, weight: u64, room: u64) -> bool {
-        let mut excess = self.bytes.saturating_add(weight).saturating_sub(room);
-        let mut evictable = self.blocks.values();
-        while excess > 0 {
-            match evictable.next() {
-                Some(held) => excess = excess.saturating_sub(held.weight),
-                None => return false,
-            }
-        }
-        true
+        self.pinned_bytes.saturating_add(weight) <= room
     }
 
     /// Removes a block and returns its value.
     pub(crate) fn remove(&mut self, id: &BlockId) -> Option<V> {
-        let held = self.blocks.remove(id).or_else(|| self.pinned.remove(id))?;
+        let held = self.blocks.remove(id).or_else(|| {
+            self.pinned
+                .remove(id)
+                .inspect(|held| self.pinned_bytes -= held.weight)
+        })?;
         self.bytes -= held.weight;
         Some(held.value)
     }
@@ -226,6 +234,7 @@ impl<V> HeldBlocks<V> {
                 kept
             });
         }
+        self.pinned_bytes = self.pinned.values().map(|held| held.weight).sum();
     }
 
     /// Returns all blocks with their weights, least recently used first, pinned ones last.
@@ -244,29 +253,11 @@ impl<V> HeldBlocks<V> {
         self.blocks.len() + self.pinned.len()
     }
 
-    /// Returns the number of requests after which an unused block may be evicted.
-    fn idle_limit(&self) -> u64 {
-        match self.reuse.longest_before {
-            0 => FIRST_IDLE_FACTOR * self.blocks.len() as u64,
-            before => (IDLE_FACTOR * before.max(self.reuse.longest_so_far)).max(MIN_IDLE_LIMIT),
-        }
-    }
-}
-
-impl ReuseDistances {
-    /// Records a reuse distance, and begins the next round after `round` distances. `round` is the number of held
-    /// blocks.
-    fn record(&mut self, distance: u64, round: u64) {
-        // A reader that loops over the held blocks alone returns after so many on average. That says nothing about the
-        // data set.
-        if distance < round {
-            return;
-        }
-        self.longest_so_far = self.longest_so_far.max(distance);
-        self.recorded += 1;
-        if self.recorded >= round {
-            self.longest_before = mem::take(&mut self.longest_so_far);
-            self.recorded = 0;
+    /// Returns the weight and the number of the pinned blocks.
+    pub(crate) fn pinned(&self) -> Room {
+        Room {
+            bytes: self.pinned_bytes,
+            files: self.pinned.len() as u64,
         }
     }
 }
@@ -289,6 +280,16 @@ impl CapacitySplit {
             step: if capacity < 256 { 1 } else { capacity / 256 },
             held_part: 0,
         }
+    }
+
+    /// Returns the capacity of the cache.
+    pub(crate) const fn unheld(&self) -> u64 {
+        self.capacity - self.held_part
+    }
+
+    /// Returns the most of `capacity` that the steps leave to neither part.
+    pub(crate) const fn slack(capacity: u64) -> u64 {
+        capacity / 128
     }
 
     /// Sets the bytes that held blocks take or are about to take. Returns the capacity that the cache must be resized
@@ -318,11 +319,22 @@ pub(crate) fn unheld_reserve(capacity: u64, largest: u64) -> u64 {
 mod tests {
     use millpond_proto::FileId;
     use proptest::prelude::*;
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+    use rand::seq::SliceRandom;
 
     use super::*;
 
     fn id(index: u64) -> BlockId {
         BlockId::new(FileId([1; 16]), index)
+    }
+
+    /// Holds a missed block of weight 1 if it is admitted.
+    fn offer(hold: &mut HeldBlocks<u64>, index: u64, room: u64, demand: Demand) {
+        hold.record_miss(&id(index), demand);
+        if hold.admits(1, room, demand) {
+            hold.insert(id(index), 1, index, room);
+        }
     }
 
     /// Requests blocks of weight 1 in this order, and holds those that are admitted to `room`. Returns the number of
@@ -333,8 +345,8 @@ mod tests {
             if let Some(value) = hold.get(&id(index)) {
                 assert_eq!(*value, index);
                 hits += 1;
-            } else if hold.record_miss(1, room) {
-                hold.insert(id(index), 1, index, room);
+            } else {
+                offer(hold, index, room, Demand::Read);
             }
             assert!(hold.bytes() <= room && hold.bytes() == hold.len() as u64);
         }
@@ -344,9 +356,7 @@ mod tests {
     /// Returns the numbers below `count`, in an order that follows from `seed`.
     fn shuffled(count: u64, seed: u64) -> Vec<u64> {
         let mut order: Vec<u64> = (0..count).collect();
-        order.sort_by_key(|n| {
-            millpond_proto::checksum::crc32c(&(n * 31 + seed * 7919).to_le_bytes())
-        });
+        order.shuffle(&mut StdRng::seed_from_u64(seed));
         order
     }
 
@@ -365,45 +375,49 @@ mod tests {
     #[test]
     fn reads_of_one_block_in_pieces_count_as_one_use() {
         let mut hold = HeldBlocks::new();
-        for epoch in 0..6 {
-            for eight in shuffled(1000, epoch).chunks(8) {
-                // Eight readers take turns, and each reads a block of its own in 32 pieces.
-                let misses: Vec<bool> = eight.iter().map(|n| hold.get(&id(*n)).is_none()).collect();
-                for (n, miss) in eight.iter().zip(&misses) {
-                    if *miss && hold.record_miss(1, 300) {
-                        hold.insert(id(*n), 1, *n, 300);
-                    }
-                }
-                for _ in 0..31 {
-                    eight
-                        .iter()
-                        .for_each(|n| assert!(hold.get(&id(*n)).is_none_or(|v| v == n)));
-                }
+        for index in (0..6).flat_map(|_| 0..1000) {
+            if read(&mut hold, 300, index..=index) == 0 && index >= 300 {
+                (0..3).for_each(|_| offer(&mut hold, index, 300, Demand::Continuation));
             }
         }
-        assert_eq!(read(&mut hold, 300, shuffled(1000, 9).into_iter()), 300);
-        // Another data set replaces this one as fast as without pieces.
-        for epoch in 0..12 {
-            read(
-                &mut hold,
-                300,
-                shuffled(1000, epoch).into_iter().map(|n| n + 1000),
-            );
-        }
-        assert_eq!(read(&mut hold, 300, 1000..2000), 300);
+        assert_eq!(read(&mut hold, 300, 0..300), 300);
     }
 
     #[test]
-    fn another_data_set_replaces_the_held_one_after_a_few_epochs() {
+    fn another_data_set_of_any_size_replaces_the_held_one_within_three_epochs() {
+        for (old_epochs, new) in [(1, 8), (5, 80), (1, 250), (5, 1000), (2, 30_000)] {
+            let mut hold = HeldBlocks::new();
+            read(
+                &mut hold,
+                250,
+                (0..old_epochs).flat_map(|epoch| shuffled(1000, epoch)),
+            );
+            let next = |epoch| shuffled(new, epoch).into_iter().map(|n| n + 1000);
+            read(&mut hold, 250, (0..3).flat_map(next));
+            assert_eq!(read(&mut hold, 250, next(3)), new.min(250), "{new} blocks");
+        }
+    }
+
+    #[test]
+    fn two_jobs_with_their_own_orders_keep_their_hits() {
         let mut hold = HeldBlocks::new();
-        for epoch in 0..5 {
-            read(&mut hold, 250, shuffled(1000, epoch).into_iter());
+        read(&mut hold, 500, 0..1000);
+        let job = |seed| (seed..seed + 10).flat_map(|epoch| shuffled(1000, epoch));
+        let both = job(0).zip(job(100)).flat_map(<[u64; 2]>::from);
+        let hits = read(&mut hold, 500, both);
+        assert!(hits >= 9500, "{hits} of 10000");
+    }
+
+    #[test]
+    fn a_load_takes_the_room_of_unread_blocks_only() {
+        let mut hold = HeldBlocks::new();
+        read(&mut hold, 400, 0..400);
+        hold.begin_load();
+        for n in 0..1000 {
+            offer(&mut hold, 1000 + n, 400, Demand::Load);
+            assert!(hold.get(&id(300 + n % 100)).is_some());
         }
-        let next = |epoch| shuffled(1000, epoch).into_iter().map(|n| n + 1000);
-        for epoch in 0..12 {
-            read(&mut hold, 250, next(epoch));
-        }
-        assert_eq!(read(&mut hold, 250, next(12)), 250);
+        assert_eq!(read(&mut hold, 400, 1000..1300), 300);
     }
 
     #[test]
@@ -428,7 +442,7 @@ mod tests {
     fn pinned_blocks_are_evicted_only_for_pinned_blocks() {
         let mut hold = HeldBlocks::new();
         for index in 0..60 {
-            assert!(hold.record_miss(1, 100));
+            assert!(hold.admits(1, 100, Demand::Read));
             hold.insert(id(index), 1, index, 100);
         }
         let gone: Vec<u64> = (100..160)
@@ -484,7 +498,7 @@ mod tests {
                     _ => {
                         let held = hold.get(&id(index)).copied();
                         prop_assert_eq!(held, model.get(&index).map(|_| index));
-                        if held.is_none() && hold.record_miss(weight, room) {
+                        if held.is_none() && hold.admits(weight, room, Demand::Read) {
                             for (_, value) in hold.insert(id(index), weight, index, room) {
                                 prop_assert!(model.remove(&value).is_some());
                             }

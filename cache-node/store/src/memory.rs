@@ -1,6 +1,6 @@
 //! The memory tier: whole blocks in memory.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tracing::warn;
 use crate::admission::{Admission, RefusalReason};
 use crate::block::{Block, has_expired};
 use crate::hold::{CapacitySplit, HeldBlocks, unheld_reserve};
-use crate::policy::Policy;
+use crate::policy::{Demand, MAX_COUNTED_USES, Policy};
 
 /// Memory in bytes that an entry takes beside its data and checksums: key, record, index and list links.
 const ENTRY_OVERHEAD: usize = 256;
@@ -24,6 +24,9 @@ const MIN_SHARD_BYTES: u64 = 512 << 20;
 
 /// Number of evicted blocks that may stay in [`MemoryTierInner::known`] beside as many as the tier has.
 const KNOWN_SLACK: u64 = 1024;
+
+/// Most blocks that [`MemoryTier::used_by`] looks at.
+const MAX_SAMPLE_LEN: usize = 2048;
 
 /// Largest number of shards. More are not needed, because a shard is locked only for a hash look-up.
 const MAX_SHARDS: u64 = 16;
@@ -57,8 +60,8 @@ struct MemoryTierInner {
     withheld: AtomicU64,
     /// Weight of the largest block so far, in bytes.
     largest: AtomicU64,
-    /// Every block in the tier, and some that were evicted. foyer's cache cannot be iterated over.
-    known: Mutex<HashSet<BlockId>>,
+    /// Every block in the tier, and some that were evicted, with their weights. foyer's cache cannot be iterated over.
+    known: Mutex<HashMap<BlockId, u64>>,
 }
 
 /// The size of the held and pinned blocks in bytes, and the split of the capacity that follows from it.
@@ -129,11 +132,18 @@ impl MemoryTier {
 
     /// Gives a block another policy. Returns false if the tier lacks the block, or it has that policy.
     pub fn set_policy(&self, id: &BlockId, policy: Policy) -> bool {
-        let Some(block) = self.get(id).filter(|block| block.policy != policy) else {
+        let held = self.inner.held_shard(id).lock().peek(id).cloned();
+        let Some(block) = held
+            .or_else(|| self.get(id))
+            .filter(|block| block.policy != policy)
+        else {
             return false;
         };
         self.remove(id);
-        self.insert(*id, block.with_policy(policy));
+        self.insert(
+            *id,
+            block.with_policy(policy).with_demand(Demand::Continuation),
+        );
         true
     }
 
@@ -152,31 +162,78 @@ impl MemoryTier {
             return Admission::Present;
         }
         let not_held = match block.policy {
-            Policy::ScanResistant => Some(block),
+            Policy::ScanResistant => {
+                inner.reclaim_idle(&id, weight, block.demand);
+                Some(block)
+            }
             Policy::Hold | Policy::Pin => inner.try_hold(id, block, weight),
         };
         if let Some(block) = not_held {
+            let is_loaded = block.demand == Demand::Load && block.policy == Policy::ScanResistant;
             inner.cache.insert(id, block);
+            if is_loaded {
+                self.renew(&id);
+            }
         }
-        self.add_known(id);
+        self.add_known(id, weight);
         Admission::Accepted
     }
 
     /// Adds the block to `known`, and removes evicted blocks from there when they have become too many.
-    fn add_known(&self, id: BlockId) {
+    fn add_known(&self, id: BlockId, weight: u64) {
         let mut known = self.inner.known.lock();
-        known.insert(id);
+        known.insert(id, weight);
         // That happens at most once per as many inserts as there are blocks.
         if known.len() as u64 > 2 * self.blocks() + KNOWN_SLACK {
-            known.retain(|id| self.contains(id));
+            known.retain(|id, _| self.contains(id));
         }
     }
 
     /// Returns the blocks in the tier, in no particular order.
     pub fn list(&self) -> Vec<BlockId> {
         let known = self.inner.known.lock();
-        let here = known.iter().filter(|id| self.contains(id));
+        let here = known.keys().filter(|id| self.contains(id));
         here.copied().collect()
+    }
+
+    /// Returns the part of [`used`](Self::used) that the blocks take for which `counts` holds. A
+    /// large tier estimates it from a random sample.
+    pub(crate) fn used_by(&self, counts: impl Fn(&BlockId) -> bool) -> u64 {
+        let sample: Vec<_> = {
+            let known = self.inner.known.lock();
+            known
+                .iter()
+                .take(MAX_SAMPLE_LEN)
+                .map(|(id, weight)| (*id, u128::from(*weight)))
+                .collect()
+        };
+        let (mut counted, mut all) = (0, 0);
+        for (id, weight) in sample.iter().filter(|(id, _)| self.contains(id)) {
+            all += weight;
+            counted += if counts(id) { *weight } else { 0 };
+        }
+        (u128::from(self.used()) * counted)
+            .checked_div(all)
+            .unwrap_or(0) as u64
+    }
+
+    /// Reports whether an insert of `bytes` may evict a block.
+    pub(crate) fn lacks_room(&self, bytes: u64) -> bool {
+        self.inner.lacks_room(bytes)
+    }
+
+    /// Lets loaded blocks take the room of held ones that are not used from now on.
+    pub(crate) fn begin_load(&self) {
+        self.inner
+            .held
+            .iter()
+            .for_each(|held| held.lock().begin_load());
+    }
+
+    /// Counts a block as loaded just now.
+    pub(crate) fn renew(&self, id: &BlockId) {
+        self.inner.held_shard(id).lock().renew(id);
+        (0..MAX_COUNTED_USES).for_each(|_| drop(self.inner.cache.get(id)));
     }
 
     /// Removes a block.
@@ -238,6 +295,27 @@ impl MemoryTierInner {
         }
     }
 
+    /// Gives the room of idle held blocks to a block that is not to be held, if the tier is full.
+    fn reclaim_idle(&self, id: &BlockId, bytes: u64, demand: Demand) {
+        if !self.holds_any() {
+            return;
+        }
+        let mut held = self.held_shard(id).lock();
+        held.record_miss(id, demand);
+        if self.lacks_room(bytes) {
+            let evicted =
+                held.evict_idle(bytes + CapacitySplit::slack(self.shard_capacity), demand);
+            self.release_held(evicted.iter().map(|(_, block)| weight(block)).sum());
+        }
+    }
+
+    /// Reports whether an insert of `bytes` may evict a block.
+    fn lacks_room(&self, bytes: u64) -> bool {
+        let taken = self.held_bytes.load(Ordering::Relaxed) + self.withheld.load(Ordering::Relaxed);
+        taken + self.cache.usage() as u64 + bytes + CapacitySplit::slack(self.capacity)
+            > self.capacity
+    }
+
     /// Holds or pins a block. Returns the block if there is no room for it.
     fn try_hold(&self, id: BlockId, block: Block, weight: u64) -> Option<Block> {
         let mut held = self.held_shard(&id).lock();
@@ -246,7 +324,8 @@ impl MemoryTierInner {
         let admitted = if pin {
             weight <= room
         } else {
-            held.record_miss(weight, room)
+            held.record_miss(&id, block.demand);
+            held.admits(weight, room, block.demand)
         };
         if !admitted {
             return Some(block);

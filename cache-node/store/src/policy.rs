@@ -2,6 +2,10 @@
 
 use millpond_proto::Profile;
 
+/// Most uses of a block that S3-FIFO counts. A loaded block gets them all, or it would be evicted
+/// before those of an earlier data set.
+pub(crate) const MAX_COUNTED_USES: usize = 3;
+
 /// The treatment of a block by a full tier.
 #[derive(
     Debug, Default, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize,
@@ -16,6 +20,18 @@ pub enum Policy {
     /// The block stays, whatever other policies bring. If pinned blocks alone exceed the room, the least recently used
     /// are evicted.
     Pin,
+}
+
+/// The reason for which a block comes to a tier. It decides which held blocks give way.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum Demand {
+    /// A reader has begun to read it.
+    #[default]
+    Read,
+    /// A reader wants a further piece of it, which is no sign of another epoch.
+    Continuation,
+    /// A job loads it.
+    Load,
 }
 
 impl From<Policy> for Profile {

@@ -3,7 +3,7 @@
 use millpond_proto::BlockId;
 
 use crate::hold::HeldBlocks;
-use crate::policy::Policy;
+use crate::policy::{Demand, Policy};
 
 /// The blocks of a mount that has a quota, with their sizes.
 ///
@@ -34,13 +34,24 @@ impl Quota {
         policy: Policy,
         room: u64,
     ) -> Option<Vec<BlockId>> {
+        self.admit_for(Demand::Read, block, len, policy, room)
+    }
+
+    /// Does the same as [`admit`](Self::admit) for a block that comes by `demand`.
+    pub fn admit_for(
+        &mut self,
+        demand: Demand,
+        block: BlockId,
+        len: u32,
+        policy: Policy,
+        room: u64,
+    ) -> Option<Vec<BlockId>> {
         if self.blocks.get(&block).is_some() {
             return Some(Vec::new());
         }
         let len = u64::from(len);
-        // Called under every policy, because it also counts the request. Idle blocks are recognised by that count.
-        let has_room = self.blocks.record_miss(len, room);
-        if len > room || policy == Policy::Hold && !has_room {
+        self.blocks.record_miss(&block, demand);
+        if len > room || policy == Policy::Hold && !self.blocks.admits(len, room, demand) {
             return None;
         }
         let gone = match policy {
@@ -56,6 +67,26 @@ impl Quota {
     /// Records whether a block is pinned. Only other pinned blocks, or a smaller quota, displace a pinned one.
     pub fn set_pinned(&mut self, block: &BlockId, pin: bool) {
         self.blocks.set_pinned(block, pin);
+    }
+
+    /// Makes a block the first to give way, even if it was pinned.
+    pub fn release(&mut self, block: &BlockId) {
+        self.blocks.release(block);
+    }
+
+    /// Lets loaded blocks take the room of those that are not used from now on.
+    pub const fn begin_load(&mut self) {
+        self.blocks.begin_load();
+    }
+
+    /// Counts a block as loaded just now.
+    pub fn renew(&mut self, block: &BlockId) {
+        self.blocks.renew(block);
+    }
+
+    /// Counts the use of a block, if it is in the account.
+    pub fn touch(&mut self, block: &BlockId) {
+        self.blocks.get(block);
     }
 
     /// Takes a block out of the account, because it was removed from the tiers.

@@ -94,6 +94,8 @@ pub struct DiskHealth {
     pub reads: BreakerState,
     /// `Normal` if writes use the disk.
     pub writes: BreakerState,
+    /// True if the file system leaves the directory less room than its capacity, and that is used up.
+    pub is_full: bool,
 }
 
 /// The number of refused inserts for each reason.

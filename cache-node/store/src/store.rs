@@ -10,9 +10,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hashlink::LinkedHashSet;
 use millpond_disk::DiskError;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::{BlockId, ClusterId};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -21,6 +23,7 @@ use crate::block::{Block, Hit};
 use crate::disk::{DiskConfig, FileRange, ScrubConfig, SharedFile};
 use crate::disks::Disks;
 use crate::memory::MemoryTier;
+use crate::policy::Policy;
 use crate::stats::{AtomicCounter, DiskHealth, TierStats};
 
 use expiry::Expiries;
@@ -78,6 +81,8 @@ struct BlockStoreInner {
     writes: WriteBuffer,
     /// The blocks with an expiry time.
     expiries: Expiries,
+    /// The blocks that go first when room is needed, in this order.
+    released: Mutex<LinkedHashSet<BlockId>>,
     /// Background work of the disk tier and the removal of expired blocks.
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -113,6 +118,7 @@ impl BlockStore {
             inner: Arc::new(BlockStoreInner {
                 memory,
                 expiries,
+                released: Mutex::default(),
                 writes: WriteBuffer::new(
                     Arc::clone(&disks),
                     config.write_buffer,
@@ -132,10 +138,12 @@ impl BlockStore {
     /// Returns `len` bytes from `offset` of a block in the memory tier or the write buffer. Returns `None` if neither
     /// has it. Never waits. Counts hits, but not misses.
     pub fn read_memory(&self, id: &BlockId, offset: u32, len: u32) -> Option<Hit> {
-        let hit = self
-            .inner
-            .block_in_memory(id)?
-            .range(offset, len, Tier::Memory)?;
+        let block = self.inner.block_in_memory(id)?;
+        let hit = block.range(offset, len, Tier::Memory)?;
+        if block.policy == Policy::Hold {
+            // Otherwise the most read blocks would look idle on disk.
+            self.inner.disks.iter().for_each(|disk| disk.touch(id));
+        }
         self.inner.memory_hits.inc();
         Some(hit)
     }
@@ -166,6 +174,13 @@ impl BlockStore {
     /// Returns the memory that the memory tier's blocks take in bytes.
     pub fn memory_used(&self) -> u64 {
         self.inner.memory.used()
+    }
+
+    /// Returns the part of [`memory_used`](Self::memory_used) whose blocks are on disk too.
+    pub fn memory_also_on_disk(&self) -> u64 {
+        self.inner
+            .memory
+            .used_by(|id| self.inner.disks.contains(id))
     }
 
     /// Limits the memory tier to `bytes`; see [`MemoryTier::limit`].
@@ -219,6 +234,7 @@ impl BlockStore {
     /// # Cancel safety
     /// After a cancelled insert the block may be in memory only.
     pub async fn insert(&self, id: BlockId, block: Block) -> InsertOutcome {
+        self.evict_released(block.len() as u64).await;
         if let Some(expires_at) = block.expires_at {
             self.inner.expiries.add(expires_at, id);
         }
@@ -248,6 +264,7 @@ impl BlockStore {
 
     /// Removes a block from every tier. If it is being written to disk, waits for that first.
     pub async fn remove(&self, id: &BlockId) {
+        self.inner.released.lock().remove(id);
         self.inner.memory.remove(id);
         // A pending write would bring the block back after its removal.
         self.inner.writes.wait_until_written(id).await;

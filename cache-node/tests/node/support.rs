@@ -46,6 +46,8 @@ pub(crate) fn node_service(
         heat: Heat::default(),
         quotas: Arc::default(),
         pins: Default::default(),
+        suspects: Default::default(),
+        renames: Default::default(),
         // No test of this service stores a list.
         lists: millpond_cache_node::jobs::ListStore::new("/nonexistent".as_ref()),
         usage: Default::default(),

@@ -4,17 +4,19 @@
 use serde::{Deserialize, Serialize};
 
 use super::frame::{BlockSource, Tier};
-use super::query::PathAttr;
+use super::query::{PathAttr, PathInMount, encode};
+use crate::change::PathChange;
 use crate::id::{BlockId, MountId, NodeId};
 use crate::job::ListId;
 use crate::mount::MountPath;
+use crate::version::FileVersion;
 
 /// Most blocks in one call. Each takes up to 26 bytes of [`MAX_BODY_LEN`](super::frame::MAX_BODY_LEN).
 pub const MAX_CALL_BLOCKS: usize = 1800;
 /// Most bytes of a list, or of paths with attributes, in one call.
 pub const MAX_CALL_BYTES: usize = 40 << 10;
 
-/// A call about a node's cache. Clients may send `Locate` and `PutList`; only nodes may send the others.
+/// A call about a node's cache. Clients may send `Locate`, `PutList` and `Renamed`; only nodes may send the others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CacheCall {
     /// Asks which of these blocks the node has. Answered with a [`Presence`] for each.
@@ -76,6 +78,72 @@ pub enum CacheCall {
         /// Position of the piece.
         offset: u64,
     },
+    /// Says that the sender has listed these directories, and that they may have changed.
+    Listed(Vec<PathInMount>),
+    /// Asks for the node's last listing of a directory. Answered with a sorted list of four bytes
+    /// for each entry, or with `None` if there is no such listing.
+    Digest {
+        /// The directory.
+        dir: PathInMount,
+        /// The greatest acceptable age of the listing.
+        max_age_ms: u64,
+    },
+    /// Says that a load has found its files. Answered when the node has released the blocks of
+    /// those that no longer exist.
+    BeginLoad {
+        /// The trees that were listed, and without `recursive` the directories of other files.
+        paths: Vec<PathChange>,
+        /// Milliseconds since the listing began.
+        age_ms: u64,
+    },
+    /// Asks whether the node knows of a file at or below a path, even a deleted one. Answered with a `bool`.
+    Knows(MountPath),
+    /// Says that the store has made these renames, whose paths are still pending.
+    Renamed {
+        /// The mount of all paths.
+        mount: MountId,
+        /// The renames.
+        renames: Vec<Rename>,
+    },
+}
+
+/// The rename of a file or directory within a mount.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rename {
+    /// The old path below the mount.
+    pub from: String,
+    /// The new one.
+    pub to: String,
+    /// `None` for a directory whose files keep their versions.
+    pub file: Option<RenamedFile>,
+}
+
+/// The versions that one content has before and after a [`Rename`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenamedFile {
+    /// Its length in bytes.
+    pub size: u64,
+    /// The version at the old path.
+    pub old: FileVersion,
+    /// The version at the new path; `None` if the store has moved the file without naming one.
+    pub new: Option<FileVersion>,
+}
+
+/// Splits `items` into lists that each fit into a call.
+pub fn split_for_calls<T: Serialize>(items: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
+    let (mut parts, mut room) = (Vec::<Vec<T>>::new(), 0);
+    for item in items {
+        let bytes = encode(&item).map_or(MAX_CALL_BYTES, |encoded| encoded.len());
+        match parts.last_mut() {
+            Some(part) if bytes <= room => part.push(item),
+            _ => {
+                parts.push(vec![item]);
+                room = MAX_CALL_BYTES;
+            }
+        }
+        room = room.saturating_sub(bytes);
+    }
+    parts
 }
 
 /// A change of a cached block.

@@ -136,7 +136,11 @@ impl<B: ObjectBackend> ObjectTree<B> {
             .copy(UfsOp::Copy, &source, &key, None, condition)
             .await?;
         if self.attributes.are_read() {
-            return self.stat(to).await;
+            let there = self.stat(to).await?;
+            // Another writer may have replaced the copy already.
+            if there.version == object.version {
+                return Ok(there);
+            }
         }
         Ok(Metadata::file(object.size, object.version, object.mtime))
     }

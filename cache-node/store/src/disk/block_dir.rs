@@ -1,5 +1,7 @@
 //! The blocks of one directory. All operations run on the calling thread.
 
+mod room;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use tracing::{debug, warn};
 
 use crate::admission::{Admission, RefusalReason};
 use crate::block::{Block, Hit, has_expired};
-use crate::policy::Policy;
+use crate::policy::{Demand, Policy};
 use crate::stats::{AtomicCounter, DiskCounters};
 
 use super::DiskConfig;
@@ -44,6 +46,8 @@ pub(super) struct BlockDir {
     capacity: u64,
     /// The capacity, or less while the file system is almost full.
     limit: AtomicU64,
+    /// Time at which waiting and evicting last failed to make room for a block.
+    found_full: Mutex<Option<Instant>>,
     /// Locked for every change of the index, of `used`, and of the names of block files.
     names: Mutex<()>,
     /// Bytes of all files, including those being written.
@@ -75,6 +79,7 @@ impl BlockDir {
             index: BlockIndex::new(config.capacity),
             capacity: config.capacity,
             limit: AtomicU64::new(config.capacity),
+            found_full: Mutex::default(),
             names: Mutex::default(),
             used: AtomicU64::new(0),
             next_tmp_number: AtomicU64::new(0),
@@ -146,6 +151,7 @@ impl BlockDir {
             data: hit.data,
             checksums: hit.checksums.into(),
             policy: entry.policy,
+            demand: Demand::default(),
             expires_at: entry.expires_at,
         })
     }
@@ -226,7 +232,8 @@ impl BlockDir {
 
     /// Writes a block and evicts others if there is no room. Counts the outcome.
     pub(super) fn write(&self, id: BlockId, block: &Block) -> Admission {
-        self.counters.count_insert(self.try_write(id, block))
+        self.counters
+            .count_insert(self.write_making_room(id, block))
     }
 
     /// Reserves the space of the block's file, writes the file under `tmp/`, and renames it. Returns the outcome
@@ -249,7 +256,7 @@ impl BlockDir {
             block.expires_at,
             BlockFileState::Writing,
         ));
-        if let Err(admission) = self.reserve_room(id, &entry) {
+        if let Err(admission) = self.reserve_room(id, &entry, block.demand) {
             return admission;
         }
         let tmp = self.next_tmp_path();
@@ -267,9 +274,12 @@ impl BlockDir {
             }
             Err(error) => {
                 self.undo_reserve(&id, &entry, &tmp);
-                self.counters.errors.inc();
-                if !is_process_limit(&error) {
-                    operation.failed(&error);
+                // A full disk is not a failing one.
+                if !millpond_disk::is_full(&error) {
+                    self.counters.errors.inc();
+                    if !is_process_limit(&error) {
+                        operation.failed(&error);
+                    }
                 }
                 Admission::Refused(RefusalReason::from_error(&error))
             }
@@ -287,7 +297,7 @@ impl BlockDir {
     pub(super) fn set_policy(&self, id: &BlockId, policy: Policy) -> bool {
         let _operation = self.monitor.start(DiskAccess::Write);
         let _names = self.names.lock();
-        let Some(old) = self.index.get_ready(id).filter(|old| old.policy != policy) else {
+        let Some(old) = self.index.peek_ready(id).filter(|old| old.policy != policy) else {
             return false;
         };
         // The file passes to a new entry. Reads that hold the old one still succeed.
@@ -304,16 +314,19 @@ impl BlockDir {
         };
         // Held blocks may leave no room. The block is then treated like any other instead of being lost.
         for policy in [policy, Policy::ScanResistant] {
-            let (inserted, evicted) = self.index.insert(*id, &with_policy(policy));
+            let (inserted, evicted) =
+                self.index
+                    .insert(*id, &with_policy(policy), Demand::Continuation);
             self.remove_evicted(evicted);
             if inserted {
                 let mode = format::file_mode(policy, old.expires_at);
                 if let Err(error) = self.files.set_mode(&self.layout.block_path(id), mode) {
                     debug!(block = %id, %error, "the block's new policy will not survive a restart");
                 }
-                break;
+                return true;
             }
         }
+        self.remove_evicted(vec![(*id, with_policy(policy))]);
         true
     }
 
@@ -372,23 +385,14 @@ impl BlockDir {
         self.capacity
     }
 
-    /// Lets the files take `bytes` of the capacity, and evicts blocks that do not fit.
-    pub(super) fn set_limit(&self, bytes: u64) {
-        let before = self.limit.swap(bytes, Ordering::Relaxed);
-        if before == bytes {
-            return;
-        }
-        if before == self.capacity {
-            let dir = self.monitor.dir().display();
-            warn!(%dir, bytes, "the file system has no room for the capacity of the disk tier, which keeps fewer blocks");
-        }
-        let _names = self.names.lock();
-        self.remove_evicted(self.index.set_capacity(bytes));
-    }
-
     /// Reserves space for the entry and adds it to the index, and evicts others if necessary. If there is no space or
     /// the block is already there, returns the outcome of the whole insert as an error.
-    fn reserve_room(&self, id: BlockId, entry: &Arc<BlockEntry>) -> Result<(), Admission> {
+    fn reserve_room(
+        &self,
+        id: BlockId,
+        entry: &Arc<BlockEntry>,
+        demand: Demand,
+    ) -> Result<(), Admission> {
         let _names = self.names.lock();
         if self.index.contains(&id) {
             return Err(Admission::Present);
@@ -397,7 +401,7 @@ impl BlockDir {
         if entry.size > limit {
             return Err(Admission::Refused(RefusalReason::Full));
         }
-        let (inserted, evicted) = self.index.insert(id, entry);
+        let (inserted, evicted) = self.index.insert(id, entry, demand);
         self.remove_evicted(evicted);
         if !inserted {
             return Err(Admission::Refused(RefusalReason::Held));
@@ -430,7 +434,15 @@ impl BlockDir {
         // Checked with the names locked, so that no eviction can come between the check and the renaming.
         let admission = if entry.state() == BlockFileState::Writing {
             // Renamed first: readers do not lock the names, and expect a file as soon as the entry is `Ready`.
-            self.files.rename(tmp, &self.layout.block_path(id))?;
+            let path = self.layout.block_path(id);
+            match self.files.rename(tmp, &path) {
+                // An eviction has just removed the empty directory.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    self.layout.ensure_parent(&self.files, id)?;
+                    self.files.rename(tmp, &path)?;
+                }
+                renamed => renamed?,
+            }
             entry.set_state(BlockFileState::Ready);
             Admission::Accepted
         } else {
@@ -466,6 +478,7 @@ impl BlockDir {
             let dir = self.monitor.dir().display();
             warn!(block = %id, %dir, %error, "cannot remove a block");
         }
+        self.layout.remove_empty_parent(id);
         true
     }
 
@@ -518,7 +531,7 @@ impl BlockDir {
                 self.remove_evicted(vec![(file.id, entry)]);
                 continue;
             }
-            let (inserted, evicted) = self.index.insert(file.id, &entry);
+            let (inserted, evicted) = self.index.insert(file.id, &entry, Demand::Continuation);
             self.remove_evicted(evicted);
             if !inserted {
                 self.remove_evicted(vec![(file.id, entry)]);

@@ -7,12 +7,16 @@ use std::time::SystemTime;
 
 use foyer_common::event::{Event, EventListener};
 use foyer_memory::{Cache, CacheBuilder, S3FifoConfig};
+use millpond_disk::Room;
 use millpond_proto::BlockId;
 use parking_lot::Mutex;
 use tracing::warn;
 
 use crate::hold::{CapacitySplit, HeldBlocks, unheld_reserve};
-use crate::policy::Policy;
+use crate::policy::{Demand, MAX_COUNTED_USES, Policy};
+
+/// Most bytes that are evicted at a time to free one inode.
+const MAX_EVICTION_BATCH: u64 = 4 << 20;
 
 /// A block's entry in the index. It answers look-ups without opening the file.
 #[derive(Debug)]
@@ -120,6 +124,8 @@ impl BlockIndex {
             held: Mutex::new(HeldPartition {
                 blocks: HeldBlocks::new(),
                 capacity,
+                full_capacity: capacity,
+                max_blocks: u64::MAX,
                 split: CapacitySplit::new(capacity),
                 largest: 0,
             }),
@@ -136,6 +142,24 @@ impl BlockIndex {
             None => Arc::clone(self.cache.get(id)?.value()),
         };
         (entry.state() == BlockFileState::Ready).then_some(entry)
+    }
+
+    /// Does the same as [`get_ready`](Self::get_ready), but a held block does not count as read.
+    pub(super) fn peek_ready(&self, id: &BlockId) -> Option<Arc<BlockEntry>> {
+        let held = self.held.lock().blocks.peek(id).map(Arc::clone);
+        held.or_else(|| self.get_ready(id))
+            .filter(|entry| entry.state() == BlockFileState::Ready)
+    }
+
+    /// Counts a block as loaded just now.
+    pub(super) fn renew(&self, id: &BlockId) {
+        self.held.lock().blocks.renew(id);
+        (0..MAX_COUNTED_USES).for_each(|_| drop(self.cache.get(id)));
+    }
+
+    /// Lets loaded blocks take the room of held ones that are not used from now on.
+    pub(super) fn begin_load(&self) {
+        self.held.lock().blocks.begin_load();
     }
 
     /// Reports whether the block has an entry and its file is complete. Does not count as a use.
@@ -155,9 +179,15 @@ impl BlockIndex {
 
     /// Adds a block that has no entry yet, and evicts others if necessary. Returns `false` if the block was not added,
     /// because held blocks leave no room for it. Also returns the evicted entries, whose files the caller must remove.
-    pub(super) fn insert(&self, id: BlockId, entry: &Arc<BlockEntry>) -> (bool, EvictedBlocks) {
-        let (admitted, mut evicted) = self.insert_held(&id, entry);
+    pub(super) fn insert(
+        &self,
+        id: BlockId,
+        entry: &Arc<BlockEntry>,
+        demand: Demand,
+    ) -> (bool, EvictedBlocks) {
+        let (admitted, mut evicted) = self.insert_held(&id, entry, demand);
         if !admitted {
+            evicted.append(&mut self.evicted.lock());
             return (false, evicted);
         }
         if entry.state() == BlockFileState::Writing {
@@ -165,6 +195,10 @@ impl BlockIndex {
         }
         if entry.policy == Policy::ScanResistant {
             self.cache.insert(id, Arc::clone(entry));
+            // At once, or the other fills of the load could evict it while it is written.
+            if demand == Demand::Load {
+                self.renew(&id);
+            }
         }
         evicted.append(&mut self.evicted.lock());
         (true, evicted)
@@ -172,20 +206,34 @@ impl BlockIndex {
 
     /// Adds the block to `held` if its policy says so, and leaves enough capacity to `cache` for the largest block so
     /// far. Returns `false` if `held` has no room for the block, and the entries that it has evicted.
-    fn insert_held(&self, id: &BlockId, entry: &Arc<BlockEntry>) -> (bool, EvictedBlocks) {
+    fn insert_held(
+        &self,
+        id: &BlockId,
+        entry: &Arc<BlockEntry>,
+        demand: Demand,
+    ) -> (bool, EvictedBlocks) {
         let mut held = self.held.lock();
         held.largest = held.largest.max(entry.size);
-        let room = held.room();
-        let mut evicted = held.blocks.evict_down_to(room);
-        let admitted = match entry.policy {
+        held.blocks.record_miss(id, demand);
+        let (room, pin_room) = (held.room(), held.pin_room());
+        let mut evicted = held.trim();
+        if entry.policy == Policy::ScanResistant && self.is_tight(&held, entry.size) {
+            let bytes = entry.size + CapacitySplit::slack(held.capacity);
+            evicted.extend(held.blocks.evict_idle(bytes, demand));
+        }
+        let fits = match entry.policy {
             Policy::ScanResistant => true,
-            Policy::Hold => held.blocks.record_miss(entry.size, room),
-            Policy::Pin => entry.size <= room,
+            Policy::Hold => held.blocks.admits(entry.size, room, demand),
+            Policy::Pin => entry.size <= pin_room,
         };
+        if fits && self.free_slots(&held) == 0 {
+            evicted.extend(self.evict_some(&mut held, 1, entry.policy, demand));
+        }
+        let admitted = fits && self.free_slots(&held) > 0;
         let (id, size, entry) = (*id, entry.size, Arc::clone(entry));
         match entry.policy {
             Policy::Hold if admitted => evicted.extend(held.blocks.insert(id, size, entry, room)),
-            Policy::Pin if admitted => evicted.extend(held.blocks.pin(id, size, entry, room)),
+            Policy::Pin if admitted => evicted.extend(held.blocks.pin(id, size, entry, pin_room)),
             _ => {}
         }
         self.fit_cache(&mut held);
@@ -197,12 +245,95 @@ impl BlockIndex {
         let mut held = self.held.lock();
         held.capacity = capacity;
         held.split = CapacitySplit::new(capacity);
-        let (room, partition) = (held.room(), &mut *held);
-        let mut evicted = partition.blocks.evict_down_to(room);
+        let partition = &mut *held;
+        let mut evicted = partition.trim();
         let left = partition.split.set_held(partition.blocks.bytes());
         self.resize_cache(left.unwrap_or(capacity));
         evicted.append(&mut self.evicted.lock());
         evicted
+    }
+
+    /// Limits the number of blocks, and returns the entries beyond it. Held and pinned blocks go last.
+    pub(super) fn set_max_blocks(&self, max_blocks: u64) -> EvictedBlocks {
+        let (mut held, mut evicted) = (self.held.lock(), Vec::new());
+        held.max_blocks = max_blocks;
+        while self.count(&held) > max_blocks {
+            let some = self.evict_some(&mut held, 1, Policy::Pin, Demand::Read);
+            if some.is_empty() {
+                break;
+            }
+            evicted.extend(some);
+        }
+        evicted
+    }
+
+    /// Evicts about `bytes` of unpinned blocks, for a block that the file system has refused.
+    pub(super) fn evict_for(&self, bytes: u64, policy: Policy, demand: Demand) -> EvictedBlocks {
+        let policy = if policy == Policy::Pin {
+            Policy::ScanResistant
+        } else {
+            policy
+        };
+        self.evict_some(&mut self.held.lock(), bytes, policy, demand)
+    }
+
+    /// Evicts `bytes` of the blocks that give way first, as far as they do to a block with `policy`.
+    fn evict_some(
+        &self,
+        held: &mut HeldPartition,
+        bytes: u64,
+        policy: Policy,
+        demand: Demand,
+    ) -> EvictedBlocks {
+        let cached = self.cache.usage() as u64;
+        if cached > 0 {
+            // foyer evicts only by a resize, which starts a thread. So several blocks go at a time.
+            let batch = (cached / 256).min(MAX_EVICTION_BATCH);
+            self.resize_cache(cached.saturating_sub(bytes.max(batch)));
+            self.resize_cache(held.split.unheld());
+            return std::mem::take(&mut self.evicted.lock());
+        }
+        let rest = held.blocks.bytes().saturating_sub(bytes);
+        let evicted = match policy {
+            Policy::Hold => held.blocks.evict_idle(bytes, demand),
+            Policy::ScanResistant => held.blocks.evict_unpinned_down_to(rest),
+            Policy::Pin => held.blocks.evict_down_to(rest),
+        };
+        self.fit_cache(held);
+        evicted
+    }
+
+    /// Reports whether an insert of `bytes` may evict a block.
+    pub(super) fn lacks_room(&self, bytes: u64) -> bool {
+        self.is_tight(&self.held.lock(), bytes)
+    }
+
+    fn is_tight(&self, held: &HeldPartition, bytes: u64) -> bool {
+        let used = held.blocks.bytes() + self.cache.usage() as u64;
+        used + bytes + CapacitySplit::slack(held.capacity) > held.capacity
+            || self.free_slots(held) == 0
+    }
+
+    /// Reports whether the blocks take about all that the file system leaves them.
+    pub(super) fn is_cramped(&self) -> bool {
+        let held = self.held.lock();
+        self.free_slots(&held) <= held.max_blocks / 16
+            || held.capacity < held.full_capacity
+                && self.is_tight(&held, held.capacity - held.room() + held.largest + 1)
+    }
+
+    /// Returns the number of blocks that may be added.
+    fn free_slots(&self, held: &HeldPartition) -> u64 {
+        held.max_blocks.saturating_sub(self.count(held))
+    }
+
+    fn count(&self, held: &HeldPartition) -> u64 {
+        (self.cache.entries() + held.blocks.len()) as u64
+    }
+
+    /// Returns the disk space and the number of the pinned blocks.
+    pub(super) fn pinned(&self) -> Room {
+        self.held.lock().blocks.pinned()
     }
 
     /// Resizes `cache` to the capacity that held blocks leave.
@@ -271,7 +402,7 @@ impl BlockIndex {
 
     /// Returns the number of blocks, including those being written.
     pub(super) fn len(&self) -> u64 {
-        (self.cache.entries() + self.held.lock().blocks.len()) as u64
+        self.count(&self.held.lock())
     }
 }
 
@@ -280,6 +411,19 @@ impl HeldPartition {
     fn room(&self) -> u64 {
         self.capacity - unheld_reserve(self.capacity, self.largest)
     }
+
+    /// Returns the bytes that pinned blocks may take. On a full disk they leave nothing to others.
+    fn pin_room(&self) -> u64 {
+        self.capacity
+            .min(self.full_capacity - unheld_reserve(self.full_capacity, self.largest))
+    }
+
+    /// Evicts the blocks that exceed their room.
+    fn trim(&mut self) -> EvictedBlocks {
+        let mut evicted = self.blocks.evict_unpinned_down_to(self.room());
+        evicted.extend(self.blocks.evict_down_to(self.pin_room()));
+        evicted
+    }
 }
 
 /// The blocks with [`Policy::Hold`] or [`Policy::Pin`], and their part of the capacity.
@@ -287,6 +431,10 @@ impl HeldPartition {
 struct HeldPartition {
     /// The capacity of the whole index in bytes.
     capacity: u64,
+    /// The same while the file system has room.
+    full_capacity: u64,
+    /// Most blocks of the whole index, for lack of inodes.
+    max_blocks: u64,
     blocks: HeldBlocks<Arc<BlockEntry>>,
     split: CapacitySplit,
     /// Disk space of the largest block so far, in bytes.

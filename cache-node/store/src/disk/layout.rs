@@ -72,6 +72,13 @@ impl BlockPaths {
         }
     }
 
+    /// Removes the directory of a block's file if it is empty, since it takes an inode and a page.
+    pub(super) fn remove_empty_parent(&self, id: &BlockId) {
+        if let Some(parent) = self.block_path(id).parent() {
+            let _ = std::fs::remove_dir(parent);
+        }
+    }
+
     /// Creates the subdirectory `tmp`.
     pub(super) fn ensure_tmp(&self, files: &DiskFiles) -> io::Result<()> {
         ensure_dir(files, &self.dir.path().join(TMP))

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use millpond_disk::CacheLimit;
+use millpond_disk::{CacheLimit, DirKind};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -29,12 +29,15 @@ impl DiskTier {
 
     /// Shrinks the tier while its file system is almost full.
     async fn follow_free_space(&self) {
-        let mut limit = CacheLimit::new(self.inner.blocks.monitor.dir(), self.capacity());
+        let mut limit = CacheLimit::new(
+            self.inner.blocks.monitor.dir(),
+            DirKind::Blocks,
+            self.capacity(),
+        );
         loop {
             let this = self.clone();
             let checking = spawn_blocking(move || {
-                let blocks = &this.inner.blocks;
-                blocks.set_limit(limit.check(blocks.used()));
+                this.inner.blocks.follow_limit(&mut limit);
                 limit
             });
             let Ok(checked) = checking.await else { return };

@@ -6,6 +6,7 @@ use millpond_proto::BlockId;
 use millpond_proto::wire::frame::Tier;
 
 use super::{BlockStore, BlockStoreInner};
+use crate::disk::DiskTier;
 use crate::policy::Policy;
 
 impl BlockStore {
@@ -18,8 +19,39 @@ impl BlockStore {
     // S3-FIFO gives blocks that were never used a tenth of a full tier. A loaded data set would evict itself from there.
     pub async fn keep_loaded(&self, id: &BlockId) {
         self.inner.writes.wait_until_written(id).await;
-        self.inner.memory.get(id);
-        self.inner.disks.iter().for_each(|disk| disk.touch(id));
+        self.inner.memory.renew(id);
+        self.inner.disks.iter().for_each(|disk| disk.renew(id));
+    }
+
+    /// Lets loaded blocks take the room of held ones that are not used from now on.
+    pub fn begin_load(&self) {
+        self.inner.memory.begin_load();
+        self.inner.disks.iter().for_each(DiskTier::begin_load);
+    }
+
+    /// Ends the pins and holds of these blocks, and makes them the first to go when room is needed.
+    /// A new policy undoes that.
+    pub async fn release(&self, blocks: &[BlockId]) {
+        self.set_policy(blocks, Policy::ScanResistant).await;
+        self.inner.released.lock().extend(blocks.iter().copied());
+    }
+
+    /// Removes released blocks until the last tier has room for `bytes`, or none is left.
+    pub(super) async fn evict_released(&self, bytes: u64) {
+        let inner = &self.inner;
+        let lacks_room = || match inner.disks.is_empty() {
+            true => inner.memory.lacks_room(bytes),
+            false => inner
+                .disks
+                .iter()
+                .any(|disk| disk.lacks_room(bytes + inner.writes.bytes())),
+        };
+        let first = || inner.released.lock().front().copied();
+        while let Some(id) = first()
+            && lacks_room()
+        {
+            self.remove(&id).await;
+        }
     }
 
     /// Gives these blocks `policy` in all tiers. Returns for each block whether that changed it.
@@ -52,6 +84,7 @@ impl BlockStore {
     ) -> Vec<bool> {
         let mut stored = Vec::with_capacity(blocks.len());
         for id in blocks {
+            self.inner.released.lock().remove(id);
             stored.push((self.locate(id) != Tier::None).then_some(*id));
             // A pending write would undo the change.
             self.inner.writes.wait_until_written(id).await;

@@ -135,6 +135,25 @@ fn a_truncated_or_swapped_file_is_never_served() {
 }
 
 #[test]
+fn loaded_blocks_take_the_room_of_much_read_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let tier = open(dir.path());
+    let count = tier.capacity() / 100_000;
+    for old in (0..count).map(|n| id(1, n)) {
+        tier.write_blocking(old, &block(&old, 100_000));
+        (0..3).for_each(|_| drop(tier.read_blocking(&old, 0, 1)));
+    }
+    let loaded = || (0..count / 2).map(|n| id(2, n));
+    for new in loaded() {
+        tier.write_blocking(
+            new,
+            &block(&new, 100_000).with_demand(millpond_store::Demand::Load),
+        );
+    }
+    assert!(loaded().all(|new| tier.contains(&new)));
+}
+
+#[test]
 fn held_blocks_are_still_held_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (held, other) = (id(1, 1), id(1, 2));

@@ -280,8 +280,29 @@ async fn check_failing_writes(which: fn(FileOp) -> bool, errno: Errno, refusal: 
 }
 
 #[tokio::test]
-async fn a_full_disk_is_still_read() {
-    check_failing_writes(|op| op == FileOp::Write, Errno::NOSPC, RefusalReason::Full).await;
+async fn a_full_disk_does_not_count_as_failing_and_is_not_emptied_in_vain() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, _heals) = FaultyDisk::new();
+    let store = patient_store(dir.path(), &disk).await;
+    for index in 0..5 {
+        assert_eq!(insert(&store, index).await, Admission::Accepted);
+    }
+    disk.fail(|op| op == FileOp::Write, Errno::NOSPC);
+    for index in 5..10 {
+        assert_eq!(
+            insert(&store, index).await,
+            Admission::Refused(RefusalReason::Full)
+        );
+    }
+    assert!(holds(&store, 4).await && store.disk_health()[0].is_full);
+    assert_eq!(state(&store, DiskAccess::Write), BreakerState::Normal);
+    assert_eq!(
+        (store.stats().disk_blocks, store.stats().disk_errors),
+        (3, 0)
+    );
+    disk.heal();
+    assert_eq!(insert(&store, 10).await, Admission::Accepted);
+    assert_accounted(&store.stats(), 11);
 }
 
 #[tokio::test]

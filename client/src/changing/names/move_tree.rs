@@ -13,11 +13,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
+use parking_lot::Mutex;
 
 use super::remove::{ignore_missing, may_have_happened};
+use super::rename::renamed_file;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
@@ -96,6 +99,17 @@ impl ChangeService {
         };
         moving.finish(copied, has_hidden).await?;
         note.end().await;
+        let renames: Vec<_> = moving
+            .copies
+            .into_inner()
+            .into_iter()
+            .map(|(path, file)| Rename {
+                from: join(&source.below, &path),
+                to: join(&target.below, &path),
+                file: Some(file),
+            })
+            .collect();
+        self.metadata.report_renames(source.mount, renames).await;
         Ok(())
     }
 }
@@ -156,6 +170,8 @@ struct TreeMove {
     from: String,
     to: String,
     keeps_attributes: bool,
+    /// The copied files by relative path. `finish` leaves those whose originals have not changed.
+    copies: Mutex<Vec<(String, RenamedFile)>>,
 }
 
 impl TreeMove {
@@ -166,6 +182,7 @@ impl TreeMove {
             from: source.below.clone(),
             to: target.below.clone(),
             keeps_attributes: source.abilities.attributes,
+            copies: Mutex::default(),
         }
     }
 
@@ -232,8 +249,17 @@ impl TreeMove {
         let mut tries = 0;
         loop {
             tries += 1;
-            let Err(error) = self.ufs.copy(&from, &to, &Condition::Absent).await else {
-                return Ok(());
+            let error = match self.ufs.copy(&from, &to, &Condition::Absent).await {
+                Ok(copy) => {
+                    let file = copy
+                        .version
+                        .and_then(|new| renamed_file(metadata, Some(new)));
+                    self.copies
+                        .lock()
+                        .extend(file.map(|file| (path.to_owned(), file)));
+                    return Ok(());
+                }
+                Err(error) => error,
             };
             let exists = error.refusal() == Some(Refusal::Exists);
             let unsure = may_have_happened(&error);
@@ -317,9 +343,16 @@ impl TreeMove {
         for _ in 0..ROUNDS {
             let now = match list_tree(&*self.ufs, &self.from, u64::MAX).await {
                 Ok(now) => now.unwrap_or_default(),
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    self.copies.lock().clear();
+                    return Ok(());
+                }
                 Err(error) => return Err(error.into()),
             };
+            self.copies.lock().retain(|(path, file)| {
+                now.get(path)
+                    .is_some_and(|now| now.version.as_ref() == Some(&file.old))
+            });
             let is_new = |path: &str, metadata: &Metadata| match copied.get(path) {
                 Some(known) => {
                     known.kind != metadata.kind

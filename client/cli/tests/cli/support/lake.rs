@@ -89,6 +89,28 @@ impl Lake {
         });
     }
 
+    /// Writes `content` to `path` through the cluster.
+    pub(crate) fn write(&self, path: &str, content: &[u8]) {
+        std::fs::write(self.path("upload"), content).unwrap();
+        self.run(&[
+            "fs",
+            "cp",
+            &format!("file://{}", self.path("upload").display()),
+            path,
+        ]);
+    }
+
+    /// Reads the files that match `pattern` through the cluster.
+    pub(crate) fn read(&self, pattern: &str) -> Vec<u8> {
+        let output = self.command(&["fs", "cat", pattern]);
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        output.stdout
+    }
+
     /// Sets an option of the mount.
     pub(crate) fn set_option(&self, option: &str) {
         self.run(&["mounts", "update", "/data", "--option", option]);

@@ -1,0 +1,73 @@
+//! Has the nodes make room before a load: files that its listing lacks give way, and then data
+//! that nobody reads.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use millpond_client::WalkedFiles;
+use millpond_proto::change::parent;
+use millpond_proto::wire::manage::{CacheCall, split_for_calls};
+use millpond_proto::{MountPath, PathChange};
+
+use super::nodes::JobNodes;
+
+/// Longest wait for a node. It goes on with its check while the blocks are loaded.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Most directories outside of a job's own paths that are checked.
+const MAX_OTHER_DIRS: usize = 10_000;
+
+/// The places where a job has found its files.
+pub(super) struct ListedPaths<'a> {
+    began: Instant,
+    trees: &'a [MountPath],
+    /// The directories to which lists, links and patterns have led.
+    other_dirs: BTreeSet<String>,
+}
+
+impl<'a> ListedPaths<'a> {
+    /// Begins the listing of a job with the paths `trees`.
+    pub(super) fn new(trees: &'a [MountPath]) -> Self {
+        Self {
+            began: Instant::now(),
+            trees,
+            other_dirs: BTreeSet::new(),
+        }
+    }
+
+    /// Adds the directory of `found`.
+    pub(super) fn add(&mut self, found: &WalkedFiles) {
+        if let Some(path) = found.files().next().map(|file| found.path_of(file))
+            && self.other_dirs.len() < MAX_OTHER_DIRS
+            && !self.trees.iter().any(|tree| tree.covers(&path))
+        {
+            self.other_dirs.extend(parent(&path).map(str::to_owned));
+        }
+    }
+
+    /// Tells all nodes that the load begins. A node that fails only has less room for it.
+    pub(super) async fn begin_load(self, nodes: &JobNodes) {
+        let trees = self.trees.iter().map(|tree| PathChange {
+            path: tree.to_string(),
+            recursive: true,
+        });
+        let dirs = self.other_dirs.into_iter().map(|path| PathChange {
+            path,
+            recursive: false,
+        });
+        let parts = split_for_calls(trees.chain(dirs));
+        for paths in parts {
+            let call = CacheCall::BeginLoad {
+                paths,
+                age_ms: self.began.elapsed().as_millis() as u64,
+            };
+            join_all(
+                nodes
+                    .all()
+                    .into_iter()
+                    .map(|node| nodes.call_once::<()>(node, &call, CHECK_TIMEOUT)),
+            )
+            .await;
+        }
+    }
+}

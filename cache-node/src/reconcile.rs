@@ -1,0 +1,136 @@
+//! Finds the cached files that no longer exist, and takes their blocks out of the way.
+//!
+//! A change, a listing, a load or a restart only makes files suspect. The store decides, so a
+//! message that is late or wrong costs a request and no data.
+//!
+//! | module | content |
+//! |---|---|
+//! | `suspects` | the queues of paths to check |
+//! | `listings` | compares cached files with the listings that nodes have made anyway |
+//! | `check` | asks the store, and releases or restores blocks |
+
+mod check;
+mod listings;
+mod suspects;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use futures::future::BoxFuture;
+use millpond_net::block_client::BlockClient;
+use millpond_proto::FileId;
+use millpond_proto::clock::unix_ms;
+use millpond_proto::wire::manage::BlockChange;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+pub use self::suspects::Suspects;
+use crate::catalog::CatalogEntry;
+use crate::jobs::JobNodes;
+use crate::server::NodeService;
+
+/// Time after its last read for which a file that is gone stays, unless its room is needed. A
+/// program that has it open can read it nowhere else.
+const GONE_FILE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Pause between two searches for such files.
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest and longest pause between two rounds of checks. Changes share the requests of a round.
+const ROUND_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// A cached version of a file.
+type CachedFile = (FileId, CatalogEntry);
+
+/// Keeps the cached files in line with their stores, in the background.
+pub(crate) struct Reconciler {
+    service: Arc<NodeService>,
+    nodes: JobNodes,
+    /// The files that are gone, and may still have blocks here.
+    released: Mutex<HashSet<FileId>>,
+}
+
+impl Reconciler {
+    pub(crate) fn new(service: Arc<NodeService>, peers: BlockClient) -> Self {
+        Self {
+            nodes: JobNodes::new(peers, Arc::clone(&service.view)),
+            service,
+            released: Mutex::default(),
+        }
+    }
+
+    /// Works until `stop` is cancelled.
+    pub(crate) fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let tasks: [BoxFuture<'_, ()>; 6] = [
+                Box::pin(self.check_after_start()),
+                Box::pin(self.follow_changes()),
+                Box::pin(self.announce_listings()),
+                Box::pin(self.follow_listings()),
+                Box::pin(self.follow_loads()),
+                Box::pin(self.remove_when_unread()),
+            ];
+            stop.run_until_cancelled(futures::future::join_all(tasks))
+                .await;
+            // The next process would take them for ordinary files.
+            self.remove_released(Duration::ZERO).await;
+        })
+    }
+
+    /// Checks suspect paths when their changes have ended. Never returns.
+    async fn follow_changes(&self) {
+        loop {
+            self.service.suspects.wait_for_paths().await;
+            let began = Instant::now();
+            self.check_changed().await;
+            sleep((4 * began.elapsed()).clamp(ROUND_PAUSES.0, ROUND_PAUSES.1)).await;
+        }
+    }
+
+    /// Checks the suspect paths that are due.
+    async fn check_changed(&self) {
+        let (due, catalog) = (
+            self.service.take_due_suspects(),
+            &self.service.quotas.catalog,
+        );
+        let mut files = Vec::new();
+        for (at, depth) in &due {
+            files.extend(catalog.files_at(at.mount, &at.below, *depth));
+        }
+        self.check(files).await;
+    }
+
+    /// Removes files that are gone once nobody reads them. Never returns.
+    async fn remove_when_unread(&self) {
+        loop {
+            sleep(REMOVAL_INTERVAL).await;
+            self.remove_released(GONE_FILE_TIMEOUT).await;
+        }
+    }
+
+    /// Removes the blocks of the files that are gone, and have not been read for `unread`.
+    async fn remove_released(&self, unread: Duration) {
+        let (service, before_ms) = (&self.service, unix_ms(SystemTime::now() - unread));
+        let files = self.released.lock().clone();
+        for file in files {
+            let entry = service
+                .quotas
+                .catalog
+                .get(file)
+                .filter(|entry| entry.is_gone);
+            if entry
+                .as_ref()
+                .is_some_and(|entry| entry.read_ms > before_ms)
+            {
+                continue;
+            }
+            self.released.lock().remove(&file);
+            if let Some(entry) = entry {
+                let blocks = service.blocks_here(file, entry.size);
+                service
+                    .change_blocks(entry.mount, &blocks, BlockChange::Free)
+                    .await;
+            }
+        }
+    }
+}

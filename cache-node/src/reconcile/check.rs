@@ -1,0 +1,287 @@
+//! Asks the store whether cached files still exist, and releases or restores their blocks.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use millpond_proto::clock::unix_ms;
+use millpond_proto::wire::manage::BlockChange;
+use millpond_proto::{ErrorKind, FileId, FileVersion, Mount};
+use millpond_store::{Policy, Quota};
+use millpond_ufs::inodes::InodeStore;
+use millpond_ufs::{Ufs, UfsError};
+use tracing::debug;
+
+use super::{CachedFile, GONE_FILE_TIMEOUT, Reconciler};
+use crate::catalog::{CatalogEntry, Depth};
+use crate::metadata::digests::{file_id, join};
+
+/// Number of directories that are checked at a time, and of paths in each.
+const PARALLEL_CHECKS: usize = 4;
+/// A page of a listing is worth the look-ups of so many paths.
+const PATHS_PER_PAGE: usize = 4;
+/// Pause before a path is checked again whose store has not answered.
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// Most versions of a volume's file, the oldest first, that are searched for overwritten blocks.
+const MAX_SEARCHED_VERSIONS: usize = 16;
+
+/// The cached versions at each path of one directory.
+type Versions = HashMap<Arc<str>, Vec<CachedFile>>;
+
+impl Reconciler {
+    /// Checks the pinned and held files, which may have changed while this node was down.
+    pub(super) async fn check_after_start(&self) {
+        let (service, placement) = (&self.service, self.service.view.load());
+        let is_kept = |(file, entry): &CachedFile| {
+            entry.rule != Some(Policy::default())
+                || service
+                    .blocks_here(*file, entry.size)
+                    .first()
+                    .is_some_and(|block| service.store.is_pinned(block))
+        };
+        for mount in placement.view().mounts.iter() {
+            let files: Vec<_> = service
+                .quotas
+                .catalog
+                .files_at(mount.id, "", Depth::Tree)
+                .filter(is_kept)
+                .collect();
+            // On a booting host, an empty directory may be a file system that is not mounted yet.
+            if !files.is_empty()
+                && let Ok(ufs) = service.ufs.get(mount).await
+                && matches!(ufs.list("").next().await, Some(Ok(page)) if !page.is_empty())
+            {
+                self.check(files).await;
+            }
+        }
+    }
+
+    /// Compares `files` with their stores. They are taken from the catalog first, so none is newer
+    /// than the store's answer.
+    pub(super) async fn check(&self, files: Vec<CachedFile>) {
+        let mut dirs: BTreeMap<_, Versions> = BTreeMap::new();
+        for (file, entry) in files {
+            let dir = entry.below.rsplit_once('/').map_or("", |(dir, _)| dir);
+            let paths = dirs.entry((entry.mount, dir.to_owned())).or_default();
+            paths
+                .entry(Arc::clone(&entry.below))
+                .or_default()
+                .push((file, entry));
+        }
+        let checks = stream::iter(dirs).for_each_concurrent(
+            PARALLEL_CHECKS,
+            |((mount, dir), paths)| async move {
+                let placement = self.service.view.load();
+                if let Some(mount) = placement.view().mounts.by_id(mount)
+                    && let Ok(ufs) = self.service.ufs.get(mount).await
+                {
+                    self.check_dir(mount, &*ufs, &dir, paths).await;
+                }
+            },
+        );
+        checks.boxed().await;
+    }
+
+    /// Checks `paths` of the directory `dir`.
+    async fn check_dir(&self, mount: &Mount, ufs: &dyn Ufs, dir: &str, paths: Versions) {
+        let listed = &list_cheaply(ufs, dir, &paths).await;
+        let checks = stream::iter(paths).for_each_concurrent(
+            PARALLEL_CHECKS,
+            |(path, versions)| async move {
+                let checked = async {
+                    let present = match listed.get(&path) {
+                        Some(present) => *present,
+                        None => if_found(ufs.stat(&path).await)?
+                            .and_then(|found| file_id(ufs, &path, &found)),
+                    };
+                    self.apply(mount, ufs, versions, present).await
+                };
+                if let Err(error) = checked.await {
+                    debug!(%path, %error, "cannot tell whether a cached file still exists");
+                    if error.kind().is_transient() {
+                        self.service
+                            .suspects
+                            .add(mount.id, &path, Depth::File, RETRY_PAUSE);
+                    }
+                }
+            },
+        );
+        checks.boxed().await;
+    }
+
+    /// Keeps the one of the `versions` of a path that is `present`, and releases the others.
+    async fn apply(
+        &self,
+        mount: &Mount,
+        ufs: &dyn Ufs,
+        versions: Vec<CachedFile>,
+        present: Option<FileId>,
+    ) -> Result<(), UfsError> {
+        let mut inodes: BTreeMap<u64, Vec<CachedFile>> = BTreeMap::new();
+        for (file, entry) in versions {
+            match inode_of(&entry) {
+                _ if present == Some(file) => self.keep(mount, file, &entry.below).await,
+                Some((number, _)) if !entry.is_gone => {
+                    inodes.entry(number).or_default().push((file, entry))
+                }
+                _ => self.release(file, &entry).await,
+            }
+        }
+        if let Some(volume) = ufs.inodes() {
+            for (number, versions) in inodes {
+                self.check_inode(mount, volume, number, versions).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks `versions` of a volume's file that are not at their path. The file may have another
+    /// name, and its present version may share their blocks.
+    async fn check_inode(
+        &self,
+        mount: &Mount,
+        volume: &dyn InodeStore,
+        number: u64,
+        mut versions: Vec<CachedFile>,
+    ) -> Result<(), UfsError> {
+        let found =
+            if_found(volume.stat_inode(number).await)?.filter(|found| found.nlink != Some(0));
+        let Some((present, size)) = found.and_then(|found| Some((found.version?, found.size)))
+        else {
+            for (file, entry) in &versions {
+                self.release(*file, entry).await;
+            }
+            return Ok(());
+        };
+        let (paths, map) = (
+            volume.paths_of(number).await?,
+            volume.block_map(number).await?,
+        );
+        let block_size = self.service.view.load().view().block_size;
+        versions.sort_unstable_by_key(|(_, entry)| inode_of(entry));
+        for (rank, (file, entry)) in versions.into_iter().enumerate() {
+            let version = inode_of(&entry);
+            if version < present.inode() {
+                if !map
+                    .patched
+                    .values()
+                    .chain([&map.base])
+                    .any(|part| part.version.inode() == version)
+                {
+                    self.release(file, &entry).await;
+                    continue;
+                }
+                if rank < MAX_SEARCHED_VERSIONS {
+                    let mut overwritten = self.service.blocks_here(file, entry.size);
+                    overwritten.retain(|block| {
+                        let origin = map.origin(&present, &block_size.range(block.index, size));
+                        origin.is_none_or(|origin| origin.version.inode() != version)
+                    });
+                    self.service
+                        .change_blocks(mount.id, &overwritten, BlockChange::Free)
+                        .await;
+                }
+            }
+            let same = paths.iter().find(|path| ***path == *entry.below);
+            if let Some(path) = same.or_else(|| paths.first()) {
+                self.keep(mount, file, path).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that `file` is at `path`. If that is news, its blocks get the policy of the path.
+    async fn keep(&self, mount: &Mount, file: FileId, path: &str) {
+        let (service, catalog) = (&self.service, &self.service.quotas.catalog);
+        let Some(entry) = catalog
+            .get(file)
+            .filter(|entry| entry.is_gone || *entry.below != *path)
+        else {
+            return;
+        };
+        let rule = service.pins.policy(mount, path);
+        let (size, needs_policy) = (entry.size, entry.is_gone || entry.rule != Some(rule));
+        catalog.replace(
+            file,
+            CatalogEntry {
+                below: path.into(),
+                rule: Some(rule),
+                is_gone: false,
+                ..entry
+            },
+        );
+        if needs_policy {
+            let blocks = service.blocks_here(file, size);
+            service.set_policy(&blocks, rule).await;
+            service.quotas.update(&blocks, Quota::renew);
+        }
+        // A change of the new path may have come while the catalog had the old one.
+        service
+            .suspects
+            .add(mount.id, path, Depth::File, Duration::ZERO);
+    }
+
+    /// Releases the blocks of a file that is gone, unless they are following a rename.
+    async fn release(&self, file: FileId, entry: &CatalogEntry) {
+        let service = &self.service;
+        let is_settled =
+            entry.is_gone && entry.read_ms < unix_ms(SystemTime::now() - GONE_FILE_TIMEOUT);
+        if is_settled || service.renames.is_moving(file) {
+            return;
+        }
+        service.quotas.catalog.mark_gone(file);
+        let blocks = service.blocks_here(file, entry.size);
+        self.released.lock().insert(file);
+        if !blocks.is_empty() {
+            service.release(&blocks).await;
+        }
+    }
+}
+
+/// Lists `dir` for as long as that costs less than looking up `paths`. Returns those that it has
+/// settled: with the cached version that is there, or with `None` if nothing is.
+async fn list_cheaply(
+    ufs: &dyn Ufs,
+    dir: &str,
+    paths: &Versions,
+) -> HashMap<Arc<str>, Option<FileId>> {
+    if paths.len() < PATHS_PER_PAGE {
+        return HashMap::new();
+    }
+    let mut settled: HashMap<_, _> = paths.keys().map(|path| (Arc::clone(path), None)).collect();
+    let mut pages = ufs.list(dir);
+    for _ in 0..=paths.len() / PATHS_PER_PAGE {
+        let page = match pages.next().await.map(if_found) {
+            Some(Ok(Some(page))) => page,
+            Some(Ok(None)) | None => return settled,
+            Some(Err(_)) => break,
+        };
+        for entry in page {
+            let Some((path, versions)) = paths.get_key_value(&*join(dir, &entry.name)) else {
+                continue;
+            };
+            let present = file_id(ufs, path, &entry.metadata);
+            // Some stores list no version, or another size than a reader gets.
+            match versions.iter().any(|(file, _)| Some(*file) == present) {
+                true => settled.insert(Arc::clone(path), present),
+                false => settled.remove(path),
+            };
+        }
+    }
+    settled.retain(|_, present| present.is_some());
+    settled
+}
+
+/// Returns the number and the generation of a volume's file.
+fn inode_of(entry: &CatalogEntry) -> Option<(u64, u64)> {
+    entry.version.as_ref().and_then(FileVersion::inode)
+}
+
+/// Turns the error `NotFound` into `None`.
+fn if_found<T>(answer: Result<T, UfsError>) -> Result<Option<T>, UfsError> {
+    match answer {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        answer => answer.map(Some),
+    }
+}

@@ -1,0 +1,170 @@
+//! Sends the blocks of renamed files to the owners of their new ids.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use millpond_net::block_client::BlockClient;
+use millpond_proto::wire::frame::BlockSource;
+use millpond_proto::wire::manage::{BlockChange, Rename};
+use millpond_proto::{BlockId, FileId};
+use millpond_store::Policy;
+use millpond_ufs::Ufs;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::KnownRename;
+use crate::catalog::{CatalogEntry, Depth};
+use crate::metrics::PutOutcome;
+use crate::server::NodeService;
+use crate::transfer::send_block;
+
+/// Number of files that move at a time, each with one block in memory.
+const PARALLEL_FILES: usize = 2;
+/// Longest wait for the end of a rename. By then, its client has told all nodes that answer.
+const RENAME_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause between two looks whether a rename has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Moves blocks in the background.
+pub(crate) struct BlockMover {
+    pub(crate) service: Arc<NodeService>,
+    pub(crate) peers: BlockClient,
+}
+
+impl BlockMover {
+    /// Works until `stop` is cancelled.
+    pub(crate) fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            stop.run_until_cancelled(self.move_all()).await;
+        })
+    }
+
+    async fn move_all(&self) {
+        let NodeService {
+            renames,
+            quotas,
+            suspects,
+            ..
+        } = &*self.service;
+        loop {
+            renames.on_moving.notified().await;
+            let files = renames.moving.lock().clone();
+            let moves = stream::iter(files).for_each_concurrent(
+                PARALLEL_FILES,
+                |(file, rename)| async move {
+                    let entry = quotas.catalog.get(file);
+                    if let Some(entry) = &entry {
+                        self.move_file(file, entry, &rename).await;
+                    }
+                    renames.moving.lock().remove(&file);
+                    // Blocks that could not move must not keep their pins.
+                    if let Some(entry) = entry {
+                        suspects.add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
+                    }
+                },
+            );
+            moves.boxed().await;
+        }
+    }
+
+    /// Moves the blocks of `file`, including those that arrive meanwhile. Returns `None` if some stay.
+    async fn move_file(
+        &self,
+        file: FileId,
+        entry: &CatalogEntry,
+        rename: &Arc<KnownRename>,
+    ) -> Option<()> {
+        let service = &self.service;
+        let mount = service.view.mount(entry.mount, Duration::ZERO).await?;
+        let ufs = service.ufs.get(&mount).await.ok()?;
+        loop {
+            let blocks = service.blocks_here(file, entry.size);
+            if blocks.is_empty() {
+                return Some(());
+            }
+            let target = match self.destination(&*ufs, entry, rename).await {
+                Some(target) => target,
+                // Another rename may have begun while the store was asked.
+                None => self.destination(&*ufs, entry, rename).await?,
+            };
+            let renamed = ufs.file_id(&ufs.object_uri(&target.path), &target.version, entry.size);
+            if renamed == file {
+                return None;
+            }
+            for id in blocks {
+                let mut outcome = PutOutcome::Kept;
+                if let Some(mut block) = service.store.read_whole(&id).await {
+                    // The pin of a path stays behind. That of a job's list belongs to the file.
+                    if entry.rule == Some(Policy::Pin) {
+                        block.policy = Policy::default();
+                    }
+                    // In a full cache, the new block takes the room of the old one.
+                    service.release(&[id]).await;
+                    outcome = send_block(
+                        &service.view,
+                        &self.peers,
+                        BlockId::new(renamed, id.index),
+                        &block,
+                        Some((&target, entry.size)),
+                    )
+                    .await;
+                }
+                if matches!(outcome, PutOutcome::Refused(_)) {
+                    return None;
+                }
+                service
+                    .change_blocks(entry.mount, &[id], BlockChange::Free)
+                    .await;
+            }
+        }
+    }
+
+    /// Returns the path and version that the file of `entry` has after `first` and all later
+    /// renames; `None` unless that is sure to be the same content.
+    async fn destination(
+        &self,
+        ufs: &dyn Ufs,
+        entry: &CatalogEntry,
+        first: &Arc<KnownRename>,
+    ) -> Option<BlockSource> {
+        let (mut at, mut next) = (entry.source()?, Some(Arc::clone(first)));
+        // The last rename of the file itself, if it did not name the new version.
+        let mut unnamed: Option<Arc<KnownRename>> = None;
+        while let Some(known) = next {
+            let Rename { from, to, file } = &known.rename;
+            if let Some(file) = file {
+                let is_same = match &unnamed {
+                    Some(earlier) => earlier.made(&file.old, file.size),
+                    None => (&file.old, file.size) == (&at.version, entry.size),
+                };
+                if !is_same {
+                    return None;
+                }
+                at.version = file.new.as_ref().unwrap_or(&file.old).clone();
+                unnamed = file.new.is_none().then(|| Arc::clone(&known));
+            }
+            at.path = format!("{to}{}", at.path.strip_prefix(from)?);
+            while self.service.is_changing(at.mount, &at.path)
+                && known
+                    .heard_at
+                    .elapsed()
+                    .is_ok_and(|age| age < RENAME_TIMEOUT)
+            {
+                sleep(POLL_INTERVAL).await;
+            }
+            next = self
+                .service
+                .renames
+                .next_from(at.mount, &at.path, known.number);
+        }
+        if let Some(known) = unnamed {
+            let found = ufs.stat(&at.path).await.ok()?;
+            at.version = found
+                .version
+                .filter(|version| known.made(version, found.size))?;
+        }
+        Some(at)
+    }
+}
