@@ -8,7 +8,7 @@
 //! | [`measure`] | samples, interleaved runs, medians with their spread |
 //! | [`record`] | the JSON document that a run writes |
 //! | [`scenario`] | flags and context that all scenarios share |
-//! | [`hosts`], [`limits`], [`read`], [`peer`], [`gateway`], [`erasure`], [`volume`], [`python`], [`small_files`], [`herd`], [`epochs`], [`accelerators`], [`checkpoint`], [`faults`], [`control`], [`field`], [`ring`], [`memory`], [`store`], [`scale`], [`soak`] | the scenarios, one subcommand each |
+//! | [`hosts`], [`limits`], [`read`], [`peer`], [`gateway`], [`erasure`], [`volume`], [`python`], [`small_files`], [`herd`], [`epochs`], [`accelerators`], [`checkpoint`], [`write_back`], [`faults`], [`control`], [`field`], [`ring`], [`memory`], [`store`], [`scale`], [`soak`] | the scenarios, one subcommand each |
 //! | [`cluster`] | coordinator, nodes and mounts as processes that always end with their owner |
 //! | [`goals`] | `bench/goals.toml`, and the judgement of figures by it |
 //! | [`plan`] | the run of all scenarios, one after the other |
@@ -51,6 +51,7 @@ pub mod summary;
 pub mod verdict;
 pub mod volume;
 pub mod workload;
+pub mod write_back;
 mod writing;
 
 #[doc(hidden)]

@@ -56,6 +56,7 @@ scenarios! {
     Memory(memory::MemoryArgs),
     Accelerators(accelerators::AcceleratorsArgs),
     Checkpoint(checkpoint::CheckpointArgs),
+    WriteBack(write_back::WriteBackArgs),
     Python(python::PythonArgs),
     Store(store::StoreArgs),
     Ring(ring::RingArgs),

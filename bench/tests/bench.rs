@@ -58,4 +58,5 @@ mod bench {
     }
     mod units;
     mod upgrade;
+    mod write_back;
 }

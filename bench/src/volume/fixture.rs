@@ -9,9 +9,8 @@ use anyhow::{Result, ensure};
 use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture, S3Fixture};
 
 use crate::cluster::{
-    Binaries, ClusterSpec, ForeignMount, StoreMount, foreign_command, option_flags, run_to_end,
+    Binaries, ClusterSpec, ForeignMount, JuiceFsVolume, StoreMount, option_flags, run_to_end,
 };
-use crate::field::products::Product;
 use crate::scenario::{Context, Impossible, need_fuse};
 
 pub(super) const BUCKET: &str = "volumes";
@@ -93,55 +92,19 @@ impl<'a> Fixture<'a> {
         StoreMount::start(self.context, (&volume.uri, &volume.options), cluster, &[])
     }
 
-    /// Makes a volume of JuiceFS, and mounts it `count` times. It has no trash, which would slow it.
+    /// Makes a volume of JuiceFS, and mounts it `count` times.
     pub(super) fn juicefs(&self, place: Place, count: usize) -> Result<Vec<ForeignMount>> {
-        Product::JuiceFs.version().map_err(Impossible)?;
-        let juicefs = |action| {
-            let mut command = foreign_command("juicefs");
-            command.args(["--no-agent", action]);
-            command
-        };
-        let (mut format, dir) = (juicefs("format"), self.new_dir()?);
-        let database = match place {
+        let volume = match place {
             Place::Servers => {
-                format.args([
-                    "--storage",
-                    "s3",
-                    "--bucket",
-                    &format!("{}/{BUCKET}", self.store.endpoint()),
-                ]);
-                format.args([
-                    "--access-key",
-                    self.store.access_key(),
-                    "--secret-key",
-                    self.store.secret_key(),
-                ]);
-                self.postgres
+                let database = self
+                    .postgres
                     .new_database()?
-                    .replace('@', &format!(":{DATABASE_PASSWORD}@"))
+                    .replace('@', &format!(":{DATABASE_PASSWORD}@"));
+                JuiceFsVolume::in_bucket(database, &self.store, BUCKET)?
             }
-            Place::Local => {
-                format.args(["--storage", "file", "--bucket"]).arg(&dir);
-                format!("sqlite3://{}/db", dir.display())
-            }
+            Place::Local => JuiceFsVolume::in_directory(&self.new_dir()?)?,
         };
-        format.args(["--trash-days", "0", &database, "juicefs"]);
-        output_of(format)?;
-        let mount = |_| {
-            let (mut mount, dir) = (juicefs("mount"), self.new_dir()?);
-            mount.args([
-                "--no-usage-report",
-                "--no-syslog",
-                "--metrics",
-                "127.0.0.1:0",
-                "--backup-meta",
-                "0",
-            ]);
-            mount
-                .args(["--cache-dir", "memory", &database])
-                .arg(dir.join("mnt"));
-            ForeignMount::start(mount, &dir.join("mnt"), &dir.join("log"))
-        };
+        let mount = |_| volume.mount(&self.new_dir()?, &["--cache-dir", "memory"]);
         (0..count).map(mount).collect()
     }
 }

@@ -21,7 +21,7 @@ const BUCKET: &str = "lake";
 #[derive(Debug)]
 pub(crate) struct WriteStore {
     // The CPU time of the server counts for the mount and for the direct writes alike.
-    s3: S3Fixture,
+    pub(crate) s3: S3Fixture,
     shape: String,
     /// A client like the one that mounts and nodes use.
     pub(super) store: Arc<dyn Ufs>,

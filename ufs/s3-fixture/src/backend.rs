@@ -129,7 +129,11 @@ struct StoredBucket {
     objects: BTreeMap<String, Arc<Object>>,
     versions: HashMap<(String, String), Arc<Object>>,
     uploads: HashMap<String, StoredUpload>,
+    history: Option<Vec<BucketChange>>,
 }
+
+/// A key, and the object that it got; `None` for a removal.
+pub type BucketChange = (String, Option<Arc<Object>>);
 
 /// An unfinished multipart upload with the parts that arrived.
 #[derive(Debug)]
@@ -172,6 +176,17 @@ impl Backend {
         self.with_bucket(bucket, |bucket| {
             bucket.versioned = true;
             Ok(())
+        })
+    }
+
+    /// Returns the changes of a bucket since the last call, in their order. The first call begins
+    /// to record them.
+    ///
+    /// # Errors
+    /// `NoSuchBucket`.
+    pub fn take_history(&self, bucket: &str) -> Result<Vec<BucketChange>, BackendError> {
+        self.with_bucket(bucket, |bucket| {
+            Ok(bucket.history.replace(Vec::new()).unwrap_or_default())
         })
     }
 
@@ -231,6 +246,9 @@ impl Backend {
                 bucket.versions.insert(version, Arc::clone(&object));
             }
             bucket.objects.insert(key.to_owned(), Arc::clone(&object));
+            if let Some(history) = &mut bucket.history {
+                history.push((key.to_owned(), Some(Arc::clone(&object))));
+            }
             Ok(object)
         })
     }
@@ -248,6 +266,9 @@ impl Backend {
     ) -> Result<bool, BackendError> {
         self.with_bucket(bucket, |bucket| {
             check_precondition(condition, bucket.objects.get(key))?;
+            if let Some(history) = &mut bucket.history {
+                history.push((key.to_owned(), None));
+            }
             Ok(bucket.objects.remove(key).is_some())
         })
     }

@@ -23,6 +23,10 @@ pub struct Counters {
     pub writes: u64,
     /// Bytes of GetObject bodies that were passed to the connection.
     pub get_bytes: u64,
+    /// Bytes of the objects and parts that were uploaded.
+    pub put_bytes: u64,
+    /// Requests to copy an object or a part.
+    pub copies: u64,
     /// Requests that a fault made fail, break off or return something wrong.
     pub errors_injected: u64,
 }
@@ -50,6 +54,8 @@ pub(crate) struct Recorder {
     lists: AtomicU64,
     writes: AtomicU64,
     get_bytes: AtomicU64,
+    put_bytes: AtomicU64,
+    copies: AtomicU64,
     errors_injected: AtomicU64,
     fetches: Mutex<Vec<Fetch>>,
 }
@@ -70,6 +76,16 @@ impl Recorder {
     /// Adds `bytes` to the bytes that were sent.
     pub(crate) fn add_sent_bytes(&self, bytes: u64) {
         self.get_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Adds `bytes` to the bytes that were uploaded.
+    pub(crate) fn add_received_bytes(&self, bytes: u64) {
+        self.put_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Counts a request for a copy.
+    pub(crate) fn count_copy(&self) {
+        self.copies.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a request that a fault disturbs.
@@ -94,6 +110,8 @@ impl Recorder {
             lists: self.lists.load(Ordering::Relaxed),
             writes: self.writes.load(Ordering::Relaxed),
             get_bytes: self.get_bytes.load(Ordering::Relaxed),
+            put_bytes: self.put_bytes.load(Ordering::Relaxed),
+            copies: self.copies.load(Ordering::Relaxed),
             errors_injected: self.errors_injected.load(Ordering::Relaxed),
         }
     }
@@ -112,6 +130,8 @@ impl Recorder {
             &self.lists,
             &self.writes,
             &self.get_bytes,
+            &self.put_bytes,
+            &self.copies,
             &self.errors_injected,
         ] {
             counter.store(0, Ordering::Relaxed);

@@ -104,7 +104,7 @@ impl Faults {
         self.state.lock().bandwidth = bytes_per_second;
     }
 
-    /// Limits all bodies together to `bytes_per_second`. `None` removes the limit.
+    /// Limits all downloads and uploads together to `bytes_per_second`. `None` removes the limit.
     pub fn set_total_bandwidth(&self, bytes_per_second: Option<u64>) {
         self.state.lock().link = bytes_per_second.map(SharedLink::new).map(Arc::new);
     }

@@ -42,7 +42,9 @@ mod server;
 mod service;
 mod skip;
 
-pub use backend::{Backend, BackendError, MIN_PART, Object, OpenUpload, Precondition};
+pub use backend::{
+    Backend, BackendError, BucketChange, MIN_PART, Object, OpenUpload, Precondition,
+};
 pub use client::{HttpReply, S3Client};
 pub use content::{Content, pattern};
 pub use counters::{Counters, Fetch};

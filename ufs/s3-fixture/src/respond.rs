@@ -154,7 +154,7 @@ impl SharedLink {
     }
 
     /// Queues a chunk of `len` bytes, and returns the moment at which it is sent.
-    fn queue(&self, len: usize) -> Instant {
+    pub(crate) fn queue(&self, len: usize) -> Instant {
         let mut free_at = self.free_at.lock();
         let time = Duration::from_secs_f64(len as f64 / self.bytes_per_second as f64);
         *free_at = Instant::now().max(*free_at) + time;

@@ -98,6 +98,10 @@ impl S3Handlers {
     /// Returns the body of an upload, which a fault may damage.
     async fn receive_body(&self, body: Option<StreamingBlob>) -> S3Result<Bytes> {
         let bytes = read_body(body).await?;
+        self.shared.recorder.add_received_bytes(bytes.len() as u64);
+        if let Some(link) = self.shared.faults.link() {
+            tokio::time::sleep_until(link.queue(bytes.len())).await;
+        }
         if bytes.is_empty() || !self.shared.faults.take_damage() {
             return Ok(bytes);
         }
@@ -162,6 +166,7 @@ impl S3Handlers {
         if_match: Option<&ETagCondition>,
         if_none_match: Option<&ETagCondition>,
     ) -> S3Result<Arc<Object>> {
+        self.shared.recorder.count_copy();
         let CopySource::Bucket {
             bucket,
             key,

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use millpond_net::control::ControlClient;
 use millpond_proto::{ErrorKind, FileVersion, MountId};
-use millpond_write_log::{
-    Expected, LogAnswer, LogCall, LogOp, LogPosition, RecordState, WriteId, WriteLog,
-};
+use millpond_write_log::{Expected, LogAnswer, LogCall, LogOp, RecordState, WriteId, WriteLog};
 use moka::sync::Cache;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -28,6 +26,9 @@ const POLL_MS: u64 = 2_000;
 
 /// Time without progress after which a wait for shipping fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Length from which the upload of one file may take longer than that.
+const LONG_FILE: u64 = 1 << 20;
 
 /// Number of shipped files whose version in the store is remembered.
 const MAX_SHIPPED: u64 = 20_000;
@@ -136,7 +137,11 @@ impl LogCopy {
         while !self.read(&is_done) {
             let now = self.read(progress);
             // A long file makes progress as long as its shipper renews the lease and reports no failure.
-            let claim = self.read(|log| log.pending().next()?.claim().cloned());
+            let claim = self.read(|log| {
+                let first = log.pending().next()?;
+                first.content().filter(|it| it.size >= LONG_FILE)?;
+                first.claim().cloned()
+            });
             let is_at_work =
                 now.1 == failures && claim.is_some_and(|claim| claim.holds(self.now_ms()));
             if now.0 != first {
@@ -169,7 +174,7 @@ impl LogCopy {
         while asked.elapsed() < LEADER_TIMEOUT {
             match self.control.write_back::<LogAnswer>(&call).await {
                 Err(error) if error.kind().is_transient() => cause = error.to_string(),
-                answer => return self.follow(answer?, known),
+                answer => return self.follow(answer?),
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -179,21 +184,12 @@ impl LogCopy {
         ))
     }
 
-    /// Takes the answer to a call that was sent when the copy was at `known`.
-    fn follow(&self, answer: LogAnswer, known: LogPosition) -> Result<()> {
+    fn follow(&self, answer: LogAnswer) -> Result<()> {
         *self.clock.lock() = (answer.now_ms, Instant::now());
         self.log.send_if_modified(|log| {
             let own = log.header().position;
             let is_whole = answer.delta.is_whole();
-            if is_whole {
-                let whole = WriteLog::from(answer.delta);
-                let new = whole.header().position;
-                // The answer to a later call may have arrived first.
-                if own != known && new.log == own.log && new.revision <= own.revision {
-                    return false;
-                }
-                *log = whole;
-            } else if !log.follow(answer.delta) {
+            if !log.follow(answer.delta) {
                 return false;
             }
             for record in log.changed_since(if is_whole { 0 } else { own.revision }) {

@@ -1,0 +1,140 @@
+//! `millpond write-back`, and the changes of the mount table that write-back forbids.
+
+use std::fs;
+
+use super::fixture::{Fixture, NODES, assert_same, read_tree, save, tree_of};
+use crate::cli::support::mount_fixture::succeeds;
+use crate::cli::support::process::isolated_millpond;
+
+#[track_caller]
+fn assert_refused(pond: &Fixture, command: &str, words: &str) {
+    let error = pond.refused(&Vec::from_iter(command.split(' ')));
+    assert!(error.contains(words), "{command}: {error}");
+}
+
+#[test]
+fn refusals_name_their_cause_and_leave_the_backlog_alone() {
+    let Some(pond) = Fixture::without_write_back(1, 2, &[]) else {
+        return;
+    };
+    for (layout, words) in [("1", "4+2"), ("yes", "4+2"), ("4+2", "needs 6 cache nodes")] {
+        assert_refused(
+            &pond,
+            &format!("mounts update /data --option=write_back={layout}"),
+            words,
+        );
+    }
+    assert_refused(&pond, "write-back flush /data", "write_back");
+    assert_refused(&pond, "write-back status /absent", "/absent");
+    assert_refused(
+        &pond,
+        &format!(
+            "fs ls --uri=file://{} --option=write_back=2 /",
+            pond.path("").display()
+        ),
+        "cluster",
+    );
+    let accepted = pond.command(&["mounts", "update", "/data", "--option=write_back=2"]);
+    let shown = succeeds(&accepted) + &String::from_utf8_lossy(&accepted.stderr);
+    assert!(shown.contains("single coordinator"), "{shown}");
+
+    let pond = pond.with_layout("2");
+    pond.block_shipping();
+    save(pond.at("model"), b"weights").unwrap();
+    for (command, words) in [
+        ("mounts rm /data", "write-back flush /data"),
+        (
+            "mounts update /data --option=write_back=off --no-check",
+            "write-back flush /data",
+        ),
+        (
+            "write-back flush /data --timeout=200ms",
+            "write-back status",
+        ),
+        ("write-back discard /data/model", "--yes"),
+    ] {
+        assert_refused(&pond, command, words);
+    }
+    assert!(pond.run(&["write-back", "status"]).contains("model"));
+    pond.assert_ships(&tree_of(&[("model", b"weights")]));
+    pond.run(&["mounts", "rm", "/data"]);
+}
+
+#[test]
+fn a_restore_neither_revives_old_records_nor_drops_waiting_ones() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    let backup = pond.path("backup").display().to_string();
+    pond.block_shipping();
+    pond.save_checkpoint("old");
+    pond.run(&["backup", &backup]);
+    pond.run(&["write-back", "discard", "/data/old", "--yes"]);
+    let waiting = pond.save_checkpoint("new");
+    pond.run(&[
+        "mounts",
+        "update",
+        "/data",
+        "--option=concurrency=7",
+        "--no-check",
+    ]);
+    assert!(pond.run(&["restore", &backup]).contains("update /data"));
+    pond.assert_ships(&waiting);
+}
+
+#[test]
+fn discard_gives_up_the_records_below_a_path_and_no_others() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.block_shipping();
+    let kept = pond.save_checkpoint("step-10");
+    pond.save_checkpoint("step-1");
+    pond.run(&["write-back", "discard", "/data/step-1", "--yes"]);
+    assert_same(&read_tree(&pond.at("")), &kept);
+    pond.assert_ships(&kept);
+}
+
+#[test]
+fn a_backlog_is_exported_from_the_cluster_and_from_shards_alone() {
+    let Some(mut pond) = Fixture::start(3, "2+1") else {
+        return;
+    };
+    pond.block_shipping();
+    let mut saved = pond.save_checkpoint("step");
+    save(pond.at("latest"), b"older").unwrap();
+    save(pond.at("latest"), b"step").unwrap();
+    saved.insert("latest".into(), b"step".into());
+    pond.run(&[
+        "write-back",
+        "export",
+        "/data",
+        pond.path("exported").to_str().unwrap(),
+    ]);
+    assert_same(&read_tree(&pond.path("exported")), &saved);
+
+    pond.kill_mount("writer");
+    pond.kill_coordinator(0);
+    for node in &NODES[..3] {
+        pond.kill_node(node);
+    }
+    let export = |nodes: &[&str], to: &str| {
+        let mut command = isolated_millpond();
+        command.env("MILLPOND_COORDINATOR", &pond.addrs[0]);
+        command
+            .args(["write-back", "export", "--to"])
+            .arg(pond.path(to));
+        for node in nodes {
+            command.arg("--shards").arg(pond.shard_dir(node));
+        }
+        command.output().unwrap()
+    };
+    succeeds(&export(&NODES[1..3], "rescued"));
+    // An empty file has no shards.
+    saved.remove("step/DONE");
+    let mut rescued = read_tree(&pond.path("rescued"));
+    rescued.retain(|path, bytes| !(path.starts_with("latest.") && bytes == b"older"));
+    assert_same(&rescued, &saved);
+    assert!(!export(&NODES[..1], "incomplete").status.success());
+    assert!(!fs::exists(pond.path("incomplete/step/parts")).unwrap());
+}

@@ -1,0 +1,286 @@
+//! Nodes and coordinators that die, stall, return or leave.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use millpond_s3_fixture::S3Op;
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::fixture::{Fixture, MIB, NODES, assert_same, content, errno, read_tree, save, tree_of};
+use crate::cli::support::mount_fixture::wait_for;
+
+fn signal(child: &Child, signal: Signal) {
+    kill(Pid::from_raw(child.id() as i32), signal).unwrap();
+}
+
+fn wait_for_first_part(pond: &Fixture) {
+    wait_for("a shard on the first node", || {
+        fs::read_dir(pond.shard_dir(NODES[0]))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|shard| shard.metadata().is_ok_and(|it| it.len() > MIB as u64))
+    });
+}
+
+#[test]
+fn a_backlog_survives_the_death_of_all_processes() {
+    let Some(pond) = Fixture::without_write_back(3, 3, &[]) else {
+        return;
+    };
+    let mut pond = pond.with_layout("2+1");
+    let mut saved = pond.save_checkpoint("shipped");
+    pond.flush();
+    pond.block_shipping();
+    saved.extend(pond.save_checkpoint("waiting"));
+    pond.kill_mount("writer");
+    for (i, node) in NODES[..3].iter().enumerate() {
+        pond.kill_coordinator(i);
+        pond.kill_node(node);
+    }
+    pond.start_coordinators();
+    for node in &NODES[..3] {
+        pond.start_node(node);
+    }
+    assert_same(&read_tree(&pond.mount("reader")), &saved);
+    pond.assert_ships(&saved);
+}
+
+#[test]
+#[ignore = "long"]
+fn four_plus_two_survives_two_nodes_and_the_leader_and_then_writes_to_the_store() {
+    let Some(pond) = Fixture::without_write_back(3, 6, &[]) else {
+        return;
+    };
+    let mut pond = pond.with_layout("4+2");
+    let reader = pond.mount("reader");
+    pond.block_shipping();
+    let mut saved = pond.save_checkpoint("step");
+    let leader = pond.leader().unwrap();
+    pond.kill_coordinator(leader);
+    pond.kill_node(NODES[0]);
+    pond.kill_node(NODES[3]);
+    assert_same(&read_tree(&reader), &saved);
+
+    // Four nodes cannot take six shards, so this `close` waits for the log and for the store.
+    pond.store.faults().clear();
+    saved.insert("direct".into(), content("direct", 2 * MIB));
+    save(pond.at("direct"), &saved["direct"]).unwrap();
+    assert_same(&pond.bucket(), &saved);
+    assert_eq!(pond.take_history().last().unwrap().0, "direct");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_node_that_dies_during_a_write_is_replaced_before_close_returns() {
+    let Some(mut pond) = Fixture::start(3, "2+1") else {
+        return;
+    };
+    pond.block_shipping();
+    let (bytes, mut file) = (
+        content("model", 34 * MIB),
+        File::create(pond.at("model")).unwrap(),
+    );
+    file.write_all(&bytes[..26 * MIB]).unwrap();
+    wait_for_first_part(&pond);
+    pond.start_node(NODES[3]);
+    pond.kill_node(NODES[0]);
+    file.write_all(&bytes[26 * MIB..]).unwrap();
+    nix::unistd::close(file).unwrap();
+    pond.kill_node(NODES[1]);
+    pond.assert_ships(&tree_of(&[("model", &bytes)]));
+}
+
+#[test]
+fn damaged_shards_are_neither_read_nor_shipped() {
+    let Some(mut pond) = Fixture::start(3, "2+1") else {
+        return;
+    };
+    pond.block_shipping();
+    let saved = pond.save_checkpoint("step");
+    let dir = pond.shard_dir(NODES[1]);
+    let mut shards = read_tree(&dir);
+    shards.retain(|_, shard| shard.len() > 70_000);
+    assert!(shards.len() >= 2);
+    for (name, mut shard) in shards {
+        shard[30_000] ^= 1;
+        fs::write(dir.join(name), shard).unwrap();
+    }
+    assert_same(&read_tree(&pond.mount("reader")), &saved);
+    pond.assert_ships(&saved);
+}
+
+/// Replaces the stored file `model` and saves `DONE`, and then loses two of the three shards.
+fn lose_too_many_nodes() -> Option<Fixture> {
+    let mut pond = Fixture::start(3, "2+1")?;
+    pond.store.put("lake", "model", "older");
+    pond.block_shipping();
+    save(pond.at("model"), &content("model", 2 * MIB)).unwrap();
+    save(pond.at("DONE"), b"").unwrap();
+    // The third may have read the file for an upload, and forgets it by a restart.
+    for node in &NODES[..3] {
+        pond.kill_node(node);
+    }
+    pond.start_node(NODES[2]);
+    pond.store.faults().clear();
+    pond.wait_for_log("unreadable", 1);
+    assert_eq!(
+        errno(fs::read(pond.mount("reader").join("model"))),
+        Some(Errno::EIO)
+    );
+    pond.refused(&["write-back", "flush", "/data", "--timeout=1s"]);
+    assert_same(&pond.bucket(), &tree_of(&[("model", b"older")]));
+    Some(pond)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_file_without_enough_shards_fails_until_a_node_returns() {
+    let Some(mut pond) = lose_too_many_nodes() else {
+        return;
+    };
+    pond.start_node(NODES[0]);
+    let saved = tree_of(&[("model", &content("model", 2 * MIB)), ("DONE", b"")]);
+    assert_same(&read_tree(&pond.path("reader")), &saved);
+    pond.assert_ships(&saved);
+}
+
+#[test]
+#[ignore = "long"]
+fn shipping_goes_on_when_a_lost_file_is_discarded() {
+    let Some(pond) = lose_too_many_nodes() else {
+        return;
+    };
+    let blocked = pond.refused(&["write-back", "flush", "/data"]);
+    assert!(blocked.contains("model"), "{blocked}");
+    pond.run(&["write-back", "discard", "/data/model", "--yes"]);
+    let left = tree_of(&[("model", b"older"), ("DONE", b"")]);
+    pond.assert_ships(&left);
+    assert_same(&read_tree(&pond.path("reader")), &left);
+}
+
+#[test]
+#[ignore = "long"]
+fn repair_lets_a_backlog_survive_one_loss_after_another() {
+    let Some(mut pond) = Fixture::start(3, "2+1") else {
+        return;
+    };
+    pond.block_shipping();
+    let saved = pond.save_checkpoint("step");
+    pond.kill_node(NODES[0]);
+    wait_for("the loss to show", || pond.log()["degraded"] != 0);
+    pond.start_node(NODES[3]);
+    pond.wait_for_log("degraded", 0);
+    pond.kill_node(NODES[1]);
+    assert_same(&read_tree(&pond.mount("reader")), &saved);
+    pond.assert_ships(&saved);
+}
+
+#[test]
+#[ignore = "long"]
+fn drained_nodes_hand_their_shards_over() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.block_shipping();
+    let saved = pond.save_checkpoint("step");
+    for (old, new) in [(NODES[0], NODES[2]), (NODES[1], NODES[3])] {
+        pond.start_node(new);
+        pond.run(&["node", "drain", old, "--no-wait"]);
+        wait_for("the node to leave", || {
+            pond.nodes
+                .get_mut(old)
+                .unwrap()
+                .try_wait()
+                .unwrap()
+                .is_some()
+        });
+        assert_eq!(pond.log()["degraded"], 0);
+    }
+    assert_same(&read_tree(&pond.mount("reader")), &saved);
+    pond.assert_ships(&saved);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_shipper_that_wakes_late_does_not_bring_a_removed_file_back() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    // Either node may be the shipper.
+    for stalled in [NODES[0], NODES[1], NODES[0]] {
+        pond.block_shipping();
+        pond.store.reset_counters();
+        save(pond.at("model"), b"removed later").unwrap();
+        wait_for("an attempt to ship", || pond.store.counters().writes > 0);
+        signal(&pond.nodes[stalled], Signal::SIGSTOP);
+        pond.flush();
+        fs::remove_file(pond.at("model")).unwrap();
+        pond.flush();
+        signal(&pond.nodes[stalled], Signal::SIGCONT);
+        // Nothing must happen, so there is no condition to wait for.
+        std::thread::park_timeout(Duration::from_secs(4));
+        pond.assert_ships(&tree_of(&[]));
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn the_successor_of_a_dead_shipper_aborts_its_upload() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.store.faults().set_total_bandwidth(Some(2_000_000));
+    let bytes = content("model", 20 * MIB);
+    save(pond.at("model"), &bytes).unwrap();
+    wait_for("the first part", || pond.store.counters().put_bytes > 0);
+    let _held = pond.store.faults().hold(Some(S3Op::Write));
+    pond.kill_node(NODES[0]);
+    pond.kill_node(NODES[1]);
+    pond.start_node(NODES[1]);
+    pond.assert_ships(&tree_of(&[("model", &bytes)]));
+    assert_eq!(pond.store.backend().open_uploads("lake"), Ok(0));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_writer_that_stalls_for_two_terms_never_commits_collected_shards() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    let (bytes, path) = (content("model", 30 * MIB), pond.at("model"));
+    // Another process has the file open: children of this one would close it, and hang.
+    let mut writer = Command::new("dd");
+    writer.args(["bs=1M", "status=none", &format!("of={}", path.display())]);
+    let mut writer = writer.stdin(Stdio::piped()).spawn().unwrap();
+    writer.stdin.as_mut().unwrap().write_all(&bytes).unwrap();
+    wait_for_first_part(&pond);
+    signal(&pond.mounts["writer"], Signal::SIGSTOP);
+    std::thread::park_timeout(Duration::from_secs(135));
+    signal(&pond.mounts["writer"], Signal::SIGCONT);
+    assert!(writer.wait().unwrap().success());
+    pond.kill_node(NODES[0]);
+    pond.assert_ships(&tree_of(&[("model", &bytes)]));
+}
+
+#[test]
+#[ignore = "long"]
+fn without_a_coordinator_changes_fail_and_open_files_are_still_read() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.block_shipping();
+    let saved = pond.save_checkpoint("step");
+    let mut open = File::open(pond.mount("reader").join("step/parts")).unwrap();
+    pond.kill_coordinator(0);
+    assert!(fs::create_dir(pond.at("refused")).is_err());
+    let mut read = Vec::new();
+    open.read_to_end(&mut read).unwrap();
+    assert!(read == saved["step/parts"]);
+    pond.start_coordinators();
+    pond.assert_ships(&saved);
+}
