@@ -132,7 +132,10 @@ impl ClusterService {
         if let Some(ufs) = store.opened() {
             return Ok(Arc::clone(ufs));
         }
-        let context = self.ufs_context.counted_in(self.accounts.stores.of(mount));
+        let mut context = self.ufs_context.counted_in(self.accounts.stores.of(mount));
+        if let (Some(peers), Some(mount)) = (&self.peers, snapshot.view().mounts.by_id(mount)) {
+            context = peers.write_back.context_for(mount, context);
+        }
         Ok(store.open(&context, &self.me).await?)
     }
 

@@ -39,6 +39,7 @@ const RECENT: usize = 64;
 /// The client's connections to the cache nodes.
 pub(crate) struct Peers {
     pub(crate) client: BlockClient,
+    pub(crate) write_back: Arc<millpond_write_back::Cluster>,
     watch: ViewWatch,
     recent: Mutex<HashMap<NodeId, NodeLatency>>,
     /// Nodes that did not respond at some time.
@@ -53,6 +54,7 @@ impl Peers {
     /// Returns the connections of a client that follows the views of `watch`.
     pub(crate) fn new(client: BlockClient, watch: ViewWatch) -> Self {
         Self {
+            write_back: millpond_write_back::Cluster::new(&watch, client.clone()),
             client,
             watch,
             recent: Mutex::default(),

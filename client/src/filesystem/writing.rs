@@ -12,6 +12,15 @@ use crate::changing::write::{Draft, Purpose, Unsent, UploadSource, Writer};
 use crate::error::ClientError;
 
 impl FileSystem {
+    /// Returns the way to the logs and shards of write-back mounts; `None` without a cluster.
+    pub fn write_back(&self) -> Option<&Arc<millpond_write_back::Cluster>> {
+        self.services
+            .cluster
+            .peers
+            .as_ref()
+            .map(|peers| &peers.write_back)
+    }
+
     /// Makes the file `path` with `attributes`, or opens the existing one. With `exclusive` no file may exist: the
     /// store is asked now, and once more when the file is sent. A new file appears in this client at once, and in the
     /// store when it is flushed or closed.

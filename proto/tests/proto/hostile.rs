@@ -220,7 +220,7 @@ fn requests() -> impl Strategy<Value = NodeRequest> {
                 PathQuery::List { .. } => NodeOp::List,
                 PathQuery::Forget { .. } | PathQuery::Pending { .. } => NodeOp::Forget,
                 PathQuery::Watch { .. } | PathQuery::Lease { .. } => NodeOp::Watch,
-                PathQuery::Store { .. } => NodeOp::Store,
+                PathQuery::Store { .. } | PathQuery::WriteBack { .. } => NodeOp::Store,
                 PathQuery::Manage(_) => NodeOp::Manage,
                 PathQuery::Batch(_) => NodeOp::Batch,
             };

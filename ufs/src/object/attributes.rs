@@ -33,7 +33,11 @@ impl<B: ObjectBackend> ObjectTree<B> {
         if let Some(headers) = &attributes.headers {
             self.add_object_headers(op, key, &mut extra, headers)?;
         }
-        let old = match attributes.replaces && attributes.headers.is_none() {
+        let keeps_old = attributes
+            .headers
+            .as_ref()
+            .is_none_or(|new| new.is_only_write_id());
+        let old = match attributes.replaces && keeps_old {
             true => match self.writer().headers(op, key).await {
                 // Credentials that may write but not read lose the old headers, and can still
                 // write.

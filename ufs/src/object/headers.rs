@@ -6,6 +6,7 @@ use crate::digest::DIGEST;
 use crate::error::UfsError;
 use crate::object::backend::ExtraHeaders;
 use crate::object::posix::{self, PosixAttributes};
+use crate::object_call::WRITE_ID;
 use crate::options::OptionSet;
 
 /// The source of the Content-Type of new objects.
@@ -88,7 +89,7 @@ pub(crate) fn keep_old_headers(
             // The new file has a complete set of attributes of its own.
             name if attributes.are_written() && posix::NAMES.contains(&name) => continue,
             posix::MTIME | posix::CTIME => posix::time_to_text(now),
-            RCLONE_MD5 | DIGEST => continue,
+            RCLONE_MD5 | DIGEST | WRITE_ID => continue,
             S3CMD => without_sums(&value),
             _ => value,
         };

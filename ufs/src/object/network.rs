@@ -141,8 +141,9 @@ pub(crate) fn mount_environment(
     options: &OptionSet<'_>,
     process: &Environment,
 ) -> Result<Environment, UfsError> {
+    let process = process.with_mounted_variables();
     let Some(path) = options.text("env_file") else {
-        return Ok(process.clone());
+        return Ok(process);
     };
     let text = millpond_proto::text::read(Path::new(path)).map_err(|error| {
         options.invalid("env_file", format_args!("cannot read {path}: {error}"))

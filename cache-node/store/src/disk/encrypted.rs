@@ -37,6 +37,12 @@ impl DiskKey {
         Self(Salt::new(HKDF_SHA256, b"millpond disk").extract(secret))
     }
 
+    /// Returns the key for the shards of write-back mounts.
+    pub fn for_shards(&self) -> LessSafeKey {
+        let derived = self.0.expand(&[b"shards"], &AES_256_GCM);
+        LessSafeKey::new(derived.expect("32 bytes are one hash").into())
+    }
+
     /// Returns a text that tells this key from others, and reveals nothing about it.
     pub(super) fn fingerprint(&self) -> String {
         let mut bytes = [0; 32];

@@ -55,7 +55,8 @@ pub(crate) async fn open_store(
     uri: &str,
     options: &BTreeMap<String, String>,
 ) -> anyhow::Result<(DatasetSource, Vec<SourceFile>)> {
-    let ufs = millpond_volume::open(uri, options, crate::connect::ufs_context()).await;
+    let context = crate::connect::ufs_context().with_write_back(|store| store);
+    let ufs = millpond_volume::open(uri, options, context).await;
     let ufs = ufs.map_err(crate::connect::classify_ufs_error)?;
     let mut files = Vec::new();
     let mut dirs = vec![String::new()];

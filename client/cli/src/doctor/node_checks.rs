@@ -86,6 +86,12 @@ pub(super) fn disks(nodes: &[(NodeId, NodeStats)]) -> Vec<DoctorFinding> {
                 "{node} has counted disk errors ({errors}) and damaged blocks ({damaged}) since its start"
             );
             findings.push(DISKS.warning(message, remedy));
+        } else if stats.disks_full > 0 {
+            let message = format!("{node} keeps less than its capacity, because its disk is full");
+            findings.push(DISKS.warning(
+                message,
+                "look at `df -h` and `df -i` there; remove other files, or lower --disk-capacity",
+            ));
         }
     }
     if findings.is_empty() && !nodes.is_empty() {

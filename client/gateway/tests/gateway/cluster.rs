@@ -146,6 +146,8 @@ fn node_config(dir: &TempDir, coordinators: &[String]) -> NodeConfig {
         coordinators: coordinators.to_vec(),
         token_file: None,
         data_dir: dir.path().join("node"),
+        shard_dir: dir.path().join("shards"),
+        shard_size: None,
         disks: Vec::new(),
         disk_capacity: Some(Size(0)),
         listen: ANY_PORT,

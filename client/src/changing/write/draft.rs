@@ -308,7 +308,7 @@ impl Draft {
             }
             attributes.apply(&change);
         }
-        attributes.replaces = replaces;
+        (attributes.replaces, attributes.is_new) = (replaces, !replaces);
         Ok(attributes)
     }
 
