@@ -101,4 +101,3 @@ mod tests {
         assert!(here.try_clone().is_ok() && dir.try_clone().is_ok());
     }
 }
-

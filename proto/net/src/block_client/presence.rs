@@ -196,6 +196,7 @@ mod tests {
             dead.connect_within(limit, late())
         );
         assert_eq!(stalled, Ok(()));
-        assert_eq!(dead, Err("no answer within 900ms".into()));
+        let cause = "no answer within 900ms: a firewall drops the packets, or the host is down";
+        assert_eq!(dead, Err(cause.into()));
     }
 }

@@ -190,15 +190,21 @@ impl AzureWriter {
         Ok(format!("{url}?{}", token.finish()))
     }
 
-    /// Waits for a copy to `key` that Azure makes in the background.
-    async fn wait_for_copy(&self, op: UfsOp, key: &str) -> Result<ObjectMeta, UfsError> {
+    /// Waits for the copy `id` to `key` that Azure makes in the background.
+    async fn wait_for_copy(
+        &self,
+        op: UfsOp,
+        key: &str,
+        id: Option<&str>,
+    ) -> Result<ObjectMeta, UfsError> {
         let mut pause = FIRST_LOOK;
         loop {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LAST_LOOK);
             let answer = self.head(op, key).await?;
+            let answer = answer.filter(|answer| answer.header("x-ms-copy-id") == id);
             let answer = answer.ok_or_else(|| {
-                let cause = "the copy was removed while it was made";
+                let cause = "the copy was removed or replaced while it was made";
                 UfsError::new(ErrorKind::Stale, op, self.client.uri_of(key), cause)
             })?;
             match answer.header("x-ms-copy-status") {
@@ -367,7 +373,8 @@ impl ObjectWriter for AzureWriter {
         let request = self.with_condition(request, condition)?;
         let copy = match self.client.send(&request).await {
             Ok(answer) if answer.header("x-ms-copy-status") == Some("pending") => {
-                self.wait_for_copy(op, key).await?
+                self.wait_for_copy(op, key, answer.header("x-ms-copy-id"))
+                    .await?
             }
             Ok(answer) => self.written_object(op, key, from.size, &answer)?,
             Err(refused) if refused.code == "SourceConditionNotMet" => {

@@ -6,6 +6,7 @@ use futures::TryStreamExt as _;
 use millpond_proto::ErrorKind;
 use millpond_ufs::{Attributes, Condition, EntryKind, Metadata, RenameMode};
 use millpond_write_log::{Change, Content, Expected, NewRecord, Source, WriteId};
+use parking_lot::Mutex;
 
 use super::changes::{CommitKind, exists, is_a_directory};
 use super::lookup::Found;
@@ -25,16 +26,28 @@ impl WriteBackUfs {
         condition: &Condition,
     ) -> Result<Metadata> {
         self.check_new_name(to).await?;
+        let copied = Mutex::new(None);
         self.commit(CommitKind::Plain, || {
             Box::pin(async {
                 let (source, target) =
                     futures::try_join!(self.find(from), self.find_replaceable(to, condition))?;
                 let copy = copy_record(from, &source, to, &target, false)?;
+                let id = copy.change.content().map(|content| content.id);
+                let metadata = source.existing()?.clone();
+                *copied.lock() = Some(
+                    match id.filter(|_| from != to && metadata.version.is_some()) {
+                        Some(id) => Metadata {
+                            version: Some(id.version()),
+                            ..metadata
+                        },
+                        None => metadata,
+                    },
+                );
                 Ok(if from == to { Vec::new() } else { vec![copy] })
             })
         })
         .await?;
-        self.find(to).await?.existing().cloned()
+        copied.into_inner().ok_or_else(Failure::not_found)
     }
 
     pub(super) async fn move_entry(&self, from: &str, to: &str, mode: RenameMode) -> Result<()> {
