@@ -68,7 +68,7 @@ pub struct LogPosition {
 /// The changes of a log since an earlier state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogDelta {
-    /// That state; `None` if this is the whole log.
+    /// The position from which the changes lead on; `None` if this is the whole log.
     since: Option<LogPosition>,
     header: LogHeader,
     records: Vec<Arc<Record>>,
