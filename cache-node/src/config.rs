@@ -91,7 +91,7 @@ pub struct NodeArgs {
 
     /// Address at which to serve S3, as `millpond gateway` does [default: none]
     ///
-    /// The gateway takes up to 384MiB beside --memory. `millpond token create --role s3` makes its access keys.
+    /// The gateway takes up to 416MiB beside --memory. `millpond token create --role s3` makes its access keys.
     #[arg(long, value_name = "IP:PORT")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub s3_listen: Option<SocketAddr>,

@@ -76,8 +76,8 @@ settings! {
     passthrough: Option<String> => String = "auto".into(),
     /// Use of the kernel's page cache: auto, always or never [default: auto]
     ///
-    /// With auto, files of 1MiB or more bypass it, until they are read a second time and fit into memory, or are mapped
-    /// or read in short pieces. Use always for a data set that fits and is read many times.
+    /// With auto, files use it. Only a program that has read 512MiB sequentially bypasses it, for files of 1MiB or more.
+    /// Use always for a data set that fits and is read many times.
     #[arg(long, value_name = "auto|always|never")]
     page_cache: Option<String> => String = "auto".into(),
     /// Has no effect

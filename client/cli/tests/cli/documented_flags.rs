@@ -1,27 +1,53 @@
-//! The table of the flags of `millpond mount` in `docs/CONFIGURATION.md` is written from their help.
+//! The tables of flags in `docs/CONFIGURATION.md` are written from the programs' help.
 
 use std::path::Path;
 
-const BEGIN: &str = "<!-- mount flags: begin -->\n";
-const END: &str = "<!-- mount flags: end -->";
+use clap::{Arg, Args as _, Command};
+use millpond_cache_node::NodeArgs;
+use millpond_coordinator::CoordinatorArgs;
 
-/// Returns the row of a flag: its name, its default, and the rest of its help.
-fn row(flag: &clap::Arg) -> Option<String> {
+/// Most commands that a row names. A flag of more commands is listed as one of "many".
+const MAX_NAMED_COMMANDS: usize = 8;
+
+/// How much of a flag's help a row has.
+#[derive(Clone, Copy, PartialEq)]
+enum Help {
+    Summary,
+    Whole,
+}
+
+/// Returns the cells of a flag's row: its name, its default, and its help.
+fn cells(flag: &Arg, wanted: Help) -> Option<String> {
     let help = flag
         .get_long_help()
         .or_else(|| flag.get_help())?
         .to_string();
     let (summary, more) = help.split_once("\n\n").unwrap_or((&help, ""));
     let mut name = format!("--{}", flag.get_long()?);
+    if let Some(short) = flag.get_short() {
+        name = format!("-{short}, {name}");
+    }
     let mut default = "off";
-    if flag.get_action().takes_values() {
+    // A switch that overrides a file may be written `--switch=false`.
+    if flag.get_action().takes_values() && !flag.is_require_equals_set() {
         name = format!("{name} {}", flag.get_value_names()?[0]);
-        default = "none";
+        let declared = flag.get_default_values().first();
+        default = declared.and_then(|it| it.to_str()).unwrap_or("none");
     }
     let named = summary
         .strip_suffix(']')
         .and_then(|it| it.split_once(" [default: "));
     let (summary, default) = named.unwrap_or((summary, default));
+    let more = if wanted == Help::Whole { more } else { "" };
+    let effect = format!("{}. {more}", summary.trim_end_matches('.'));
+    // Markdown would take the stars of a pattern for emphasis.
+    let default = with_code(default).replace('*', "\\*");
+    let cells = [format!("`{name}`"), default, with_code(&effect)];
+    Some(cells.map(|it| it.replace('|', "\\|")).join(" | "))
+}
+
+/// Returns `text` on one line, with flags and paths marked as code.
+fn with_code(text: &str) -> String {
     let mut is_quoted = false;
     let as_code = |word: &str| {
         is_quoted ^= word.matches('`').count() % 2 == 1;
@@ -33,36 +59,86 @@ fn row(flag: &clap::Arg) -> Option<String> {
             word.to_owned()
         }
     };
-    let effect = format!("{summary}. {more}");
-    let effect: Vec<_> = effect.split_whitespace().map(as_code).collect();
-    // Markdown would take the stars of a pattern for emphasis.
-    let default = default.replace('*', "\\*");
-    let cells = [&format!("`{name}`"), &default, &effect.join(" ")];
-    Some(format!(
-        "| {} |\n",
-        cells.map(|it| it.replace('|', "\\|")).join(" | ")
-    ))
+    let words: Vec<_> = text.split_whitespace().map(as_code).collect();
+    words.join(" ")
+}
+
+/// Returns the cells of each visible flag of `command`.
+fn rows(command: &Command, wanted: Help) -> impl Iterator<Item = String> {
+    let flags = command.get_arguments().filter(|flag| !flag.is_hide_set());
+    // All programs have these two, so the page describes them once.
+    let flags = flags.filter(|flag| !matches!(flag.get_id().as_str(), "log_level" | "log_format"));
+    flags.filter_map(move |flag| cells(flag, wanted))
+}
+
+/// Returns the table of a program that keeps running.
+fn program_table(program: &Command) -> String {
+    let mut table = String::from("| flag | default | effect |\n|---|---|---|\n");
+    table.extend(rows(program, Help::Whole).map(|cells| format!("| {cells} |\n")));
+    table
+}
+
+/// Adds the rows of the commands below `parent` to `found`, each with the commands that have it.
+fn collect_rows(parent: &Command, prefix: &str, found: &mut Vec<(String, Vec<String>)>) {
+    for command in parent.get_subcommands().filter(|it| !it.is_hide_set()) {
+        let name = format!("{prefix}{}", command.get_name());
+        if name == "mount" {
+            continue;
+        }
+        for cells in rows(command, Help::Summary) {
+            let name = format!("`{name}`");
+            match found.iter_mut().find(|(known, _)| *known == cells) {
+                Some((_, commands)) => commands.push(name),
+                None => found.push((cells, vec![name])),
+            }
+        }
+        collect_rows(command, &format!("{name} "), found);
+    }
+}
+
+/// Returns the table of all commands but `mount`. Commands with the same flag share its row.
+fn commands_table(program: &Command) -> String {
+    let mut found = Vec::new();
+    collect_rows(program, "", &mut found);
+    found.sort_by_key(|(_, commands)| commands.len() <= MAX_NAMED_COMMANDS);
+    let mut table = String::from("| command | flag | default | effect |\n|---|---|---|---|\n");
+    table.extend(found.iter().map(|(cells, commands)| {
+        if commands.len() > MAX_NAMED_COMMANDS {
+            format!("| many | {cells} |\n")
+        } else {
+            format!("| {} | {cells} |\n", commands.join(", "))
+        }
+    }));
+    table
 }
 
 #[test]
-fn the_page_about_configuration_lists_every_flag_of_a_mount() {
-    let program = millpond::command_line();
-    let flags = program.find_subcommand("mount").unwrap().get_arguments();
-    let flags = flags.filter(|flag| !flag.is_hide_set());
-    // All commands have these two, so the page describes them in another section.
-    let flags = flags.filter(|flag| !matches!(flag.get_id().as_str(), "log_level" | "log_format"));
-    let mut table = String::from("| flag | default | effect |\n|---|---|---|\n");
-    table.extend(flags.filter_map(row));
+fn the_page_about_configuration_lists_every_flag() {
+    let millpond = millpond::command_line();
+    let coordinator = CoordinatorArgs::augment_args(Command::new("coordinator"));
+    let node = NodeArgs::augment_args(Command::new("cache-node"));
+    let mount = millpond.find_subcommand("mount").unwrap();
+    let tables = [
+        ("coordinator", program_table(&coordinator)),
+        ("cache-node", program_table(&node)),
+        ("mount", program_table(mount)),
+        ("command", commands_table(&millpond)),
+    ];
 
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/CONFIGURATION.md");
-    let text = std::fs::read_to_string(&page).unwrap();
-    let (before, rest) = text.split_once(BEGIN).unwrap();
-    let (actual, after) = rest.split_once(END).unwrap();
+    let actual = std::fs::read_to_string(&page).unwrap();
+    let mut expected = actual.clone();
+    for (name, table) in tables {
+        let begin = format!("<!-- {name} flags: begin -->\n");
+        let start = expected.find(&begin).unwrap() + begin.len();
+        let end = expected.find(&format!("<!-- {name} flags: end -->"));
+        expected.replace_range(start..end.unwrap(), &table);
+    }
     if std::env::var_os("MILLPOND_TEST_WRITE").is_some() {
-        return std::fs::write(&page, format!("{before}{BEGIN}{table}{END}{after}")).unwrap();
+        return std::fs::write(&page, expected).unwrap();
     }
     assert!(
-        actual == table,
+        actual == expected,
         "run MILLPOND_TEST_WRITE=1 .ci/try cli documented_flags"
     );
 }
