@@ -47,6 +47,7 @@ use millpond_disk::DiskError;
 use millpond_proto::{BlockId, ClusterId};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::admission::{Admission, RefusalReason};
 use crate::block::{Block, Hit};
@@ -120,6 +121,8 @@ struct DiskTierInner {
     readers: usize,
     /// One permit for each thread that may write.
     writes: Arc<Semaphore>,
+    /// Cancels its token once the directory is unlocked, so it must come after `blocks`.
+    closed: DropGuard,
 }
 
 impl DiskTier {
@@ -137,6 +140,7 @@ impl DiskTier {
             reads: Arc::new(Semaphore::new(readers)),
             readers,
             writes: Arc::new(Semaphore::new(writers)),
+            closed: CancellationToken::new().drop_guard(),
         };
         Ok(Self {
             inner: Arc::new(inner),
@@ -370,6 +374,15 @@ impl DiskTier {
     pub fn probe_blocking(&self) {
         let probed = self.inner.blocks.probe();
         self.inner.blocks.record_probe(&DiskAccess::ALL, &probed);
+    }
+
+    /// Drops this clone, and waits until the last one has unlocked the directory. Threads whose callers
+    /// have given up still hold clones. They may hang, so the wait ends after the read limit.
+    pub(crate) async fn close(self) {
+        let limit = self.inner.blocks.monitor.limit(DiskAccess::Read);
+        let closed = self.inner.closed.token().clone();
+        drop(self);
+        let _ = timeout(limit, closed.cancelled()).await;
     }
 
     /// Returns the counters of the directory.

@@ -302,8 +302,8 @@ impl BlockStore {
         self.inner.writes.flush().await;
     }
 
-    /// Writes the accepted blocks and stops the background work. The directories are unlocked when the last clone is
-    /// dropped.
+    /// Writes the accepted blocks and stops the background work. On the last clone, also waits until the
+    /// directories are unlocked, unless a disk hangs.
     pub async fn shutdown(self) {
         // The background work goes on until the writes have ended: it finds out that a disk hangs, which ends the wait
         // of the writes for it.
@@ -311,6 +311,12 @@ impl BlockStore {
         self.inner.stop.cancel();
         self.inner.tasks.close();
         self.inner.tasks.wait().await;
+        let tiers: Vec<_> = self.inner.disks.iter().cloned().collect();
+        if Arc::into_inner(self.inner).is_some() {
+            for tier in tiers {
+                tier.close().await;
+            }
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //! tier recovers.
 
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -11,6 +12,7 @@ use millpond_store::{
     Admission, BlockStore, BreakerState, DiskAccess, DiskConfig, RefusalReason, StoreConfig,
 };
 use rustix::io::Errno;
+use tokio::time::timeout;
 
 use super::faulty_disk::FaultyDisk;
 use super::support::{PATIENCE, assert_accounted, assert_right, block, block_files, id, until};
@@ -98,7 +100,7 @@ async fn a_hanging_disk_blocks_no_reader_and_few_threads() {
         let store = &store;
         async move { store.read(&id(1, n % 40), 0, 70_000).await }
     });
-    let hits = tokio::time::timeout(PATIENCE, join_all(reads)).await;
+    let hits = timeout(PATIENCE, join_all(reads)).await;
     let hits = hits.expect("the disk blocks a reader");
     assert!(
         hits.iter().all(Option::is_none),
@@ -143,7 +145,7 @@ async fn a_hanging_disk_blocks_no_reader_and_few_threads() {
             }
         }
     };
-    let all = tokio::time::timeout(PATIENCE, all).await;
+    let all = timeout(PATIENCE, all).await;
     assert!(all.is_ok(), "some blocks are gone");
 }
 
@@ -233,7 +235,7 @@ async fn a_disk_with_hanging_writes_refuses_new_blocks_and_serves_the_others() {
             until_disk_works(&store).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, again).await.is_ok());
+    assert!(timeout(PATIENCE, again).await.is_ok());
     assert!(holds(&store, 9).await);
 }
 
@@ -386,10 +388,7 @@ async fn a_removed_directory_is_created_again() {
             until_disk_works(&store).await;
         }
     };
-    assert!(
-        tokio::time::timeout(PATIENCE, again).await.is_ok(),
-        "after {refused:?}"
-    );
+    assert!(timeout(PATIENCE, again).await.is_ok(), "after {refused:?}");
     assert!(holds(&store, 11).await);
     assert!(dir.path().join("blocks/millpond-store.json").exists());
     let stats = store.stats();
@@ -430,4 +429,47 @@ async fn blocks_for_a_failing_disk_go_to_another_directory() {
     for index in 0..60 {
         assert!(holds(&store, index).await, "{index}");
     }
+}
+
+/// Leaves a thread hanging in a read of block 1, whose caller has given up.
+async fn abandon_a_read(store: &BlockStore, disk: &FaultyDisk) {
+    disk.hang(|op| op == FileOp::Open);
+    let read_again_and_again = async {
+        loop {
+            holds(store, 1).await;
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        () = read_again_and_again => {}
+        () = until("the read hangs", || disk.hanging() > 0) => {}
+    }
+}
+
+#[tokio::test]
+async fn a_directory_is_free_after_a_shutdown_during_which_a_thread_used_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, _heals) = FaultyDisk::new();
+    let store = patient_store(dir.path(), &disk).await;
+    assert!(insert(&store, 1).await.is_in());
+    abandon_a_read(&store, &disk).await;
+    let mut shutdown = pin!(store.shutdown());
+    let early = timeout(Duration::from_millis(100), &mut shutdown).await;
+    assert!(early.is_err(), "the thread still has the directory");
+    disk.heal();
+    shutdown.await;
+    assert!(holds(&patient_store(dir.path(), &disk).await, 1).await);
+}
+
+#[tokio::test]
+async fn a_shutdown_ends_although_a_read_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, _heals) = FaultyDisk::new();
+    let first = patient_store(dir.path(), &disk).await;
+    assert!(insert(&first, 1).await.is_in());
+    first.shutdown().await;
+    let store = store(dir.path(), &disk, Duration::from_millis(500)).await;
+    abandon_a_read(&store, &disk).await;
+    timeout(PATIENCE, store.shutdown()).await.unwrap();
+    assert!(disk.hanging() > 0);
 }
