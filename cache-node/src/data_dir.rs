@@ -1,12 +1,12 @@
 //! The node's data directory. It keeps the node's identity across restarts.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
+use millpond_disk::LockableFile;
 use millpond_net::NetError;
 use millpond_store::is_full;
-use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use millpond_net::tls::TlsIdentity;
@@ -18,8 +18,7 @@ use crate::error::NodeError;
 #[derive(Debug)]
 pub struct NodeDataDir {
     path: PathBuf,
-    /// The lock lasts while this file is open.
-    _lock: File,
+    _lock: LockableFile,
     id: [u8; 16],
     member: Option<Membership>,
 }
@@ -162,7 +161,7 @@ enum DataDirLockError {
 
 /// Locks the directory with `flock` and writes this process's id into the lock file. The lock lasts while the returned
 /// file is open.
-fn lock(dir: &Path) -> Result<File, DataDirLockError> {
+fn lock(dir: &Path) -> Result<LockableFile, DataDirLockError> {
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -170,18 +169,19 @@ fn lock(dir: &Path) -> Result<File, DataDirLockError> {
         // If the file is locked, it holds the id of the process that has locked it.
         .truncate(false)
         .open(dir.join(LOCK_FILE))
+        .map(LockableFile::from)
         .map_err(DataDirLockError::Io)?;
     // The kernel releases this lock when the process ends in any way. A lock file that only has to exist would stay
     // after a crash.
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+    match file.try_lock() {
         Ok(()) => {}
-        Err(rustix::io::Errno::WOULDBLOCK) => {
+        Err(TryLockError::WouldBlock) => {
             let mut pid = String::new();
             // The process id is only for the error message, which does without it.
             let _ = file.read_to_string(&mut pid);
             return Err(DataDirLockError::InUse(pid.trim().parse().ok()));
         }
-        Err(errno) => return Err(DataDirLockError::Io(errno.into())),
+        Err(TryLockError::Error(error)) => return Err(DataDirLockError::Io(error)),
     }
     let write_pid = |file: &mut File| {
         file.set_len(0)?;

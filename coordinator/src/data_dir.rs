@@ -5,6 +5,7 @@ use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use millpond_disk::LockableFile;
 use millpond_proto::ErrorKind;
 
 /// Name of the file in the data directory that a running coordinator locks. It holds the process id.
@@ -16,7 +17,7 @@ pub struct CoordinatorDataDir {
     path: PathBuf,
     // The file is never removed. Otherwise one process could hold the lock on the removed file, and another one the
     // lock on a new file with the same name.
-    _lock: File,
+    _lock: LockableFile,
 }
 
 impl CoordinatorDataDir {
@@ -41,6 +42,7 @@ impl CoordinatorDataDir {
             .truncate(false)
             .mode(0o600)
             .open(path.join(LOCK_FILE))
+            .map(LockableFile::from)
             .map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use millpond_disk::LockableFile;
 use prost::Message;
 use rustix::fs::{FsWord, StatVfsMountFlags, fstatfs, fstatvfs};
 use serde::{Deserialize, Serialize};
@@ -110,7 +111,7 @@ impl Keyset {
         let failed = |error| write_error(path, &error);
         let real = path.canonicalize().map_err(failed)?;
         // The file itself is replaced, so a lock on it would not hold.
-        let lock = File::open(directory_of(&real)).map_err(failed)?;
+        let lock = LockableFile::from(File::open(directory_of(&real)).map_err(failed)?);
         lock.lock().map_err(failed)?;
         let mut keyset = Self::read(&real)?;
         let result = change(&mut keyset);

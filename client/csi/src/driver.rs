@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
+use millpond_disk::LockableFile;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
@@ -37,7 +38,7 @@ pub struct Driver {
     node: Option<NodeService>,
     metrics: Option<TcpListener>,
     /// Keep other drivers out of the state directory.
-    _locks: Vec<File>,
+    _locks: Vec<LockableFile>,
 }
 
 impl Driver {
@@ -135,9 +136,10 @@ fn create_private(dir: &Path) -> Result<PathBuf, StartError> {
 }
 
 /// Locks the part of the state directory that the service `role` uses.
-fn lock_role(state_dir: &Path, role: &str) -> Result<File, StartError> {
+fn lock_role(state_dir: &Path, role: &str) -> Result<LockableFile, StartError> {
     let path = state_dir.join(format!("{role}.lock"));
     let file = File::create(&path).map_err(StartError::io("create", &path))?;
+    let file = LockableFile::from(file);
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(StartError::InUse(state_dir.to_owned())),

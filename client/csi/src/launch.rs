@@ -148,7 +148,8 @@ impl Launch {
         is_harmless || !(self.is_isolated || is_setting)
     }
 
-    /// Takes the lock that the mount's processes will hold.
+    /// Takes the lock that the mount's processes will hold. It must outlast this process's descriptor,
+    /// so it is no `LockableFile`.
     async fn take_lock(&self) -> Result<File, LaunchError> {
         let file = File::create(self.dir.join(LOCK_FILE));
         let file = file.map_err(|error| LaunchError::new(format!("cannot lock: {error}")))?;

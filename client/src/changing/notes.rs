@@ -3,15 +3,14 @@
 //! A note is a file of lines. Each is a JSON value with its checksum, so that a half-written line is recognised. The
 //! file is locked while its client lives, so that work in progress is not taken for interrupted work.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use millpond_disk::LockableFile;
 use millpond_proto::checksum::crc32c;
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -29,7 +28,7 @@ pub(crate) struct NoteDirectory {
 #[derive(Debug)]
 pub(crate) struct Note {
     path: PathBuf,
-    file: File,
+    file: LockableFile,
 }
 
 /// A note whose client has died.
@@ -66,7 +65,8 @@ impl NoteDirectory {
                 .append(true)
                 .create_new(true)
                 .mode(0o600)
-                .open(&path)?;
+                .open(&path)
+                .map(LockableFile::from)?;
             // Another client that looks for abandoned notes may have locked the file first, and removed it because it
             // was empty.
             if lock(&file)? && file.metadata()?.nlink() > 0 {
@@ -119,7 +119,7 @@ pub(crate) enum NoteOwner<T> {
 /// Takes over the note at `path`, if its client has died.
 pub(crate) fn take_over<T: DeserializeOwned>(path: &Path) -> io::Result<NoteOwner<T>> {
     let file = match OpenOptions::new().append(true).open(path) {
-        Ok(file) => file,
+        Ok(file) => LockableFile::from(file),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(NoteOwner::Gone),
         Err(error) => return Err(error),
     };
@@ -164,7 +164,7 @@ impl Note {
         text.extend_from_slice(&json);
         text.push(b'\n');
         // The whole line is written in one call, so that a process that dies leaves at most its last line incomplete.
-        let written = (&self.file).write(&text)?;
+        let written = (&*self.file).write(&text)?;
         if written < text.len() {
             // Lines after a part of one would not be read.
             self.file.set_len(self.len()? - written as u64)?;
@@ -210,12 +210,12 @@ pub(crate) fn make_private_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// Locks the file for this process. Returns `false` if another process has the lock.
-fn lock(file: &File) -> io::Result<bool> {
+fn lock(file: &LockableFile) -> io::Result<bool> {
     // The kernel releases the lock when the process dies, however it dies.
-    match flock(file, FlockOperation::NonBlockingLockExclusive) {
+    match file.try_lock() {
         Ok(()) => Ok(true),
-        Err(Errno::WOULDBLOCK) => Ok(false),
-        Err(errno) => Err(errno.into()),
+        Err(TryLockError::WouldBlock) => Ok(false),
+        Err(TryLockError::Error(error)) => Err(error),
     }
 }
 
@@ -248,6 +248,7 @@ mod tests {
             "the note is in use"
         );
         let path = note.path().to_owned();
+        let _in_a_child = note.file.try_clone().unwrap();
         drop(note);
         let read = || {
             let left = notes.abandoned::<String>().unwrap();

@@ -1,7 +1,7 @@
 //! Claims, checks and scans the cache directories of nodes and mounts.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::error::DiskError;
+use crate::lock::LockableFile;
 
 /// The purpose of a cache directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,18 +33,9 @@ pub struct CacheDir {
 /// The exclusive lock on a cache directory. The system releases it when the process dies.
 #[derive(Debug)]
 pub struct DirLock {
-    file: File,
+    file: LockableFile,
     /// Device number of the file system that contains the directory.
     device: u64,
-}
-
-impl Drop for DirLock {
-    /// Releases the lock at once.
-    fn drop(&mut self) {
-        // Closing the file is not enough. A child process that another thread is starting has the file open too until
-        // it runs its program, and would keep the lock.
-        let _ = self.file.unlock();
-    }
 }
 
 /// The state of a directory that this process has claimed.
@@ -259,6 +251,7 @@ impl CacheDir {
             .truncate(false)
             .write(true)
             .open(&path)
+            .map(LockableFile::from)
             .map_err(|e| DiskError::io("open", &path, e))?;
         match file.try_lock() {
             Ok(()) => {

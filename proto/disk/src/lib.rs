@@ -13,15 +13,18 @@
 //! | [`error`] | [`DiskError`]: the reasons for which a directory cannot be used |
 //! | [`headroom`] | [`CacheLimit`]: makes a cache leave room for data that exist nowhere else |
 //! | [`health`] | [`Health`]: pauses writes to a failing disk |
+//! | [`lock`] | [`LockableFile`]: file locks that child processes do not prolong |
 
 pub mod breaker;
 pub mod dir;
 pub mod error;
 pub mod headroom;
 pub mod health;
+pub mod lock;
 
 pub use breaker::{BreakerState, DiskBreaker, IoFailure};
 pub use dir::{CacheDir, ClaimState, DirKind, DirLock};
 pub use error::DiskError;
 pub use headroom::{CacheLimit, Room, is_full, wait_for_room};
 pub use health::Health;
+pub use lock::LockableFile;

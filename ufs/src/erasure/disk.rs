@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_disk::LockableFile;
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::io::retry_on_intr;
@@ -61,7 +62,7 @@ pub(super) struct Disk {
 #[derive(Debug)]
 pub(super) struct DiskFile {
     pub(super) disk: Arc<Disk>,
-    file: Option<File>,
+    file: Option<LockableFile>,
     /// Path that is removed when the file is closed.
     pub(super) temporary: Mutex<Option<PathBuf>>,
 }
@@ -132,9 +133,14 @@ impl DiskFile {
     pub(super) fn new(disk: &Arc<Disk>, file: File) -> Arc<Self> {
         Arc::new(Self {
             disk: Arc::clone(disk),
-            file: Some(file),
+            file: Some(file.into()),
             temporary: Mutex::default(),
         })
+    }
+
+    /// Returns the file for taking its lock, which ends when the file is closed.
+    pub(super) const fn lockable(&self) -> &LockableFile {
+        self.file.as_ref().expect("only `drop` takes the file")
     }
 
     /// Reads exactly `len` bytes at `position`.
@@ -172,7 +178,7 @@ impl Deref for DiskFile {
     type Target = File;
 
     fn deref(&self) -> &File {
-        self.file.as_ref().expect("only `drop` takes the file")
+        self.lockable()
     }
 }
 
@@ -274,6 +280,6 @@ pub(super) fn create_staged(disk: &Arc<Disk>, id: u64) -> io::Result<Arc<DiskFil
     let path = disk.path_of(STAGING, id);
     let file = DiskFile::new(disk, File::create_new(&path)?);
     *file.temporary.lock() = Some(path);
-    file.lock()?;
+    file.lockable().lock()?;
     Ok(file)
 }

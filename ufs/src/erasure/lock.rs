@@ -76,8 +76,9 @@ impl ErasureStore {
 fn try_lock_file(disk: &Arc<Disk>, name: &str) -> io::Result<Option<Arc<DiskFile>>> {
     let path = disk.home.join(LOCKS).join(name);
     let file = if_present(File::open(&path))?.map_or_else(|| File::create(&path), Ok)?;
-    match file.try_lock() {
-        Ok(()) => Ok(Some(DiskFile::new(disk, file))),
+    let file = DiskFile::new(disk, file);
+    match file.lockable().try_lock() {
+        Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
         Err(TryLockError::Error(error)) => Err(error),
     }

@@ -6,6 +6,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use millpond_disk::LockableFile;
+
 use super::ErasureStore;
 use super::disk::{Disk, STAGING, UPLOADS, if_present, read_record};
 use super::fault::Fault;
@@ -49,7 +51,7 @@ fn sweep_unsealed(disk: &Disk) -> io::Result<Vec<(u64, String)>> {
     let mut sealed = Vec::new();
     for name in disk.ids_in(STAGING)? {
         let path = disk.path_of(STAGING, name);
-        let Some(file) = if_present(File::open(&path))? else {
+        let Some(file) = if_present(File::open(&path))?.map(LockableFile::from) else {
             continue;
         };
         let is_new = file.metadata()?.len() == 0 && !is_older(&path, MIN_EMPTY_AGE);

@@ -1,8 +1,10 @@
 //! A name in an open directory, as the target of a change.
 
+use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use rustix::fs::{AtFlags, FileType, FlockOperation, Mode, OFlags, Stat};
+use millpond_disk::LockableFile;
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
@@ -80,12 +82,12 @@ impl NameInDir {
     }
 
     /// Locks the directory against renames by other Millpond processes, until the returned
-    /// descriptor is closed. Returns `None` if it cannot be locked.
-    pub(super) fn lock(&self) -> Option<OwnedFd> {
+    /// value is dropped. Returns `None` if it cannot be locked.
+    pub(super) fn lock(&self) -> Option<LockableFile> {
         // Some network file systems have no locks, and a directory may be writable but not
         // readable. Files must be written there too.
-        let dir = self.open_dir().ok()?;
-        rustix::fs::flock(&dir, FlockOperation::LockExclusive).ok()?;
+        let dir = LockableFile::from(File::from(self.open_dir().ok()?));
+        dir.lock().ok()?;
         Some(dir)
     }
 

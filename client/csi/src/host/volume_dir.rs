@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use millpond_disk::LockableFile;
 use millpond_fuse::QUOTA_FILE;
 use toml::Value;
 use tonic::Status;
@@ -107,13 +108,9 @@ impl VolumeDir {
 
     /// Reports whether any process of the mount lives, also one that is starting or ending.
     pub(super) fn is_running(&self) -> bool {
-        let Ok(file) = File::open(self.path.join(LOCK_FILE)) else {
-            return false;
-        };
-        let is_locked = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-        // Closing is not enough: a child that is being started has a copy of the descriptor.
-        let _ = file.unlock();
-        is_locked
+        File::open(self.path.join(LOCK_FILE))
+            .map(LockableFile::from)
+            .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
     /// Reports whether a mount left uploads or renames that another one can finish.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::aead::LessSafeKey;
 use bytes::Bytes;
-use millpond_disk::wait_for_room;
+use millpond_disk::{LockableFile, wait_for_room};
 use millpond_net::block_client::VerifiedData;
 use millpond_proto::wire::query::encode;
 use millpond_proto::{ErrorKind, MountId};
@@ -46,7 +46,7 @@ pub struct ShardStore {
     limit: u64,
     key: Option<LessSafeKey>,
     /// The open directory, once it exists. It is locked against other nodes.
-    locked_dir: Mutex<Option<Arc<File>>>,
+    locked_dir: Mutex<Option<Arc<LockableFile>>>,
     used: AtomicU64,
     shards: Mutex<HashMap<(MountId, ShardId), SharedShard>>,
 }
@@ -151,7 +151,7 @@ impl ShardStore {
     }
 
     /// Returns the directory, which is created and locked by the first call.
-    fn lock_dir(&self) -> io::Result<Arc<File>> {
+    fn lock_dir(&self) -> io::Result<Arc<LockableFile>> {
         let mut locked = self.locked_dir.lock();
         if let Some(dir) = &*locked {
             return Ok(Arc::clone(dir));
@@ -166,7 +166,7 @@ impl ShardStore {
             // Those that cannot be synced belong to others, and are not new.
             let _ = File::open(parent).and_then(|parent| parent.sync_all());
         }
-        let dir = File::open(&self.dir)?;
+        let dir = LockableFile::from(File::open(&self.dir)?);
         if matches!(dir.try_lock(), Err(fs::TryLockError::WouldBlock)) {
             return Err(io::Error::other(
                 "another node uses this --shard-dir: give each its own",

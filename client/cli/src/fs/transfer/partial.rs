@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use millpond_client::Attr;
+use millpond_disk::LockableFile;
 use tempfile::{NamedTempFile, TempPath};
 
 use crate::fs::local_files::PARTIAL_PREFIX;
@@ -28,7 +29,7 @@ const MAX_ATTEMPTS: usize = 8;
 /// The beginning of a file, stored next to its destination.
 #[derive(Debug)]
 pub(super) struct PartialFile {
-    file: File,
+    file: LockableFile,
     at: PartialPlace,
     to: PathBuf,
     len: u64,
@@ -73,7 +74,7 @@ impl PartialFile {
         }
         let (file, path) = create_temporary(to).with_context(cannot)?.into_parts();
         Ok(Self {
-            file,
+            file: file.into(),
             at: PartialPlace::Temporary(path),
             to: to.to_owned(),
             len: 0,
@@ -153,7 +154,7 @@ fn create_temporary(to: &Path) -> io::Result<NamedTempFile> {
 }
 
 /// Opens and locks the resumable data of `version`. Returns `None` if another process is using it.
-fn open_resumable(to: &Path, version: &str) -> io::Result<Option<(File, PathBuf)>> {
+fn open_resumable(to: &Path, version: &str) -> io::Result<Option<(LockableFile, PathBuf)>> {
     let name = to.file_name().unwrap_or_default().to_string_lossy();
     let name = &name[..name.floor_char_boundary(MAX_NAME_PART)];
     let dir = dir_of(to).join(format!("{PARTIAL_PREFIX}{name}"));
@@ -166,7 +167,7 @@ fn open_resumable(to: &Path, version: &str) -> io::Result<Option<(File, PathBuf)
         let file = match open(&path) {
             // Another process has finished the download, and removed the directory.
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            file => file?,
+            file => LockableFile::from(file?),
         };
         // The kernel releases the lock when its process ends, so a crash leaves none behind.
         if file.try_lock().is_err() {
@@ -199,6 +200,7 @@ fn remove_other_versions(dir: &Path, path: &Path) {
         .filter(|other| other != path)
     {
         let is_in_use = File::open(&other)
+            .map(LockableFile::from)
             .is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)));
         if !is_in_use {
             // What cannot be removed does no harm. The next download tries again.
