@@ -1,6 +1,7 @@
 //! Counters of the requests that arrived and of the bytes that were sent.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -53,7 +54,8 @@ pub(crate) struct Recorder {
     heads: AtomicU64,
     lists: AtomicU64,
     writes: AtomicU64,
-    get_bytes: AtomicU64,
+    /// Replaced by a reset, so that bodies that began before it no longer count.
+    get_bytes: Mutex<Arc<AtomicU64>>,
     put_bytes: AtomicU64,
     copies: AtomicU64,
     errors_injected: AtomicU64,
@@ -73,9 +75,9 @@ impl Recorder {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Adds `bytes` to the bytes that were sent.
-    pub(crate) fn add_sent_bytes(&self, bytes: u64) {
-        self.get_bytes.fetch_add(bytes, Ordering::Relaxed);
+    /// Returns the counter of sent bytes for a body that begins now.
+    pub(crate) fn sent_bytes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.get_bytes.lock())
     }
 
     /// Adds `bytes` to the bytes that were uploaded.
@@ -109,7 +111,7 @@ impl Recorder {
             heads: self.heads.load(Ordering::Relaxed),
             lists: self.lists.load(Ordering::Relaxed),
             writes: self.writes.load(Ordering::Relaxed),
-            get_bytes: self.get_bytes.load(Ordering::Relaxed),
+            get_bytes: self.get_bytes.lock().load(Ordering::Relaxed),
             put_bytes: self.put_bytes.load(Ordering::Relaxed),
             copies: self.copies.load(Ordering::Relaxed),
             errors_injected: self.errors_injected.load(Ordering::Relaxed),
@@ -129,13 +131,13 @@ impl Recorder {
             &self.heads,
             &self.lists,
             &self.writes,
-            &self.get_bytes,
             &self.put_bytes,
             &self.copies,
             &self.errors_injected,
         ] {
             counter.store(0, Ordering::Relaxed);
         }
+        *self.get_bytes.lock() = Arc::default();
         self.fetches.lock().clear();
     }
 }

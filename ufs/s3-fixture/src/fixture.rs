@@ -203,7 +203,7 @@ impl S3Fixture {
         self.shared.recorder.fetches()
     }
 
-    /// Sets all counters to 0 and forgets the fetches.
+    /// Sets all counters to 0 and forgets the fetches. The rest of a body that is being sent does not count.
     pub fn reset_counters(&self) {
         self.shared.recorder.reset();
     }

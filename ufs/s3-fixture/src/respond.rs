@@ -4,6 +4,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use base64::Engine;
@@ -16,7 +17,6 @@ use s3s::{S3Error, S3ErrorCode, S3Result};
 use tokio::time::Instant;
 
 use crate::backend::{BackendError, Object, Precondition};
-use crate::counters::Recorder;
 
 /// Most bytes of a body that are passed to the connection at once.
 const MAX_CHUNK: usize = 256 * 1024;
@@ -162,14 +162,14 @@ impl SharedLink {
     }
 }
 
-/// Returns a body with a range of an object. `recorder` counts its bytes when they are sent.
+/// Returns a body with a range of an object. `sent` counts its bytes when they are sent.
 pub(crate) fn object_body(
     object: Arc<Object>,
     range: Range<u64>,
     pace: BodyPace,
-    recorder: Arc<Recorder>,
+    sent: Arc<AtomicU64>,
 ) -> StreamingBlob {
-    StreamingBlob::wrap(paced_chunks(object, range, pace, recorder))
+    StreamingBlob::wrap(paced_chunks(object, range, pace, sent))
 }
 
 /// Returns the chunks of [`object_body`], which come at the given pace.
@@ -177,7 +177,7 @@ fn paced_chunks(
     object: Arc<Object>,
     range: Range<u64>,
     pace: BodyPace,
-    recorder: Arc<Recorder>,
+    sent: Arc<AtomicU64>,
 ) -> impl Stream<Item = io::Result<Bytes>> + Send + Sync {
     let end = pace
         .cut_after
@@ -190,7 +190,7 @@ fn paced_chunks(
     };
     futures::stream::unfold(range.start, move |at| {
         let object = Arc::clone(&object);
-        let (recorder, pace) = (Arc::clone(&recorder), pace.clone());
+        let (sent, pace) = (Arc::clone(&sent), pace.clone());
         async move {
             if at > end {
                 return None;
@@ -210,7 +210,7 @@ fn paced_chunks(
             if let Some(link) = &pace.link {
                 tokio::time::sleep_until(link.queue(chunk.len())).await;
             }
-            recorder.add_sent_bytes(chunk.len() as u64);
+            sent.fetch_add(chunk.len() as u64, Ordering::Relaxed);
             let next = at + chunk.len() as u64;
             Some((Ok(chunk), next))
         }

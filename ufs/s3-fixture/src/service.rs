@@ -252,7 +252,7 @@ impl S3 for S3Handlers {
             metadata: metadata(&object),
             content_type: content_type(&object),
             version_id: object.version_id.clone(),
-            body: Some(object_body(object, range, pace, Arc::clone(recorder))),
+            body: Some(object_body(object, range, pace, recorder.sent_bytes())),
             ..Default::default()
         };
         Ok(S3Response::new(output))

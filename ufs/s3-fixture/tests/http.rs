@@ -366,7 +366,14 @@ async fn faults_have_their_documented_effect() {
     s3.reset_counters();
     faults.set_bandwidth(Some(5000));
     let start = Instant::now();
-    assert_eq!(get(&s3, "/bkt/k", &[]).await.body.len(), 1000);
+    let reset_meanwhile = async {
+        while s3.counters().get_bytes == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        s3.reset_counters();
+    };
+    let (slow, ()) = tokio::join!(get(&s3, "/bkt/k", &[]), reset_meanwhile);
+    assert_eq!((slow.body.len(), s3.counters().get_bytes), (1000, 0));
     assert!(
         start.elapsed() >= Duration::from_millis(190),
         "{:?}",

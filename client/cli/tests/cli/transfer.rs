@@ -203,7 +203,12 @@ async fn an_interrupted_download_continues_only_with_the_same_version() {
         got["bytes"].as_u64().unwrap() <= size as u64 - left,
         "{got}"
     );
-    assert!(fixture.s3.counters().get_bytes < size as u64);
+    // A sum of bytes would include the requests that the killed process had on their way.
+    let fetches = fixture.s3.fetches();
+    assert!(
+        fetches.iter().all(|it| it.range.end > left),
+        "{left}: {fetches:?}"
+    );
     assert!(fixture.read("big") == bytes);
     fs::remove_file(fixture.local_dir.path().join("big")).unwrap();
 
