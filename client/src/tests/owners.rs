@@ -1,6 +1,7 @@
 //! Several clients of real cache nodes: the requests that they cost the store, and the changes that they hear of.
 
 mod outage;
+mod refusals;
 
 use std::net::SocketAddr;
 use std::time::Instant;

@@ -8,7 +8,7 @@ use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 
 use super::remove::may_have_happened;
-use super::validation::check_name;
+use super::validation::{check_name, stat_in_store};
 use crate::changing::ChangeService;
 use crate::changing::write::Draft;
 use crate::cluster::namespace;
@@ -168,21 +168,19 @@ impl ChangeService {
         target: &Target,
         mode: RenameMode,
     ) -> Result<(), ClientError> {
-        let ufs = &source.ufs;
-        let (there, before) = futures::join!(ufs.stat(&target.below), ufs.stat(&source.below));
-        let there = match there {
-            Ok(there) => Some(there),
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(error.into()),
-        };
-        let before = before.map_err(|error| match error.kind() == ErrorKind::NotFound {
-            true => ClientError::NotFound {
+        let (there, before) = futures::join!(stat_in_store(target), stat_in_store(source));
+        let (there, Some(before)) = (there?, before?) else {
+            Box::pin(self.forget_if_outdated(source, None)).await;
+            return Err(ClientError::NotFound {
                 path: source.path.clone(),
-            },
-            false => error.into(),
-        })?;
+            });
+        };
         let is_dir = before.kind == EntryKind::Directory;
-        if let Some(why) = there.and_then(|there| conflict(is_dir, &there, mode)) {
+        if let Some(why) = there
+            .as_ref()
+            .and_then(|there| conflict(is_dir, there, mode))
+        {
+            Box::pin(self.forget_if_outdated(target, there)).await;
             return Err(ClientError::refused(ACTION, &target.path, why));
         }
         let changes = rename_changes(source, target, is_dir);

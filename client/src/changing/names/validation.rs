@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use millpond_proto::{Refusal, change};
-use millpond_ufs::Attributes;
+use millpond_proto::{ErrorKind, Refusal, change};
+use millpond_ufs::{Attributes, Metadata};
 
+use super::entry_changes;
 use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
@@ -65,6 +66,36 @@ impl ChangeService {
             true => Err(ClientError::refused(action, path, Refusal::InUse)),
             false => Ok(target),
         }
+    }
+
+    /// Makes all caches forget `target`, unless they show what the store was `found` to have there.
+    /// A call that fails because of `found` must not be contradicted by the next look-up.
+    pub(crate) async fn forget_if_outdated(&self, target: &Target, found: Option<Metadata>) {
+        let found =
+            found.map(|it| Attr::from_metadata(it, target.mount, &*target.ufs, &target.below));
+        let shown = self.metadata.look_up(&target.path).await;
+        // Programs wait for a lock file by trying again and again, which must not cost a notice each.
+        let is_current = match (shown, found) {
+            (Ok(shown), Some(found)) => {
+                (shown.kind, &shown.version) == (found.kind, &found.version)
+            }
+            (Err(error), None) => error.kind() == ErrorKind::NotFound,
+            _ => false,
+        };
+        if !is_current {
+            let changes = entry_changes(target);
+            self.metadata.announce(&changes).await;
+            self.metadata.forget_here(&changes);
+        }
+    }
+}
+
+/// Asks the store for `target`, past all caches. Returns `None` if it does not exist.
+pub(crate) async fn stat_in_store(target: &Target) -> Result<Option<Metadata>, ClientError> {
+    match target.ufs.stat(&target.below).await {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }
 

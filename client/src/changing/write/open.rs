@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::Refusal;
 use millpond_ufs::Attributes;
 
 use crate::attr::{Attr, FileKind};
 use crate::changing::ChangeService;
-use crate::changing::names::validation::{check_name, inherit};
+use crate::changing::names::validation::{check_name, inherit, stat_in_store};
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
@@ -152,15 +152,15 @@ impl ChangeService {
 
     /// Checks with the store that `target` does not exist.
     async fn check_absent(&self, target: &Target) -> Result<(), ClientError> {
-        match target.ufs.stat(&target.below).await {
-            Ok(_) => Err(ClientError::refused(
-                "create",
-                &target.path,
-                Refusal::Exists,
-            )),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        let Some(found) = stat_in_store(target).await? else {
+            return Ok(());
+        };
+        Box::pin(self.forget_if_outdated(target, Some(found))).await;
+        Err(ClientError::refused(
+            "create",
+            &target.path,
+            Refusal::Exists,
+        ))
     }
 }
 
