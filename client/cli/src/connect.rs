@@ -72,10 +72,14 @@ impl ClusterArgs {
     /// # Errors
     /// [`UsageError`] for a malformed address or an unreadable token file.
     pub(crate) fn control(&self) -> Result<ControlClient, UsageError> {
+        self.control_with(ControlConfig::default())
+    }
+
+    /// Does the same as [`control`](Self::control) with other timeouts.
+    pub(crate) fn control_with(&self, config: ControlConfig) -> Result<ControlClient, UsageError> {
         let chosen = ClusterAccess::choose(self)?;
         let access = ControlAccess::from_saved(self.token_file.as_deref(), chosen.identity);
         let access = access.map_err(|error| UsageError(format!("--token-file: {error}")))?;
-        let config = ControlConfig::default();
         let client = ControlClient::with_access(chosen.coordinators, config, access);
         client.map_err(|error| UsageError(format!("--coordinator: {error}")))
     }

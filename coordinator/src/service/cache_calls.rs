@@ -147,7 +147,7 @@ impl Cache for ControlService {
                 Some(Ok(Ok(Err((kind, message))))) => Err(CallFailure::new(kind, message)),
                 _ => Err(CallFailure::new(
                     ErrorKind::Timeout,
-                    "the measurement did not end: limit it, or use `millpond du --cached`",
+                    "the measurement did not end: limit it, or run `millpond du --cached` with a client token",
                 )),
             }
         };

@@ -374,3 +374,23 @@ fn only_operators_start_jobs_and_viewers_see_them() {
         );
     }
 }
+
+#[test]
+fn a_viewer_sees_the_cached_share_and_no_data() {
+    let lake = Lake::start(1, 1, &[]);
+    lake.put_files("set", 2, 1000);
+    lake.run(&["load", "/data/set", "--wait"]);
+    let du = ["du", "--cached", "/data/set", "/data/s*/00000"];
+    for role in ["viewer", "client", "node"] {
+        let file = lake.path(role).display().to_string();
+        fs::write(&file, lake.run(&["token", "create", "--role", role])).unwrap();
+        let token = ["--token-file", &file];
+        let with_token = [&du[..], &token].concat();
+        match role {
+            "node" => assert!(lake.refused(&with_token).contains("client")),
+            _ => assert_eq!(lake.json(&with_token), lake.json(&du), "{role}"),
+        }
+        let read = lake.command(&[&["fs", "cat", "/data/set/00000"][..], &token].concat());
+        assert_eq!(read.status.success(), role == "client", "{role}");
+    }
+}

@@ -1,13 +1,21 @@
 //! `millpond du --cached`: the part of a directory that the cache nodes have.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::bail;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_client::ClientError;
+use millpond_net::control::ControlConfig;
+use millpond_proto::ErrorKind;
 use millpond_proto::cached::{CachedQuery, CachedReport};
 
 use crate::connect::ClusterArgs;
 use crate::namespace_paths::PathResolver;
 use crate::output::{self, PrintArgs, human, printable};
+
+/// Longest wait for a coordinator, which itself ends a measurement after ten minutes.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(630);
 
 /// Measures and prints each of `paths`. `exact` prints bytes without units.
 pub(super) async fn run(
@@ -17,29 +25,14 @@ pub(super) async fn run(
     format: PrintArgs,
 ) -> anyhow::Result<()> {
     let mut resolver = PathResolver::default();
-    let paths: Vec<_> = paths
-        .iter()
-        .map(|path| resolver.resolve(Path::new(path)))
-        .collect::<Result<_, _>>()?;
-    let session = resolver.cluster(cluster).file_system().await?;
-    let measured = async {
-        let mut reports = Vec::new();
-        for path in paths {
-            reports.push(
-                session
-                    .fs()
-                    .measure_cached(&CachedQuery {
-                        path,
-                        max_files: None,
-                    })
-                    .await?,
-            );
-        }
-        anyhow::Ok(reports)
-    };
-    let reports = measured.await;
-    session.close().await;
-    let reports = reports?;
+    let mut queries = Vec::new();
+    for path in paths {
+        queries.push(CachedQuery {
+            path: resolver.resolve(Path::new(path))?,
+            max_files: None,
+        });
+    }
+    let reports = measure(&resolver.cluster(cluster), &queries).await?;
     match format.is_json() {
         true => output::json(&reports)?,
         false => reports.iter().try_for_each(|report| print(report, exact))?,
@@ -61,6 +54,35 @@ pub(super) async fn run(
         bail!("some directories could not be listed, and are not counted");
     }
     Ok(())
+}
+
+/// Measures as a client of the cluster. A viewer may not be one, so the coordinators measure for it.
+async fn measure(
+    cluster: &ClusterArgs,
+    queries: &[CachedQuery],
+) -> anyhow::Result<Vec<CachedReport>> {
+    let refusal = match cluster.file_system().await {
+        Ok(session) => {
+            let reports = stream::iter(queries).then(|query| session.fs().measure_cached(query));
+            let reports = reports.try_collect().await;
+            session.close().await;
+            return Ok(reports?);
+        }
+        Err(error) if error.downcast_ref().map(ClientError::kind) == Some(ErrorKind::Denied) => {
+            error
+        }
+        Err(error) => return Err(error),
+    };
+    let control = cluster.control_with(ControlConfig {
+        call_timeout: MEASURE_TIMEOUT,
+        ..ControlConfig::default()
+    })?;
+    let reports = stream::iter(queries).then(|query| control.measure_cached(query));
+    match reports.try_collect().await {
+        // The caller is no viewer either. The first refusal says what is wrong with a client's token.
+        Err(error) if error.kind() == ErrorKind::Denied => Err(refusal),
+        reports => Ok(reports?),
+    }
 }
 
 /// Prints the sums of one path, and a line for each node.

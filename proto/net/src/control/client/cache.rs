@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use millpond_proto::ErrorKind;
+use millpond_proto::cached::{CachedQuery, CachedReport};
 use millpond_proto::job::{Job, JobId, JobList, JobSpec};
 use millpond_proto::usage::{UsageReceipt, UsageReport, UsageTables};
 use millpond_proto::wire::pb::{self, Document};
@@ -115,6 +116,22 @@ impl ControlClient {
             "get usage",
             pb::UsageRequest {},
             |mut stub, request| async move { stub.usage(request).await },
+        ))
+    }
+
+    /// Has a node measure the cached part of a path. The client's call timeout must allow for a walk
+    /// over all files there.
+    ///
+    /// # Errors
+    /// `NotFound`; `Denied` without the rights of a viewer; `Unavailable`.
+    pub fn measure_cached(
+        &self,
+        query: &CachedQuery,
+    ) -> BoxFuture<'_, Result<CachedReport, NetError>> {
+        Box::pin(self.call_cache(
+            "measure the cached part",
+            Document::of(query),
+            |mut stub, request| async move { stub.measure_cached(request).await },
         ))
     }
 
