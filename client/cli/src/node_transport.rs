@@ -4,6 +4,7 @@ use std::fmt;
 
 use millpond_client::FileSystem;
 use millpond_fuse::control::Config;
+use millpond_net::block_client::TransportChoice;
 use serde::Serialize;
 
 /// The most nodes that are named in a line.
@@ -36,6 +37,17 @@ impl NodeTransport {
             let (node, choice) = (member.id.to_string(), client.transport_to(member.id)?);
             Some((node, choice.name().to_owned(), choice.to_string()))
         }))
+    }
+
+    /// Reports whether these nodes do not answer over the other transport.
+    pub(crate) fn is_fallback(&self) -> bool {
+        // Mounts report the reason only as text.
+        [
+            TransportChoice::UdpBlocked,
+            TransportChoice::TcpFails("".into()),
+        ]
+        .iter()
+        .any(|choice| self.because.starts_with(&choice.to_string()))
     }
 
     /// Groups nodes by their transport and its reason.
@@ -81,5 +93,24 @@ mod tests {
         let lines: Vec<String> = groups.iter().map(ToString::to_string).collect();
         let many = "tcp to node-1, node-3, node-4, node-5 and 2 more: small";
         assert_eq!(lines, [many, "tcp to node-2: blocked"]);
+    }
+
+    #[test]
+    fn only_a_transport_that_stands_in_for_a_failed_one_is_a_fallback() {
+        for (choice, expected) in [
+            (TransportChoice::UdpBlocked, true),
+            (TransportChoice::TcpFails("refused".into()), true),
+            (TransportChoice::SmallPackets(1500), false),
+            (TransportChoice::LargePackets(9000), false),
+            (TransportChoice::Unencrypted, false),
+        ] {
+            let node = (
+                "node-1".to_owned(),
+                choice.name().to_owned(),
+                choice.to_string(),
+            );
+            let groups = NodeTransport::group([node].into_iter());
+            assert_eq!(groups[0].is_fallback(), expected, "{choice}");
+        }
     }
 }

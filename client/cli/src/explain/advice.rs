@@ -72,6 +72,11 @@ pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
         (None, Some(node)) => {
             format!("{spent}: {change}. This host cannot reach {node}: {UNREACHABLE_REMEDY}.")
         }
-        (None, None) => format!("{spent}: {change}."),
+        (None, None) => match observed.transports.iter().find(|it| it.is_fallback()) {
+            Some(fallback) => format!(
+                "{spent}: {change}. Open the nodes' port for UDP and TCP, since this host has only {fallback}."
+            ),
+            None => format!("{spent}: {change}."),
+        },
     }
 }

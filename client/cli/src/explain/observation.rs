@@ -188,6 +188,9 @@ impl Observation {
         self.store_metadata += remote.store_metadata * scale;
         self.by_node.clone_from(&remote.by_node);
         self.unreachable.clone_from(&remote.unreachable);
+        if self.transports.is_empty() {
+            self.transports.clone_from(&remote.transports);
+        }
     }
 
     /// Returns the seconds at `hop`.

@@ -48,4 +48,10 @@ fn a_node_behind_a_closed_port_is_named_until_the_port_opens() {
     wait_for("the job", || {
         lake.json(&["job", "show", "1"])["state"] == "done"
     });
+    // The link passes only TCP. That is named whichever hop is the slowest.
+    let advice = lake.json(&["explain", "/data/set"])["advice"].to_string();
+    assert!(
+        advice.contains("only tcp to node-2: QUIC gets no answer"),
+        "{advice}"
+    );
 }
