@@ -76,6 +76,7 @@ fn installed_products_are_compared_and_missing_ones_say_how_to_install_them() {
     let out = dir.path().join("run.json");
     let saved = ["--runs", "1", "--out", out.to_str().unwrap()];
     let brief = ["--peers", "--json", "--duration", "50ms", "--size", "1MiB"];
+    let _page_cache = lock_page_cache();
     let output = bench("field", &[&brief[..], &["--files", "8"], &saved].concat());
     let record: Value = successful_record(&output);
     let tools = ["curl", "dd", "fio", "ls"].into_iter().all(has);

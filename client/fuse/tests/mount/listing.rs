@@ -80,12 +80,34 @@ fn a_hundred_thousand_entries_stream_while_some_are_removed() {
     assert_eq!(rig.mounted().stats().open_dirs, 0);
 }
 
+/// Runs the calling test in a process of its own, whose memory no other test uses, and checks that
+/// it passes. Returns `false` in that process.
+fn ran_in_own_process() -> bool {
+    const ALONE: &str = "MILLPOND_TEST_ALONE";
+    if std::env::var_os(ALONE).is_some() {
+        return false;
+    }
+    let thread = std::thread::current();
+    let output = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", thread.name().unwrap(), "--include-ignored"])
+        .env(ALONE, "1")
+        .stderr(std::process::Stdio::inherit())
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(said.contains("ok. 1 passed"), "{said}");
+    true
+}
+
 /// A listing requests only the pages that somebody reads, and keeps few of them.
 #[test]
 #[ignore = "long"]
 fn a_listing_of_a_million_entries_requests_only_pages_that_are_read() {
     const ENTRIES: usize = 1_000_000;
     const PAGE: u64 = 1000;
+    if ran_in_own_process() {
+        return;
+    }
     let s3 = S3Server::start();
     for n in 0..ENTRIES {
         s3.put("data", &format!("d/{n:07}"), "x");

@@ -172,8 +172,13 @@ fn fill(dir: &Path, seed: u64) {
         last_modification: time,
     };
     // Sets the times of all files: s3fs stores the time of the `close`, but may still show that of
-    // the creation.
-    for path in [at("small"), at("large"), at("empty"), odd] {
+    // the creation. And those of directories with entries: until a program sets its time, a mount
+    // shows when it last added an entry, which the store does not keep.
+    let dirs = [at(ODD).join(ODD), at(ODD)];
+    for path in [at("small"), at("large"), at("empty"), odd]
+        .into_iter()
+        .chain(dirs)
+    {
         rustix::fs::utimensat(CWD, path, &times, AtFlags::empty()).unwrap();
     }
 }
