@@ -64,6 +64,11 @@ impl Writer {
         self.draft.make_log();
     }
 
+    /// Reports whether the file is a [log](Self::make_log).
+    pub fn is_log(&self) -> bool {
+        self.draft.is_log()
+    }
+
     /// Discards the changes that were not sent yet, for all handles. The store keeps its version.
     pub fn discard(self) {
         self.draft.discard();
