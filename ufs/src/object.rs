@@ -40,6 +40,7 @@ mod target;
 mod trusted_roots;
 mod xml;
 
+use std::collections::HashSet;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -142,6 +143,11 @@ impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
 
     fn list(&self, dir: &str) -> EntryStream {
         Arc::clone(&self.0).list(dir.to_owned())
+    }
+
+    fn lists_cheaply(&self) -> bool {
+        // Attributes take a request for each entry.
+        !self.0.attributes.are_read()
     }
 
     async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {
@@ -340,6 +346,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
             dir,
             below,
             next: NextPage::First,
+            folder_blobs: None,
         };
         futures::stream::try_unfold(state, |mut state| async move {
             let token = match std::mem::replace(&mut state.next, NextPage::Done) {
@@ -348,12 +355,15 @@ impl<B: ObjectBackend> ObjectTree<B> {
                 NextPage::Done => return Ok(None),
             };
             let inner = &state.inner;
-            let raw = inner
+            let mut raw = inner
                 .backend
                 .page(&state.below, token, inner.page_size)
                 .await?;
             if let Some(token) = &raw.next {
                 state.next = NextPage::After(token.clone());
+            }
+            if let Some(keys) = raw.folder_blobs.take() {
+                state.folder_blobs.get_or_insert_default().extend(keys);
             }
             let mut page = state.pager.add_page(raw);
             page.hidden += inner.hide_backslashes(&mut page.entries);
@@ -367,7 +377,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
                 return Err(inner.not_found(UfsOp::List, &state.dir));
             }
             inner
-                .find_folder_blobs(&state.below, &mut page.entries)
+                .find_folder_blobs(&state.below, state.folder_blobs.as_ref(), &mut page.entries)
                 .await?;
             let entries = inner.add_attributes(&state.below, page.entries).await?;
             Ok(Some((entries, state)))
@@ -453,6 +463,8 @@ struct TreeListing<B> {
     below: String,
     pager: EntryPager,
     next: NextPage,
+    /// Those of all pages so far, because the pager holds entries back.
+    folder_blobs: Option<HashSet<String>>,
 }
 
 /// The next page of a listing.

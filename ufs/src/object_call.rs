@@ -197,6 +197,8 @@ pub enum ObjectCall {
     RemoveHidden,
     /// Lists the keys below a directory: [`ObjectAnswer::Keys`].
     ListKeys(KeyQuery),
+    /// Is refused as `NotEmpty` if a key in or below a directory that listings hide has data.
+    CheckHidden,
 }
 
 /// The result of an [`ObjectCall`].
@@ -227,7 +229,7 @@ impl ObjectCall {
             }
             Self::SetTags(..) => UfsOp::SetAttributes,
             Self::PutMarker(_) => UfsOp::CreateDir,
-            Self::ListVersions(_) | Self::ListKeys(_) => UfsOp::List,
+            Self::ListVersions(_) | Self::ListKeys(_) | Self::CheckHidden => UfsOp::List,
             Self::RemoveMarker | Self::RemoveVersion(_) | Self::RemoveHidden => UfsOp::Remove,
             Self::CopyHidden(_) => UfsOp::Copy,
         }
@@ -297,7 +299,9 @@ pub async fn answer_for_plain_files<U: Ufs + ?Sized>(
         ObjectCall::DescribeMarker | ObjectCall::PutMarker(_) | ObjectCall::RemoveMarker => {
             "directory markers"
         }
-        ObjectCall::CopyHidden(_) | ObjectCall::RemoveHidden => "hidden keys",
+        ObjectCall::CopyHidden(_) | ObjectCall::RemoveHidden | ObjectCall::CheckHidden => {
+            "hidden keys"
+        }
         ObjectCall::ListKeys(_) => "listings of keys",
         _ => "versions",
     };

@@ -84,6 +84,12 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     /// kinds of [`stat`](Self::stat).
     fn list(&self, dir: &str) -> EntryStream;
 
+    /// Reports whether a page of a listing costs about as much as one [`stat`](Self::stat). Then it
+    /// pays to list a directory in which a few names are looked up.
+    fn lists_cheaply(&self) -> bool {
+        false
+    }
+
     /// Returns the names in the directory at `dir` that begin with `start`, or some of them if there
     /// are more than `most`. That takes one request, so a caller who is about to look up many names
     /// learns which of them exist. `start` itself may be among the names although it does not exist.
@@ -329,7 +335,8 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         Err(read_only(UfsOp::CreateDir, self.object_uri(path)))
     }
 
-    /// Removes the empty directory at `path`.
+    /// Removes the empty directory at `path`. It is not empty if it hides an object with data: that
+    /// refusal names the keys, and is the only `NotEmpty` with a hint.
     ///
     /// # Errors
     /// `NotFound`. Refused: `NotEmpty`, `NotADirectory`, `ReadOnly`. The kinds of

@@ -24,6 +24,7 @@ mod cli {
     mod files;
     mod full_disk;
     mod gateway;
+    mod hidden_keys;
     mod jobs;
     mod killed;
     mod limits;

@@ -34,6 +34,7 @@ use std::time::Instant;
 
 use millpond_proto::PathChange;
 use millpond_ufs::UfsError;
+pub(crate) use remove_all::HiddenData;
 pub use remove_all::Removal;
 
 use crate::attr::Attr;
@@ -78,6 +79,12 @@ impl ChangeService {
         call: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
         let result = self.metadata.change(changes, Box::pin(call)).await;
+        // A program that uses a mount sees only `ENOTEMPTY`, for a directory that lists as empty.
+        if let Err(ClientError::Ufs(error)) = &result
+            && remove::hides_data(error)
+        {
+            tracing::warn!("{error}");
+        }
         if result.is_err() {
             // The cached listing that allowed the change may be outdated.
             self.metadata.forget_here(changes);

@@ -6,6 +6,7 @@ use millpond_ufs::{AttributeChange, Attributes, RenameMode};
 
 use super::FileSystem;
 use crate::attr::Attr;
+use crate::changing::names::HiddenData;
 use crate::changing::names::Removal;
 use crate::error::ClientError;
 
@@ -112,7 +113,8 @@ impl FileSystem {
     }
 
     /// Removes the directory `path` with everything below it, `at_once` files at a time. Calls `note` with the outcome
-    /// for each file and directory. A failure does not stop the rest.
+    /// for each file and directory. A failure does not stop the rest. In an object store, the keys that no listing
+    /// shows are removed, too.
     ///
     /// # Errors
     /// Before anything is removed: `ReadOnly`, `InUse` for a mount and for directories above one, `NotEmpty` if a file
@@ -123,7 +125,27 @@ impl FileSystem {
         at_once: usize,
         note: impl Fn(Removal) + Send + Sync,
     ) -> Result<(), ClientError> {
-        self.services.changing.remove_all(path, at_once, note).await
+        let changing = &self.services.changing;
+        changing
+            .remove_all(path, at_once, HiddenData::Remove, note)
+            .await
+    }
+
+    /// As [`remove_all`](Self::remove_all), for a caller that knows only what listings show. Other objects with data
+    /// stay, and `note` gets an error for their directories.
+    ///
+    /// # Errors
+    /// Those of [`remove_all`](Self::remove_all).
+    pub async fn remove_listed(
+        &self,
+        path: &str,
+        at_once: usize,
+        note: impl Fn(Removal) + Send + Sync,
+    ) -> Result<(), ClientError> {
+        let changing = &self.services.changing;
+        changing
+            .remove_all(path, at_once, HiddenData::Keep, note)
+            .await
     }
 
     /// Renames `from` to `to`, and replaces what POSIX allows to be replaced.

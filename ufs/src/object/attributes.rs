@@ -275,15 +275,22 @@ impl<B: ObjectBackend> ObjectTree<B> {
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
         let kind = EntryKind::Directory;
-        let mut extra = match self.writer().describe(below).await? {
-            Some((_, extra)) => extra,
-            None => self.new_headers(kind, &Attributes::default()),
+        let (marker, mut extra) = match self.writer().describe(below).await? {
+            Some((marker, extra)) => (Some(marker), extra),
+            None => (None, self.new_headers(kind, &Attributes::default())),
         };
         posix::apply_change(&mut extra, kind, change, SystemTime::now());
         self.check_metadata_size(op, below, &extra)?;
-        self.writer()
-            .put_object(op, below, Bytes::new(), &extra, &Condition::Any)
-            .await?;
+        let (writer, any) = (self.writer(), &Condition::Any);
+        match marker.filter(|marker| marker.size > 0) {
+            // Another program has stored data in the marker.
+            Some(marker) => writer.copy(op, &marker, below, Some(&extra), any).await?,
+            None => {
+                writer
+                    .put_object(op, below, Bytes::new(), &extra, any)
+                    .await?
+            }
+        };
         Ok(posix::describe_directory(&extra))
     }
 

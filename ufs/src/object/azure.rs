@@ -7,7 +7,7 @@ mod metadata_names;
 mod upload;
 mod writer;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use object_store::azure::{
@@ -22,6 +22,7 @@ pub(super) use codes::PermanentCode;
 use crate::context::UfsContext;
 use crate::error::{UfsError, chain};
 use crate::layer::RequestLimiter;
+use crate::object::azure::listing::ListMetadata;
 use crate::object::azure::writer::AzureWriter;
 use crate::object::call_log::LoggingConnector;
 use crate::object::client::Signer;
@@ -111,9 +112,13 @@ pub(crate) fn open(
             }
         }
     }
+    let listing_signer = Arc::new(OnceLock::new());
     builder = builder
         .with_skip_signature(is_anonymous)
-        .with_http_connector(resend.wrap_connector(LoggingConnector::new(Arc::clone(limiter))));
+        .with_http_connector(ListMetadata {
+            inner: resend.wrap_connector(LoggingConnector::new(Arc::clone(limiter))),
+            signer: Arc::clone(&listing_signer),
+        });
     let store = builder.build().map_err(|error| {
         let texts = chain(&error, |text| redactor.scrub(text));
         options.invalid("credentials or endpoint", texts.join(": "))
@@ -147,6 +152,7 @@ pub(crate) fn open(
         credentials: credentials.clone(),
         account: account.to_owned(),
     };
+    listing_signer.get_or_init(|| signer.clone());
     let settings =
         roots.apply_to_store(network::client_options(options, policy, address.as_ref())?);
     let http = resend.wrap(network::writing_client(options, settings, policy, limiter)?);
@@ -157,7 +163,7 @@ pub(crate) fn open(
 }
 
 /// Signs requests with the credentials of a mount.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct AzureSigner {
     /// `None` for a container with public access.
     credentials: Option<AzureCredentialProvider>,

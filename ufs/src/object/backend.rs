@@ -43,7 +43,7 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
     /// Lists a page of all objects whose keys begin with `prefix`, whatever follows it.
     async fn flat_page(&self, prefix: &str, token: Option<String>) -> Result<RawPage, UfsError>;
 
-    /// Reports whether an empty object may stand for a directory, which only [`head`](Self::head) tells.
+    /// Reports whether an empty object may stand for a directory. Its metadata tells.
     fn has_folder_blobs(&self) -> bool {
         false
     }
@@ -310,6 +310,8 @@ pub(crate) struct RawPage {
     pub(crate) hidden: u64,
     /// The listed directory has a marker that the page does not show.
     pub(crate) has_marker: bool,
+    /// Keys of the objects that stand for directories, if the page has metadata.
+    pub(crate) folder_blobs: Option<Vec<String>>,
     /// Token of the next page, or `None` after the last one.
     pub(crate) next: Option<String>,
 }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 
+use super::hidden_keys::is_listed;
 use super::{ObjectBackend, ObjectMeta, ObjectTree};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{EntryKind, Metadata};
@@ -190,7 +191,8 @@ impl<B: ObjectBackend> ObjectTree<B> {
         self.put_new_marker(UfsOp::CreateDir, &below, &extra).await
     }
 
-    /// Removes a directory that lists as empty, with the keys that it hides. Its parent stays, depending on [`DirectoryMode`].
+    /// Removes a directory that lists as empty, unless it hides an object with data. Its parent
+    /// stays, depending on [`DirectoryMode`].
     pub(super) async fn remove_dir(&self, path: &str) -> Result<(), UfsError> {
         let refused =
             |refusal, cause: &str| Err(self.refused(refusal, UfsOp::RemoveDir, path, cause));
@@ -199,22 +201,28 @@ impl<B: ObjectBackend> ObjectTree<B> {
         }
         let key = self.writable_key(UfsOp::RemoveDir, path).await?;
         let below = format!("{key}/");
-        let (page, has_namesake, parent_marker) = futures::join!(
+        let (page, namesake, parent_marker) = futures::join!(
             self.first_names(&below, 2),
-            self.has_namesake(&key, &below),
+            self.namesake(&key, &below),
             self.marker_to_keep_parent(path)
         );
-        let (page, has_namesake) = (page?, has_namesake?);
+        let (page, namesake) = (page?, namesake?);
         let object = if page.has_keys() {
-            let shows_none =
-                page.prefixes.is_empty() && page.objects.iter().all(|object| object.key == below);
-            let only_marker = page.hidden == 0 && page.next.is_none();
-            if !shows_none || !(only_marker || self.remove_if_all_hidden(&below).await?) {
+            let keys = page.objects.iter().map(|object| &object.key);
+            let shows_any = keys.chain(&page.prefixes).any(|key| is_listed(&below, key));
+            let is_complete = page.next.is_none() && page.names() == page.objects.len() as u64;
+            let hidden = match (shows_any, is_complete) {
+                (true, _) => None,
+                (false, true) => Some(page.objects),
+                (false, false) => self.all_hidden(&below).await?,
+            };
+            let Some(mut hidden) = hidden else {
                 return refused(Refusal::NotEmpty, "it is not empty");
-            }
-            if has_namesake {
-                self.writer().delete(UfsOp::RemoveDir, &key).await?;
-            }
+            };
+            hidden.extend(namesake);
+            self.refuse_data(path, &hidden)?;
+            hidden.retain(|object| object.key != below);
+            self.delete_all(hidden).await?;
             below
         } else if self.is_stored_directory(&below).await? {
             key

@@ -1,10 +1,12 @@
-//! Keys that listings hide: those with a name that no file can have, and objects with the name of a
-//! directory. They belong to their directory, and are moved and removed with it.
+//! Keys that listings hide: those with a name that no file can have, objects with the name of a
+//! directory, and markers with content. They move with their directory. `rmdir` deletes the empty
+//! ones, and is refused if any has data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::Refusal;
 
 use super::pager::sort_key;
 use super::{HeadResult, ObjectBackend, ObjectMeta, ObjectTree};
@@ -15,6 +17,15 @@ use crate::write::Condition;
 
 /// Requests that one call has in flight.
 const PARALLEL_REQUESTS: usize = 16;
+
+/// Most keys that an error names.
+const MAX_NAMED_KEYS: usize = 10;
+
+/// Reports whether `key`, which begins with `below`, makes an entry in the listing of that directory.
+pub(super) fn is_listed(below: &str, key: &str) -> bool {
+    let rest = key.strip_prefix(below).unwrap_or(key);
+    find_fault(rest.split('/').next().unwrap_or_default()).is_none()
+}
 
 impl<B: ObjectBackend> ObjectTree<B> {
     /// Copies the hidden keys of the tree at `from` to the tree at `to`, and returns their number.
@@ -47,41 +58,66 @@ impl<B: ObjectBackend> ObjectTree<B> {
         self.delete_all(self.hidden_in_tree(&key).await?).await
     }
 
-    /// Removes the keys that begin with `below` if a listing of that directory shows none of them.
-    /// Reports whether that was so.
-    pub(super) async fn remove_if_all_hidden(&self, below: &str) -> Result<bool, UfsError> {
-        let mut objects = self.objects_below(below).await?;
-        objects.remove(below);
-        let is_shown = |key: &String| {
-            find_fault(key[below.len()..].split('/').next().unwrap_or_default()).is_none()
-        };
-        if objects.keys().any(is_shown) {
-            return Ok(false);
-        }
-        tracing::warn!(
-            directory = self.backend.uri_of(below),
-            keys = objects.len(),
-            first = objects.keys().next(),
-            "a directory is removed with keys that no listing shows"
-        );
-        self.delete_all(objects.into_values().collect()).await?;
-        Ok(true)
+    /// Is refused as `NotEmpty` if a hidden key of the tree at `path` has data.
+    pub(super) async fn check_hidden(&self, path: &str) -> Result<(), UfsError> {
+        let key = self.key(UfsOp::List, path)?;
+        self.refuse_data(path, &self.hidden_in_tree(&key).await?)
     }
 
-    /// Reports whether the directory at `key` has an object of its own name: a marker of another
-    /// tool, or a file that it hides.
-    pub(super) async fn has_namesake(&self, key: &str, below: &str) -> Result<bool, UfsError> {
-        Ok(match self.needs_head.load(Ordering::Relaxed) {
-            true => self.backend.head(key).await? != HeadResult::Nothing,
-            false => self.look_up(key, below).await?.0.is_some(),
+    /// Refuses the removal of the directory at `path` if any of its `hidden` objects has data.
+    pub(super) fn refuse_data(&self, path: &str, hidden: &[ObjectMeta]) -> Result<(), UfsError> {
+        let mut with_data = hidden.iter().filter(|object| object.size > 0);
+        let named = with_data.by_ref().take(MAX_NAMED_KEYS);
+        let mut keys: Vec<_> = named.map(|object| format!("{:?}", object.key)).collect();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        if let more @ 1.. = with_data.count() {
+            keys.push(format!("and {more} more"));
+        }
+        let cause = format!("it has data that no listing shows: {}", keys.join(", "));
+        let error = self.refused(Refusal::NotEmpty, UfsOp::RemoveDir, path, &cause);
+        Err(error.with_hint("`millpond fs rm -r` removes the directory with these keys"))
+    }
+
+    /// Returns the objects whose keys begin with `below`, or `None` if a listing shows any of them.
+    pub(super) async fn all_hidden(
+        &self,
+        below: &str,
+    ) -> Result<Option<Vec<ObjectMeta>>, UfsError> {
+        let objects = self.objects_below(below).await?;
+        let shows_any = objects.keys().any(|key| is_listed(below, key));
+        Ok((!shows_any).then(|| objects.into_values().collect()))
+    }
+
+    /// Returns the object with the name of the directory at `key`: a marker of another tool, or a
+    /// file that the directory hides.
+    pub(super) async fn namesake(
+        &self,
+        key: &str,
+        below: &str,
+    ) -> Result<Option<ObjectMeta>, UfsError> {
+        if !self.needs_head.load(Ordering::Relaxed) {
+            return Ok(self.look_up(key, below).await?.0);
+        }
+        Ok(match self.backend.head(key).await? {
+            HeadResult::Nothing => None,
+            HeadResult::Object(object) => Some(object),
+            HeadResult::Directory => Some(ObjectMeta {
+                key: key.to_owned(),
+                size: 0,
+                version: None,
+                mtime: None,
+            }),
         })
     }
 
-    /// Turns those of `entries` into directories that are empty blobs which stand for one. Azure's
-    /// listings do not tell, so each empty blob costs a request.
+    /// Turns those of `entries` into directories that are empty blobs which stand for one. `listed`
+    /// has their keys. If the listing had no metadata, each empty blob costs a request.
     pub(super) async fn find_folder_blobs(
         &self,
         below: &str,
+        listed: Option<&HashSet<String>>,
         entries: &mut [UfsEntry],
     ) -> Result<(), UfsError> {
         if !self.backend.has_folder_blobs() {
@@ -92,9 +128,12 @@ impl<B: ObjectBackend> ObjectTree<B> {
         let mut checks = Vec::new();
         for entry in entries.iter_mut().filter(empty) {
             checks.push(async move {
-                if self.backend.head(&format!("{below}{}", entry.name)).await?
-                    == HeadResult::Directory
-                {
+                let key = format!("{below}{}", entry.name);
+                let is_folder = match listed {
+                    Some(folders) => folders.contains(&key),
+                    None => self.backend.head(&key).await? == HeadResult::Directory,
+                };
+                if is_folder {
                     entry.metadata = Metadata::directory();
                 }
                 Ok::<(), UfsError>(())
@@ -128,7 +167,10 @@ impl<B: ObjectBackend> ObjectTree<B> {
                     .next()
                     .is_some_and(|(key, _)| key.starts_with(&directory))
             };
-            !rest.is_empty() && (has_bad_name() || (!rest.ends_with('/') && has_directory()))
+            match object.key.ends_with('/') {
+                true => object.size > 0 || !rest.is_empty() && has_bad_name(),
+                false => has_bad_name() || has_directory(),
+            }
         };
         let hidden = objects.values().filter(is_hidden).cloned();
         Ok(hidden.chain(namesake.filter(|_| is_directory)).collect())
@@ -151,7 +193,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
         }
     }
 
-    async fn delete_all(&self, objects: Vec<ObjectMeta>) -> Result<(), UfsError> {
+    pub(super) async fn delete_all(&self, objects: Vec<ObjectMeta>) -> Result<(), UfsError> {
         let delete = |object: ObjectMeta| async move {
             self.writer().delete(UfsOp::Remove, &object.key).await
         };

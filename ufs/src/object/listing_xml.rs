@@ -20,6 +20,8 @@ pub(crate) struct ListedNames {
     pub(crate) prefixes: Vec<String>,
     /// Number of elements that were removed.
     pub(crate) hidden: u64,
+    /// Keys of Azure's blobs that stand for directories, if the page has metadata.
+    pub(crate) folder_blobs: Option<Vec<String>>,
     /// All objects of a flat listing.
     pub(crate) objects: Vec<ObjectMeta>,
 }
@@ -58,7 +60,19 @@ pub(crate) fn take_objects(body: Bytes) -> (Bytes, ListedNames) {
 
 /// Reports whether a listed blob is a directory of an Azure account with a hierarchical namespace.
 fn is_directory(blob: &str) -> bool {
-    xml::text(blob, "ResourceType").is_some_and(|kind| kind == "directory")
+    // The metadata may have the same name.
+    let properties = xml::elements(blob, &["Properties"]).next();
+    let kind = properties.and_then(|properties| xml::text(properties.content, "ResourceType"));
+    kind.is_some_and(|kind| kind == "directory")
+}
+
+/// Reports whether the metadata of a listed blob says that it stands for a directory. Returns `None`
+/// if the listing has no metadata.
+pub(super) fn is_folder_blob(blob: &str) -> Option<bool> {
+    // Names of metadata keep the case that their writer gave them.
+    let metadata = xml::elements(blob, &["Metadata"]).next()?;
+    let flag = xml::text(&metadata.content.to_ascii_lowercase(), "hdi_isfolder");
+    Some(flag.is_some_and(|flag| flag == "true"))
 }
 
 /// Removes the elements from `body` that no file can stand for. Returns the rest, and the names in
@@ -82,6 +96,12 @@ pub(crate) fn filter_listing(body: Bytes, prefix: &str) -> (Bytes, ListedNames) 
             continue;
         };
         let is_directory = element.tag == "Blob" && is_directory(element.content);
+        if element.tag == "Blob"
+            && let Some(is_folder) = is_folder_blob(element.content)
+        {
+            let folders = listed.folder_blobs.get_or_insert_default();
+            folders.extend(is_folder.then(|| name.clone()));
+        }
         if is_shown(&name, prefix, is_prefix) {
             match is_prefix {
                 true => listed.prefixes.push(name),

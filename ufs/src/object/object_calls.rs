@@ -65,6 +65,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
                 return self.copy_hidden(path, to).await.map(ObjectAnswer::Count);
             }
             ObjectCall::RemoveHidden => self.remove_hidden(path).await?,
+            ObjectCall::CheckHidden => self.check_hidden(path).await?,
             ObjectCall::PutMarker(headers) => self.put_marker_with(op, path, headers).await?,
             ObjectCall::RemoveMarker => self.writer().delete(op, &(key()? + "/")).await?,
             ObjectCall::RemoveVersion(id) => self.versions(op)?.remove_version(&key()?, id).await?,

@@ -168,6 +168,7 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
         let mut raw = RawPage {
             prefixes: listed.prefixes,
             hidden: listed.hidden,
+            folder_blobs: listed.folder_blobs,
             next: page.page_token,
             ..RawPage::default()
         };

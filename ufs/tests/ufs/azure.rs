@@ -52,14 +52,20 @@ async fn a_folder_blob_is_a_directory_and_is_removed_as_one() {
     };
     account.put("dir/folder", folder);
     account.put("dir/empty", blob(""));
-    let entries = ufs.list("dir").try_concat().await.unwrap();
-    let kinds = entries
-        .iter()
-        .map(|entry| (&*entry.name, entry.metadata.is_directory()));
-    assert_eq!(
-        kinds.collect::<Vec<_>>(),
-        [("empty", false), ("folder", true)]
-    );
+    // Only a listing without metadata leaves a question about each empty blob.
+    for (omits_metadata, requests) in [(false, 1), (true, 3)] {
+        account.state.lock().omits_metadata = omits_metadata;
+        let before = account.state.lock().requests;
+        let entries = ufs.list("dir").try_concat().await.unwrap();
+        let kinds = entries
+            .iter()
+            .map(|entry| (&*entry.name, entry.metadata.is_directory()));
+        assert_eq!(
+            kinds.collect::<Vec<_>>(),
+            [("empty", false), ("folder", true)]
+        );
+        assert_eq!(account.state.lock().requests - before, requests);
+    }
     assert!(ufs.stat("dir/folder").await.unwrap().is_directory());
     assert!(names(&*ufs, "dir/folder").await.unwrap().is_empty());
     ufs.remove_dir("dir/folder").await.unwrap();

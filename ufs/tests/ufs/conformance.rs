@@ -116,6 +116,11 @@ macro_rules! over_writable {
     };
 }
 
+over!(memory, writes as memory_hidden: only_empty_objects_go_with_their_directory);
+over!(s3, writes as s3_hidden: only_empty_objects_go_with_their_directory);
+over!(erasure, writes as erasure_hidden: only_empty_objects_go_with_their_directory);
+over!(remote, writes as remote_hidden: only_empty_objects_go_with_their_directory);
+
 over_writable!(memory as memory_written);
 over_writable!(local as local_written);
 over_writable!(volume as volume_written);

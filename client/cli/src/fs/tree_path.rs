@@ -196,6 +196,7 @@ impl TreePath {
     }
 
     /// Removes the file, or the directory with everything below it. `attr` says which of them it is.
+    /// Objects with data that no listing shows stay, because no transfer has seen them.
     pub(super) async fn remove(&self, attr: &Attr) -> anyhow::Result<()> {
         let (path, is_dir) = (self.path.clone(), attr.is_dir());
         match &self.tree {
@@ -214,7 +215,7 @@ impl TreePath {
                         failed.lock().get_or_insert(error);
                     }
                 };
-                fs.remove_all(&path, PARALLEL_REMOVALS, note).await?;
+                fs.remove_listed(&path, PARALLEL_REMOVALS, note).await?;
                 match failed.into_inner() {
                     Some(error) => Err(error.into()),
                     None => Ok(()),

@@ -71,6 +71,15 @@ impl ChangeService {
             Err(error) if error.kind() == ErrorKind::NotFound => true,
             Err(error) => return Err(error.into()),
         };
+        // The copies of hidden keys would replace those of the target.
+        if !top_is_new
+            && let Err(error) = (target.ufs)
+                .object_call(&target.below, &ObjectCall::CheckHidden)
+                .await
+            && error.kind() != ErrorKind::Unsupported
+        {
+            return Err(error.into());
+        }
         let moving = TreeMove::new(source, target);
         let replaced = match moving.keeps_attributes && !top_is_new {
             true => Some(target.ufs.attributes(&target.below).await?),

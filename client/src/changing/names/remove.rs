@@ -92,6 +92,11 @@ pub(super) fn may_have_happened(error: &UfsError) -> bool {
     error.refusal().is_none() && matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Unavailable)
 }
 
+/// Reports whether a directory was not removed because of objects with data that no listing shows.
+pub(super) fn hides_data(error: &UfsError) -> bool {
+    error.refusal() == Some(Refusal::NotEmpty) && error.hint().is_some()
+}
+
 /// Treats a missing entry as removed.
 pub(super) fn ignore_missing(removed: Result<(), UfsError>) -> Result<(), UfsError> {
     match removed {

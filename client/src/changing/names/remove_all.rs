@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use millpond_proto::{ErrorKind, PathChange, Refusal};
+use millpond_ufs::object_call::ObjectCall;
 use millpond_ufs::{Ufs, UfsError};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::entry_changes;
-use super::remove::{ignore_missing, may_have_happened};
+use super::remove::{hides_data, ignore_missing, may_have_happened};
 use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::error::ClientError;
@@ -27,6 +28,14 @@ pub struct Removal {
     pub result: Result<(), ClientError>,
 }
 
+/// The fate of the objects with data in a tree that no listing shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HiddenData {
+    Remove,
+    /// They stay with their directories, which are reported as failures.
+    Keep,
+}
+
 impl ChangeService {
     /// Removes the directory `path` with everything below it, with at most `at_once` removals in flight. Calls `report`
     /// with the outcome for each entry.
@@ -34,6 +43,7 @@ impl ChangeService {
         self: &Arc<Self>,
         path: &str,
         at_once: usize,
+        hidden: HiddenData,
         report: impl Fn(Removal) + Send + Sync,
     ) -> Result<(), ClientError> {
         let path = namespace::normalize(path)?;
@@ -43,7 +53,7 @@ impl ChangeService {
         }
         let removal = TreeRemoval {
             ufs: &*target.ufs,
-            has_keys: !target.abilities.atomic_rename,
+            removes_hidden: hidden == HiddenData::Remove && !target.abilities.atomic_rename,
             top: &target.below,
             path,
             permits: Semaphore::new(at_once.max(1)),
@@ -70,8 +80,8 @@ impl ChangeService {
 /// A directory that is being removed.
 struct TreeRemoval<'a, F> {
     ufs: &'a dyn Ufs,
-    /// True in an object store.
-    has_keys: bool,
+    /// True if it is in an object store, and the keys that no listing shows go with it.
+    removes_hidden: bool,
     /// Its path in the store.
     top: &'a str,
     path: &'a str,
@@ -169,15 +179,25 @@ impl<F: Fn(Removal) + Send + Sync> TreeRemoval<'_, F> {
     /// that was reported.
     async fn remove_dir(&self, dir: String) {
         let _permit = self.permits.acquire().await;
-        let removed = match self.ufs.remove_dir(&dir).await {
+        let mut removed = self.ufs.remove_dir(&dir).await;
+        if self.removes_hidden && removed.as_ref().is_err_and(hides_data) {
+            removed = match self.ufs.object_call(&dir, &ObjectCall::RemoveHidden).await {
+                Ok(_) => self.ufs.remove_dir(&dir).await,
+                Err(error) => Err(error),
+            };
+        }
+        let removed = match removed {
             // The directory has gone with its last file, and has hidden an object of its name.
-            Err(error) if self.has_keys && error.refusal() == Some(Refusal::NotADirectory) => {
+            Err(error)
+                if self.removes_hidden && error.refusal() == Some(Refusal::NotADirectory) =>
+            {
                 self.ufs.remove_member(&dir).await
             }
             removed => removed,
         };
         let removed = ignore_missing(removed);
-        let is_not_empty = |error: &UfsError| error.refusal() == Some(Refusal::NotEmpty);
+        let is_not_empty =
+            |error: &UfsError| error.refusal() == Some(Refusal::NotEmpty) && !hides_data(error);
         let is_explained =
             self.failed.load(Ordering::Relaxed) && removed.as_ref().is_err_and(is_not_empty);
         if !is_explained {

@@ -1,15 +1,22 @@
-//! Listings of keys by `List Blobs`. They include the metadata, so digests cost no request.
+//! Listings by `List Blobs`. They include the metadata, so digests and the blobs that stand for
+//! directories cost no request.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock, OnceLock};
 
+use async_trait::async_trait;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
+};
 use reqwest::Method;
 
-use super::metadata_names;
+use super::{AzureSigner, metadata_names};
 use crate::digest::DIGEST;
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::StorageFeatures;
-use crate::object::client::{SignedClient, StoreRequest};
+use crate::object::client::{SignedClient, Signer as _, StoreRequest};
 use crate::object::key_listing::{listed_object, relative_batch};
+use crate::object::listing_xml::is_folder_blob;
 use crate::object::xml::{self, Element};
 use crate::object_call::{KeyBatch, KeyQuery, KeyState};
 
@@ -71,9 +78,7 @@ fn listed_key(blob: &Element<'_>, features: &StorageFeatures) -> Option<(String,
             KeyState::Directory,
         ));
     }
-    if !key.ends_with('/')
-        && text("hdi_isfolder").is_some_and(|flag| flag.eq_ignore_ascii_case("true"))
-    {
+    if !key.ends_with('/') && is_folder_blob(blob.content) == Some(true) {
         return None;
     }
     let tags = ["Content-Length", "Etag", "Last-Modified", "AccessTier"];
@@ -84,4 +89,41 @@ fn listed_key(blob: &Element<'_>, features: &StorageFeatures) -> Option<(String,
         .user
         .extend(text(&DIGEST_TAG).map(|digest| (DIGEST.to_owned(), digest)));
     Some((key, KeyState::Described(info)))
+}
+
+/// Wraps a connector or client of `object_store`, whose listings of directories cannot ask for
+/// metadata themselves.
+#[derive(Debug)]
+pub(super) struct ListMetadata<T> {
+    pub(super) inner: T,
+    /// It is set once the store's client exists, which knows the emulator's key.
+    pub(super) signer: Arc<OnceLock<AzureSigner>>,
+}
+
+impl<T: HttpConnector> HttpConnector for ListMetadata<T> {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let (inner, signer) = (self.inner.connect(options)?, Arc::clone(&self.signer));
+        Ok(HttpClient::new(ListMetadata { inner, signer }))
+    }
+}
+
+#[async_trait]
+impl HttpService for ListMetadata<HttpClient> {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let extended = self.with_metadata(&request).await;
+        self.inner.execute(extended.unwrap_or(request)).await
+    }
+}
+
+impl ListMetadata<HttpClient> {
+    /// Returns a newly signed `request` that asks for metadata, if it lists a directory.
+    async fn with_metadata(&self, request: &HttpRequest) -> Option<HttpRequest> {
+        let mut pairs = request.uri().query()?.split('&');
+        pairs.find(|pair| pair.starts_with("delimiter="))?;
+        let mut extended = request.clone();
+        *extended.uri_mut() = format!("{}&include=metadata", request.uri()).parse().ok()?;
+        extended.headers_mut().remove("authorization");
+        self.signer.get()?.sign(&mut extended).await.ok()?;
+        Some(extended)
+    }
 }

@@ -35,6 +35,9 @@ pub(crate) struct Stored {
     pub(crate) refused: BTreeMap<String, Refusal>,
     /// `true` if each listing begins with an empty page.
     pub(crate) has_empty_pages: bool,
+    /// `true` if listings have no metadata, whatever they are asked for.
+    pub(crate) omits_metadata: bool,
+    pub(crate) requests: u64,
     puts: u64,
 }
 
@@ -136,6 +139,7 @@ impl Stored {
     }
 
     fn answer(&mut self, call: &Call<'_>) -> Result<Response, Refused> {
+        self.requests += 1;
         if let Some(refusal) = self.refused.get(call.key)
             && refusal.method == call.method
             && call.header(refusal.unless).is_none()
@@ -283,11 +287,16 @@ impl Stored {
         }
         for key in self.blobs.keys().filter(is_in) {
             let blob = &self.blobs[key];
+            let metadata = match blob.is_folder {
+                _ if self.omits_metadata || call.query("include") != "metadata" => "",
+                true => "<Metadata><Hdi_isfolder>true</Hdi_isfolder></Metadata>",
+                false => "<Metadata />",
+            };
             write!(
                 body,
                 "<Blob><Name>{key}</Name><Properties><Last-Modified>{DATE}</Last-Modified>\
                  <Etag>{}</Etag><Content-Length>{}</Content-Length><Content-Type>a/b</Content-Type>\
-                 <ResourceType>file</ResourceType></Properties></Blob>",
+                 <ResourceType>file</ResourceType></Properties>{metadata}</Blob>",
                 blob.e_tag.trim_matches('"'),
                 blob.data.len()
             )

@@ -498,3 +498,38 @@ pub(crate) async fn headers_are_kept_by_puts_uploads_and_copies(store: &dyn Stor
         .unwrap();
     assert!(describe("put").await.headers.user.is_empty());
 }
+
+/// The removal of a directory deletes the empty objects that it hides. One with data prevents it,
+/// and is named, until the hidden keys are removed as such.
+pub(crate) async fn only_empty_objects_go_with_their_directory(store: &dyn Store) {
+    let ufs = store.ufs().await;
+    for key in ["d", "d/", "d//part", "d//", "d/./a/b", "d/tab\there"] {
+        store.put("d/", b"");
+        store.put(key, b"");
+        ufs.remove_dir("d").await.unwrap();
+        assert_eq!(kind(&*ufs, "d").await, Err(ErrorKind::NotFound), "{key}");
+
+        store.put("d/", b"");
+        store.put(key, b"data");
+        let error = ufs.remove_dir("d").await.unwrap_err();
+        assert_eq!(error.refusal(), Some(Refusal::NotEmpty), "{key}");
+        let text = error.to_string();
+        assert!(
+            text.contains(&format!("/{}\"", key.escape_debug())),
+            "{text}"
+        );
+        assert!(text.contains("millpond fs rm -r"), "{text}");
+        let checked = ufs.object_call("d", &ObjectCall::CheckHidden).await;
+        assert_eq!(refusal(checked), Some(Refusal::NotEmpty), "{key}");
+
+        ufs.object_call("d", &ObjectCall::RemoveHidden)
+            .await
+            .unwrap();
+        store.put("d/", b"");
+        ufs.object_call("d", &ObjectCall::CheckHidden)
+            .await
+            .unwrap();
+        ufs.remove_dir("d").await.unwrap();
+        assert_eq!(kind(&*ufs, "d").await, Err(ErrorKind::NotFound), "{key}");
+    }
+}

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, Refusal};
-use millpond_ufs::object_call::ObjectCall;
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::{Attributes, Condition, Metadata, RenameMode, Ufs, UfsError, Upload};
 use millpond_write_log::{Change, Content, Expected, LogOp, Record, Source, ancestors};
 use parking_lot::Mutex;
@@ -263,9 +263,12 @@ impl Shipment<'_> {
         }) = Details::of(self.record)
             && !self.store.abilities().local_files
         {
-            self.lease
-                .within(self.store.object_call(path, &ObjectCall::CopyHidden(new)))
-                .await?;
+            let copy = ObjectCall::CopyHidden(new);
+            let copied = self.lease.within(self.store.object_call(path, &copy));
+            if copied.await? != ObjectAnswer::Count(0) {
+                let removal = self.store.object_call(path, &ObjectCall::RemoveHidden);
+                self.lease.within(removal).await?;
+            }
         }
         match if_found(self.lease.within(self.store.remove_dir(path)).await) {
             Err(error) if is_in_the_way(&error) => Ok(None),

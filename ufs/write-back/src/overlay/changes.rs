@@ -1,14 +1,16 @@
 //! Commits, the changes of one name, and changes that go to the store without a record.
 
 use futures::TryStreamExt as _;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join_all, ready};
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::name::{NameFault, find_fault, is_well_formed};
+use millpond_ufs::object_call::ObjectCall;
 use millpond_ufs::{Attributes, Condition, EntryKind, UfsError};
 use millpond_write_log::{Change, Commit, Content, LogOp, LogRefusal, NewRecord, WriteId};
 
 use super::WriteBackUfs;
-use super::lookup::Found;
+use super::lookup::{Found, covers};
+use super::outage::Answer;
 use super::reading::replaced;
 use crate::cluster::NodeCall;
 use crate::details::Details;
@@ -35,6 +37,13 @@ pub(super) enum CommitKind<'a> {
 }
 
 impl Found {
+    fn check_directory(&self) -> Result<()> {
+        match self.existing()?.is_directory() {
+            true => Ok(()),
+            false => Err(Failure::refused(Refusal::NotADirectory, "it is a file")),
+        }
+    }
+
     /// Returns the record that replaces this state at `path`.
     pub(super) fn then(&self, path: &str, change: Change, details: String) -> NewRecord {
         NewRecord {
@@ -271,14 +280,25 @@ impl WriteBackUfs {
     }
 
     pub(super) async fn check_empty_directory(&self, path: &str, found: &Found) -> Result<()> {
-        if !found.existing()?.is_directory() {
-            return Err(Failure::refused(Refusal::NotADirectory, "it is a file"));
-        }
+        found.check_directory()?;
         let mut pages = self.entries(path).await?;
         while let Some(page) = pages.try_next().await? {
             if !page.is_empty() {
                 return Err(Failure::refused(Refusal::NotEmpty, "it is not empty"));
             }
+        }
+        if self.log.read(|log| covers(log, path)) {
+            return Ok(());
+        }
+        // Without an answer the change goes on: its shipper deletes no data either.
+        let check = || self.store.object_call(path, &ObjectCall::CheckHidden);
+        if let Answer::Store(Err(error)) = self.ask(check(), ready(Some(()))).await
+            && error.refusal() == Some(Refusal::NotEmpty)
+        {
+            // Pending records may take the keys along, or uncover a file of the directory's name.
+            self.log.flush().await?;
+            check().await?;
+            self.find(path).await?.check_directory()?;
         }
         Ok(())
     }

@@ -224,3 +224,29 @@ fn a_full_log_refuses_new_files_and_still_takes_removals() {
     assert_eq!(fs::read_dir(pond.at("c")).unwrap().count(), 1700);
     assert_same(&pond.bucket(), &stored);
 }
+
+#[test]
+fn hidden_data_follows_a_rename_and_is_removed_only_by_rm() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    for (key, content) in [
+        ("old//part", "rows"),
+        ("empty//", ""),
+        ("n", "x"),
+        ("n/a", "x"),
+    ] {
+        pond.store.put("lake", key, content);
+    }
+    assert_eq!(
+        errno(fs::remove_dir(pond.at("old"))),
+        Some(Errno::ENOTEMPTY)
+    );
+    fs::remove_dir(pond.at("empty")).unwrap();
+    fs::rename(pond.at("old"), pond.at("new")).unwrap();
+    pond.flush();
+    let keys: Vec<_> = pond.bucket().into_keys().collect();
+    assert_eq!(keys, ["n", "n/", "n/a", "new/", "new//", "new//part"]);
+    pond.run(&["fs", "rm", "-r", "/data/new", "/data/n"]);
+    pond.assert_ships(&Tree::new());
+}
