@@ -46,6 +46,10 @@ use crate::web::Website;
 /// Time that calls in flight get to finish at shutdown. After it they are cut off.
 const SHUTDOWN_DRAIN: Duration = Duration::from_secs(3);
 
+/// The file in the data directory that says that no write-back log had a backlog when the
+/// coordinator stopped. Without it, a purge of the Debian package keeps the directory.
+const NO_BACKLOG_FILE: &str = "no-backlog";
+
 /// A running coordinator. Call [`shutdown`](Self::shutdown) before you drop it.
 #[derive(Debug)]
 pub struct Coordinator {
@@ -69,6 +73,13 @@ impl Coordinator {
             // Before everything else, so that a second process with this directory changes nothing.
             let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
             let secrets = read_secrets(&config, &data_dir)?;
+            // Opening the log syncs the directory, so the file cannot return after a crash.
+            if let Err(source) = std::fs::remove_file(data_dir.path().join(NO_BACKLOG_FILE))
+                && source.kind() != std::io::ErrorKind::NotFound
+            {
+                let path = config.data_dir;
+                return Err(DataDirError::Io { path, source }.into());
+            }
             let failed = |source| StartError::Listen {
                 addr: config.listen,
                 source,
@@ -218,6 +229,11 @@ impl Coordinator {
             }
             // Calls in flight need the consensus, so it stops after them.
             self.context.consensus.shutdown().await;
+            let logs = self.context.consensus.write_logs();
+            if logs.borrow().values().all(|log| log.backlog() == 0) {
+                // A failure only keeps the directory from being purged.
+                let _ = std::fs::write(self.data_dir.path().join(NO_BACKLOG_FILE), "");
+            }
             // Last, so that health checks see the state "shutting down" until the end.
             if let Some(admin) = self.admin {
                 admin.shutdown().await;

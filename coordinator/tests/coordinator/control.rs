@@ -17,7 +17,7 @@ use tonic::Code;
 
 pub(crate) struct Cluster {
     pub(crate) coordinator: Coordinator,
-    dir: TempDir,
+    pub(crate) dir: TempDir,
 }
 
 impl Cluster {
@@ -41,7 +41,7 @@ impl Cluster {
     }
 }
 
-fn config(dir: &TempDir) -> CoordinatorConfig {
+pub(crate) fn config(dir: &TempDir) -> CoordinatorConfig {
     CoordinatorConfig {
         data_dir: dir.path().to_owned(),
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),

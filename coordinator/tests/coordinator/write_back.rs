@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use millpond_coordinator::Coordinator;
 use millpond_net::NetError;
 use millpond_net::control::{ControlClient, MountChecks, MountResult, TokenRequest};
 use millpond_net::tls::{KeyRequest, TlsIdentity};
@@ -13,7 +14,7 @@ use millpond_write_log::{
 };
 
 use super::common::{connect, heartbeat};
-use super::control::{Cluster, join_request, with_token};
+use super::control::{Cluster, config, join_request, with_token};
 use super::group::{Group, group_where};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -417,4 +418,21 @@ async fn a_large_rename_and_a_full_backlog_reach_every_coordinator() {
     let before = std::mem::take(&mut writer.log);
     writer.sync(None, 0).await.unwrap();
     assert!(writer.log.pending().eq(before.pending()));
+}
+
+#[tokio::test]
+async fn only_a_coordinator_that_stopped_without_a_backlog_says_so_in_its_directory() {
+    for files in [0, 1] {
+        let (Cluster { coordinator, dir }, mut writer) = start().await;
+        let mark = config(&dir).data_dir.join("no-backlog");
+        if files > 0 {
+            writer.save(files).await;
+        }
+        coordinator.shutdown().await;
+        assert_eq!(mark.exists(), files == 0);
+        let coordinator = Coordinator::start(config(&dir)).await.unwrap();
+        assert!(!mark.exists());
+        coordinator.shutdown().await;
+        assert_eq!(mark.exists(), files == 0);
+    }
 }

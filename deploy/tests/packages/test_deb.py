@@ -34,15 +34,41 @@ def test_it_runs_on_a_bare_system_and_a_purge_leaves_nothing(bare: Machine, dev_
     assert bare.run("find /etc /usr /var -name '*millpond*'") == ""
 
 
-def test_updatedb_and_needrestart_leave_mounts_alone(bare: Machine) -> None:
-    bare.run(f"""echo 'PRUNEFS="NFS afs"' >/etc/updatedb.conf; {INSTALL_DEB}; {INSTALL_DEB}""")
-    assert bare.run("cat /etc/updatedb.conf") == 'PRUNEFS="fuse.millpond NFS afs"'
+def test_it_configures_needrestart_and_only_advises_on_updatedb(bare: Machine) -> None:
+    bare.run("""echo 'PRUNEFS="fuse.millpond NFS"' >/etc/updatedb.conf""")
+    assert "PRUNEFS" not in bare.run(f"{INSTALL_DEB}; dpkg --purge millpond")
+    assert bare.run("cat /etc/updatedb.conf") == 'PRUNEFS="fuse.millpond NFS"'
+    bare.run("""echo 'PRUNEFS="NFS afs"' >/etc/updatedb.conf""")
+    assert "add fuse.millpond to PRUNEFS" in bare.run(INSTALL_DEB)
     rules = 'do "/etc/needrestart/conf.d/millpond.conf"; %rc = %{$nrconf{override_rc}};'
     ask = f"perl -e '{rules} print @rc{{grep $ARGV[0] =~ $_, keys %rc}}'"
     assert bare.run(f"{ask} millpond-mount@mnt-data.service") == "0"
     assert bare.run(f"{ask} millpond-cache-node.service") == ""
     bare.run("dpkg --purge millpond")
     assert bare.run("cat /etc/updatedb.conf") == 'PRUNEFS="NFS afs"'
+
+
+def test_a_purge_keeps_each_directory_that_may_have_an_only_copy(bare: Machine) -> None:
+    bare.run(INSTALL_DEB)
+    spare = "cache-node/{node.json,blocks/0a/1} coordinator/{raft.redb,no-backlog} mount/m/view.json"
+    for change, kept in {
+        "true": "",
+        "make cache-node/shards/1.2.3": "cache-node",
+        "make cache-node/blocks/my-shards/1.2.3": "cache-node",
+        "make cache-node/gateway/staging/unsent/1-model": "cache-node",
+        "rm coordinator/no-backlog": "coordinator",
+        "make coordinator/volume.db": "coordinator",
+        "make mount/m/volume.db": "mount",
+        "make .local/share/millpond/volumes/1.db": ".local",
+    }.items():
+        left = bare.run(f"""
+            make() {{ for file; do install -D /etc/passwd "$file"; done; }}
+            rm -rf /var/lib/millpond; mkdir /var/lib/millpond; cd /var/lib/millpond
+            make {spare}; {change}; cd /
+            /var/lib/dpkg/info/millpond.postrm purge
+            ls -A /var/lib/millpond || true
+        """)
+        assert left == kept, change
 
 
 @needs_fuse
