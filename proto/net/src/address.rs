@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
@@ -78,9 +79,10 @@ pub async fn check_advertised(advertise: &str, listen: SocketAddr) -> Result<(),
     let found: Vec<_> = found
         .filter(|addr| is_same_everywhere || !addr.ip().is_loopback())
         .collect();
-    // Binding succeeds only at an address of this host at which nobody listens.
+    // Binding succeeds only at an address at which nobody listens.
     let is_unserved = |addr: &SocketAddr| {
-        addr.ip().is_unspecified() || (addr.port() == listen.port() && listen_tcp(*addr).is_ok())
+        addr.ip().is_unspecified()
+            || (addr.port() == listen.port() && is_own(*addr) && listen_tcp(*addr).is_ok())
     };
     if found.is_empty() || !found.iter().all(is_unserved) {
         return Ok(());
@@ -102,7 +104,19 @@ pub fn source_address(target: SocketAddr) -> io::Result<IpAddr> {
 /// Reports whether `addr` is on this host, whatever its port.
 pub fn is_own(mut addr: SocketAddr) -> bool {
     addr.set_port(0);
-    UdpSocket::bind(addr).is_ok()
+    if UdpSocket::bind(addr).is_err() {
+        return false;
+    }
+    // With `net.ipv4.ip_nonlocal_bind`, any address can be bound.
+    let ip = addr.ip().to_canonical();
+    let has_it = |interface: InterfaceAddress| {
+        interface.address.is_some_and(|own| match ip {
+            IpAddr::V4(ip) => own.as_sockaddr_in().is_some_and(|own| own.ip() == ip),
+            IpAddr::V6(ip) => own.as_sockaddr_in6().is_some_and(|own| own.ip() == ip),
+        })
+    };
+    // A sandbox may forbid the list of interfaces.
+    ip.is_loopback() || ip.is_unspecified() || getifaddrs().map_or(true, |mut all| all.any(has_it))
 }
 
 /// Connects to `addr`, from loopback if it is on this host: a coordinator takes only that source
@@ -250,6 +264,19 @@ mod tests {
         assert_eq!(in_order_of_trial(found, Some(fresh[3]))[0], fresh[3]);
     }
 
+    #[test]
+    fn an_address_is_not_own_just_because_it_can_be_bound() {
+        // Every host binds an address of multicast, as one with `ip_nonlocal_bind` binds any.
+        let foreign = SocketAddr::from(([233, 252, 0, 1], 0));
+        assert!(UdpSocket::bind(foreign).is_ok() && !is_own(foreign));
+        let interfaces = getifaddrs().unwrap();
+        let own = interfaces
+            .filter_map(|it| Some(SocketAddr::from((it.address?.as_sockaddr_in()?.ip(), 1))));
+        for addr in own.chain(addrs("127.0.1.1:1")) {
+            assert!(is_own(addr), "{addr}");
+        }
+    }
+
     #[tokio::test]
     async fn only_an_advertised_address_that_cannot_work_is_refused() {
         let listener = listen_tcp(([127, 0, 0, 1], 0).into()).unwrap();
@@ -258,6 +285,7 @@ mod tests {
             ("127.0.0.1", true),
             ("localhost", true),
             ("198.51.100.7", true),
+            ("233.252.0.1", true),
             ("127.0.0.2", false),
             ("0.0.0.0", false),
         ] {

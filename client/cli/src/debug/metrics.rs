@@ -1,10 +1,11 @@
 //! The metrics in a bundle, from the admin endpoints of nodes and mounts.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::ensure;
 use futures::future::join_all;
+use millpond_net::address::is_own;
 use millpond_proto::{Member, MemberState};
 use reqwest::Client;
 use reqwest::redirect::Policy;
@@ -68,14 +69,12 @@ fn obstacle(member: &Member) -> Option<&'static str> {
         .admin
         .trim_start_matches("http://")
         .parse::<SocketAddr>();
-    // An address can be bound only on its own host.
-    let is_remote = |addr: SocketAddr| UdpSocket::bind((addr.ip(), 0)).is_err();
     if matches!(member.state, MemberState::Dead | MemberState::Left) {
         Some("the node does not run")
     } else if member.admin.is_empty() {
         Some("the node has no admin address")
     } else if admin.is_ok_and(|admin| admin.ip().is_loopback())
-        && member.addr.parse().is_ok_and(is_remote)
+        && member.addr.parse().is_ok_and(|addr| !is_own(addr))
     {
         // The same port of this host would give the metrics of another node.
         Some("the node serves metrics only on its own host")
