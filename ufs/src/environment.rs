@@ -170,7 +170,8 @@ fn only_comment(text: &str) -> bool {
 }
 
 fn is_for_stores(name: &str) -> bool {
-    name == "PGPASSWORD" || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    matches!(name, "PGPASSWORD" | "KUBERNETES_SERVICE_HOST")
+        || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The variable that names a directory of further variables.

@@ -65,9 +65,20 @@ pub(crate) enum Issuer {
     Service,
     /// The metadata service of the machine, which does not exist outside of its cloud.
     Machine,
+    /// A metadata service that the settings or the platform announce. It may start after this process.
+    ExpectedMachine,
 }
 
 impl Issuer {
+    /// Returns the issuer for a metadata service. `credentials=instance` announces it, too.
+    pub(crate) fn of_machine(options: &OptionSet<'_>, is_announced: bool) -> Self {
+        let mode = CredentialMode::from_options(options);
+        match is_announced || matches!(mode, Ok(CredentialMode::Instance)) {
+            true => Self::ExpectedMachine,
+            false => Self::Machine,
+        }
+    }
+
     pub(crate) fn source<I>(self, name: impl Into<String>, identity: I) -> CredentialSource<I> {
         CredentialSource {
             name: name.into(),
@@ -153,10 +164,14 @@ impl From<CredentialError> for object_store::Error {
     }
 }
 
-/// Parses a time of expiry: RFC 3339, or with `UTC` at its end as in older AWS command lines.
+/// Parses a time of expiry: RFC 3339, or with a zone such as `UTC` or `+0200`, or in UTC without one.
 pub(crate) fn parse_time(text: &str) -> Option<SystemTime> {
-    let text = text.trim().replace("UTC", "Z");
-    Some(OffsetDateTime::parse(&text, &Rfc3339).ok()?.into())
+    let text = text.replace("UTC", "");
+    let text = text.trim().replacen(' ', "T", 1).replace(' ', "");
+    let (hours, minutes) = text.split_at_checked(text.len().checked_sub(2)?)?;
+    let forms = [&text, &format!("{text}Z"), &format!("{hours}:{minutes}")];
+    let parse = |form: &String| OffsetDateTime::parse(form, &Rfc3339).ok();
+    forms.into_iter().find_map(parse).map(SystemTime::from)
 }
 
 /// Returns the text in the field `name` of a key file or an answer, or fails if there is none.
@@ -186,9 +201,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_come_in_two_forms() {
+    fn times_come_in_many_forms() {
         let expected = Some(UNIX_EPOCH + Duration::from_secs(1_592_388_128));
-        for text in ["2020-06-17T10:02:08Z", "2020-06-17T10:02:08UTC"] {
+        for text in [
+            "2020-06-17T10:02:08Z",
+            "2020-06-17T10:02:08UTC",
+            "2020-06-17T10:02:08",
+            "2020-06-17 10:02:08 UTC",
+            "2020-06-17T12:02:08.000+02:00",
+            "2020-06-17T05:02:08-0500",
+        ] {
             assert_eq!(parse_time(text), expected, "{text}");
         }
         assert_eq!(parse_time("tomorrow"), None);

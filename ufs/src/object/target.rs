@@ -41,7 +41,13 @@ impl BucketTarget<'_> {
         let (identity, endpoint) = match &self.endpoint {
             Some(endpoint) => {
                 let (scheme, endpoint) = (self.uri.scheme().name(), endpoint.text());
-                (format!("{scheme}+{endpoint}/{bucket}"), endpoint.to_owned())
+                // Errors name the host that is asked, which may begin with the bucket.
+                let asked = if url.starts_with(endpoint) {
+                    endpoint
+                } else {
+                    &url
+                };
+                (format!("{scheme}+{endpoint}/{bucket}"), asked.to_owned())
             }
             None => (self.default_uri, self.default_place),
         };

@@ -361,7 +361,10 @@ async fn keys_come_from_instance_metadata() {
 async fn the_error_for_missing_keys_names_the_places_searched() {
     let (s3, _) = mount(&[]).await;
     let given = text_map(&[("endpoint", &s3.endpoint()), ("timeout", "3s")]);
-    let variables = text_map(&[("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1")]);
+    let variables = text_map(&[
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+    ]);
     let ufs = open("s3://lake", &given, context(variables, None))
         .await
         .unwrap();

@@ -87,7 +87,8 @@ fn login_host<'a>(options: &OptionSet<'_>, environment: &'a Environment) -> &'a 
 /// Returns the identity of the machine, pod or app. reqsign knows only the protocol of machines.
 fn managed_identity(options: &OptionSet<'_>, environment: &Environment) -> Found<AzureIdentity> {
     let get = |name: &str| environment.get(name);
-    let host = get("AZURE_POD_IDENTITY_AUTHORITY_HOST").unwrap_or("http://169.254.169.254");
+    let named = get("AZURE_POD_IDENTITY_AUTHORITY_HOST");
+    let host = named.unwrap_or("http://169.254.169.254");
     let machine = host.trim_end_matches('/').to_owned() + "/metadata/identity/oauth2/token";
     let header = get("IDENTITY_HEADER").map(|value| ("x-identity-header", value.to_owned()));
     let secret = get("MSI_SECRET").map(|value| ("secret", value.to_owned()));
@@ -96,6 +97,7 @@ fn managed_identity(options: &OptionSet<'_>, environment: &Environment) -> Found
         (_, Some(url)) if secret.is_some() => (url, "2017-09-01", "clientid", secret),
         (_, url) => (url.unwrap_or(&machine), "2018-02-01", "client_id", None),
     };
+    let issuer = Issuer::of_machine(options, named.is_some() || url != machine);
     let id = options.text("client_id").or_else(|| get("AZURE_CLIENT_ID"));
     let mut query = vec![("api-version", version), ("resource", RESOURCE)];
     query.extend(id.map(|id| (id_name, id)));
@@ -103,7 +105,7 @@ fn managed_identity(options: &OptionSet<'_>, environment: &Environment) -> Found
         .map_err(|error| options.invalid("credentials", format!("{url} is not a URL: {error}")))?;
     let name = format!("the managed identity {}", id.unwrap_or("of this machine"));
     let identity = AzureIdentity::Managed(url.into(), proof);
-    Ok(Some(Issuer::Machine.source(name, identity)))
+    Ok(Some(issuer.source(name, identity)))
 }
 
 #[async_trait]

@@ -10,6 +10,7 @@ use http::{Method, Request, Response};
 use millpond_proto::ErrorKind;
 use parking_lot::Mutex;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::{CredentialError, CredentialSource, Identity, Issued, Issuer};
 use crate::error::chain;
@@ -29,6 +30,8 @@ pub(crate) struct TokenClient {
 struct History {
     /// A service has accepted a connection at some time.
     has_connected: bool,
+    /// The time of the first failure to reach an expected metadata service.
+    waits_since: Option<Instant>,
     /// The failure of the last request, and the pause that its answer asked for.
     failure: Option<CredentialError>,
     pause: Option<Duration>,
@@ -49,8 +52,14 @@ impl TokenClient {
                 Err(error) => error,
                 issued => return issued,
             };
+            let is_expected = source.issuer == Issuer::ExpectedMachine;
+            if is_expected && error.kind != ErrorKind::Denied && self.may_be_starting(&error) {
+                tokio::time::sleep(FIRST_PAUSE).await;
+                continue;
+            }
             // A metadata service that has never been reached is taken not to exist.
-            if source.issuer == Issuer::Machine && retries > 0 && !self.has_connected() {
+            let is_machine = is_expected || source.issuer == Issuer::Machine;
+            if is_machine && retries > 0 && !self.has_connected() {
                 error.kind = ErrorKind::Denied;
             }
             if error.kind == ErrorKind::Denied || retries == MAX_RETRIES {
@@ -64,6 +73,18 @@ impl TokenClient {
             tokio::time::sleep(asked.clamp(pause, MAX_PAUSE)).await;
             retries += 1;
         }
+    }
+
+    /// Reports whether a service that has never been reached is still waited for. The first call
+    /// begins that wait, and logs it.
+    fn may_be_starting(&self, error: &CredentialError) -> bool {
+        let history = &mut *self.history.lock();
+        let begin = || {
+            tracing::info!(%error, "waiting up to {START_TIMEOUT:?} for the metadata service");
+            Instant::now()
+        };
+        !history.has_connected
+            && history.waits_since.get_or_insert_with(begin).elapsed() < START_TIMEOUT
     }
 
     pub(crate) fn has_connected(&self) -> bool {
@@ -179,10 +200,60 @@ const MAX_RETRIES: u32 = 4;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(20);
 
+/// Longest wait for a metadata service to accept its first connection. That of GKE begins some
+/// seconds after a pod. It ends within the default timeout of a call.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
     use super::*;
     use crate::object::credentials::mock::{MockService, client};
+
+    /// A service that cannot be reached in the first attempts. It counts them all.
+    struct LateService {
+        failures: u32,
+        attempts: AtomicU32,
+    }
+
+    impl PartialEq for LateService {
+        fn eq(&self, other: &Self) -> bool {
+            self.failures == other.failures
+        }
+    }
+
+    #[async_trait::async_trait]
+    impl Identity for LateService {
+        type Key = ();
+
+        async fn issue(&self, _: &TokenClient) -> Issued<()> {
+            match self.attempts.fetch_add(1, Ordering::Relaxed) < self.failures {
+                true => Err(CredentialError::unavailable("it cannot be reached")),
+                false => Ok(((), None)),
+            }
+        }
+
+        fn secrets((): &()) -> Vec<String> {
+            Vec::new()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_expected_metadata_service_is_waited_for_and_only_once() {
+        let issue = async |client: &TokenClient, issuer: Issuer, failures| {
+            let (began, attempts) = (Instant::now(), AtomicU32::new(0));
+            let source = issuer.source("metadata", LateService { failures, attempts });
+            let failure = client.issue(&source).await.err().map(|error| error.kind);
+            (failure, began.elapsed().as_secs())
+        };
+        let (expected, denied) = (Issuer::ExpectedMachine, Some(ErrorKind::Denied));
+        assert_eq!(issue(&client(), expected, 20).await, (None, 10));
+        assert_eq!(issue(&client(), Issuer::Machine, 20).await, (denied, 0));
+        let client = client();
+        assert_eq!(issue(&client, expected, u32::MAX).await, (denied, 15));
+        assert_eq!(issue(&client, expected, u32::MAX).await, (denied, 0));
+    }
 
     #[test]
     fn the_reason_is_found_in_the_documents_of_all_services() {

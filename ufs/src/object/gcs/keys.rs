@@ -77,7 +77,10 @@ pub(super) fn find(options: &OptionSet<'_>, environment: &Environment) -> Found<
         let address = get("GCE_METADATA_IP", "169.254.169.254");
         let name = host.unwrap_or("metadata.google.internal").to_owned();
         let identity = GoogleIdentity::Instance(name, host.is_none().then_some(address));
-        Ok(Some(Issuer::Machine.source("instance metadata", identity)))
+        // GKE gives its pods no variable for the service.
+        let signs = environment.first(&["GCE_METADATA_IP", "KUBERNETES_SERVICE_HOST"]);
+        let issuer = Issuer::of_machine(options, host.or(signs).is_some());
+        Ok(Some(issuer.source("instance metadata", identity)))
     };
     search::<GoogleIdentity>(options, [&given, &variables, &machine])
 }

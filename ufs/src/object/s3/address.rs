@@ -35,7 +35,15 @@ pub(super) fn host(aws: &AwsSettings<'_>) -> String {
 pub(super) fn is_in_host(bucket: &str, endpoint: Option<&Endpoint>, aws: &AwsSettings<'_>) -> bool {
     let is_wanted = match (aws.of_profile("s3.addressing_style"), endpoint) {
         (Some("path"), _) => false,
-        (Some("virtual"), Some(endpoint)) => endpoint.with_bucket_host(bucket).is_some(),
+        (Some("virtual"), Some(endpoint)) => {
+            // A profile that the mount does not name says nothing about the mount's own endpoint.
+            let of_aws = aws
+                .endpoint("s3")
+                .map(|text| Endpoint::parse(aws.options, text));
+            let applies = aws.options.text("profile").is_some()
+                || matches!(of_aws, Some(Ok(of_aws)) if of_aws.text() == endpoint.text());
+            applies && endpoint.with_bucket_host(bucket).is_some()
+        }
         _ => endpoint.is_none(),
     };
     is_wanted && can_be_host(bucket)
@@ -116,7 +124,8 @@ mod tests {
                 ".aws/config",
                 format!("[default]\ns3 =\n  addressing_style = {style}"),
             );
-            let found = machine.with(&[], &[], |options, environment| {
+            let variables = [("AWS_ENDPOINT_URL", url.unwrap_or_default())];
+            let found = machine.with(&[], &variables, |options, environment| {
                 let endpoint = url.map(|url| Endpoint::parse(options, url).expect("a URL"));
                 is_in_host(
                     "b",
@@ -125,6 +134,29 @@ mod tests {
                 )
             });
             assert_eq!(found, expected, "{style} {url:?}");
+        }
+    }
+
+    #[test]
+    fn the_endpoint_of_a_mount_takes_the_style_only_of_its_own_profile() {
+        let machine = Machine::new(Scheme::S3);
+        let config =
+            "[default]\nendpoint_url = http://store.test\ns3 =\n  addressing_style = virtual";
+        machine.write(".aws/config", config);
+        for (url, options, expected) in [
+            ("http://minio:9000", &[][..], false),
+            ("http://minio:9000", &[("profile", "default")], true),
+            ("http://store.test/", &[], true),
+        ] {
+            let found = machine.with(options, &[], |options, environment| {
+                let endpoint = Endpoint::parse(options, url).expect("a URL");
+                is_in_host(
+                    "b",
+                    Some(&endpoint),
+                    &AwsSettings::read(options, environment),
+                )
+            });
+            assert_eq!(found, expected, "{url} {options:?}");
         }
     }
 

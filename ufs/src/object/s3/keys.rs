@@ -5,6 +5,7 @@
 
 mod identity;
 mod sdk;
+mod sso;
 
 use std::path::Path;
 
@@ -17,6 +18,7 @@ use crate::object::s3::profile::AwsSettings;
 use identity::key_of;
 pub(in crate::object) use identity::{AwsIdentity, key_in_json, key_in_variables};
 use sdk::{Role, SdkSettings};
+use sso::SsoLogin;
 
 type Source = CredentialSource<AwsIdentity>;
 
@@ -103,7 +105,8 @@ impl AwsSettings<'_> {
         ];
         let mut sdk = SdkSettings::new(self).with(self, &keys);
         sdk.set("ec2_metadata_disabled", Some("false"));
-        Issuer::Machine.source("instance metadata", AwsIdentity::Sdk(sdk))
+        let issuer = Issuer::of_machine(self.options, self.get(keys[0]).is_some());
+        issuer.source("instance metadata", AwsIdentity::Sdk(sdk))
     }
 
     fn in_named_profile(&self, name: &str, above: &[&str]) -> Result<Source, UfsError> {
@@ -127,9 +130,18 @@ impl AwsSettings<'_> {
         let source =
             |what: &str, identity| Issuer::Service.source(format!("{what} of {place}"), identity);
         let program = get("credential_process").map(|line| AwsIdentity::Program(line.to_owned()));
-        let found = (self.role(name, above)?)
-            .or_else(|| self.web_identity(&place, get))
-            .or_else(|| Some(source("the SSO login", SdkSettings::sso(self, name)?)))
+        let role = self.role(name, above)?;
+        if let Some(role) = role.or_else(|| self.web_identity(&place, get)) {
+            return Ok(Some(role));
+        }
+        let lacks = |what| {
+            self.error(
+                ErrorKind::Invalid,
+                &format!("the SSO login of {place} lacks {what}"),
+            )
+        };
+        let login = SsoLogin::find(self, name).map_err(lacks)?;
+        let found = (login.map(|login| source("the SSO login", AwsIdentity::Sso(login))))
             .or(key)
             .or_else(|| Some(source("credential_process", program?)));
         if found.is_none() && get("login_session").is_some() {
@@ -165,14 +177,14 @@ impl AwsSettings<'_> {
             (None, None) => return Ok(None),
         };
         let base = base.ok_or_else(|| invalid("has a credential_source without keys"))?;
-        let seconds = get("duration_seconds").map(str::parse::<u16>).transpose();
+        let seconds = get("duration_seconds").map(str::parse::<u32>).transpose();
         let role = AwsIdentity::Role(Box::new(Role {
             base: base.identity,
             sdk: SdkSettings::new(self),
             arn: arn.to_owned(),
             session: get("role_session_name").unwrap_or(SESSION_NAME).to_owned(),
             external_id: get("external_id").map(str::to_owned),
-            seconds: seconds.map_err(|_| invalid("needs duration_seconds from 900 to 43200"))?,
+            seconds: seconds.map_err(|_| invalid("needs a whole number as duration_seconds"))?,
         }));
         let name = format!("the role {arn} assumed with {}", base.name);
         Ok(Some(Issuer::Service.source(name, role)))

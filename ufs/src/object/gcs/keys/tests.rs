@@ -80,7 +80,30 @@ async fn a_service_account_is_impersonated_with_the_token_of_its_source() {
     );
 }
 
-#[tokio::test]
+#[test]
+fn a_metadata_service_is_expected_if_it_is_named_or_in_a_pod() {
+    let unnamed = ("GCE_METADATA_HOST", "");
+    for (options, variables, expected) in [
+        (&[][..], &[unnamed][..], Issuer::Machine),
+        (&[], &[], Issuer::ExpectedMachine),
+        (
+            &[],
+            &[unnamed, ("KUBERNETES_SERVICE_HOST", "api")],
+            Issuer::ExpectedMachine,
+        ),
+        (
+            &[("credentials", "instance")],
+            &[unnamed],
+            Issuer::ExpectedMachine,
+        ),
+    ] {
+        let found = Machine::new(Scheme::Gcs).with(options, variables, find);
+        let source = found.expect("found").expect("signed");
+        assert_eq!(source.issuer, expected, "{options:?} {variables:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_host_without_a_metadata_service_has_no_credentials() {
     let machine = Machine::new(Scheme::Gcs);
     let error = issue(machine.with(&[], &[], find)).await.expect_err("none");

@@ -1,5 +1,8 @@
 //! The exchanges by which keys are issued, against services on loopback.
 
+use std::os::fd::AsRawFd as _;
+use std::time::{Duration, UNIX_EPOCH};
+
 use object_store::aws::AwsCredential;
 
 use super::tests::find;
@@ -45,7 +48,7 @@ async fn a_role_is_assumed_with_the_keys_of_another_profile() {
     let home = home();
     let service = MockService::start(&[("POST /", role_of("AssumeRole"))]).await;
     let config = "[default]\nrole_arn = arn:r\nsource_profile = base\nexternal_id = a b\nregion = eu-west-1\n\
-        duration_seconds = 900\n[profile base]\naws_access_key_id = AKIABASE\naws_secret_access_key = S\n";
+        duration_seconds = 604800\n[profile base]\naws_access_key_id = AKIABASE\naws_secret_access_key = S\n";
     let address = ("AWS_ENDPOINT_URL_STS", &*service.url);
     check(issue(&home, config, &[address]).await);
     let [asked] = &service.asked()[..] else {
@@ -55,7 +58,7 @@ async fn a_role_is_assumed_with_the_keys_of_another_profile() {
         "Action=AssumeRole&",
         "RoleArn=arn%3Ar",
         "ExternalId=a%20b",
-        "DurationSeconds=900",
+        "DurationSeconds=604800",
         "Credential=AKIABASE/",
         "/eu-west-1/sts/aws4_request",
     ] {
@@ -147,7 +150,7 @@ async fn an_sso_login_gives_keys_and_is_renewed() {
         let text = format!(r#"{{"accessToken":"{token}","expiresAt":"{ends}"{more}}}"#);
         std::fs::write(&file, text).expect("written");
     };
-    login("old", "2100-01-01T00:00:00Z", "");
+    login("old", "2100-01-01T00:00:00+02:00", "");
     check(issue(&home, config, &variables).await);
     let asked = service.asked().concat();
     assert!(asked.contains("role_name=reader&account_id=12"), "{asked}");
@@ -158,8 +161,17 @@ async fn an_sso_login_gives_keys_and_is_renewed() {
     assert!(error.cause.contains("expired"), "{error}");
 
     let more = r#","clientId":"c","clientSecret":"s","refreshToken":"r1","region":"eu-west-1",
-        "registrationExpiresAt":"2100-01-01T00:00:00Z""#;
+        "registrationExpiresAt":"2100-01-01T00:00:00UTC","other":1"#;
     login("old", "2020-01-01T00:00:00Z", more);
+    service.fail_next(400, r#"{"error":"invalid_grant"}"#);
+    let error = issue(&home, config, &variables).await.expect_err("refused");
+    assert!(
+        error.cause.contains("invalid_grant; run aws sso"),
+        "{error}"
+    );
+
+    let old_file = std::fs::File::open(&file).expect("opened");
+    service.fail_next(503, "");
     check(issue(&home, config, &variables).await);
     let asked = service.asked().pop().unwrap_or_default();
     assert!(asked.contains("x-amz-sso_bearer_token: new"), "{asked}");
@@ -167,9 +179,49 @@ async fn an_sso_login_gives_keys_and_is_renewed() {
     for expected in [
         r#""accessToken":"new""#,
         r#""refreshToken":"r2""#,
-        r#""region":"eu-west-1""#,
+        r#""other":1"#,
     ] {
         assert!(kept.contains(expected), "{kept}");
+    }
+    let unchanged = std::io::read_to_string(old_file).expect("read");
+    assert!(unchanged.contains(r#""old""#), "{unchanged}");
+
+    // Not even root can replace a file that has no name.
+    login("old", "2020-01-01T00:00:00Z", more);
+    let unnamed = std::fs::File::open(&file).expect("opened");
+    std::fs::remove_file(&file).expect("removed");
+    let descriptor = format!("/proc/self/fd/{}", unnamed.as_raw_fd());
+    std::os::unix::fs::symlink(descriptor, &file).expect("linked");
+    check(issue(&home, config, &variables).await);
+    let kept = std::fs::read_to_string(&file).expect("kept");
+    assert!(kept.contains(r#""old""#), "{kept}");
+}
+
+#[tokio::test]
+async fn keys_need_no_token_and_may_expire_in_any_zone_or_never() {
+    let home = home();
+    let file = home.write("token", "a.b.c");
+    for time in ["2100-01-01T02:00:00+02:00", "2100-01-01T00:00:00UTC", ""] {
+        let of_agent = json("Token").replace(r#""T""#, "null");
+        let of_sts =
+            role_of("AssumeRoleWithWebIdentity").replace("<SessionToken>T</SessionToken>", "");
+        let answers = [("GET /", of_agent), ("POST /", of_sts)];
+        let answers =
+            answers.map(|(path, text)| (path, text.replace("2100-01-01T00:00:00Z", time)));
+        let service = MockService::start(&answers).await;
+        for variables in [
+            &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*service.url)][..],
+            &[
+                ("AWS_ENDPOINT_URL_STS", &*service.url),
+                ("AWS_WEB_IDENTITY_TOKEN_FILE", &*file),
+                ("AWS_ROLE_ARN", "arn:w"),
+            ],
+        ] {
+            let (key, expiry) = issue(&home, "", variables).await.expect("keys");
+            assert_eq!((&*key.key_id, key.token), ("ASIA", None));
+            let expected = UNIX_EPOCH + Duration::from_secs(4_102_444_800);
+            assert_eq!(expiry, (!time.is_empty()).then_some(expected), "{time}");
+        }
     }
 }
 
@@ -257,13 +309,6 @@ async fn instance_metadata_is_asked_without_a_session_only_if_it_gives_none() {
             .expect_err("refused");
         assert!(error.cause.contains(expected), "{error}");
     }
-}
-
-#[tokio::test]
-async fn an_incomplete_sso_profile_names_what_it_lacks() {
-    let config = "[default]\nsso_session = s\n[sso-session s]\nsso_region = r\nsso_start_url = u\n";
-    let error = issue(&home(), config, &[]).await.expect_err("refused");
-    assert!(error.cause.contains("sso_account_id"), "{error}");
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::sdk::{Role, SdkSettings};
+use super::sso::SsoLogin;
 use crate::environment::Environment;
 use crate::object::credentials::{
     CredentialError, Identity, Issued, TokenClient, field, parse_time, run_program,
@@ -21,8 +22,7 @@ pub(in crate::object) enum AwsIdentity {
     Program(String),
     /// A web identity, or the role of the container or machine.
     Sdk(SdkSettings),
-    /// An SSO login, and the command that starts a new one.
-    Sso(SdkSettings, String),
+    Sso(SsoLogin),
     Role(Box<Role>),
     MetadataDisabled,
 }
@@ -39,10 +39,7 @@ impl Identity for AwsIdentity {
             }
             Self::Program(line) => run(line).await?,
             Self::Sdk(sdk) => sdk.issue(client).await?,
-            Self::Sso(sdk, login) => {
-                let issued = sdk.issue(client).await;
-                issued.map_err(|error| error.with_login(login))?
-            }
+            Self::Sso(login) => login.issue(client).await?,
             Self::Role(role) => role.assume(client).await?,
             Self::MetadataDisabled => {
                 let cause = "no keys, and AWS_EC2_METADATA_DISABLED forbids instance metadata";

@@ -1,7 +1,7 @@
 //! Keys from the services of AWS, through aws-config.
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_config::sts::AssumeRoleProvider;
 use aws_config::{BehaviorVersion, SdkConfig};
@@ -19,10 +19,14 @@ use aws_types::os_shim_internal::{Env, Fs};
 use bytes::Bytes;
 use http::{Request, Response};
 use object_store::aws::AwsCredential;
+use quick_xml::escape::escape;
+use serde_json::{Map, Value};
 
 use super::identity::{AwsIdentity, new_key};
 use crate::error::chain;
-use crate::object::credentials::{CredentialError, Identity as _, Issued, TokenClient, read_token};
+use crate::object::credentials::{
+    CredentialError, Identity as _, Issued, TokenClient, parse_time, read_token,
+};
 use crate::object::s3::profile::{AwsSettings, variable_of};
 use crate::object::xml;
 
@@ -30,8 +34,8 @@ use crate::object::xml;
 /// fall back to another identity.
 #[derive(Default, PartialEq)]
 pub(in crate::object) struct SdkSettings {
-    variables: HashMap<String, String>,
-    profile: String,
+    pub(super) variables: HashMap<String, String>,
+    pub(super) profile: String,
     allows_imds_v1: bool,
 }
 
@@ -52,35 +56,6 @@ impl SdkSettings {
         sdk
     }
 
-    /// Returns the SSO login of the profile `name`, if it has one.
-    pub(super) fn sso(settings: &AwsSettings<'_>, name: &str) -> Option<AwsIdentity> {
-        let lines = |kind: &str, name: &str, keys: &[&str]| -> String {
-            let line = |key: &&str| Some(format!("{key}={}\n", settings.value(kind, name, key)?));
-            keys.iter().filter_map(line).collect()
-        };
-        let role = ["sso_account_id", "sso_role_name"];
-        let portal = ["sso_region", "sso_start_url"];
-        let portal = if let Some(session) = settings.value("profile", name, "sso_session") {
-            let of_session = lines("sso-session", session, &portal);
-            // The library skips such names. As a start URL, they lead it to the same cached token.
-            match session.contains(|c: char| !c.is_ascii_alphanumeric() && !"_-/.%@:+".contains(c))
-            {
-                true => format!("{of_session}sso_start_url={session}"),
-                false => format!("sso_session={session}\n[sso-session {session}]\n{of_session}"),
-            }
-        } else {
-            settings.value("profile", name, "sso_start_url")?;
-            lines("profile", name, &portal)
-        };
-        let mut sdk = Self::new(settings);
-        sdk.profile = format!("[default]\n{}{portal}", lines("profile", name, &role));
-        let home = settings.environment.home();
-        let home = home.map(|home| ("HOME".to_owned(), home.display().to_string()));
-        sdk.variables.extend(home);
-        let login = format!("aws sso login --profile {name}");
-        Some(AwsIdentity::Sso(sdk, login))
-    }
-
     /// Sets the variable for `key`, if there is a value.
     pub(super) fn set(&mut self, key: &str, value: Option<&str>) {
         let variable = value.map(|value| (variable_of(key), value.trim().to_owned()));
@@ -93,8 +68,12 @@ impl SdkSettings {
         self
     }
 
-    async fn load(&self, client: &TokenClient) -> Result<SdkConfig, CredentialError> {
-        let mut files = Fs::real();
+    /// Configures the library, which sees only `files` and the file of a token.
+    async fn load(
+        &self,
+        client: &TokenClient,
+        mut files: Fs,
+    ) -> Result<SdkConfig, CredentialError> {
         for (name, path) in &self.variables {
             // The library would send the end of the line with the token.
             if name.ends_with("_TOKEN_FILE") {
@@ -117,7 +96,16 @@ impl SdkSettings {
     }
 
     pub(super) async fn issue(&self, client: &TokenClient) -> Issued<AwsCredential> {
-        let provider = self.load(client).await?.credentials_provider();
+        self.issue_with(client, Fs::from_slice(&[])).await
+    }
+
+    /// As [`Self::issue`], with `files` for the library to read and write.
+    pub(super) async fn issue_with(
+        &self,
+        client: &TokenClient,
+        files: Fs,
+    ) -> Issued<AwsCredential> {
+        let provider = self.load(client, files).await?.credentials_provider();
         let provider = provider.ok_or_else(|| client.explain("aws-config has no provider"))?;
         provide(&provider, client).await
     }
@@ -131,14 +119,14 @@ pub(in crate::object) struct Role {
     pub(super) arn: String,
     pub(super) session: String,
     pub(super) external_id: Option<String>,
-    pub(super) seconds: Option<u16>,
+    pub(super) seconds: Option<u32>,
 }
 
 impl Role {
     pub(super) async fn assume(&self, client: &TokenClient) -> Issued<AwsCredential> {
         let (key, _) = self.base.issue(client).await?;
         let base = Credentials::new(key.key_id, key.secret_key, key.token, None, "base");
-        let config = self.sdk.load(client).await?;
+        let config = self.sdk.load(client, Fs::from_slice(&[])).await?;
         let mut role = AssumeRoleProvider::builder(&self.arn).session_name(&self.session);
         if let Some(id) = &self.external_id {
             role = role.external_id(id);
@@ -155,7 +143,14 @@ async fn provide(from: &dyn ProvideCredentials, client: &TokenClient) -> Issued<
     let key = from.provide_credentials().await;
     let key = key.map_err(|error| client.explain(chain(&error, str::to_owned).join(": ")))?;
     let (id, secret) = (key.access_key_id(), key.secret_access_key());
-    Ok((new_key(id, secret, key.session_token()), key.expiry()))
+    let expiry = key.expiry().filter(|at| *at != UNIX_EPOCH + NEVER);
+    Ok((new_key(id, secret, key.session_token()), expiry))
+}
+
+/// Writes a time in the only form that the library reads. `None` becomes [`NEVER`].
+pub(super) fn time_text(time: Option<SystemTime>) -> String {
+    let time = time.unwrap_or(UNIX_EPOCH + NEVER);
+    humantime::format_rfc3339_seconds(time.clamp(UNIX_EPOCH, UNIX_EPOCH + NEVER)).to_string()
 }
 
 /// Sends the library's requests.
@@ -182,6 +177,14 @@ impl Connector {
         if request.headers().contains_key(SESSION_TTL) {
             return Ok(self.start_session(request).await?.try_into()?);
         }
+        // The failure of the renewal says more than the portal's refusal would.
+        if request
+            .headers()
+            .get(SSO_TOKEN)
+            .is_some_and(|token| token == EXPIRED_TOKEN)
+        {
+            return Err("the SSO login has expired".into());
+        }
         let session = request.headers().get(SESSION_TOKEN);
         let is_v1 = session.is_some_and(|token| token.is_empty());
         if is_v1 {
@@ -192,7 +195,11 @@ impl Connector {
             let cause = "it demands a session token and gives none; containers need hop limit 2";
             return Err(self.client.fail(CredentialError::unavailable(cause)).into());
         }
-        let response = response.map(|answer| only_keys(&body, &answer).unwrap_or(answer));
+        let mut response = response.map(|answer| {
+            let mended = only_keys(&body, &answer).or_else(|| complete_keys(&answer));
+            mended.unwrap_or(answer)
+        });
+        response.headers_mut().remove("content-length");
         Ok(response.map(SdkBody::from).try_into()?)
     }
 
@@ -210,15 +217,66 @@ impl Connector {
 }
 
 /// Reduces an answer of STS to its keys. The library would refuse those of compatible services for
-/// another envelope, or for a user without an ARN.
+/// another envelope, for a user without an ARN, and as [`complete_keys`] says.
 fn only_keys(request: &[u8], answer: &[u8]) -> Option<Bytes> {
     let (_, action) = url::form_urlencoded::parse(request).find(|(name, _)| name == "Action")?;
     let answer = std::str::from_utf8(answer).ok()?;
     let keys = xml::elements(answer, &["Credentials"]).next()?.content;
-    let keys: String = keys.lines().map(str::trim).collect();
+    let field = |tag| {
+        let text = xml::text(keys, tag);
+        let mut text: String = text
+            .iter()
+            .flat_map(|text| text.lines())
+            .map(str::trim)
+            .collect();
+        if tag == "Expiration" {
+            text = time_text(parse_time(&text));
+        }
+        (!text.is_empty() || tag == "SessionToken")
+            .then(|| format!("<{tag}>{}</{tag}>", escape(&text)))
+    };
+    let tags = [
+        "AccessKeyId",
+        "SecretAccessKey",
+        "SessionToken",
+        "Expiration",
+    ];
+    let keys: String = tags.into_iter().map(field).collect::<Option<_>>()?;
     let result = format!("<{action}Result><Credentials>{keys}</Credentials></{action}Result>");
     Some(format!("<{action}Response>{result}</{action}Response>").into())
 }
 
+/// Completes the keys in an answer of a container's agent or of instance metadata. The library would
+/// refuse them without a token, or without a time of expiry in UTC.
+fn complete_keys(answer: &[u8]) -> Option<Bytes> {
+    let keys: Map<String, Value> = serde_json::from_slice(answer).ok()?;
+    let lower = |(name, value): (String, Value)| (name.to_ascii_lowercase(), value);
+    let mut keys: Map<_, _> = keys.into_iter().map(lower).collect();
+    keys.get("accesskeyid")?;
+    let mut take = |names: [&str; 2]| {
+        let values = names.map(|name| keys.remove(name));
+        values
+            .iter()
+            .flatten()
+            .find_map(Value::as_str)
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let (token, expiry) = (
+        take(["token", "sessiontoken"]),
+        take(["expiration", "expiresat"]),
+    );
+    keys.insert("token".into(), token.into());
+    keys.insert("expiration".into(), time_text(parse_time(&expiry)).into());
+    Some(Value::Object(keys).to_string().into())
+}
+
+/// Stands for no expiry: the time from 1970 to the year 9999.
+const NEVER: Duration = Duration::from_secs(253_370_764_800);
+
+/// Stands for the token of an SSO login that has expired, and is never sent.
+pub(super) const EXPIRED_TOKEN: &str = "expired";
+
+const SSO_TOKEN: &str = "x-amz-sso_bearer_token";
 const SESSION_TOKEN: &str = "x-aws-ec2-metadata-token";
 const SESSION_TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";

@@ -84,6 +84,8 @@ fn profiles_describe_all_kinds_of_sources() {
     let config = "[profile program]\ncredential_process = /bin/keys --for me\n\
         [profile corp]\nsso_session = s\nsso_account_id = 1\nsso_role_name = r\n\
         [sso-session s]\nsso_region = eu-west-1\nsso_start_url = https://example.com\n\
+        [profile half]\nsso_session = s\n\
+        [profile long]\nrole_arn = arn:r\nsource_profile = corp\nduration_seconds = 1h\n\
         [profile login]\nlogin_session = arn:u\n\
         [profile role]\nrole_arn = arn:r\nsource_profile = corp\nexternal_id = x\n\
         [profile self]\nrole_arn = arn:s\nsource_profile = self\naws_access_key_id = A\naws_secret_access_key = S\n\
@@ -98,6 +100,8 @@ fn profiles_describe_all_kinds_of_sources() {
     for (profile, expected) in [
         ("program", "credential_process of the profile program"),
         ("corp", "the SSO login of the profile corp"),
+        ("half", "lacks sso_account_id"),
+        ("long", "a whole number as duration_seconds"),
         ("login", "export-credentials --profile login"),
         (
             "role",
