@@ -18,8 +18,9 @@ use openraft::{AnyError, BasicNode, LogId, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-use super::{PROPOSAL_DEADLINE, RaftTypes};
+use super::{HEARTBEAT_MS, PROPOSAL_DEADLINE, RaftTypes};
 
 /// Length from which a message with entries may take longer than a heartbeat.
 const LONG_APPEND_BYTES: usize = 16 << 10;
@@ -89,6 +90,54 @@ impl RaftNetworkFactory<RaftTypes> for RaftClientFactory {
 }
 
 impl RaftClient {
+    /// Sends a message of the leader with `vote` that may take longer than an election timeout, and
+    /// heartbeats beside it. openraft sends none meanwhile, and does not count pieces of a snapshot
+    /// as such. The follower would start an election, after which the leader has to begin again.
+    fn send_long(
+        &self,
+        vote: Vote<u64>,
+        kind: ConsensusKind,
+        body: Vec<u8>,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Vec<u8>, PeerError>> + use<> {
+        let (transport, target, addr) =
+            (Arc::clone(&self.transport), self.target, self.addr.clone());
+        let heartbeat = AppendEntriesRequest::<RaftTypes> {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let heartbeat =
+            serde_json::to_vec(&heartbeat).expect("a heartbeat has only numbers and flags");
+        async move {
+            let beat = || {
+                transport.send(
+                    target,
+                    &addr,
+                    ConsensusKind::Append,
+                    heartbeat.clone(),
+                    limit,
+                )
+            };
+            // Each piece may be too quick for the heartbeats below, although the whole snapshot is not.
+            if kind == ConsensusKind::Snapshot {
+                beat().await?;
+            }
+            let heartbeats = async {
+                loop {
+                    sleep(Duration::from_millis(HEARTBEAT_MS)).await;
+                    // The answer to the message itself tells of a failure, or of a newer leader.
+                    let _ = beat().await;
+                }
+            };
+            tokio::select! {
+                answer = transport.send(target, &addr, kind, body, limit) => answer,
+                never = heartbeats => never,
+            }
+        }
+    }
+
     /// Sends one message as JSON, and decodes the answer.
     async fn call<T, E>(
         &self,
@@ -154,7 +203,7 @@ impl RaftNetwork<RaftTypes> for RaftClient {
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let long = match &mut self.long_append {
             Some(long) if long.start == start && long.last <= last => long,
-            slot => {
+            _ => {
                 let body = serde_json::to_vec(&rpc).map_err(|e| NetworkError::new(&e))?;
                 if body.len() < LONG_APPEND_BYTES {
                     let sent =
@@ -162,15 +211,9 @@ impl RaftNetwork<RaftTypes> for RaftClient {
                             .send(self.target, &self.addr, kind, body, option.hard_ttl());
                     return self.decode(sent.await);
                 }
-                let (transport, target, addr) =
-                    (Arc::clone(&self.transport), self.target, self.addr.clone());
                 let mut answer = JoinSet::new();
-                answer.spawn(async move {
-                    transport
-                        .send(target, &addr, kind, body, PROPOSAL_DEADLINE)
-                        .await
-                });
-                slot.insert(LongAppend {
+                answer.spawn(self.send_long(rpc.vote, kind, body, PROPOSAL_DEADLINE));
+                self.long_append.insert(LongAppend {
                     start,
                     last,
                     answer,
@@ -195,7 +238,9 @@ impl RaftNetwork<RaftTypes> for RaftClient {
         rpc: InstallSnapshotRequest<RaftTypes>,
         option: RPCOption,
     ) -> RaftReply<InstallSnapshotResponse<u64>, InstallSnapshotError> {
-        self.call(ConsensusKind::Snapshot, &rpc, option).await
+        let body = serde_json::to_vec(&rpc).map_err(|e| NetworkError::new(&e))?;
+        let sent = self.send_long(rpc.vote, ConsensusKind::Snapshot, body, option.hard_ttl());
+        self.decode(sent.await)
     }
 
     async fn vote(

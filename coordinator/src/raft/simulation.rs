@@ -37,7 +37,8 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
-use super::{CommitError, GroupStanding};
+use super::{CommitError, GroupStanding, SNAPSHOT_EVERY};
+use crate::engine::{ClusterOp, NewMount};
 use group::SimulatedGroup;
 
 /// Number of seeds if `MILLPOND_TEST_SEEDS` is not set. Two hundred take four minutes.
@@ -120,6 +121,37 @@ fn a_leader_answers_while_the_others_are_slow_and_stops_when_they_are_gone() {
         assert!(matches!(error, CommitError::NotLeader { .. }), "{error}");
         assert!(began.elapsed() < Duration::from_secs(2));
         drop(leader);
+        group.stop().await;
+    });
+}
+
+/// Elections would make the leader begin each message again, for ever.
+#[test]
+fn a_follower_starts_no_election_while_a_long_message_is_on_its_way_to_it() {
+    in_simulated_time(async {
+        let group = SimulatedGroup::start(3, 1).await;
+        sleep(Duration::from_secs(5)).await;
+        let leader = group.caught_up_leader().await;
+        let [late, other] = [1, 2].map(|step| (group.place_of(leader.id()) + step) % 3);
+        group.crash(late).await;
+        for _ in 0..2 * SNAPSHOT_EVERY {
+            leader.propose(ClusterOp::AuditOnly).await.unwrap();
+        }
+
+        // From here on a change needs the follower that must first get a snapshot.
+        sleep(Duration::from_secs(10)).await;
+        group.network.delay_long_messages(Duration::from_secs(3));
+        group.restart(late).await;
+        group.crash(other).await;
+        leader.propose(ClusterOp::AuditOnly).await.unwrap();
+        let long = ClusterOp::AddMount(NewMount {
+            path: millpond_proto::MountPath::parse("/long").unwrap(),
+            ufs: "x".repeat(100_000),
+            options: [].into(),
+        });
+        leader.propose(long).await.unwrap();
+        drop(leader);
+        group.restart(other).await;
         group.stop().await;
     });
 }

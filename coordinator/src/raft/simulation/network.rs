@@ -28,6 +28,8 @@ struct NetworkFaults {
     loss: f64,
     /// Largest delay of a message, in milliseconds.
     late: u64,
+    /// Further delay of each piece of a snapshot, and of each message with long entries.
+    long_delay: Duration,
     rng: StdRng,
 }
 
@@ -46,6 +48,7 @@ impl SimulatedNetwork {
                 cut: BTreeSet::new(),
                 loss: 0.0,
                 late: 5,
+                long_delay: Duration::ZERO,
                 rng: StdRng::seed_from_u64(seed),
             }),
         })
@@ -88,6 +91,11 @@ impl SimulatedNetwork {
         (state.loss, state.late) = (loss, late);
     }
 
+    /// Delays pieces of snapshots and long entries, as a slow link or a busy receiver does.
+    pub(super) fn delay_long_messages(&self, delay: Duration) {
+        self.state.lock().long_delay = delay;
+    }
+
     /// Ends all faults.
     pub(super) fn heal(&self) {
         let mut state = self.state.lock();
@@ -104,6 +112,7 @@ impl SimulatedNetwork {
                 loss,
                 late,
                 rng,
+                ..
             } = &mut *state;
             let arrives = !cut.contains(&(from.min(to), from.max(to))) && !rng.random_bool(*loss);
             (arrives, Duration::from_millis(rng.random_range(0..=*late)))
@@ -186,6 +195,10 @@ impl RaftTransport for NetworkEndpoint {
         let answer = async |there: Arc<Consensus>| {
             if there.id() != target {
                 return Err(ErrorKind::Unavailable);
+            }
+            if kind == ConsensusKind::Snapshot || body.len() > 64 << 10 {
+                let delay = self.network.state.lock().long_delay;
+                sleep(delay).await;
             }
             let answer = there.receive(kind, &body).await;
             answer.map_err(|_| ErrorKind::Internal)
