@@ -164,6 +164,17 @@ def test_reads_go_on_without_nodes_and_workers_start_without_a_coordinator(own_c
     assert os.waitpid(child, 0)[1] == 0
 
 
+def test_calls_with_other_options_need_no_coordinator(own_cluster: Cluster, tmp_path: Path) -> None:
+    millpond.write(file := f"{own_cluster.url}/file", b"found")
+    assert millpond.read(file, options=millpond.Options(nodes_only=True)) == b"found"
+    own_cluster.coordinator.child.kill()
+    for node in own_cluster.nodes:
+        node.child.kill()
+    assert millpond.read(file, options=millpond.Options(timeout=20)) == b"found"
+    by_name = file.replace("127.0.0.1", "localhost")
+    assert millpond.read(by_name, options=millpond.Options(state_dir=tmp_path / "state")) == b"found"
+
+
 @pytest.mark.parametrize("flags", [("--disk-capacity=0",), ("--disk-capacity=1GiB", "--encrypt-disks")], ids=str)
 def test_nodes_without_plain_files_serve_copies(tmp_path: Path, flags: tuple[str, ...]) -> None:
     with ExitStack() as cleanup:
