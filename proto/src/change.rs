@@ -32,6 +32,13 @@ impl PathChange {
     pub fn concerns_listing(&self, dir: &str) -> bool {
         self.concerns(dir) || parent(&self.path) == Some(dir)
     }
+
+    /// Reports whether this change only gives a directory new times, and leaves its names as they
+    /// are. That holds if `call`, all changes of the same call, begins with one of its entries.
+    pub fn only_sets_times(&self, call: &[Self]) -> bool {
+        let is_entry = |change: &Self| parent(&change.path) == Some(&self.path);
+        !self.recursive && call.iter().take(2).any(is_entry)
+    }
 }
 
 /// Reports whether `path` lies below the directory `dir`.
@@ -50,6 +57,11 @@ pub fn parent(path: &str) -> Option<&str> {
         0 => Some("/"),
         at => Some(&path[..at]),
     }
+}
+
+/// Splits the absolute `path` into its directory and its name there; `None` for the root.
+pub fn split(path: &str) -> Option<(&str, &str)> {
+    Some((parent(path)?, path.rsplit('/').next()?))
 }
 
 /// A bounded log of the latest changes, numbered from 1.

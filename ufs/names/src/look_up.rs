@@ -1,0 +1,53 @@
+//! Asks a store for the state of one path, with the cheapest request that tells it.
+
+use std::time::UNIX_EPOCH;
+
+use millpond_proto::{ErrorKind, FileVersion};
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+use millpond_ufs::{Metadata, Ufs, UfsError};
+
+/// Returns the attributes of `path` in `ufs`; `None` if nothing is there. `known` are its expired
+/// attributes.
+///
+/// A HEAD confirms a known object, at a twelfth of the price of the LIST that a look-up takes. It
+/// does not show a new directory of the same name, which the next listing does.
+///
+/// # Errors
+/// The errors of [`Ufs::stat`] other than `NotFound`.
+pub async fn look_up(
+    ufs: &dyn Ufs,
+    path: &str,
+    known: Option<&Metadata>,
+) -> Result<Option<Metadata>, UfsError> {
+    let is_object = |known: &&Metadata| {
+        matches!(
+            known.version,
+            Some(FileVersion::ETag(_) | FileVersion::Id(_))
+        )
+    };
+    if let Some(known) = known.filter(is_object) {
+        match ufs.object_call(path, &ObjectCall::Describe(None)).await {
+            // The known attributes stay, since a HEAD rounds the time that a listing has given.
+            Ok(ObjectAnswer::Info(info)) if is_same_state(&info.metadata, known) => {
+                return Ok(Some(known.clone()));
+            }
+            Err(error) if error.kind().is_transient() => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    match ufs.stat(path).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Reports whether two answers of a store show the same state of a path. Times of modification are
+/// compared in seconds, and other times not at all.
+pub(crate) fn is_same_state(a: &Metadata, b: &Metadata) -> bool {
+    let state = |of: &Metadata| {
+        let since = of.mtime.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let seconds = since.map(|since| since.as_secs());
+        (of.kind, of.size, seconds, of.mode, of.uid, of.gid)
+    };
+    a.version == b.version && state(a) == state(b)
+}
