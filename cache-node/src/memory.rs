@@ -1,9 +1,13 @@
 //! Divides `--memory` among its uses, and uses less while the host is short of memory.
 
+use std::sync::Arc;
+
 use millpond_process::memory::{ShrinkableCache, watch};
 use millpond_process::{Size, UsageError};
 use millpond_proto::BlockSize;
 use millpond_store::BlockStore;
+
+use crate::metadata::NodeMetadata;
 
 /// Smallest value of `--memory`.
 pub const MIN_MEMORY: Size = Size::mib(64);
@@ -22,7 +26,7 @@ pub struct MemoryPlan {
     pub writes: u64,
     /// Bytes for replies that are being sent.
     pub replies: u64,
-    /// Bytes for attributes and listings.
+    /// Bytes for attributes and listings. They can borrow half of `tier`, too.
     pub metadata: u64,
 }
 
@@ -63,11 +67,17 @@ impl MemoryPlan {
 /// Shrinks the memory tier of `store` while the host or a control group is short of memory, and lets it grow to `most`
 /// bytes afterwards. Runs until it is dropped.
 pub async fn shrink_under_pressure(store: BlockStore, most: u64) {
-    watch(ShrinkableStore(store), most / 4, most).await;
+    watch(ShrinkableStore(store, None), most / 4, most).await;
 }
 
-/// The memory tier as a cache that can be shrunk.
-struct ShrinkableStore(BlockStore);
+/// Does the same as [`shrink_under_pressure`], and also leaves room for the names that `metadata` keeps beyond its own
+/// part of the memory.
+pub(crate) async fn share_memory(store: BlockStore, metadata: Arc<NodeMetadata>, most: u64) {
+    watch(ShrinkableStore(store, Some(metadata)), most / 4, most).await;
+}
+
+/// The memory tier as a cache that can be shrunk, and the borrower of its memory.
+struct ShrinkableStore(BlockStore, Option<Arc<NodeMetadata>>);
 
 impl ShrinkableCache for ShrinkableStore {
     fn used(&self) -> u64 {
@@ -76,6 +86,10 @@ impl ShrinkableCache for ShrinkableStore {
 
     fn limit(&self, bytes: u64) {
         self.0.limit_memory(bytes);
+    }
+
+    fn lent(&self) -> u64 {
+        self.1.as_deref().map_or(0, NodeMetadata::borrowed_memory)
     }
 }
 

@@ -43,6 +43,8 @@ pub struct NodeMetrics {
     metadata_answers: Family<MetadataLabels, Counter>,
     /// Number of metadata requests sent to the UFS: one per path or page of a listing.
     pub metadata_requests: Counter,
+    /// Memory that cached names take.
+    pub(crate) name_bytes: Gauge,
     /// Epoch of the cluster view in use.
     pub epoch: Gauge,
     /// Number of heartbeats that a coordinator acknowledged.
@@ -72,6 +74,7 @@ impl NodeMetrics {
             drain_left: Gauge::default(),
             metadata_answers: Family::default(),
             metadata_requests: Counter::default(),
+            name_bytes: Gauge::default(),
             epoch: Gauge::default(),
             heartbeats: Counter::default(),
             heartbeat_failures: Counter::default(),
@@ -144,6 +147,12 @@ impl NodeMetrics {
             "metadata_requests",
             "Metadata requests sent to the UFS",
             metrics.metadata_requests.clone(),
+        );
+        node.register_with_unit(
+            "names",
+            "Memory that cached attributes and listings take",
+            Unit::Bytes,
+            metrics.name_bytes.clone(),
         );
         node.register("epoch", "Epoch of the view in use", metrics.epoch.clone());
         node.register(

@@ -34,7 +34,7 @@ use crate::drain::{Departure, Drain};
 use crate::error::NodeError;
 use crate::fill::{FillLimits, Fills};
 use crate::jobs::{JobWorker, ListStore};
-use crate::memory::{MemoryPlan, shrink_under_pressure};
+use crate::memory::{MemoryPlan, share_memory};
 use crate::metadata::NodeMetadata;
 use crate::metrics::{NodeMetrics, StoreCollector};
 use crate::peers::PeerBlocks;
@@ -155,7 +155,7 @@ pub fn run(
             FillLimits::for_memory(plan.fills),
             Arc::clone(&metrics),
         );
-        let metadata = NodeMetadata::new(plan.metadata, Arc::clone(&metrics));
+        let metadata = NodeMetadata::sharing(&plan, store.clone(), Arc::clone(&metrics));
         let service = Arc::new(NodeService {
             me: member,
             view: Arc::clone(&view),
@@ -206,12 +206,8 @@ pub fn run(
         tasks.spawn(applier.run(watch.subscribe(), end.child_token()));
 
         start_cache_tasks(&service, &peers, agent.control(), &config, &tasks, &end);
-        let (stop_shrinking, tier) = (end.child_token(), store.clone());
-        tasks.spawn(async move {
-            stop_shrinking
-                .run_until_cancelled(shrink_under_pressure(tier, plan.tier))
-                .await;
-        });
+        let sharing = share_memory(store.clone(), Arc::clone(&metadata), plan.tier);
+        tasks.spawn(end.child_token().run_until_cancelled_owned(sharing));
 
         let host = NodeHost {
             service,
@@ -373,17 +369,15 @@ impl ViewApplier {
         })
     }
 
-    /// Makes `routing` the view in use. Closes the stores and connections that it no longer needs, and forgets all
-    /// metadata if its mounts differ, or the node enters service.
+    /// Makes `routing` the view in use. Closes the stores and connections that it no longer needs, and forgets the
+    /// metadata below the mounts that differ; all of it if the node enters service.
     fn apply(&self, routing: &Routing) {
         let view = Arc::clone(&routing.view);
         let epoch = i64::try_from(view.epoch.0).unwrap_or(i64::MAX);
         self.metrics.epoch.set(epoch);
         self.ufs.retain(&view.mounts);
         self.peers.retain(|node| answers_requests(&view, node));
-        // A path may belong to another store after a change of the mount table.
         let before = self.view.load();
-        let mounts_changed = before.view().mounts != view.mounts;
         // Writers tell only the nodes that are in service.
         let serves = |view: &ClusterView| view.member(self.me).is_some_and(|me| me.state.serves());
         let enters_service = serves(&view) && !serves(before.view());
@@ -396,9 +390,15 @@ impl ViewApplier {
                 mounts,
                 "view in use"
             );
-            if mounts_changed || enters_service {
-                // Only after the new view is in use: requests that follow the old one would fill the caches again.
-                self.metadata.forget(&PathChange::everything(), 0, false);
+            // Only after the new view is in use: requests that follow the old one would fill the caches again.
+            let differing = before.view().mounts.differing_paths(&view.mounts);
+            for path in differing
+                .map(|path| path.as_str())
+                .chain(enters_service.then_some("/"))
+            {
+                let (path, recursive) = (path.to_owned(), true);
+                self.metadata
+                    .forget(&PathChange { path, recursive }, 0, false);
             }
         }
     }

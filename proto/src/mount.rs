@@ -278,6 +278,13 @@ impl MountTable {
         }
     }
 
+    /// Returns the paths at which only one of the two tables has a mount, or both have different ones.
+    pub fn differing_paths<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a MountPath> {
+        let changed = self.iter().filter(|it| other.at(&it.path) != Some(it));
+        let added = other.iter().filter(|it| self.at(&it.path).is_none());
+        changed.chain(added).map(|mount| &mount.path)
+    }
+
     /// Reports whether the table has no mount.
     pub fn is_empty(&self) -> bool {
         self.mounts.is_empty()

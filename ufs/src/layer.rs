@@ -137,6 +137,10 @@ impl<L: UfsLayer> Ufs for L {
         self.wrap_pages(UfsOp::List, dir, self.inner().list(dir))
     }
 
+    fn lists_cheaply(&self) -> bool {
+        self.inner().lists_cheaply()
+    }
+
     async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {
         let info = CallInfo::new(UfsOp::List, dir, CallCost::Light);
         self.wrap_call(info, self.inner().names(dir, start, most))

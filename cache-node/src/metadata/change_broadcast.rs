@@ -72,14 +72,13 @@ impl ChangeBroadcast {
         }
     }
 
-    /// Records a change without telling clients.
+    /// Records a change for this node's own answers.
     pub(super) fn record(&self, change: PathChange) {
         self.all.lock().push(change);
     }
 
-    /// Records a change that `origin` made and tells the clients.
+    /// Tells the clients of a recorded change that `origin` made.
     pub(super) fn publish(&self, change: PathChange, origin: u64) {
-        self.record(change.clone());
         let mut published = self.published.lock();
         let seq = published.log.push(change);
         published.origins.push_back(origin);

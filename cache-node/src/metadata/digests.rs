@@ -16,8 +16,10 @@ use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 use parking_lot::Mutex;
 
-use super::{ENTRY_OVERHEAD, ResolvedPath};
+use super::ResolvedPath;
 
+/// Memory that a digest takes beside its path and its hashes, in bytes.
+const ENTRY_OVERHEAD: usize = 256;
 /// Most entries of a digest. It must fit into one answer.
 const MAX_ENTRIES: usize = 1_000_000;
 /// Most directories that wait to be announced.

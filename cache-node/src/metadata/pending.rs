@@ -46,12 +46,9 @@ impl PendingChanges {
             .collect()
     }
 
-    /// Reports whether a pending change fulfils `concerned`.
-    pub(super) fn any(&self, concerned: impl Fn(&PathChange) -> bool) -> bool {
-        self.0
-            .values()
-            .flat_map(|call| &call.changes)
-            .any(concerned)
+    /// Returns all pending changes.
+    pub(super) fn all(&self) -> impl Iterator<Item = &PathChange> {
+        self.0.values().flat_map(|call| &call.changes)
     }
 
     /// Returns the pending changes of all clients but `origin`: those `among` the given ones, or all.
@@ -90,6 +87,6 @@ mod tests {
         assert_eq!(pending.expired(now + PENDING), []);
         assert_eq!(pending.expired(now + PENDING * 2), [(2, 7)]);
         assert_eq!(pending.end(2, 7), changes);
-        assert!(!pending.any(|_| true));
+        assert_eq!(pending.all().count(), 0);
     }
 }

@@ -22,8 +22,7 @@ const WITNESSES: usize = 3;
 /// Longest wait for their answers.
 const WITNESS_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Reports the node's presence for as long as it reaches a coordinator or another node. Also ends the changes of dead
-/// writers.
+/// Reports the node's presence for as long as it reaches a coordinator or another node. Also sweeps its metadata.
 pub(super) async fn report(
     service: &NodeService,
     watch: &ViewWatch,
@@ -33,7 +32,7 @@ pub(super) async fn report(
         if watch.is_live() || has_company(service, peers).await {
             service.metadata.record_presence();
         }
-        service.metadata.end_expired_changes();
+        service.metadata.sweep();
         sleep(INTERVAL).await;
     }
 }

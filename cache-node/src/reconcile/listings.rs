@@ -29,7 +29,7 @@ impl Reconciler {
     pub(super) async fn announce_listings(&self) {
         loop {
             sleep(LISTING_PAUSE).await;
-            for dirs in split_for_calls(self.service.metadata.digests().take_news()) {
+            for dirs in split_for_calls(self.service.metadata.digests.take_news()) {
                 let call = CacheCall::Listed(dirs);
                 join_all(
                     self.nodes

@@ -8,7 +8,7 @@ use millpond_net::block_server::Reply;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence, Rename};
-use millpond_proto::wire::query::{PathAttr, PathQuery};
+use millpond_proto::wire::query::PathQuery;
 use millpond_proto::{BlockId, ErrorKind, MountId, NodeId};
 use millpond_store::{Demand, Policy};
 
@@ -82,15 +82,8 @@ impl NodeService {
                 change,
             } => encode_answer(&self.change_blocks(mount, &blocks, change).await),
             CacheCall::Sweep { path, change } => encode_answer(&self.sweep(path, change).await),
-            CacheCall::Remember {
-                mount,
-                age_ms,
-                entries,
-            } => encode_answer(
-                &self
-                    .remember(mount, Duration::from_millis(age_ms), entries)
-                    .await?,
-            ),
+            // Jobs of earlier releases send this. Their listings have filled the owner's cache.
+            CacheCall::Remember { .. } => encode_answer(&()),
             CacheCall::PutList {
                 id,
                 offset,
@@ -104,7 +97,7 @@ impl NodeService {
             CacheCall::Digest { dir, max_age_ms } => encode_answer(
                 &self
                     .metadata
-                    .digests()
+                    .digests
                     .get(&dir, Duration::from_millis(max_age_ms)),
             ),
             CacheCall::BeginLoad { paths, age_ms } => {
@@ -195,28 +188,5 @@ impl NodeService {
                 .await;
         }
         Ok(from)
-    }
-
-    /// Caches attributes from a listing of `mount` that is `age` old.
-    async fn remember(
-        &self,
-        mount: MountId,
-        age: Duration,
-        entries: Vec<(String, PathAttr)>,
-    ) -> Result<(), RequestRefusal> {
-        let (mount, placement) = (self.known_mount(mount).await?, self.view.load());
-        for (below, attr) in entries {
-            let path = mount.path.join(&below);
-            // Another mount may have been added at or above the path since the listing.
-            if placement
-                .view()
-                .mounts
-                .resolve(&path)
-                .is_some_and(|(found, _)| found.id == mount.id)
-            {
-                self.metadata.remember(&path, attr, age);
-            }
-        }
-        Ok(())
     }
 }

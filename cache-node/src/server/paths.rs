@@ -7,17 +7,18 @@ use serde::Serialize;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use millpond_names::{LookUpAnswer, NameState};
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
 use millpond_net::tls::PeerIdentity;
 use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::NodeRequest;
-use millpond_proto::wire::query::{PathInMount, PathQuery, encode};
+use millpond_proto::wire::query::{PathInMount, PathQuery, StatAnswer, encode};
 use millpond_proto::{ErrorKind, PathChange};
 
 use super::access::check_path_access;
 use super::{NodeService, RequestRefusal, send_answer};
-use crate::metadata::{LeaseHolder, ResolvedPath};
+use crate::metadata::{LeaseHolder, LookUpRules, PageError, ResolvedPath};
 
 /// Time before a watching client's deadline at which it gets an answer.
 const WATCH_MARGIN: Duration = Duration::from_secs(5);
@@ -57,7 +58,11 @@ impl NodeService {
     ) -> Result<Vec<u8>, RequestRefusal> {
         let needs_all_changes = matches!(
             query,
-            PathQuery::Stat { .. } | PathQuery::List { .. } | PathQuery::Lease { .. }
+            PathQuery::Stat { .. }
+                | PathQuery::LookUp { .. }
+                | PathQuery::LastKnown(_)
+                | PathQuery::List { .. }
+                | PathQuery::Lease { .. }
         );
         if needs_all_changes && self.metadata.may_miss_changes() {
             let message = "this node stood still or is cut off, and may have missed changes";
@@ -65,11 +70,33 @@ impl NodeService {
         }
         match query {
             PathQuery::Stat { at, oldest } => {
+                let rules = LookUpRules {
+                    oldest,
+                    listed_absence_ms: oldest.absence_ms,
+                    wants_page: false,
+                };
+                let known = self.look_up(caller, &at, rules).await?.known;
+                let (state, age_ms) = known.unwrap_or((NameState::Absent, u64::MAX));
+                let found = state.metadata().cloned().map(Into::into);
+                encode_answer(&StatAnswer { age_ms, found })
+            }
+            PathQuery::LookUp {
+                at,
+                oldest,
+                listed_absence_ms,
+                wants_page,
+            } => {
+                let rules = LookUpRules {
+                    oldest,
+                    listed_absence_ms,
+                    wants_page,
+                };
+                encode_answer(&self.look_up(caller, &at, rules).await?)
+            }
+            PathQuery::LastKnown(at) => {
                 let resolved = self.resolve(caller, &at).await?;
-                let answer = self.metadata.stat(resolved, oldest).await;
-                let answer = answer
-                    .map_err(|error| RequestRefusal::new(error.kind(), error_chain(&error)))?;
-                encode_answer(&answer)
+                let known = self.metadata.last_known(&resolved.path).await;
+                encode_answer(&LookUpAnswer::new(known, None))
             }
             PathQuery::List {
                 at,
@@ -79,7 +106,9 @@ impl NodeService {
             } => {
                 let resolved = self.resolve(caller, &at).await?;
                 let page = self.metadata.list(resolved, oldest, listing, page).await;
-                page.map_err(|error| RequestRefusal::new(error.kind(), error.to_string()))
+                let refusal =
+                    |error: PageError| RequestRefusal::new(error.kind(), error.to_string());
+                encode_answer(&page.map_err(refusal)?)
             }
             PathQuery::Forget {
                 changes,
@@ -149,6 +178,18 @@ impl NodeService {
                 encode_answer(&answer)
             }
         }
+    }
+
+    /// Returns the state of a path for `caller`.
+    async fn look_up(
+        &self,
+        caller: &PeerIdentity,
+        at: &PathInMount,
+        rules: LookUpRules,
+    ) -> Result<LookUpAnswer, RequestRefusal> {
+        let resolved = self.resolve(caller, at).await?;
+        let answer = self.metadata.look_up(resolved, rules).await;
+        answer.map_err(|error| RequestRefusal::new(error.kind(), error_chain(&error)))
     }
 
     /// Returns the path in the namespace, and the path below the mount with its open store. Refuses callers that may

@@ -37,7 +37,8 @@ pub enum PathQuery {
     List {
         /// The directory.
         at: PathInMount,
-        /// The greatest age of a cached listing that the client accepts.
+        /// The greatest age of a cached listing that the client accepts. Its limit for absence is 0
+        /// if the client only lists ahead. Such a listing shows nobody that a name is absent.
         oldest: MaxAge,
         /// Number of the listing that the earlier pages belong to; `None` for the first page.
         listing: Option<u64>,
@@ -99,6 +100,20 @@ pub enum PathQuery {
         /// The call, as `millpond-write-back` encodes it.
         call: Vec<u8>,
     },
+    /// Like [`Stat`](Self::Stat), but for the owner of the path's directory. Answered with the
+    /// `LookUpAnswer` of `millpond-names`. Nodes of earlier releases refuse it as `Invalid`.
+    LookUp {
+        /// The path.
+        at: PathInMount,
+        /// The greatest age of a cached answer that the client accepts.
+        oldest: MaxAge,
+        /// Limit in milliseconds for the age of a complete listing that lacks the path.
+        listed_absence_ms: u64,
+        /// True if the client wants the whole page of names that has the path.
+        wants_page: bool,
+    },
+    /// Like [`LookUp`](Self::LookUp), but takes an answer of any age, and never asks the store.
+    LastKnown(PathInMount),
 }
 
 /// A path in the store behind a mount.

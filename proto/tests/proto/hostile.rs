@@ -216,7 +216,9 @@ fn requests() -> impl Strategy<Value = NodeRequest> {
         prop::option::of(source).prop_map(|source| (NodeOp::Read, source, None)),
         queries().prop_map(|query| {
             let op = match query {
-                PathQuery::Stat { .. } => NodeOp::Stat,
+                PathQuery::Stat { .. } | PathQuery::LookUp { .. } | PathQuery::LastKnown(_) => {
+                    NodeOp::Stat
+                }
                 PathQuery::List { .. } => NodeOp::List,
                 PathQuery::Forget { .. } | PathQuery::Pending { .. } => NodeOp::Forget,
                 PathQuery::Watch { .. } | PathQuery::Lease { .. } => NodeOp::Watch,

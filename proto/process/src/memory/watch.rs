@@ -17,6 +17,9 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 /// Bytes of freed memory that the allocator may keep.
 const MAX_KEPT: u64 = 16 << 20;
 
+/// Bytes in which lent memory is counted, so that the cache is not resized for every change.
+const LENDING_STEP: u64 = 1 << 20;
+
 /// A cache in memory whose size can be limited at any time.
 pub trait ShrinkableCache: Send + Sync + 'static {
     /// Returns the present size of the cache in bytes.
@@ -24,6 +27,11 @@ pub trait ShrinkableCache: Send + Sync + 'static {
 
     /// Limits the cache to `bytes`, and evicts what exceeds them.
     fn limit(&self, bytes: u64);
+
+    /// Returns the bytes of the cache's memory that the process uses for something else right now.
+    fn lent(&self) -> u64 {
+        0
+    }
 }
 
 /// Keeps `cache` within the memory of the host and its control groups. It may hold `most` bytes, and needs at least
@@ -33,6 +41,7 @@ pub async fn watch(cache: impl ShrinkableCache, least: u64, most: u64) {
         cache,
         system: SystemMemory::detect(),
         allowance: CacheAllowance::new(least, most),
+        limit: most,
         read_at: Instant::now(),
         trimmed_at: Instant::now(),
     };
@@ -56,6 +65,8 @@ struct MemoryWatcher<C> {
     cache: C,
     system: SystemMemory,
     allowance: CacheAllowance,
+    /// The limit that the cache was given last.
+    limit: u64,
     read_at: Instant,
     trimmed_at: Instant,
 }
@@ -67,10 +78,14 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
         let passed = self.read_at.elapsed();
         self.read_at = Instant::now();
         let readings = self.system.readings();
-        let shortage = self.allowance.update(readings, passed, self.cache.used());
+        let lent = self.cache.lent().next_multiple_of(LENDING_STEP);
+        let used = self.cache.used() + lent;
+        let shortage = self.allowance.update(readings, passed, used);
         let allowed = self.allowance.allowed();
-        if allowed != before {
-            self.cache.limit(allowed);
+        // Reads need some of the cache, however much is lent.
+        let limit = allowed.saturating_sub(lent).max(allowed / 4);
+        if std::mem::replace(&mut self.limit, limit) != limit {
+            self.cache.limit(limit);
         }
         match (gave_way, self.allowance.gives_way()) {
             (false, true) => warn_of_shortage(shortage.as_ref(), allowed),

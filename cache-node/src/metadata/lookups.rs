@@ -1,0 +1,221 @@
+//! Answers look-ups: from the cache of names, from a listing that they have earned, or from the store.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use millpond_names::{
+    Answer, LONG_LIFETIME, LookUpAnswer, Miss, NameState, PageContent, Search, lacks_version,
+};
+use millpond_proto::change::parent;
+use millpond_proto::wire::query::MaxAge;
+use millpond_proto::{ErrorKind, PathChange};
+use millpond_ufs::UfsError;
+use tokio::time::timeout;
+
+use super::{NodeMetadata, ResolvedPath, drop_local_times};
+use crate::metrics::AnswerSource;
+
+/// Longest time that a look-up waits for a listing. Clients ask the store themselves after 2 s.
+const MAX_LISTING_WAIT: Duration = Duration::from_secs(1);
+
+/// Age of a listing from which on look-ups do not wait for it. A huge directory takes minutes.
+const MAX_AWAITED_AGE: Duration = Duration::from_secs(10);
+
+/// Bytes of a cached state, with the text of a usual version.
+const STATE_LEN: usize = size_of::<NameState>() + 64;
+
+/// The cached answers that a look-up accepts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LookUpRules {
+    pub(crate) oldest: MaxAge,
+    /// Limit in milliseconds for the age of a complete listing that lacks the path.
+    pub(crate) listed_absence_ms: u64,
+    /// True if the answer should bring the page that has the path.
+    pub(crate) wants_page: bool,
+}
+
+/// The answer of a store, and the number of changes that were known before it was asked.
+pub(super) type StoreAnswer = (Result<LookUpAnswer, UfsError>, u64);
+
+impl NodeMetadata {
+    /// Returns the state of a path, from the cache or from its store.
+    pub(crate) async fn look_up(
+        self: &Arc<Self>,
+        at: ResolvedPath,
+        rules: LookUpRules,
+    ) -> Result<LookUpAnswer, UfsError> {
+        if let Some(answer) = self.cached(&at.path, rules).await {
+            self.metrics.count_stat(AnswerSource::Memory);
+            return Ok(answer);
+        }
+        let answer = Box::pin(self.look_up_uncached(at, rules)).await?;
+        self.metrics.count_stat(AnswerSource::Ufs);
+        Ok(answer)
+    }
+
+    /// Returns the last state of `path` that the store has told, and the time of that.
+    pub(crate) async fn last_known(&self, path: &str) -> Option<(NameState, Instant)> {
+        let names = &self.names;
+        let known = names.with_pages(|cache, loaded| {
+            cache.last_known(path, loaded, Instant::now(), Clone::clone)
+        });
+        known.await
+    }
+
+    async fn look_up_uncached(
+        self: &Arc<Self>,
+        at: ResolvedPath,
+        rules: LookUpRules,
+    ) -> Result<LookUpAnswer, UfsError> {
+        let concerned = |change: &PathChange| change.concerns(&at.path);
+        if self.is_pending(concerned) {
+            return self.ask_store(&at, rules).await.0;
+        }
+        if let Some(answer) = self.wait_for_listing(&at, rules).await {
+            return Ok(answer);
+        }
+        let request = self.running_look_ups.join(at.path.clone(), || {
+            let (metadata, at) = (Arc::clone(self), at.clone());
+            async move {
+                // An earlier request may have ended since the caller looked into the cache.
+                let (seq, wants_page) = (metadata.changes.seq(), false);
+                match metadata
+                    .cached(
+                        &at.path,
+                        LookUpRules {
+                            wants_page,
+                            ..rules
+                        },
+                    )
+                    .await
+                {
+                    Some(answer) => (Ok(answer), seq),
+                    None => metadata.ask_store(&at, rules).await,
+                }
+            }
+        });
+        let arrived = self.changes.seq();
+        match request.await {
+            // The request began before a change that this caller must see.
+            (_, seq) if seq < arrived && self.changes.changed_since(seq, concerned) => {
+                self.ask_store(&at, rules).await.0
+            }
+            (answer, _) => answer,
+        }
+    }
+
+    /// Returns the cached state of `path`, if `rules` accept it.
+    async fn cached(&self, path: &str, rules: LookUpRules) -> Option<LookUpAnswer> {
+        let search = self.names.with_pages(|cache, loaded| {
+            let now = Instant::now();
+            let is_young = |is_present, at: Instant| rules.oldest.allows(is_present, now - at);
+            if let Some(Answer { value, asked_at }) = cache.answer(path)
+                && *value != NameState::Doubtful
+                && is_young(value.metadata().is_some(), *asked_at)
+            {
+                let known = (value.clone(), *asked_at);
+                return Ok(Some(LookUpAnswer::new(Some(known), None)));
+            }
+            let listed = match cache.search(path, loaded, now) {
+                Search::Listed(listed) => listed,
+                Search::NeedsPage(page) => return Err(page),
+                Search::Changed | Search::Unknown => return Ok(None),
+            };
+            let Some((found, id)) = listed.found else {
+                let age = (now - listed.asked_at).as_millis();
+                let holds = listed.is_requested && age < rules.listed_absence_ms.into();
+                let known = (NameState::Absent, listed.asked_at);
+                return Ok(holds.then(|| LookUpAnswer::new(Some(known), None)));
+            };
+            if lacks_version(&found) || !is_young(true, listed.asked_at) {
+                return Ok(None);
+            }
+            let share = || {
+                let page = match cache.page(id)?.0 {
+                    PageContent::Resident(page) => page,
+                    _ => loaded.iter().find(|(of, _)| *of == id)?.1.clone(),
+                };
+                cache.share_page(id, page, now)
+            };
+            let page = rules.wants_page.then(share).flatten();
+            let known = (NameState::Present(found), listed.asked_at);
+            Ok(Some(LookUpAnswer::new(Some(known), page)))
+        });
+        search.await
+    }
+
+    /// Has the directory of `at` listed if its look-ups have earned that. Returns the answer if the
+    /// listing brings it soon.
+    async fn wait_for_listing(
+        self: &Arc<Self>,
+        at: &ResolvedPath,
+        rules: LookUpRules,
+    ) -> Option<LookUpAnswer> {
+        let lifetime = Duration::from_millis(rules.oldest.presence_ms);
+        if lifetime.is_zero() || !at.ufs.lists_cheaply() {
+            return None;
+        }
+        let (listing, pages) = self.list_for_look_ups(&at.directory()?, lifetime)?;
+        // Many pages take longer than a look-up, and are worth the wait only if they last.
+        if listing.began.elapsed() > MAX_AWAITED_AGE || (lifetime < LONG_LIFETIME && pages > 1) {
+            return None;
+        }
+        let search = async {
+            loop {
+                let seen = listing.pages();
+                if let Some(answer) = self.cached(&at.path, rules).await {
+                    return Some(answer);
+                }
+                if !listing.wait_beyond(seen).await {
+                    return self.cached(&at.path, rules).await;
+                }
+            }
+        };
+        timeout(MAX_LISTING_WAIT, search).await.ok()?
+    }
+
+    /// Asks the store for the state of `at`, and caches it unless the path has changed meanwhile.
+    async fn ask_store(&self, at: &ResolvedPath, rules: LookUpRules) -> StoreAnswer {
+        let seq = self.changes.seq();
+        let known = self.last_known(&at.path).await.map(|(known, _)| known);
+        let (listed, asked_at) = (known.as_ref().and_then(NameState::metadata), Instant::now());
+        self.metrics.metadata_requests.inc();
+        let mut found = millpond_names::look_up(&*at.ufs, &at.below, listed).await;
+        found.iter_mut().flatten().for_each(drop_local_times);
+        let state = match &found {
+            Ok(found) => NameState::from(found.clone()),
+            Err(error) if error.kind() == ErrorKind::Denied => NameState::Doubtful,
+            Err(error) => return (Err(error.clone()), seq),
+        };
+        let concerned = |change: &PathChange| change.concerns(&at.path);
+        if !self.is_pending(concerned) {
+            let is_news = known.as_ref().is_some_and(|known| state.contradicts(known));
+            let mut names = self.names.lock();
+            // With the cache locked: a change that is logged later also forgets the answer later.
+            if !self.changes.changed_since(seq, concerned) {
+                let was_changed = matches!(names.search(&at.path, &[], asked_at), Search::Changed);
+                let value = state.clone();
+                names.put(&at.path, Answer { value, asked_at }, STATE_LEN, is_news);
+                // No listing would have saved the look-ups of new and changed names.
+                if let Some(dir) = parent(&at.path).filter(|_| !was_changed)
+                    && let Some(demand) = names.demand(dir)
+                    && state.metadata().is_some()
+                {
+                    let is_file = listed.is_some_and(|listed| listed.version.is_some());
+                    let miss = if is_file { Miss::Head } else { Miss::List };
+                    let lifetime = Duration::from_millis(rules.oldest.presence_ms);
+                    demand.count(miss, lifetime, Instant::now());
+                }
+            }
+        }
+        let answer = found.map(|_| LookUpAnswer::new(Some((state, asked_at)), None));
+        (answer, seq)
+    }
+
+    /// Records that the store has refused to list `dir`, or has not found it.
+    pub(super) fn doubt_directory(&self, dir: &str) {
+        let (value, asked_at) = (NameState::Doubtful, Instant::now());
+        let answer = Answer { value, asked_at };
+        self.names.lock().put(dir, answer, STATE_LEN, false);
+    }
+}
