@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use millpond_proto::{FileId, FileVersion, MountId, SpecialFile};
-use millpond_ufs::{Metadata, Ufs};
+use millpond_ufs::{EntryKind, Metadata, Ufs, UfsEntry};
 use serde::Serialize;
 
 /// The kind of file that a path names.
@@ -39,13 +39,13 @@ impl From<FileKind> for String {
     }
 }
 
-impl From<millpond_ufs::EntryKind> for FileKind {
-    fn from(kind: millpond_ufs::EntryKind) -> Self {
+impl From<EntryKind> for FileKind {
+    fn from(kind: EntryKind) -> Self {
         match kind {
-            millpond_ufs::EntryKind::File => Self::File,
-            millpond_ufs::EntryKind::Directory => Self::Directory,
-            millpond_ufs::EntryKind::Symlink => Self::Symlink,
-            millpond_ufs::EntryKind::Special(special) => Self::Special(special),
+            EntryKind::File => Self::File,
+            EntryKind::Directory => Self::Directory,
+            EntryKind::Symlink => Self::Symlink,
+            EntryKind::Special(special) => Self::Special(special),
         }
     }
 }
@@ -126,9 +126,7 @@ impl Attr {
         let file_id = metadata
             .version
             .as_ref()
-            .filter(|version| {
-                version.inode().is_none() || metadata.kind == millpond_ufs::EntryKind::File
-            })
+            .filter(|version| version.inode().is_none() || metadata.kind == EntryKind::File)
             .map(|version| ufs.file_id(&ufs_uri, version, metadata.size));
         Self {
             kind: metadata.kind.into(),
@@ -144,6 +142,27 @@ impl Attr {
             file_id,
             mount: Some(mount),
             ufs_uri: Arc::from(ufs_uri),
+        }
+    }
+
+    /// Returns the attributes as the store has told them.
+    pub(crate) fn to_metadata(&self) -> Metadata {
+        Metadata {
+            kind: match self.kind {
+                FileKind::File => EntryKind::File,
+                FileKind::Directory => EntryKind::Directory,
+                FileKind::Symlink => EntryKind::Symlink,
+                FileKind::Special(special) => EntryKind::Special(special),
+            },
+            size: self.size,
+            version: self.version.clone(),
+            mtime: self.mtime,
+            atime: self.atime,
+            ctime: self.ctime,
+            mode: self.mode,
+            uid: self.uid,
+            gid: self.gid,
+            nlink: self.nlink,
         }
     }
 
@@ -176,6 +195,20 @@ pub struct DirEntry {
     pub name: Arc<str>,
     /// The attributes of the file.
     pub attr: Arc<Attr>,
+}
+
+impl DirEntry {
+    /// Converts an entry of the directory `dir` under `mount`, whose store is `ufs`.
+    pub(crate) fn from_listed(entry: UfsEntry, mount: MountId, ufs: &dyn Ufs, dir: &str) -> Self {
+        let below = match dir.is_empty() {
+            true => entry.name.clone(),
+            false => format!("{dir}/{}", entry.name),
+        };
+        Self {
+            name: entry.name.into(),
+            attr: Arc::new(Attr::from_metadata(entry.metadata, mount, ufs, &below)),
+        }
+    }
 }
 
 /// The figures for `statfs`.

@@ -30,7 +30,8 @@ pub struct ClientConfig {
     /// Time for which attributes and listings are cached in mode `ttl`, on mounts that do not set it themselves.
     /// Absence is cached for half of it.
     pub metadata_ttl: Duration,
-    /// Bytes of memory for attributes and listings, beside `memory`. At least 1 MiB.
+    /// Bytes of memory for attributes and listings, beside `memory`. At least 1 MiB. Half of it or more is for pages of
+    /// listings, in which a name takes about 50 bytes.
     pub metadata_memory: u64,
     /// True if this client gets no credentials of stores. The cache nodes then make its calls. If `false`, the mounts
     /// or the client's token decide.

@@ -2,9 +2,9 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | `cache` | attributes and whole directories, for a limited time |
+//! | `cache` | attributes and pages of listings, for a limited time |
 //! | `lookup`, `listing` | questions to the stores, each asked once for all waiting callers |
-//! | `owner` | the same questions to the cache node that owns a path |
+//! | `owner` | the same questions to the cache node that owns a directory |
 //! | `outage`, `last_known` | stores that are down; the expired answers that serve meanwhile |
 //! | `object_info` | headers and user metadata of objects |
 //! | `name_search` | look-ups of new names, many of which one request answers |
@@ -58,6 +58,7 @@ pub(crate) struct MetadataService {
     /// Changes that wait to be reported to the nodes.
     batches: ChangeBatches,
     silent_nodes: SilentNodes,
+    old_nodes: owner::OldNodes,
     outages: outage::Outages,
     pub(crate) lease: Lease,
     /// Identifies this client's own changes at the nodes, which do not report them back.
@@ -73,6 +74,7 @@ shareable!(MetadataService {
     feed,
     batches,
     silent_nodes,
+    old_nodes,
     outages,
     lease,
     origin
@@ -88,13 +90,14 @@ impl MetadataService {
             ttl: config.metadata_ttl,
         };
         Arc::new(Self {
-            cache: MetadataCache::new(config.metadata_memory, trust),
+            cache: MetadataCache::new(config.metadata_memory, trust, &cluster.snapshot()),
             lookups: SharedCalls::new(),
             listings: Listings::new(observer),
             groups: SharedCalls::new(),
             feed: ChangeFeed::new(),
             batches: ChangeBatches::default(),
             silent_nodes: SilentNodes::default(),
+            old_nodes: owner::OldNodes::default(),
             outages: outage::Outages::default(),
             lease: Lease::new(),
             origin: rand::random(),

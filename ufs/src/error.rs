@@ -8,6 +8,10 @@ use std::time::Duration;
 use millpond_proto::{ErrorKind, Refusal};
 use serde::{Deserialize, Serialize};
 
+/// Beginning of the cause of every call that failed for lack of credentials.
+// A text, because only kind and texts of an error reach a client through a cache node.
+pub(crate) const NO_CREDENTIALS: &str = "no credentials are available";
+
 /// A failed operation on a store: the operation, the URI, the cause, the time spent on retries, and
 /// the remedy. The text never has a secret.
 // Every caller that waits for one fill gets the error, so clones have to be cheap.
@@ -23,6 +27,8 @@ struct ErrorDetail {
     uri: String,
     cause: String,
     tried: Option<Duration>,
+    /// True if the call waited for a limit of this process, and was never sent.
+    is_unsent: bool,
     hint: Option<String>,
     source: Option<CauseLink>,
 }
@@ -107,6 +113,7 @@ impl UfsError {
             uri: uri.into(),
             cause: cause.into(),
             tried: None,
+            is_unsent: false,
             hint: None,
             source: None,
         }))
@@ -150,6 +157,18 @@ impl UfsError {
         self.0.kind
     }
 
+    /// Reports whether the store could not be reached, or only said that it is broken. Throttling
+    /// and refusals are answers, and missing credentials say nothing about the store.
+    pub fn is_unanswered(&self) -> bool {
+        let is_silence = matches!(self.0.kind, ErrorKind::Unavailable | ErrorKind::Timeout);
+        self.0.is_unsent || (is_silence && !self.0.cause.starts_with(NO_CREDENTIALS))
+    }
+
+    /// Marks the error as that of a call which waited for a limit of this process in vain.
+    pub(crate) fn unsent(self) -> Self {
+        self.edit(|detail| detail.is_unsent = true)
+    }
+
     /// Returns the reason for which a change was refused, or `None` for other failures.
     pub fn refusal(&self) -> Option<Refusal> {
         self.0.refusal
@@ -184,6 +203,7 @@ impl UfsError {
             uri: shared.uri.clone(),
             cause: shared.cause.clone(),
             tried: shared.tried,
+            is_unsent: shared.is_unsent,
             hint: shared.hint.clone(),
             source: shared.source.clone(),
         });

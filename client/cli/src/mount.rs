@@ -33,7 +33,9 @@ use millpond_proto::ErrorKind;
 
 use crate::options::{StoreLimitArgs, parse_option};
 pub use memory::BESIDE_DATA;
-pub(crate) use memory::{MemoryCollector, data_limit, default_limit, shrink_under_pressure};
+pub(crate) use memory::{
+    MemoryCollector, data_limit, default_limit, names_limit, shrink_under_pressure,
+};
 use process::MountProcess;
 pub(crate) use settings::MountSettings;
 use source::{MountSource, parse_source};

@@ -28,7 +28,7 @@ impl FileSystem {
     /// Forgets `paths` in this client alone: other names of a file that was changed.
     pub fn forget(&self, paths: &[String]) {
         for path in paths {
-            self.services.metadata.cache.forget(PathChange {
+            self.services.metadata.cache.forget(&PathChange {
                 path: path.clone(),
                 recursive: false,
             });
@@ -40,7 +40,7 @@ impl FileSystem {
         self.services
             .metadata
             .cache
-            .forget(PathChange::everything());
+            .forget(&PathChange::everything());
     }
 
     /// Follows changes from this call on: those made known here by [`refresh`](Self::refresh) or by readers that found

@@ -62,7 +62,6 @@ impl FileSystem {
     /// Directories with mounts or files being written in them are never cached, nor those too large for the cache.
     pub fn list_cached(&self, path: &str) -> Option<Arc<Directory>> {
         let cached = self.services.changing.list_cached(path)?;
-        cached.set_unrequested(false);
         self.services.reading.note_listing(path);
         Some(cached)
     }

@@ -1,9 +1,10 @@
-//! The metadata cache: attributes by path and whole directories, in a bounded amount of memory.
+//! The metadata cache: a [`NameCache`], with the rules that keep outdated answers out of it.
 //!
 //! Time is an argument, so that tests need not wait.
 
 mod create_bursts;
 mod directory;
+mod listings;
 mod name_group;
 mod pending;
 
@@ -12,31 +13,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use millpond_names::{Answer, ListingId, NameCache, NameLimits, NameState, Search};
 use millpond_proto::change::{self, ChangeLog, PathChange};
-use millpond_proto::{MetadataMode, MetadataTrust};
+use millpond_proto::{ClusterView, FileVersion, MetadataMode, MetadataTrust};
 use millpond_ufs::NamePage;
 use millpond_ufs::info_cache::InfoCache;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use crate::attr::{Attr, DirEntry};
+use crate::attr::Attr;
+use crate::cluster::snapshot::Snapshot;
 use crate::error::ClientError;
 use crate::metadata::key_answers::KeyAnswers;
 
-pub(crate) use create_bursts::{LARGEST as LARGEST_GROUP, split};
+pub(crate) use create_bursts::LARGEST as LARGEST_GROUP;
 pub use directory::Directory;
 pub(crate) use directory::{remaining, weight_of};
+pub(crate) use listings::WholeListing;
 
 use create_bursts::CreateBursts;
 use name_group::NameGroup;
 use pending::PendingChanges;
 
-/// Bytes that an entry takes besides its strings.
-const ENTRY_OVERHEAD: usize = 640;
+/// Most bytes for each of the caches beside that of names.
+const MAX_SIDE_CACHE: u64 = 32 << 20;
 
-/// A directory is cached only if it takes no more than this fraction of the cache.
-const LARGEST_SHARE: u64 = 4;
+/// Bytes that a single answer takes beside its texts.
+const STATE_LEN: usize = size_of::<CachedState>() + size_of::<Attr>() + 64;
 
 /// Changes that are remembered one by one. After more of them at once, everything counts as changed.
 const REMEMBERED_CHANGES: usize = 1024;
@@ -63,6 +67,14 @@ impl PathState {
             }),
         }
     }
+
+    /// Returns how long after its question this answer of a look-up is believed.
+    pub(crate) fn validity(&self, trust: MetadataTrust) -> Duration {
+        match self {
+            Self::Present(_) => trust.presence(),
+            Self::Absent => trust.absence(),
+        }
+    }
 }
 
 /// An answer from the cache, and how long it stays valid.
@@ -87,21 +99,20 @@ pub(crate) struct LookupContext {
     pub(crate) trust: MetadataTrust,
 }
 
-/// Attributes and directories by namespace path.
+/// Attributes and listings by namespace path.
 ///
 /// - Existing paths are believed for [`MetadataTrust::presence`], absent ones for [`MetadataTrust::absence`], both
 ///   counted from when the store was asked.
-/// - A directory answers for all names, listed or not, except for those that this client changed since it was listed.
-/// - If both an attribute and a directory answer for a path, the later one counts.
-/// - Where many files are being created, groups of names answer for the absent names that neither of them knows.
-/// - An entry is valid for one generation of the mount table.
+/// - The pages of a listing answer for their names. A complete listing also answers for absent ones.
+/// - Where many files are being created, groups of names answer for the absent names that nothing else knows.
+/// - A change of the mount table removes what lies at and below the mounts that differ.
 /// - An answer is not cached if its path changed after the question was asked, or while a change of it is pending.
-/// - Errors are never cached, nor are directories that were not listed completely.
 pub(crate) struct MetadataCache {
-    /// Attributes by path (the root's under `""`), and directories by their path with a trailing `/`.
-    // So the key of either is a slice of the path that is looked up, and a look-up allocates nothing.
-    entries: Cache<Arc<str>, CacheEntry>,
-    capacity: u64,
+    names: Mutex<MountedNames>,
+    /// Decoded listings, for programs that list a directory again. One is used only while `names` has it intact.
+    directories: Cache<ListingId, Arc<Directory>>,
+    /// Most bytes of all decoded listings, and of one.
+    largest_directory: u64,
     default: MetadataTrust,
     changes: Mutex<ChangeLog>,
     /// The number of the last change.
@@ -110,58 +121,71 @@ pub(crate) struct MetadataCache {
     pub(crate) pending: PendingChanges,
     /// Absent names in directories where many files are being created.
     pub(crate) bursts: CreateBursts,
-    /// Headers of objects. Only gateways fill this, with up to as many bytes again.
+    /// Headers of objects. Only gateways fill this.
     pub(crate) infos: InfoCache,
-    /// Listings of keys. Only gateways fill this, with up to as many bytes again.
+    /// Listings of keys. Only gateways fill this.
     pub(crate) keys: KeyAnswers,
 }
 
-/// A cached value, and the question that it answers.
-#[derive(Clone)]
-struct CacheEntry {
-    what: CachedValue,
-    asked: LookupContext,
+/// The cache of names, and the mount table in which its paths were resolved.
+struct MountedNames {
+    cache: NameCache<CachedState>,
+    generation: u64,
+    view: Arc<ClusterView>,
 }
 
-/// A value of the cache.
-#[derive(Clone)]
-enum CachedValue {
-    Attr(PathState),
-    Directory(Arc<Directory>),
+/// The answer to one look-up; without `known` if the store has refused the path.
+#[derive(Debug)]
+struct CachedState {
+    known: Option<PathState>,
+    trust: MetadataTrust,
+}
+
+impl CachedState {
+    fn to_name_state(&self) -> NameState {
+        match &self.known {
+            Some(PathState::Present(attr)) => NameState::Present(attr.to_metadata()),
+            Some(PathState::Absent) => NameState::Absent,
+            None => NameState::Doubtful,
+        }
+    }
 }
 
 impl MetadataCache {
-    /// Returns an empty cache of `capacity` bytes. `default` applies to mounts without settings of their own.
-    pub(crate) fn new(capacity: u64, default: MetadataTrust) -> Self {
-        let weigh = |path: &Arc<str>, entry: &CacheEntry| {
-            let value = match &entry.what {
-                CachedValue::Attr(PathState::Present(attr)) => directory::weight_of_texts(attr),
-                CachedValue::Attr(PathState::Absent) => 0,
-                CachedValue::Directory(directory) => directory.weight() as usize,
-            };
-            u32::try_from(path.len() + value + ENTRY_OVERHEAD).unwrap_or(u32::MAX)
+    /// Returns an empty cache of `capacity` bytes for the mounts of `snapshot`. `default` applies to mounts without
+    /// settings of their own.
+    pub(crate) fn new(capacity: u64, default: MetadataTrust, snapshot: &Snapshot) -> Self {
+        let side = capacity.min(MAX_SIDE_CACHE);
+        let (answers, largest_directory) = (capacity / 4, side / 4);
+        let limits = NameLimits {
+            answers: answers as usize,
+            listings: (capacity - answers - largest_directory) as usize,
         };
         Self {
-            entries: Cache::builder()
-                .max_capacity(capacity)
-                .weigher(weigh)
+            names: Mutex::new(MountedNames {
+                cache: NameCache::new(limits),
+                generation: snapshot.generation,
+                view: Arc::clone(snapshot.view()),
+            }),
+            directories: Cache::builder()
+                .max_capacity(largest_directory)
+                .weigher(|_, directory: &Arc<Directory>| directory.weight())
                 .eviction_policy(EvictionPolicy::lru())
-                .support_invalidation_closures()
                 .build(),
-            capacity,
+            largest_directory,
             default,
             changes: Mutex::new(ChangeLog::new(REMEMBERED_CHANGES)),
             seq: AtomicU64::new(0),
             pending: PendingChanges::default(),
             bursts: CreateBursts::default(),
-            infos: InfoCache::new(capacity),
-            keys: KeyAnswers::new(capacity),
+            infos: InfoCache::new(side),
+            keys: KeyAnswers::new(side),
         }
     }
 
     /// Returns the bytes that all entries take. The figure lags behind a little.
     pub(crate) fn bytes(&self) -> u64 {
-        self.entries.weighted_size()
+        self.names.lock().cache.bytes() as u64 + self.directories.weighted_size()
     }
 
     /// Returns how long answers are believed on mounts without settings of their own.
@@ -169,9 +193,9 @@ impl MetadataCache {
         self.default
     }
 
-    /// Returns the most bytes of a directory that is cached.
+    /// Returns the most bytes of a directory that is kept decoded.
     pub(crate) const fn largest_directory(&self) -> u64 {
-        self.capacity / LARGEST_SHARE
+        self.largest_directory
     }
 
     /// Returns the number of the last known change.
@@ -180,118 +204,114 @@ impl MetadataCache {
         self.seq.load(Ordering::Acquire)
     }
 
-    /// Returns the cached answer for `path`, if it is valid at `now` in this `generation` of the mount table.
-    pub(crate) fn get(&self, path: &str, generation: u64, now: Instant) -> Option<CachedAnswer> {
-        let attr = self.attr(path, generation, now);
-        let listed = self.attr_from_listing(path, generation, now);
-        match (attr, listed) {
-            (Some((a, a_at)), Some((l, l_at))) => Some(if l_at > a_at { l } else { a }),
-            (None, None) => self.bursts.absence(path, generation, now),
-            (attr, listed) => attr.or(listed).map(|(believed, _)| believed),
+    /// Locks the names for a caller with the mount table of `snapshot`; `None` if that is outdated. If it is new, first
+    /// forgets the mounts that differ.
+    fn names_in(&self, snapshot: &Snapshot) -> Option<NamesGuard<'_>> {
+        let mut names = self.names.lock();
+        if names.generation < snapshot.generation {
+            names.generation = snapshot.generation;
+            let before = std::mem::replace(&mut names.view, Arc::clone(snapshot.view()));
+            for path in before.mounts.differing_paths(&snapshot.view().mounts) {
+                let (path, recursive) = (path.to_string(), true);
+                // The directories above a mount exist because of it.
+                let above = std::iter::successors(change::parent(&path), |dir| change::parent(dir));
+                above.for_each(|dir| names.cache.forget_attributes(dir));
+                names.cache.forget(&PathChange { path, recursive });
+            }
         }
+        (names.generation == snapshot.generation)
+            .then(|| MutexGuard::map(names, |it| &mut it.cache))
     }
 
-    /// Returns the cached attributes of `path`, and when the store was asked for them.
-    fn attr(&self, path: &str, generation: u64, now: Instant) -> Option<(CachedAnswer, Instant)> {
-        let entry = self.entries.get(attr_key(path))?;
-        let CachedValue::Attr(known) = entry.what else {
-            return None;
-        };
-        let trust = entry.asked.trust;
-        let span = match known {
-            PathState::Present(_) => trust.presence(),
-            PathState::Absent => trust.absence(),
-        };
-        let valid = remaining(entry.asked.at, span, now);
-        let holds = entry.asked.generation == generation && !valid.is_zero();
-        holds.then_some((CachedAnswer { known, valid }, entry.asked.at))
+    /// Makes the cache follow the mount table of `snapshot`, if that is new.
+    pub(crate) fn follow_mounts(&self, snapshot: &Snapshot) {
+        drop(self.names_in(snapshot));
     }
 
-    /// Returns the answer for `path` that follows from the listing of its directory, and when the store was asked for
-    /// it.
-    fn attr_from_listing(
+    /// Locks the names to add the answer to the question `asked`; `None` if that may not be cached.
+    fn names_for(&self, asked: &LookupContext) -> Option<NamesGuard<'_>> {
+        let names = self.names.lock();
+        (is_cacheable(asked) && names.generation == asked.generation)
+            .then(|| MutexGuard::map(names, |it| &mut it.cache))
+    }
+
+    /// Returns the cached answer for `path`, if it is valid at `now`.
+    pub(crate) fn get(
         &self,
         path: &str,
-        generation: u64,
+        snapshot: &Snapshot,
         now: Instant,
-    ) -> Option<(CachedAnswer, Instant)> {
-        // With its trailing `/`, `dir` is the directory's key.
-        let (dir, name) = path.split_at(path.rfind('/')? + 1);
-        if name.is_empty() {
-            return None;
+    ) -> Option<CachedAnswer> {
+        let mut names = self.names_in(snapshot)?;
+        if let Some(Answer { value, asked_at }) = names.answer(path)
+            && let Some(known) = &value.known
+            && let valid = remaining(*asked_at, known.validity(value.trust), now)
+            && !valid.is_zero()
+        {
+            let known = known.clone();
+            return Some(CachedAnswer { known, valid });
         }
-        let directory = self.directory_at(dir, generation)?;
-        if directory.is_changed(name) {
-            return None;
-        }
-        let (known, valid) = match directory.get(name) {
-            Some(entry) => {
-                let known = PathState::Present(Arc::clone(&entry.attr));
-                (known, directory.valid(now))
-            }
-            None => (PathState::Absent, directory.absence_valid(now)),
+        let search = names.search(path, &[], now);
+        drop(names);
+        let from_listing = || {
+            let Search::Listed(listed) = search else {
+                return None;
+            };
+            let (mount, below) = snapshot.view().mounts.resolve(path)?;
+            let trust = snapshot.trust(mount.id, self.default);
+            let span = match &listed.found {
+                Some(_) => trust.presence(),
+                None if listed.is_requested => trust.absence_from_listing(),
+                None => return None,
+            };
+            let valid = Some(remaining(listed.asked_at, span, now)).filter(|it| !it.is_zero())?;
+            let known = match listed.found {
+                Some((found, _)) => {
+                    let store = snapshot.store(mount.id)?;
+                    let attr = Attr::from_metadata(found, mount.id, &**store.opened()?, below);
+                    PathState::Present(Arc::new(attr))
+                }
+                None => PathState::Absent,
+            };
+            Some(CachedAnswer { known, valid })
         };
-        (!valid.is_zero()).then_some((CachedAnswer { known, valid }, directory.asked_at()))
+        from_listing().or_else(|| self.bursts.absence(path, snapshot.generation, now))
     }
 
-    /// Returns the complete directory `path`, if its listing is valid at `now` and nothing in it changed since.
-    pub(crate) fn directory(
+    /// Returns the last state of `path` that the store has told, however old, with its time.
+    pub(crate) fn last_known(
         &self,
         path: &str,
-        generation: u64,
-        now: Instant,
-    ) -> Option<Arc<Directory>> {
-        let directory = match path {
-            "/" => self.directory_at(path, generation),
-            path => self.directory_at(&directory_key(path), generation),
-        }?;
-        let is_whole = !directory.has_changes() && !directory.valid(now).is_zero();
-        is_whole.then_some(directory)
-    }
-
-    /// Returns the directory whose cache key is `key`, however old its listing is.
-    fn directory_at(&self, key: &str, generation: u64) -> Option<Arc<Directory>> {
-        let entry = self.entries.get(key)?;
-        match entry.what {
-            CachedValue::Directory(directory) if entry.asked.generation == generation => {
-                Some(directory)
-            }
-            CachedValue::Directory(_) | CachedValue::Attr(_) => None,
-        }
+        snapshot: &Snapshot,
+    ) -> Option<(NameState, Instant)> {
+        last_known_in(&mut *self.names_in(snapshot)?, path)
     }
 
     /// Caches the store's answer for `path`.
     pub(crate) fn put(&self, path: &str, known: PathState, asked: LookupContext) {
-        // Answers in mode `strict` are not cached: nobody may use them later.
-        if is_cacheable(&asked) {
-            let concerned = |change: &PathChange| change.concerns(path);
-            self.insert_current(attr_key(path), CachedValue::Attr(known), asked, concerned);
-        }
+        self.put_state(path, Some(known), asked);
     }
 
-    /// Caches `entries` as the complete directory `path`, unless it is too large. Names that changed since the question
-    /// `asked` are left out of its answers.
-    pub(crate) fn put_directory(&self, path: &str, entries: Vec<DirEntry>, asked: LookupContext) {
-        let Some(directory) = Directory::new(entries, asked.at, asked.trust) else {
-            return;
+    /// Records that the store has refused `path`, so that no earlier answer serves during an outage.
+    pub(crate) fn put_refusal(&self, path: &str, asked: LookupContext) {
+        self.put_state(path, None, asked);
+    }
+
+    fn put_state(&self, path: &str, known: Option<PathState>, asked: LookupContext) {
+        let texts = match &known {
+            Some(PathState::Present(attr)) => weight_of_texts(attr),
+            Some(PathState::Absent) | None => 0,
         };
-        if !is_cacheable(&asked) || u64::from(directory.weight()) > self.largest_directory() {
-            return;
-        }
-        let directory = Arc::new(directory);
-        let mark = |name: &str| directory.mark_changed(name);
-        let Some(seq) = self.mark_changes_since(asked.seq, path, mark) else {
-            return;
-        };
-        let (key, what) = (
-            directory_key(path),
-            CachedValue::Directory(Arc::clone(&directory)),
-        );
-        self.entries
-            .insert(Arc::from(&*key), CacheEntry { what, asked });
-        // A change between the check and the insertion found no entry to remove.
-        if self.mark_changes_since(seq, path, mark).is_none() {
-            self.entries.invalidate(&*key);
+        let (trust, asked_at) = (asked.trust, asked.at);
+        let value = CachedState { known, trust };
+        // With the names locked: a change that is logged later also forgets the answer later.
+        if let Some(mut names) = self.names_for(&asked)
+            && !self.changed_since(asked.seq, |change| change.concerns(path))
+        {
+            let before = last_known_in(&mut names, path);
+            let is_news =
+                before.is_some_and(|(before, _)| value.to_name_state().contradicts(&before));
+            names.put(path, Answer { value, asked_at }, STATE_LEN + texts, is_news);
         }
     }
 
@@ -320,14 +340,14 @@ impl MetadataCache {
         });
     }
 
-    /// Calls `mark` for the names in the directory `path` that changed after change `seq` or are being changed, and returns the number of the
-    /// last change. `None` means that all of the directory may be outdated, or `mark` returned `false`.
+    /// Calls `mark` for the names in the directory `path` that changed after change `seq` or are being changed.
+    /// `None` means that all of the directory may be outdated, or `mark` returned `false`.
     fn mark_changes_since(
         &self,
         seq: u64,
         path: &str,
         mut mark: impl FnMut(&str) -> bool,
-    ) -> Option<u64> {
+    ) -> Option<()> {
         let mut spoils = |change: &PathChange| {
             let name = change.path.rsplit('/').next().unwrap_or_default();
             let is_in_it = change::parent(&change.path) == Some(path);
@@ -337,30 +357,11 @@ impl MetadataCache {
             return None;
         }
         if self.seq() == seq {
-            return Some(seq);
+            return Some(());
         }
         let changes = self.changes.lock();
         let is_spoilt = changes.since(seq)?.any(spoils);
-        (!is_spoilt).then(|| changes.seq())
-    }
-
-    /// Inserts `what` as the answer to the question `asked`, unless a change since then fulfils `concerned`.
-    fn insert_current(
-        &self,
-        key: &str,
-        what: CachedValue,
-        asked: LookupContext,
-        concerned: impl Fn(&PathChange) -> bool,
-    ) {
-        if self.changed_since(asked.seq, &concerned) {
-            return;
-        }
-        self.entries
-            .insert(Arc::from(key), CacheEntry { what, asked });
-        // A change between the check and the insertion found no entry to remove.
-        if self.changed_since(asked.seq, &concerned) {
-            self.entries.invalidate(key);
-        }
+        (!is_spoilt).then_some(())
     }
 
     /// Reports whether a pending change, or one after number `seq`, fulfils `concerned`. If there were too many to
@@ -398,108 +399,50 @@ impl MetadataCache {
         self.changed_since(seq, |change| change.concerns_listing(path))
     }
 
-    /// Returns `attr`, which comes from a listing, with the attributes that it lacks and the cache has for the same
-    /// version of `path`.
-    // A listing often has fewer attributes than `stat`. Without this, listing a directory would lose those that earlier
-    // look-ups have found.
-    pub(crate) fn with_cached_attributes(
-        &self,
-        path: &str,
-        generation: u64,
-        mut attr: Attr,
-    ) -> Attr {
-        let Some(entry) = self.entries.get(attr_key(path)) else {
-            return attr;
-        };
-        if let CachedValue::Attr(PathState::Present(old)) = entry.what
-            && entry.asked.generation == generation
-            && attr.kind == old.kind
-            && attr.version == old.version
-            && attr.size == old.size
-        {
-            attr.mode = attr.mode.or(old.mode);
-            attr.uid = attr.uid.or(old.uid);
-            attr.gid = attr.gid.or(old.gid);
-            attr.mtime = attr.mtime.or(old.mtime);
-            attr.atime = attr.atime.or(old.atime);
-            attr.ctime = attr.ctime.or(old.ctime);
-        }
-        attr
-    }
-
     /// Forgets everything that `change` concerns. Answers to earlier questions are not cached either.
-    pub(crate) fn forget(&self, change: PathChange) {
-        // The change is logged before entries are removed. An outdated answer that is inserted after the removal is
-        // then recognised by its number.
-        self.log_change(&change);
-        if let Some(parent) = change::parent(&change.path) {
-            self.entries.invalidate(&*directory_key(parent));
-        }
-        self.forget_entries(change);
-    }
-
-    /// Does the same as [`forget`](Self::forget) for a change that this client made at `now`, but keeps what is known
-    /// of other names in the directory.
-    // A program that creates many files there would otherwise ask the store for each name.
-    pub(crate) fn forget_own_change(&self, change: PathChange, now: Instant) {
-        self.log_change(&change);
-        self.mark_in_parent(&change, now);
-        self.forget_entries(change);
+    pub(crate) fn forget(&self, change: &PathChange) {
+        // The change is logged before entries are removed. An outdated answer that comes after the removal is then
+        // recognised by its number.
+        self.log_change(change);
+        self.bursts.forget(change);
+        self.infos.forget(change);
+        self.names.lock().cache.forget(change);
     }
 
     /// Does the same for a directory whose attributes changed, and keeps what is known of its names.
-    pub(crate) fn forget_own_times(&self, change: &PathChange, now: Instant) {
-        self.number_change(change);
-        self.mark_in_parent(change, now);
-        self.entries.invalidate(attr_key(&change.path));
+    pub(crate) fn forget_attributes(&self, change: &PathChange) {
+        self.log_change(change);
+        self.names.lock().cache.forget_attributes(&change.path);
     }
 
-    /// Keeps the listing of its directory from answering for the path of `change`.
-    fn mark_in_parent(&self, change: &PathChange, now: Instant) {
-        if let Some(parent) = change::parent(&change.path) {
-            let key = directory_key(parent);
-            let name = change.path.rsplit('/').next().unwrap_or_default();
-            let stays_valid = self.entries.get(&*key).is_some_and(|entry| {
-                matches!(entry.what, CachedValue::Directory(directory)
-                    if !directory.valid(now).is_zero() && directory.mark_changed(name))
-            });
-            if !stays_valid {
-                self.entries.invalidate(&*key);
-            }
-        }
+    /// Forgets the listings of the directory `path`.
+    pub(crate) fn forget_listings(&self, path: &str) {
+        self.names.lock().cache.forget_listings(path);
     }
 
-    /// Logs `change`, so that answers to earlier questions are not cached.
     fn log_change(&self, change: &PathChange) {
-        self.number_change(change);
-        self.bursts.forget(change);
-        self.infos.forget(change);
-    }
-
-    fn number_change(&self, change: &PathChange) {
         let mut changes = self.changes.lock();
         let seq = changes.push(change.clone());
         // This happens under the lock, so that of two changes at once the later number remains.
         self.seq.store(seq, Ordering::Release);
     }
+}
 
-    /// Removes the entries for the path of `change`, and those below it if it is recursive.
-    fn forget_entries(&self, change: PathChange) {
-        self.entries.invalidate(attr_key(&change.path));
-        self.entries.invalidate(&*directory_key(&change.path));
-        if change.path == "/" && change.recursive {
-            self.entries.invalidate_all();
-        } else if change.recursive {
-            let below = directory_key(&change.path);
-            let result = self
-                .entries
-                .invalidate_entries_if(move |key, _| key.starts_with(&*below));
-            if result.is_err() {
-                // This cannot happen: the cache was built with support for it.
-                self.entries.invalidate_all();
-            }
-        }
-    }
+type NamesGuard<'a> = MappedMutexGuard<'a, NameCache<CachedState>>;
+
+fn last_known_in(names: &mut NameCache<CachedState>, path: &str) -> Option<(NameState, Instant)> {
+    // A client spills no pages, so the search asks for none.
+    let known = names.last_known(path, &[], Instant::now(), CachedState::to_name_state);
+    known.ok()?
+}
+
+/// Returns the bytes that the strings of `attr` take in memory.
+fn weight_of_texts(attr: &Attr) -> usize {
+    let version = match &attr.version {
+        Some(FileVersion::Id(text) | FileVersion::ETag(text)) => text.len() + 16,
+        _ => 0,
+    };
+    attr.ufs_uri.len() + version
 }
 
 /// Reports whether the mount's mode allows the answer to be cached at all.
@@ -507,25 +450,11 @@ fn is_cacheable(asked: &LookupContext) -> bool {
     asked.trust.mode != MetadataMode::Strict
 }
 
-/// Returns the cache key for the attributes of `path`.
-fn attr_key(path: &str) -> &str {
-    if path == "/" { "" } else { path }
-}
-
-/// Returns the cache key for the directory `path`.
-fn directory_key(path: &str) -> String {
-    if path.ends_with('/') {
-        path.to_owned()
-    } else {
-        format!("{path}/")
-    }
-}
-
 impl fmt::Debug for MetadataCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MetadataCache")
             .field("default", &self.default)
-            .field("entries", &self.entries.entry_count())
+            .field("bytes", &self.bytes())
             .finish_non_exhaustive()
     }
 }

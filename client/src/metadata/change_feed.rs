@@ -130,7 +130,7 @@ impl MetadataService {
     /// Forgets everything that `change` concerns, and passes it on to the followers.
     pub(crate) fn publish(&self, change: PathChange) {
         // The cache forgets first: whoever knows of the change must not find the old state.
-        self.cache.forget(change.clone());
+        self.cache.forget(&change);
         let mut log = self.feed.log.lock();
         self.feed
             .seq

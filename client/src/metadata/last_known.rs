@@ -1,30 +1,29 @@
 //! Answers readers with the last known attributes and listings while their store is down.
 //!
-//! Caches keep expired answers until they need the room, here and in the nodes. Announced changes
-//! remove them, so a version that Millpond has replaced never comes back. Writers do not get them.
+//! Caches keep expired answers until they need the room. Such an answer serves only if neither this
+//! client nor the nodes that own its directories have heard anything later of the path or of a
+//! directory above it. In doubt the call fails. Writers get no such answers.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use millpond_names::{LookUpAnswer, NameState, instant_before, lacks_version};
+use millpond_proto::wire::frame::NodeOp;
+use millpond_proto::wire::query::PathQuery;
 use millpond_proto::{MetadataMode, MountId, change};
-use millpond_ufs::Ufs;
-use tokio::time::{sleep, timeout};
+use tokio::time::{timeout, timeout_at};
 
 use crate::attr::{Attr, DirEntry};
-use crate::cluster::namespace::{self, MountedPath};
+use crate::cluster::namespace::MountedPath;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
-use crate::metadata::cache::{CachedAnswer, Directory, LookupContext, PathState};
-use crate::metadata::owner::OwnerQuery;
+use crate::metadata::cache::{CachedAnswer, PathState, remaining};
+use crate::metadata::listing::{ListingPage, Pages, cached_pages};
 
-/// Longest wait for the last known state. A node that has none waits for the store.
-const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Time that the owner of a path has to answer, before the listing of its directory is asked for.
-const LISTING_DELAY: Duration = Duration::from_millis(100);
+/// Longest wait for the last known state.
+const NODE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Longest time for which the kernel may cache a last known state.
 const MAX_VALIDITY: Duration = Duration::from_secs(1);
@@ -35,18 +34,12 @@ impl MetadataService {
         self: &Arc<Self>,
         path: &str,
     ) -> Result<CachedAnswer, ClientError> {
-        let last_known = |grace| {
-            self.last_known_state(path, grace)
-                .map(|known| known.map(Ok))
-                .boxed()
-        };
-        match self.cached_hit(path) {
-            Some(known) => Ok(known),
-            None => {
-                self.or_last_known(path, self.find(path).boxed(), last_known)
-                    .await
-            }
+        if let Some(known) = self.cached_hit(path) {
+            return Ok(known);
         }
+        let last_known = |grace| self.last_known_state(path, grace).boxed();
+        self.or_last_known(path, self.find(path).boxed(), last_known)
+            .await
     }
 
     /// Returns the result of `fresh`, or that of `last_known` if the store of `path` is down.
@@ -54,26 +47,45 @@ impl MetadataService {
     pub(super) async fn or_last_known<'a, T>(
         self: &Arc<Self>,
         path: &str,
-        fresh: impl Future<Output = T>,
+        mut fresh: BoxFuture<'a, Result<T, ClientError>>,
         last_known: impl FnOnce(Duration) -> BoxFuture<'a, Option<T>>,
-    ) -> T {
-        let mut fresh = pin!(fresh);
+    ) -> Result<T, ClientError> {
         let Some((mount, grace)) = self.grace_of(path) else {
             return fresh.await;
         };
-        if self.down_since(mount).is_none() {
-            tokio::select! {
+        let deadline = tokio::time::Instant::now() + self.cluster.config.deadline;
+        let ended = match self.down_since(mount) {
+            Some(_) => None,
+            None => tokio::select! {
                 biased;
-                answer = &mut fresh => return answer,
-                () = self.wait_for_outage(mount) => {}
-            }
-        }
-        let Ok(Some(answer)) = timeout(NODE_TIMEOUT, last_known(grace)).await else {
-            return fresh.await;
+                answer = &mut fresh => Some(answer),
+                () = self.wait_for_outage(mount) => None,
+            },
         };
-        self.cluster.metrics.stale_answers.inc();
-        self.cluster.accounts.stores.of(mount).count_stale_answer();
-        answer
+        // A call gives up a moment before its deadline, and so before the probes do.
+        let is_down =
+            || async { timeout_at(deadline, self.turns_out_down(mount)).await == Ok(true) };
+        let failure = match ended {
+            Some(Err(error)) if error.kind().is_transient() => match is_down().await {
+                true => Some(error),
+                false => return Err(error),
+            },
+            Some(answer) => return answer,
+            None => None,
+        };
+        let seq = self.cache.seq();
+        if let Ok(Some(answer)) = timeout(NODE_TIMEOUT, last_known(grace)).await
+            && self.may_cache(Instant::now())
+            && !self.cache.is_listing_outdated(path, seq)
+        {
+            self.cluster.metrics.stale_answers.inc();
+            self.cluster.accounts.stores.of(mount).count_stale_answer();
+            return Ok(answer);
+        }
+        match failure {
+            Some(error) => Err(error),
+            None => fresh.await,
+        }
     }
 
     /// Returns the mount of `path` and its `stale_if_error`; `None` if it allows no expired answers.
@@ -85,128 +97,102 @@ impl MetadataService {
         (mode != MetadataMode::Strict && !grace.is_zero()).then_some((mount, grace))
     }
 
-    /// Returns the state of `path` that has expired at most `grace` ago, from here or from a node.
-    async fn last_known_state(
+    /// Returns the state of `path` if it has expired at most `grace` ago.
+    async fn last_known_state(&self, path: &str, grace: Duration) -> Option<CachedAnswer> {
+        let (state, at) = self.last_heard(path).await??;
+        let target = self.cluster.find_target(path).await.ok()??;
+        let known = match state {
+            NameState::Present(found) if !lacks_version(&found) => {
+                let attr = Attr::from_metadata(found, target.mount, &*target.ufs, &target.below);
+                PathState::Present(Arc::new(attr))
+            }
+            NameState::Absent => PathState::Absent,
+            NameState::Present(_) | NameState::Doubtful => return None,
+        };
+        let span = known.validity(self.trust_of(path));
+        let valid = match known {
+            PathState::Present(_) => span.min(MAX_VALIDITY),
+            PathState::Absent => Duration::ZERO,
+        };
+        let left = remaining(at, span + grace, Instant::now());
+        let holds = !left.is_zero() && self.is_still_directory(change::parent(path)?, at).await;
+        let valid = valid.min(left);
+        holds.then_some(CachedAnswer { known, valid })
+    }
+
+    /// Returns the listing of `path` if it has expired at most `grace` ago. In a cluster it comes
+    /// from the owner, which may know a later one than this client.
+    pub(super) async fn last_known_pages(
         self: &Arc<Self>,
         path: &str,
         grace: Duration,
-    ) -> Option<CachedAnswer> {
-        let cached = || {
-            let (generation, then) = self.earlier(grace)?;
-            let CachedAnswer { known, valid } = self.cache.get(path, generation, then)?;
-            let longest = match &known {
-                PathState::Present(attr) if attr.is_file() && attr.version.is_none() => {
-                    return None;
-                }
-                PathState::Present(_) => self.trust_of(path).presence().min(MAX_VALIDITY),
-                PathState::Absent => Duration::ZERO,
-            };
-            Some(CachedAnswer {
-                known,
-                valid: valid.min(longest),
-            })
-        };
-        if let Some(known) = cached() {
-            return Some(known);
-        }
-        let by_path = async {
-            self.copy_state_from_owner(path, grace).await?;
-            cached()
-        };
-        // Nodes know the files of a listed or loaded directory only from its listing.
-        let by_listing = async {
-            sleep(LISTING_DELAY).await;
-            self.last_known_directory(change::parent(path)?, grace)
-                .await?;
-            cached()
-        };
-        tokio::select! {
-            Some(known) = by_path => Some(known),
-            Some(known) = by_listing => Some(known),
-            else => None,
-        }
-    }
-
-    /// Returns the listing of `path` that has expired at most `grace` ago, from here or from a node.
-    pub(super) async fn last_known_directory(
-        self: &Arc<Self>,
-        path: &str,
-        grace: Duration,
-    ) -> Option<Arc<Directory>> {
-        let cached = || {
-            let (generation, then) = self.earlier(grace)?;
-            self.cache.directory(path, generation, then)
-        };
-        if cached().is_none() {
-            self.copy_listing_from_owner(path, grace).await?;
-        }
-        cached()
-    }
-
-    /// Returns the generation of the mount table and the time `grace` ago, at which the cache is to
-    /// judge its entries; `None` if this client may have missed changes.
-    fn earlier(&self, grace: Duration) -> Option<(u64, Instant)> {
-        let now = Instant::now();
-        let then = now.checked_sub(grace).filter(|_| self.may_cache(now))?;
-        Some((self.cluster.snapshot().generation, then))
-    }
-
-    /// Caches the attributes that the owner of `path` has, with their true age.
-    async fn copy_state_from_owner(&self, path: &str, grace: Duration) -> Option<()> {
-        let (question, asked, ufs) = self.lenient_query(path, grace).await?;
-        let (found, at) = self.ask_owner(&question).await?;
-        let known = found.map_or(PathState::Absent, |metadata| {
-            let attr = Attr::from_metadata(metadata, question.at.mount, &*ufs, &question.at.below);
-            PathState::Present(Arc::new(attr))
-        });
-        self.cache.put(path, known, LookupContext { at, ..asked });
-        Some(())
-    }
-
-    /// Caches the listing that the owner of `path` has, with its true age.
-    async fn copy_listing_from_owner(self: &Arc<Self>, path: &str, grace: Duration) -> Option<()> {
-        let (question, mut asked, ufs) = self.lenient_query(path, grace).await?;
-        let dir = question.at.clone();
-        let (mut pages, mut entries) = (self.pages_by_owner(question), Vec::new());
-        while let Some(page) = pages.next().await {
-            let (page, at) = page.ok()?;
-            asked.at = asked.at.min(at);
-            entries.extend(page.into_iter().map(|entry| {
-                let below = namespace::join(&dir.below, &entry.name);
-                let attr = Attr::from_metadata(
-                    entry.metadata,
-                    dir.mount,
-                    &*ufs,
-                    below.trim_start_matches('/'),
-                );
-                DirEntry {
-                    name: entry.name.into(),
-                    attr: Arc::new(attr),
-                }
-            }));
-        }
-        self.cache.put_directory(path, entries, asked);
-        Some(())
-    }
-
-    /// Returns a question for the owner of `path` that accepts answers which are older by `grace`.
-    async fn lenient_query(
-        &self,
-        path: &str,
-        grace: Duration,
-    ) -> Option<(OwnerQuery, LookupContext, Arc<dyn Ufs>)> {
-        let snapshot = self.cluster.snapshot();
+    ) -> Option<Pages> {
+        let (snapshot, trust) = (self.cluster.snapshot(), self.trust_of(path));
         let place = MountedPath::of(&snapshot.view().mounts, path);
         // The owner knows nothing of the mounts below a directory.
         let (mount, below) = place.mount.filter(|_| place.children.is_empty())?;
-        let mut question = self.owner_query(&snapshot, mount, &below)?;
-        for age in [
-            &mut question.oldest.presence_ms,
-            &mut question.oldest.absence_ms,
-        ] {
-            *age = age.saturating_add(grace.as_millis() as u64);
-        }
-        let ufs = self.cluster.open_store(&snapshot, mount).await.ok()?;
-        Some((question, self.lookup_context(&snapshot, Some(mount)), ufs))
+        let mut pages = match self.owner_query(&snapshot, mount, &below) {
+            None => cached_pages(self.cache.whole_listing(path, &snapshot)?),
+            Some(mut question) => {
+                question.oldest.presence_ms += grace.as_millis() as u64;
+                let ufs = self.cluster.open_store(&snapshot, mount).await.ok()?;
+                let pages = self.pages_by_owner(question).map_ok(move |(entries, at)| {
+                    let convert = |entry| DirEntry::from_listed(entry, mount, &*ufs, &below);
+                    ListingPage::new(entries.into_iter().map(convert).collect(), at, trust)
+                });
+                pages.boxed()
+            }
+        };
+        let first = pages.try_next().await.ok()?;
+        let at = match &first {
+            Some(first) => first.asked_at(),
+            None => self.cache.whole_listing(path, &snapshot)?.asked_at,
+        };
+        let is_young = !remaining(at, trust.presence() + grace, Instant::now()).is_zero();
+        let holds = is_young && self.is_still_directory(path, at).await;
+        holds.then(|| stream::iter(first.map(Ok)).chain(pages).boxed())
+    }
+
+    /// Reports whether nobody has heard after `time` that `dir` or a directory above it is gone or
+    /// forbidden.
+    async fn is_still_directory(&self, dir: &str, time: Instant) -> bool {
+        let snapshot = self.cluster.snapshot();
+        let dirs = std::iter::successors(Some(dir), |dir| change::parent(dir));
+        let is_stored = |dir: &&str| {
+            MountedPath::of(&snapshot.view().mounts, dir)
+                .mount_here()
+                .is_none()
+        };
+        let heard = join_all(dirs.take_while(is_stored).map(|dir| self.last_heard(dir))).await;
+        heard.into_iter().all(|heard| match heard {
+            Some(Some((state, at))) => {
+                at <= time || state.metadata().is_some_and(|it| it.is_directory())
+            }
+            Some(None) => true,
+            None => false,
+        })
+    }
+
+    /// Returns the latest state of `path` that this client or the owners of its directory know, if
+    /// any. `None` if one of them does not answer.
+    async fn last_heard(&self, path: &str) -> Option<Option<(NameState, Instant)>> {
+        let snapshot = self.cluster.snapshot();
+        let (mount, below) = snapshot.view().mounts.resolve(path)?;
+        let question = self.directory_owner_query(&snapshot, mount.id, below);
+        let deadline = Instant::now() + NODE_TIMEOUT;
+        // The second owner has answered look-ups whenever the first could not be reached.
+        let asked = question.iter().flat_map(|question| {
+            let query = || PathQuery::LastKnown(question.at.clone());
+            let ask =
+                move |peer| self.ask_node::<LookUpAnswer>(peer, NodeOp::Stat, query(), deadline);
+            question.peers.iter().map(ask)
+        });
+        let asked: Vec<_> = asked.collect();
+        let answers = try_join_all(asked).await.ok()?;
+        let by_nodes = answers.into_iter().filter_map(|answer| answer.known);
+        let by_nodes =
+            by_nodes.map(|(state, age_ms)| (state, instant_before(age_ms, Instant::now())));
+        let own = self.cache.last_known(path, &snapshot);
+        Some(own.into_iter().chain(by_nodes).max_by_key(|(_, at)| *at))
     }
 }

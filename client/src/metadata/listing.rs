@@ -12,13 +12,15 @@ use std::time::{Duration, Instant};
 
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use millpond_names::NamesPage;
 use millpond_proto::{MetadataMode, MetadataTrust};
+use millpond_ufs::EntryKind;
 
 use crate::attr::{Attr, DirEntry};
 use crate::cluster::namespace::{self, MountedPath};
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
-use crate::metadata::cache::{Directory, remaining};
+use crate::metadata::cache::{WholeListing, remaining};
 
 pub(crate) use names::FileNames;
 pub(crate) use shared_listing::{ListingObserver, Listings};
@@ -38,6 +40,19 @@ pub struct ListingPage {
 }
 
 impl ListingPage {
+    /// Returns a page of `entries`, for which the store was asked at `asked_at`.
+    pub(super) const fn new(
+        entries: Arc<[DirEntry]>,
+        asked_at: Instant,
+        trust: MetadataTrust,
+    ) -> Self {
+        Self {
+            entries,
+            asked_at,
+            trust,
+        }
+    }
+
     /// Returns the time at which the store was asked for the listing.
     pub(crate) const fn asked_at(&self) -> Instant {
         self.asked_at
@@ -87,13 +102,13 @@ impl fmt::Debug for ListingPage {
     }
 }
 
-/// Entries in one page of a directory that comes from the cache.
-const PAGE: usize = 1000;
+/// Pages of a directory that are listed ahead.
+const PAGES_AHEAD: usize = 10;
 
 /// Lists the directory at the normalized `path`, from the cache or the store. The entries are cached, so that opening a
 /// listed file asks the store nothing.
 pub(crate) fn list(service: Arc<MetadataService>, path: String) -> Pages {
-    if let Some(pages) = list_cached(&service, &path) {
+    if let Some(pages) = list_cached(&service, &path, true) {
         return pages;
     }
     stream::once(read_or_last_known(service, path))
@@ -107,69 +122,67 @@ async fn read_or_last_known(
     path: String,
 ) -> Result<Pages, ClientError> {
     let fresh = async {
-        let mut pages = read_directory(Arc::clone(&service), path.clone()).await?;
+        let mut pages = read_directory(Arc::clone(&service), path.clone(), true).await?;
         Ok(match pages.try_next().await? {
             Some(first) => stream::iter([Ok(first)]).chain(pages).boxed(),
             None => stream::empty().boxed(),
         })
     };
-    let last_known = |grace| {
-        let directory = service.last_known_directory(&path, grace);
-        directory
-            .map(|found| found.map(cached_pages).map(Ok))
-            .boxed()
-    };
+    let last_known = |grace| service.last_known_pages(&path, grace).boxed();
     service
         .or_last_known(&path, fresh.boxed(), last_known)
         .await
 }
 
-/// Returns the pages of the directory at `path` if it is cached, and records that somebody has asked for it.
-fn list_cached(service: &MetadataService, path: &str) -> Option<Pages> {
-    let directory = service.cached_directory(path)?;
-    directory.set_unrequested(false);
-    Some(cached_pages(directory))
+/// Returns the pages of the directory at `path` if it is cached. `is_requested` if a program has asked for them.
+fn list_cached(service: &MetadataService, path: &str, is_requested: bool) -> Option<Pages> {
+    let listing = service.cached_listing(path)?;
+    if is_requested {
+        service.cache.set_requested(listing.id);
+    }
+    Some(cached_pages(listing))
 }
-
-/// Pages of a directory that are listed ahead.
-const PAGES_AHEAD: usize = 10;
 
 /// Lists the beginning of the directory at the normalized `path` into the cache, although no program has asked for it.
 /// Returns the names of its files.
 pub(crate) async fn list_ahead(service: &Arc<MetadataService>, path: &str) -> FileNames {
-    let cached = service.cached_directory(path);
-    let is_new = cached.is_none();
-    let pages = cached.map_or_else(|| list(Arc::clone(service), path.to_owned()), cached_pages);
-    let (mut pages, mut names) = (pages.take(PAGES_AHEAD), FileNames::default());
-    // A program finds an error itself if it gets there.
-    while let Some(Ok(page)) = pages.next().await {
-        let files = page.entries().iter().filter(|entry| entry.attr.is_file());
+    let mut names = FileNames::default();
+    if let Some(listing) = service.cached_listing(path) {
+        let entries = listing
+            .pages
+            .iter()
+            .take(PAGES_AHEAD)
+            .flat_map(NamesPage::entries);
+        let files = entries.filter(|entry| entry.metadata.kind == EntryKind::File);
         files.for_each(|entry| names.push(&entry.name));
-    }
-    if is_new && let Some(directory) = service.cached_directory(path) {
-        directory.set_unrequested(true);
+    } else if let Ok(pages) = read_directory(Arc::clone(service), path.to_owned(), false).await {
+        let mut pages = pages.take(PAGES_AHEAD);
+        // A program finds an error itself if it gets there.
+        while let Some(Ok(page)) = pages.next().await {
+            let files = page.entries().iter().filter(|entry| entry.attr.is_file());
+            files.for_each(|entry| names.push(&entry.name));
+        }
     }
     names
 }
 
-/// Returns the pages of a cached directory.
-fn cached_pages(directory: Arc<Directory>) -> Pages {
-    let count = directory.entries().len().div_ceil(PAGE);
+/// Returns the pages of a cached listing. Each is decoded when it is read.
+pub(super) fn cached_pages(listing: WholeListing) -> Pages {
+    let numbers = 0..listing.pages.len();
     let page = move |number: usize| {
-        let entries = directory.entries();
-        let from = number * PAGE;
-        Ok(ListingPage {
-            entries: entries[from..(from + PAGE).min(entries.len())].into(),
-            asked_at: directory.asked_at(),
-            trust: directory.trust(),
-        })
+        let entries = listing.decode(&listing.pages[number]).collect();
+        Ok(ListingPage::new(entries, listing.asked_at, listing.trust))
     };
-    stream::iter((0..count).map(page)).boxed()
+    stream::iter(numbers.map(page)).boxed()
 }
 
 /// Returns the pages of a directory that is not cached: first the names that exist because of mounts, then the entries
 /// of the store.
-async fn read_directory(service: Arc<MetadataService>, path: String) -> Result<Pages, ClientError> {
+async fn read_directory(
+    service: Arc<MetadataService>,
+    path: String,
+    is_requested: bool,
+) -> Result<Pages, ClientError> {
     service.wait_for_first_lease().await;
     let snapshot = service.cluster.snapshot();
     let place = MountedPath::of(&snapshot.view().mounts, &path);
@@ -188,16 +201,16 @@ async fn read_directory(service: Arc<MetadataService>, path: String) -> Result<P
         path: path.clone(),
         mount,
         below,
-        generation: asked.generation,
+        is_requested,
         // A directory above a mount need not exist in the store around it.
         may_be_absent: fixed,
         hidden: place.children.into_iter().collect::<HashSet<_>>(),
     };
-    // The entries of mounts come from other stores and expire at other times, so this listing is not cached as a whole.
+    // The entries of mounts come from other stores and expire at other times, so nobody else may join this listing.
     let whole = target.hidden.is_empty();
     let reader = service.listings.join(&service, target, asked, whole);
     // A listing that has ended since the caller looked at the cache cannot be joined any more, but is cached now.
-    let cached = list_cached(&service, &path);
+    let cached = list_cached(&service, &path, is_requested);
     Ok(cached.unwrap_or_else(|| first.chain(read_pages(service, reader)).boxed()))
 }
 

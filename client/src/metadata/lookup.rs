@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, change};
+use millpond_names::NameState;
+use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::attr::{Attr, FileKind};
@@ -11,7 +12,9 @@ use crate::cluster::namespace::MountedPath;
 use crate::cluster::snapshot::Snapshot;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
-use crate::metadata::cache::{CachedAnswer, Directory, LookupContext, PathState, remaining};
+use crate::metadata::cache::{
+    CachedAnswer, Directory, LookupContext, PathState, WholeListing, remaining,
+};
 use crate::metrics::CacheOutcome;
 use crate::retry::StoreRetries;
 
@@ -51,18 +54,13 @@ impl From<CachedAnswer> for LookupAnswer {
 const ROOT_PATIENCE: Duration = Duration::from_secs(2);
 
 impl MetadataService {
-    /// Returns the answer for the normalized `path` from the cache or a listing in flight.
+    /// Returns the answer for the normalized `path` from the cache.
     pub(crate) fn cached(&self, path: &str) -> Option<CachedAnswer> {
-        let generation = self.cluster.snapshot().generation;
         let now = Instant::now();
         if !self.may_cache(now) {
             return None;
         }
-        let in_listing = || {
-            let (dir, name) = (change::parent(path)?, path.rsplit('/').next()?);
-            self.listings.find(self, dir, name, generation, now)
-        };
-        let believed = self.cache.get(path, generation, now).or_else(in_listing)?;
+        let believed = self.cache.get(path, &self.cluster.snapshot(), now)?;
         match &believed.known {
             // This entry comes from a listing that does not tell the version, without which the file cannot be opened.
             PathState::Present(attr) if attr.is_file() && attr.version.is_none() => None,
@@ -77,11 +75,20 @@ impl MetadataService {
     }
 
     /// Returns the cached listing of the directory at the normalized `path`.
+    pub(crate) fn cached_listing(&self, path: &str) -> Option<WholeListing> {
+        let (listing, now) = (
+            self.cache.whole_listing(path, &self.cluster.snapshot())?,
+            Instant::now(),
+        );
+        let is_valid = !remaining(listing.asked_at, listing.trust.presence(), now).is_zero();
+        (is_valid && self.may_cache(now)).then_some(listing)
+    }
+
+    /// Returns the same listing decoded for a program that lists the directory, unless it is too large for that.
     pub(crate) fn cached_directory(&self, path: &str) -> Option<Arc<Directory>> {
-        let (generation, now) = (self.cluster.snapshot().generation, Instant::now());
-        self.cache
-            .directory(path, generation, now)
-            .filter(|_| self.may_cache(now))
+        let listing = self.cached_listing(path)?;
+        self.cache.set_requested(listing.id);
+        self.cache.directory(&listing)
     }
 
     /// Returns the attributes of the normalized `path`, as old as its mount allows.
@@ -111,16 +118,15 @@ impl MetadataService {
         let asking = timeout_at(deadline, self.ask_and_cache(path, false));
         let late = |_| self.cluster.timeout_error("looking up", path);
         let (known, asked) = asking.await.map_err(late)??;
-        if matches!(known, PathState::Absent) {
+        let left = remaining(asked.at, known.validity(asked.trust), Instant::now());
+        // An older absence comes from a node's listing, which has cost the store nothing.
+        if matches!(known, PathState::Absent) && !left.is_zero() {
             self.note_absence(path);
         }
-        let valid = match self
+        let has_changed = self
             .cache
-            .changed_since(asked.seq, |change| change.concerns(path))
-        {
-            true => Duration::ZERO,
-            false => remaining(asked.at, validity(asked.trust, &known), Instant::now()),
-        };
+            .changed_since(asked.seq, |change| change.concerns(path));
+        let valid = if has_changed { Duration::ZERO } else { left };
         Ok(CachedAnswer { known, valid })
     }
 
@@ -131,6 +137,7 @@ impl MetadataService {
         snapshot: &Snapshot,
         mount: Option<MountId>,
     ) -> LookupContext {
+        self.cache.follow_mounts(snapshot);
         let (seq, at) = (self.cache.seq(), Instant::now());
         LookupContext {
             generation: snapshot.generation,
@@ -185,7 +192,7 @@ impl MetadataService {
         let CachedAnswer { known, valid } = self.cached(path)?;
         let mut asked = self.lookup_context(&self.cluster.snapshot(), None);
         asked.trust = self.present_trust(path);
-        let span = validity(asked.trust, &known);
+        let span = known.validity(asked.trust);
         asked.at = asked.at.checked_sub(span.saturating_sub(valid))?;
         Some((known, asked))
     }
@@ -258,7 +265,7 @@ impl MetadataService {
         }
     }
 
-    /// Asks for `path` once: the node that owns it, or the store if there is no such node, or it fails or is slow.
+    /// Asks for `path` once: the node that owns its directory, or the store if there is no such node, or it fails or is slow.
     async fn ask_store(&self, snapshot: &Snapshot, path: &str) -> LookupOutcome {
         let place = MountedPath::of(&snapshot.view().mounts, path);
         if let Some(mount) = place.mount_here() {
@@ -276,15 +283,25 @@ impl MetadataService {
         let ufs = self.cluster.open_store(snapshot, mount).await?;
         let asked = self.lookup_context(snapshot, Some(mount));
         let direct = async {
-            let at = Instant::now();
-            match ufs.stat(&below).await {
-                Ok(metadata) => Ok((Some(metadata), at)),
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok((None, at)),
-                Err(error) => Err(error),
+            let known = self
+                .cache
+                .last_known(path, snapshot)
+                .map(|(known, _)| known);
+            let (known, at) = (known.as_ref().and_then(NameState::metadata), Instant::now());
+            let found = millpond_names::look_up(&*ufs, &below, known).await;
+            if found
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::Denied)
+            {
+                self.cache.put_refusal(path, LookupContext { at, ..asked });
             }
+            found.map(|found| (found, at))
         };
-        let (found, at) = match self.owner_query(snapshot, mount, &below) {
-            Some(question) => self.hedged(self.ask_owner(&question), direct).await?,
+        let (found, at) = match self.directory_owner_query(snapshot, mount, &below) {
+            Some(question) => {
+                self.hedged(self.look_up_at_owner(question, path, asked), direct)
+                    .await?
+            }
             None => direct.await?,
         };
         let known = match found {
@@ -311,14 +328,6 @@ impl MetadataService {
         let named = snapshot.view().mounts.by_id(mount).map(|m| m.ufs.as_str());
         let unknown = || Attr::mount_root(mount, named.unwrap_or_default());
         asked.await.ok().flatten().unwrap_or_else(unknown)
-    }
-}
-
-/// Returns how long after its question the answer `known` is believed.
-fn validity(trust: MetadataTrust, known: &PathState) -> Duration {
-    match known {
-        PathState::Present(_) => trust.presence(),
-        PathState::Absent => trust.absence(),
     }
 }
 

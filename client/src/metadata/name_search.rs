@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use millpond_proto::ErrorKind;
+use millpond_proto::change::split;
 use tokio::time::timeout;
 
 use crate::cluster::namespace::MountedPath;
 use crate::flights::SharedCall;
 use crate::metadata::MetadataService;
-use crate::metadata::cache::{CachedAnswer, LARGEST_GROUP, split};
+use crate::metadata::cache::{CachedAnswer, LARGEST_GROUP};
 
 /// Identifies a group that is being listed: the generation of the mount table, the directory, and the text with which
 /// its names begin.

@@ -68,38 +68,13 @@ impl MetadataService {
 
     /// Makes all nodes and their clients forget what `changes` concern, which the store has already.
     pub(crate) async fn forget_at_nodes(self: &Arc<Self>, changes: &[PathChange]) -> Refreshed {
-        self.forget_at_nodes_as(self.origin, changes).await
-    }
-
-    /// Refreshes the tree at the normalized `path` before a load. Nobody is known to have changed it, so
-    /// the notice has no origin, and nodes take attributes from the load's listing at once.
-    pub(crate) async fn refresh_for_load(self: &Arc<Self>, path: &str) {
-        let change = PathChange {
-            path: path.to_owned(),
-            recursive: true,
-        };
-        self.forget_at_nodes_as(0, std::slice::from_ref(&change))
-            .await;
-        self.publish(change);
-    }
-
-    /// Does the work of [`forget_at_nodes`](Self::forget_at_nodes) in the name of `origin`.
-    async fn forget_at_nodes_as(
-        self: &Arc<Self>,
-        origin: u64,
-        changes: &[PathChange],
-    ) -> Refreshed {
         let mut refreshed = Refreshed::default();
         let snapshot = self.cluster.snapshot();
         let serving = snapshot.view().serving();
         let mut nodes: Vec<NodeProcess> = serving.map(|node| (node.id, node.incarnation)).collect();
         // First all nodes forget, then all tell their clients: a client asks again at once, and may ask any node.
         for publish in [false, true] {
-            let query = PathQuery::Forget {
-                changes: changes.to_vec(),
-                origin,
-                publish,
-            };
+            let query = self.forget_query(changes, publish);
             let notices = nodes
                 .iter()
                 .map(|node| self.tell_node(*node, &query, changes));
@@ -115,12 +90,25 @@ impl MetadataService {
     pub(crate) async fn forget_at_owners(&self, change: &PathChange, mount: MountId, below: &str) {
         // Other clients may still read the old version. They learn of the change from the nodes, before they come
         // across it themselves.
-        if let Some(question) = self.owner_query(&self.cluster.snapshot(), mount, below) {
-            let query = self.forget_query(std::slice::from_ref(change), true);
-            let deadline = Instant::now() + HINT_WITHIN;
-            let owners = question.peers.iter();
-            join_all(owners.map(|peer| self.send_notice(peer, &query, deadline))).await;
-        }
+        let snapshot = self.cluster.snapshot();
+        // Clients of earlier releases ask the owners of the file itself.
+        let questions = [
+            self.directory_owner_query(&snapshot, mount, below),
+            self.owner_query(&snapshot, mount, below),
+        ];
+        let owners = questions
+            .into_iter()
+            .flatten()
+            .flat_map(|question| question.peers);
+        let owners: HashMap<_, _> = owners.map(|peer| (peer.id, peer)).collect();
+        let query = self.forget_query(std::slice::from_ref(change), true);
+        let deadline = Instant::now() + HINT_WITHIN;
+        join_all(
+            owners
+                .values()
+                .map(|peer| self.send_notice(peer, &query, deadline)),
+        )
+        .await;
     }
 
     /// Tells the nodes of `renames` in `mount` while these are pending, so that cached blocks follow

@@ -1,7 +1,8 @@
 //! Finds out whether a store is down.
 //!
-//! A call that takes long starts probes of its store. The store is down once they have got no answer
-//! for as long again, and until the first answer. A refusal of access is an answer.
+//! A call that takes long starts probes of its store. The store is down once it has been silent for
+//! as long as a call waits, and until its first answer. Throttling and a refusal are answers, and a
+//! probe without credentials shows nothing about the store.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -14,8 +15,9 @@ use millpond_proto::wire::query::MaxAge;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 
+use crate::error::ClientError;
 use crate::metadata::MetadataService;
 
 /// Time after which a call counts as slow.
@@ -71,40 +73,63 @@ impl MetadataService {
     /// Returns when the store of `mount` is down. Meant to run beside a call to that store.
     pub(super) async fn wait_for_outage(self: &Arc<Self>, mount: MountId) {
         loop {
-            sleep(self.slow_call()).await;
-            if self.suspect(mount).wait_for(Option::is_some).await.is_ok() {
+            let since = Instant::now();
+            sleep(SLOW_CALL.min(self.cluster.config.deadline / 4)).await;
+            if self
+                .suspect(mount, since)
+                .wait_for(Option::is_some)
+                .await
+                .is_ok()
+            {
                 return;
             }
         }
     }
 
-    /// Returns the time after which a call is slow. An outage is found well within the deadline.
-    fn slow_call(&self) -> Duration {
-        SLOW_CALL.min(self.cluster.config.deadline / 4)
+    /// Waits for the outcome of the running probes of `mount`, and reports whether its store is down.
+    pub(super) async fn turns_out_down(&self, mount: MountId) -> bool {
+        let probed = self.outages.0.lock().get(&mount).cloned();
+        match probed {
+            Some(mut verdict) => verdict.wait_for(Option::is_some).await.is_ok(),
+            None => false,
+        }
     }
 
-    /// Has the store probed, once for all callers. The channel closes when the store answers.
-    fn suspect(self: &Arc<Self>, mount: MountId) -> watch::Receiver<DownSince> {
+    /// Has the store probed, once for all callers. It has not answered a call from the time `since`.
+    /// The channel closes when the store answers.
+    fn suspect(self: &Arc<Self>, mount: MountId, since: Instant) -> watch::Receiver<DownSince> {
         let mut probed = self.outages.0.lock();
         let start = || {
             let (service, (verdict, receiver)) = (Arc::clone(self), watch::channel(None));
             self.cluster
                 .tasks
-                .start(async move { service.follow_outage(mount, verdict).await });
+                .start(async move { service.follow_outage(mount, since, verdict).await });
             receiver
         };
         probed.entry(mount).or_insert_with(start).clone()
     }
 
-    /// Probes the store until it answers, and reports an outage if that takes long.
-    async fn follow_outage(&self, mount: MountId, verdict: watch::Sender<DownSince>) {
-        let (since, mut answer) = (Instant::now(), pin!(self.wait_for_answer(mount)));
-        // A probe that queues behind the mount's own rate limit says little about the store.
-        let wait = match self.cluster.accounts.stores.limited_percent(mount) > 50 {
-            true => self.cluster.config.deadline / 2,
-            false => self.slow_call(),
+    /// Probes the store until it answers, and reports an outage if that takes as long as a call waits.
+    async fn follow_outage(
+        &self,
+        mount: MountId,
+        since: Instant,
+        verdict: watch::Sender<DownSince>,
+    ) {
+        let mut answer = pin!(self.wait_for_answer(mount));
+        let long_silence = async {
+            sleep_until((since + self.cluster.inner_deadline()).into()).await;
+            // A probe that queues behind the mount's own rate limit says nothing about the store.
+            while self.cluster.accounts.stores.limited_percent(mount) > 50 {
+                sleep(PROBE_INTERVAL).await;
+            }
         };
-        if timeout(wait, &mut answer).await.is_err() {
+        let is_down = tokio::select! {
+            biased;
+            () = &mut answer => false,
+            () = long_silence => true,
+        };
+        if is_down {
             let snapshot = self.cluster.snapshot();
             let store = snapshot
                 .view()
@@ -146,10 +171,11 @@ impl MetadataService {
         }
         let direct = async {
             let failure = match self.cluster.open_store(&snapshot, mount).await {
-                Ok(ufs) => ufs.stat(PROBE_NAME).await.err().map(|error| error.kind()),
-                Err(error) => Some(error.kind()),
+                Ok(ufs) => ufs.stat(PROBE_NAME).await.err(),
+                Err(ClientError::Ufs(error)) => Some(error),
+                Err(_) => None,
             };
-            failure.is_none_or(|kind| !kind.is_transient())
+            !failure.is_some_and(|error| error.is_unanswered())
         };
         let by_owner = async {
             let mut question = self.owner_query(&snapshot, mount, PROBE_NAME)?;

@@ -79,24 +79,19 @@ impl MetadataService {
     /// Forgets the paths of `changes` in the local cache, but not the other names in their directories.
     fn forget_own_changes(&self, changes: &[PathChange]) {
         for change in changes {
-            // A directory that is named beside one of its entries has only got new times.
-            let is_parent = || {
-                changes
-                    .iter()
-                    .take(2)
-                    .any(|entry| parent(&entry.path) == Some(&change.path))
-            };
-            match !change.recursive && is_parent() {
-                true => self.cache.forget_own_times(change, Instant::now()),
-                false => self.cache.forget_own_change(change.clone(), Instant::now()),
+            match change.only_sets_times(changes) {
+                true => self.cache.forget_attributes(change),
+                false => self.cache.forget(change),
             }
         }
     }
 
-    /// Forgets everything that `changes` concern, in this client alone.
+    /// Forgets everything that `changes` concern, and the listings of their directories, in this client alone.
     pub(crate) fn forget_here(&self, changes: &[PathChange]) {
         for change in changes {
-            self.cache.forget(change.clone());
+            self.cache.forget(change);
+            self.cache
+                .forget_listings(parent(&change.path).unwrap_or_default());
         }
     }
 
@@ -117,9 +112,14 @@ impl MetadataService {
         // An object store takes files below a directory that is still being made.
         let is_filled = |change: &PathChange| is_below(&change.path, &target.path);
         // In other modes the listing would never expire, although other clients may create files there.
-        if asked.trust.mode == MetadataMode::Ttl && !self.cache.changed_since(seq, is_filled) {
-            let asked = LookupContext { at, ..asked };
-            self.cache.put_directory(&target.path, Vec::new(), asked);
+        if asked.trust.mode == MetadataMode::Ttl
+            && !self.cache.changed_since(seq, is_filled)
+            && let Some(id) = self
+                .cache
+                .begin_listing(&target.path, LookupContext { at, ..asked })
+        {
+            self.cache.set_requested(id);
+            self.cache.end_listing(id);
         }
     }
 }

@@ -1,23 +1,27 @@
-//! Questions about a path to the cache node that owns it, which asks the store once for all clients.
+//! Questions about a path to the cache node that owns it or its directory, which asks the store once for all clients.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use millpond_names::{LONG_LIFETIME, LookUpAnswer, NameState, instant_before};
 use millpond_net::block_client::PeerAddr;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::wire::query::{
     self, ListAnswer, MAX_ANSWER_LEN, MaxAge, PathInMount, PathQuery, StatAnswer,
 };
-use millpond_proto::{BlockId, FileId, MetadataMode, MountId};
+use millpond_proto::{BlockId, ErrorKind, FileId, MetadataMode, MountId, NodeId, change};
 use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::{Metadata, UfsEntry};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::cluster::snapshot::{OWNERS, Snapshot};
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
+use crate::metadata::cache::LookupContext;
 use crate::metrics::Fallback;
 
 /// Time after which the store is asked as well, although the owner responds.
@@ -33,6 +37,9 @@ pub(crate) struct OwnerQuery {
     /// The nodes, the best first.
     pub(super) peers: Vec<PeerAddr>,
 }
+
+/// The nodes of releases that know no [`PathQuery::LookUp`], with their incarnations.
+pub(super) type OldNodes = Mutex<HashMap<NodeId, u64>>;
 
 /// A page of a listing, and when its store was asked.
 pub(crate) type TimedPage = (Vec<UfsEntry>, Instant);
@@ -77,6 +84,59 @@ impl MetadataService {
         })
     }
 
+    /// Returns the question about the same path for the owners of its directory, which have its listing.
+    pub(crate) fn directory_owner_query(
+        &self,
+        snapshot: &Snapshot,
+        mount: MountId,
+        below: &str,
+    ) -> Option<OwnerQuery> {
+        let dir = below.rsplit_once('/').map_or("", |(dir, _)| dir);
+        let mut question = self.owner_query(snapshot, mount, dir)?;
+        below.clone_into(&mut question.at.below);
+        Some(question)
+    }
+
+    /// Looks up `path` at the first owner of its directory, and caches the page that comes with the answer. Returns
+    /// the answer, and when the store was asked for it; `None` if the owner fails.
+    pub(super) async fn look_up_at_owner(
+        &self,
+        question: OwnerQuery,
+        path: &str,
+        asked: LookupContext,
+    ) -> Option<(Option<Metadata>, Instant)> {
+        let (snapshot, peer) = (self.cluster.snapshot(), question.peers.first()?);
+        let incarnation = snapshot.view().member(peer.id)?.incarnation;
+        if self.old_nodes.lock().get(&peer.id) != Some(&incarnation) {
+            let query = PathQuery::LookUp {
+                at: question.at.clone(),
+                oldest: question.oldest,
+                listed_absence_ms: asked.trust.absence_from_listing().as_millis() as u64,
+                wants_page: asked.trust.presence() >= LONG_LIFETIME
+                    && self.cache.has_room_for_page(),
+            };
+            let deadline = Instant::now() + self.cluster.config.deadline;
+            match self.ask_node(peer, NodeOp::Stat, query, deadline).await {
+                Ok(LookUpAnswer { known, page, .. }) => {
+                    let (state, age_ms) =
+                        known.filter(|(state, _)| *state != NameState::Doubtful)?;
+                    let at = instant_before(age_ms, Instant::now());
+                    if let (Some(page), Some(dir)) = (page, change::parent(path)) {
+                        self.cache.add_shared_page(dir, page, asked);
+                    }
+                    return Some((state.metadata().cloned(), at));
+                }
+                Err(error) if error.kind() == ErrorKind::Invalid => {}
+                Err(_) => return None,
+            }
+        }
+        // Earlier releases keep attributes at the owner of the path. If that answers, the path was not what is invalid.
+        let question = self.owner_query(&snapshot, question.at.mount, &question.at.below)?;
+        let answer = self.ask_owner(&question).await?;
+        self.old_nodes.lock().insert(peer.id, incarnation);
+        Some(answer)
+    }
+
     /// Asks the first owner for the metadata of the path. Returns its answer, and when the store was asked for it;
     /// `None` if the owner fails.
     pub(crate) async fn ask_owner(
@@ -93,7 +153,7 @@ impl MetadataService {
             .ask_node::<StatAnswer>(peer, NodeOp::Stat, query, deadline)
             .await;
         let answer = received.ok()?;
-        let at = instant_before(answer.age_ms);
+        let at = instant_before(answer.age_ms, Instant::now());
         Some((answer.found.map(Metadata::from), at))
     }
 
@@ -144,7 +204,7 @@ impl MetadataService {
             {
                 Ok(answer) if answer.end && answer.entries.is_empty() => None,
                 Ok(answer) => {
-                    let asked_at = instant_before(answer.age_ms);
+                    let asked_at = instant_before(answer.age_ms, Instant::now());
                     let entry = |(name, attr)| UfsEntry {
                         name,
                         metadata: Metadata::from(attr),
@@ -207,17 +267,5 @@ impl MetadataService {
                 .count_fallback(Fallback::from(error.kind()));
         }
         Err(error)
-    }
-}
-
-/// Returns the time `age_ms` milliseconds ago, or the earliest one that the clock can express.
-fn instant_before(age_ms: u64) -> Instant {
-    let now = Instant::now();
-    let mut age = Duration::from_millis(age_ms);
-    loop {
-        match now.checked_sub(age) {
-            Some(then) => return then,
-            None => age /= 2,
-        }
     }
 }

@@ -172,7 +172,7 @@ async fn renew(
     let changes = seen.and(news.changes);
     match (seen, &changes) {
         // Calls that began without a lease must not cache what they have found.
-        (None, _) => cache.forget(PathChange::everything()),
+        (None, _) => cache.forget(&PathChange::everything()),
         (Some(_), Some(changes)) => changes
             .iter()
             .for_each(|change| service.publish(change.clone())),

@@ -276,8 +276,11 @@ impl ReadService {
     /// answer for a whole `round`.
     fn renew_listing(self: &Arc<Self>, path: &str, round: Duration) {
         let trust = self.metadata.present_trust(path);
-        let cached = self.metadata.cached_directory(path);
-        let left = cached.map_or(Duration::ZERO, |listing| listing.valid(Instant::now()));
+        let age = self
+            .metadata
+            .cached_listing(path)
+            .map(|it| it.asked_at.elapsed());
+        let left = age.map_or(Duration::ZERO, |age| trust.ttl.saturating_sub(age));
         if trust.mode != MetadataMode::Ttl || round > trust.ttl || left > round * 3 {
             return;
         }

@@ -10,7 +10,6 @@ use tokio::time::timeout;
 
 use super::pattern::literal_prefix;
 use crate::cluster::ClusterService;
-use crate::cluster::namespace::normalize;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 
@@ -78,8 +77,7 @@ impl Refresher {
                 Err(_) => return Err(self.cluster.timeout_error("looking up", tree)),
             }
         }
-        self.metadata.refresh_for_load(normalize(tree)?).await;
-        Ok(())
+        self.metadata.refresh(tree, true).await.map(drop)
     }
 }
 

@@ -36,7 +36,7 @@ async fn directories_are_listed_ahead_only_of_a_walk_that_begins_with_the_first(
         let is_cached = |dir: &u32| {
             fs.services
                 .metadata
-                .cached_directory(&format!("/d{dir:02}"))
+                .cached_listing(&format!("/d{dir:02}"))
                 .is_some()
         };
         wait_for("the listings", || {
@@ -120,7 +120,7 @@ async fn a_listing_that_is_dropped_fetches_no_more_pages() {
         fs.list_cached("/d").is_none(),
         "an incomplete listing was cached"
     );
-    assert!(fs.stat_cached("/d/f00998").is_none());
+    assert!(fs.stat_cached("/d/f00998").is_some() && fs.stat_cached("/d/f03500").is_none());
     assert!(!fs.is_known_absent("/d/f19999"));
 }
 
@@ -128,7 +128,7 @@ async fn a_listing_that_is_dropped_fetches_no_more_pages() {
 #[ignore = "long"]
 async fn a_directory_too_large_for_the_cache_is_listed_in_bounded_memory() {
     let config = ClientConfig {
-        metadata_memory: 4 << 20,
+        metadata_memory: 1 << 20,
         ..long_ttl()
     };
     let (server, fs) = s3(config).await;

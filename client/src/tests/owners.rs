@@ -1,5 +1,6 @@
 //! Several clients of real cache nodes: the requests that they cost the store, and the changes that they hear of.
 
+mod names;
 mod outage;
 mod refusals;
 

@@ -202,7 +202,7 @@ async fn a_listing_that_nobody_asked_for_hides_no_new_file() {
         read_whole(&fs, name).await;
     }
     let metadata = &fs.services.metadata;
-    wait_for("the listing", || metadata.cached_directory("/d").is_some()).await;
+    wait_for("the listing", || metadata.cached_listing("/d").is_some()).await;
     store.put("d/new", "1");
     assert_eq!(fs.stat("/d/new").await.unwrap().size, 1);
     assert!(metadata.cached("/d/absent").is_none());

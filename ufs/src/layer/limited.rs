@@ -246,6 +246,7 @@ impl CallAdmission {
     /// Creates the error of a call that waited too long. `option` names the option to raise.
     fn busy(&self, op: UfsOp, uri: String, cause: &str, option: &str) -> UfsError {
         UfsError::new(ErrorKind::Busy, op, uri, cause)
+            .unsent()
             .with_tried(self.patience)
             .with_hint(format!("try again later, or raise the option {option}"))
     }

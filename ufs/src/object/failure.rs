@@ -3,7 +3,7 @@
 use millpond_proto::{ErrorKind, Refusal};
 use object_store::client::HttpErrorKind;
 
-use crate::error::{UfsError, UfsOp, chain};
+use crate::error::{NO_CREDENTIALS, UfsError, UfsOp, chain};
 use crate::object::azure::PermanentCode;
 use crate::object::call_log::{AttemptEnd, CallLog, CallState};
 use crate::object::credentials::CredentialError;
@@ -112,14 +112,10 @@ impl Failures {
             ))
         };
         match &state.last {
-            None => (
-                ErrorKind::Denied,
-                "no credentials are available".into(),
-                give_keys(),
-            ),
+            None => (ErrorKind::Denied, NO_CREDENTIALS.into(), give_keys()),
             Some(AttemptEnd::NoKeys(error)) => (
                 error.kind,
-                format!("no credentials are available: {error}"),
+                format!("{NO_CREDENTIALS}: {error}"),
                 give_keys().filter(|_| error.kind == ErrorKind::Denied),
             ),
             Some(AttemptEnd::Transport(HttpErrorKind::Connect)) => (

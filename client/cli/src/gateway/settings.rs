@@ -291,7 +291,11 @@ impl GatewaySection {
             token_file: self.token_file.clone(),
             state_dir: self.state_dir(),
             memory: (data - 2 * metadata_memory).max(ClientConfig::MIN_MEMORY),
-            metadata_memory,
+            // Only the names grow beyond the default.
+            metadata_memory: match metadata_memory < ClientConfig::default().metadata_memory {
+                true => metadata_memory,
+                false => mount::names_limit(self.memory_limit),
+            },
             disk: self
                 .cache_dir
                 .clone()

@@ -45,6 +45,12 @@ pub(crate) fn data_limit(limit: Size) -> Result<u64, UsageError> {
     Ok(limit.bytes() - BESIDE_DATA.bytes())
 }
 
+/// Returns the most bytes for names under the memory limit `limit`. What exceeds [`BESIDE_DATA`] is borrowed from the
+/// data, and only while names need it.
+pub(crate) fn names_limit(limit: Size) -> u64 {
+    (limit.bytes() / 2).max(BESIDE_DATA.bytes())
+}
+
 /// Shrinks the memory cache of `fs` while the host or its control group is short of memory, and lets it grow again
 /// afterwards. Never returns.
 pub(crate) async fn shrink_under_pressure(fs: &FileSystem) {
@@ -65,6 +71,10 @@ impl ShrinkableCache for WatchedCache {
 
     fn limit(&self, bytes: u64) {
         self.0.limit_memory_tier(bytes);
+    }
+
+    fn lent(&self) -> u64 {
+        self.0.memory().metadata.saturating_sub(BESIDE_DATA.bytes())
     }
 }
 

@@ -99,6 +99,7 @@ impl MountSettings {
             coordinators: mount.coordinators.clone(),
             token_file: mount.token_file.clone(),
             memory: memory::data_limit(mount.memory_limit)?,
+            metadata_memory: memory::names_limit(mount.memory_limit),
             disk: mount
                 .cache_dir
                 .clone()

@@ -9,7 +9,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use millpond_proto::{PathChange, change};
+use millpond_proto::PathChange;
+use millpond_proto::change::split;
 use millpond_ufs::NamePage;
 use parking_lot::Mutex;
 
@@ -277,12 +278,6 @@ impl CreateBursts {
         let new = bursts.entry(dir.into());
         update(new.or_insert_with(|| DirectoryBurst::new(now)))
     }
-}
-
-/// Splits the absolute `path` into its directory and its name there; `None` for the root.
-pub(crate) fn split(path: &str) -> Option<(&str, &str)> {
-    let dir = change::parent(path)?;
-    Some((dir, path.rsplit('/').next()?))
 }
 
 /// Returns the first `len` bytes of `name`, or a few more if a character ends later. `None` if that is the whole name:

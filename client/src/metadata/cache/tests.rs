@@ -1,313 +1,218 @@
-use millpond_proto::FileVersion;
+use std::collections::BTreeMap;
+
+use millpond_names::NamesPage;
+use millpond_net::control::Routing;
+use millpond_proto::{BlockSize, Mount, MountId, MountPath};
+use millpond_ufs::{Metadata, UfsContext, UfsEntry};
 
 use super::*;
-use crate::attr::FileKind;
 
 const TTL: MetadataTrust = MetadataTrust {
     mode: MetadataMode::Ttl,
     ttl: Duration::from_secs(10),
 };
 
-fn cache() -> MetadataCache {
-    MetadataCache::new(8 << 20, TTL)
+/// A cache of a store at `/`, and the time at which that store is asked.
+struct Fixture {
+    cache: MetadataCache,
+    snapshot: Snapshot,
+    start: Instant,
 }
 
-/// Returns the context of a look-up at `at`.
-fn asked(at: Instant) -> LookupContext {
-    LookupContext {
-        generation: 1,
-        seq: 0,
-        at,
-        trust: TTL,
+impl Fixture {
+    async fn new(trust: MetadataTrust) -> Self {
+        let (uri, options) = ("memory:///cache-tests", BTreeMap::new());
+        let ufs = millpond_ufs::open(uri, &options, UfsContext::detached()).await;
+        let snapshot = Snapshot::standalone(uri, options, BlockSize::new(1 << 20).unwrap());
+        snapshot.store(MountId(0)).unwrap().preset(ufs.unwrap());
+        let (cache, start) = (
+            MetadataCache::new(8 << 20, trust, &snapshot),
+            Instant::now(),
+        );
+        Self {
+            cache,
+            snapshot,
+            start,
+        }
+    }
+
+    /// Returns the context of a question that is asked `seconds` after the start.
+    fn asked(&self, seconds: u64) -> LookupContext {
+        LookupContext {
+            generation: self.snapshot.generation,
+            seq: self.cache.seq(),
+            at: self.start + Duration::from_secs(seconds),
+            trust: self.cache.default,
+        }
+    }
+
+    /// Caches `dir` with files of the version "listed".
+    fn list(&self, dir: &str, names: &[&str], asked: LookupContext) {
+        if let Some(id) = self.cache.begin_listing(dir, asked) {
+            let entries: Vec<_> = names.iter().map(|name| entry(name, "listed")).collect();
+            self.cache
+                .append_pages(id, &NamesPage::encode(&entries), asked.at);
+            self.cache.set_requested(id);
+            self.cache.end_listing(id);
+        }
+    }
+
+    /// Returns the version of `path` that is cached `seconds` after the start; "-" if it is absent.
+    fn version(&self, path: &str, seconds: u64) -> Option<String> {
+        let answer = self
+            .cache
+            .get(path, &self.snapshot, self.asked(seconds).at)?;
+        Some(
+            match answer.known.attr_of(path).map(|attr| attr.version.clone()) {
+                Ok(Some(FileVersion::ETag(tag))) => tag.to_string(),
+                _ => "-".to_owned(),
+            },
+        )
+    }
+
+    /// Asserts the versions of paths; an empty one stands for a path that is not cached.
+    #[track_caller]
+    fn expect(&self, seconds: u64, versions: &[(&str, &str)]) {
+        for (path, version) in versions {
+            assert_eq!(
+                self.version(path, seconds).unwrap_or_default(),
+                *version,
+                "{path}"
+            );
+        }
     }
 }
 
-fn file(version: &str, mode: Option<u32>) -> Attr {
-    Attr {
-        kind: FileKind::File,
-        version: Some(FileVersion::ETag(version.into())),
-        mode,
-        ..Attr::virtual_directory()
-    }
+fn entry(name: &str, version: &str) -> UfsEntry {
+    let metadata = Metadata::file(0, Some(FileVersion::ETag(version.into())), None);
+    let name = name.to_owned();
+    UfsEntry { name, metadata }
 }
 
 fn present(version: &str) -> PathState {
-    PathState::Present(Arc::new(file(version, None)))
-}
-
-fn listing(names: &[&str]) -> Vec<DirEntry> {
-    let entry = |name: &&str| DirEntry {
-        name: (*name).into(),
-        attr: Arc::new(file("listed", None)),
-    };
-    names.iter().map(entry).collect()
-}
-
-/// Returns the cached version of `path`: `None` if nothing is cached, `"-"` if the path is absent.
-fn version(cache: &MetadataCache, path: &str, at: Instant) -> Option<String> {
-    Some(match cache.get(path, 1, at)?.known {
-        PathState::Present(attr) => match &attr.version {
-            Some(FileVersion::ETag(tag)) => tag.to_string(),
-            other => panic!("{other:?}"),
-        },
-        PathState::Absent => "-".to_owned(),
-    })
+    PathState::Present(Arc::new(Attr {
+        kind: crate::FileKind::File,
+        version: Some(FileVersion::ETag(version.into())),
+        mode: Some(0o600),
+        ..Attr::virtual_directory()
+    }))
 }
 
 fn change(path: &str, recursive: bool) -> PathChange {
-    PathChange {
-        path: path.to_owned(),
-        recursive,
+    let path = path.to_owned();
+    PathChange { path, recursive }
+}
+
+#[tokio::test]
+async fn each_mode_believes_answers_and_listings_for_its_time() {
+    let paths = ["/a", "/gone", "/d/x", "/d/gone"];
+    let cases = [
+        (MetadataMode::Ttl, 4, ["1", "-", "listed", "-"]),
+        (MetadataMode::Ttl, 5, ["1", "", "listed", ""]),
+        (MetadataMode::Ttl, 10, [""; 4]),
+        (MetadataMode::Strict, 0, [""; 4]),
+        (MetadataMode::Immutable, 1_000_000, ["1", "", "listed", "-"]),
+    ];
+    for (mode, seconds, versions) in cases {
+        let it = Fixture::new(MetadataTrust { mode, ..TTL }).await;
+        it.cache.put("/a", present("1"), it.asked(0));
+        it.cache.put("/gone", PathState::Absent, it.asked(0));
+        it.list("/d", &["x"], it.asked(0));
+        it.expect(
+            seconds,
+            &paths.into_iter().zip(versions).collect::<Vec<_>>(),
+        );
     }
 }
 
-#[test]
-fn entries_are_valid_for_the_ttl_and_absence_for_half_of_it() {
-    let cache = cache();
-    let start = Instant::now();
-    cache.put("/a", present("1"), asked(start));
-    cache.put("/b", PathState::Absent, asked(start));
-    let at = |seconds| start + Duration::from_secs(seconds);
-    assert_eq!(version(&cache, "/a", at(9)).as_deref(), Some("1"));
-    assert_eq!(cache.get("/a", 1, at(9)).unwrap().valid.as_secs(), 1);
-    assert_eq!(version(&cache, "/a", at(10)), None);
-    assert_eq!(version(&cache, "/b", at(4)).as_deref(), Some("-"));
-    assert_eq!(version(&cache, "/b", at(5)), None);
+#[tokio::test]
+async fn the_latest_answer_replaces_earlier_ones() {
+    let it = Fixture::new(TTL).await;
+    it.cache.put("/d/x", present("stat"), it.asked(0));
+    it.cache.put("/d/gone", present("stat"), it.asked(0));
+    it.list("/d", &["x"], it.asked(1));
+    it.cache.put("/d/x", present("slow"), it.asked(0));
+    it.expect(1, &[("/d/x", "listed"), ("/d/gone", "-")]);
+    assert!(it.cache.whole_listing("/d", &it.snapshot).is_some());
+    it.cache.put("/d/x", present("stat again"), it.asked(2));
+    it.expect(2, &[("/d/x", "stat again")]);
+    assert!(it.cache.whole_listing("/d", &it.snapshot).is_none());
 }
 
-#[test]
-fn strict_mounts_cache_nothing_and_immutable_ones_cache_present_entries_for_good() {
-    let cache = cache();
-    let start = Instant::now();
-    let trusting = |mode| LookupContext {
-        trust: MetadataTrust { mode, ..TTL },
-        ..asked(start)
+#[tokio::test]
+async fn a_new_mount_hides_only_its_own_paths() {
+    let mut it = Fixture::new(TTL).await;
+    let before = it.asked(0);
+    it.list("/d", &["x", "y"], before);
+    it.cache.put("/d/new/mount/f", present("1"), before);
+    let mut view = (**it.snapshot.view()).clone();
+    let mount = Mount {
+        id: MountId(1),
+        path: MountPath::parse("/d/new/mount").unwrap(),
+        ufs: "memory:///other".to_owned(),
+        options: BTreeMap::new(),
     };
-    cache.put("/strict", present("1"), trusting(MetadataMode::Strict));
-    cache.put_directory("/s", listing(&["x"]), trusting(MetadataMode::Strict));
-    assert_eq!(version(&cache, "/strict", start), None);
-    assert_eq!(version(&cache, "/s/x", start), None);
-    assert!(cache.directory("/s", 1, start).is_none());
+    view.mounts.add(mount).unwrap();
+    it.snapshot = it.snapshot.next(Arc::new(Routing::first(view)));
+    let expected = [
+        ("/d/x", "listed"),
+        ("/d/none", "-"),
+        ("/d/new", ""),
+        ("/d/new/mount/f", ""),
+    ];
+    it.expect(0, &expected);
+    // An answer that was on its way, and a later listing of the store around the mount.
+    it.cache.put("/d/new/mount/f", present("1"), before);
+    it.list("/d", &["x", "y"], it.asked(1));
+    it.expect(1, &expected);
+}
 
-    let fixed = trusting(MetadataMode::Immutable);
-    cache.put("/fixed", present("1"), fixed);
-    cache.put("/gone", PathState::Absent, fixed);
-    cache.put_directory("/d", listing(&["x"]), fixed);
-    let much_later = start + Duration::from_secs(1_000_000);
-    assert_eq!(version(&cache, "/fixed", much_later).as_deref(), Some("1"));
-    assert_eq!(version(&cache, "/gone", much_later), None);
+#[tokio::test]
+async fn a_listed_file_keeps_the_cached_attributes_of_the_same_version() {
+    let it = Fixture::new(TTL).await;
+    it.cache.put("/a", present("1"), it.asked(0));
+    let mut entries = [entry("a", "1"), entry("a", "2")];
+    it.cache.add_cached_attributes("/", &mut entries);
     assert_eq!(
-        version(&cache, "/d/x", much_later).as_deref(),
-        Some("listed")
-    );
-    assert_eq!(version(&cache, "/d/y", much_later).as_deref(), Some("-"));
-}
-
-#[test]
-fn a_cached_listing_answers_for_present_and_missing_names() {
-    let cache = cache();
-    let start = Instant::now();
-    cache.put_directory("/d", listing(&["x", "sub"]), asked(start));
-    cache.put_directory("/", listing(&["d"]), asked(start));
-    assert_eq!(version(&cache, "/d/x", start).as_deref(), Some("listed"));
-    assert_eq!(version(&cache, "/d/y", start).as_deref(), Some("-"));
-    assert_eq!(version(&cache, "/d/sub/x", start), None);
-    assert_eq!(version(&cache, "/d", start).as_deref(), Some("listed"));
-    assert_eq!(version(&cache, "/", start), None);
-    let at = |seconds| start + Duration::from_secs(seconds);
-    assert_eq!(
-        version(&cache, "/d/y", at(5)),
-        None,
-        "absence is valid for half of the TTL"
-    );
-    assert_eq!(cache.directory("/d", 1, at(9)).unwrap().entries().len(), 2);
-    assert!(cache.directory("/d", 1, at(10)).is_none());
-    assert!(cache.directory("/d", 2, start).is_none());
-    assert!(cache.directory("/", 1, start).is_some());
-}
-
-#[test]
-fn the_latest_answer_replaces_earlier_ones() {
-    let cache = cache();
-    let start = Instant::now();
-    let later = start + Duration::from_secs(1);
-    cache.put("/d/x", present("stat"), asked(start));
-    cache.put("/d/gone", present("stat"), asked(start));
-    cache.put_directory("/d", listing(&["x"]), asked(later));
-    assert_eq!(version(&cache, "/d/x", later).as_deref(), Some("listed"));
-    assert_eq!(version(&cache, "/d/gone", later).as_deref(), Some("-"));
-    let last = start + Duration::from_secs(2);
-    cache.put("/d/x", present("stat again"), asked(last));
-    assert_eq!(version(&cache, "/d/x", last).as_deref(), Some("stat again"));
-}
-
-#[test]
-fn entries_of_another_mount_table_are_not_used() {
-    let cache = cache();
-    let now = Instant::now();
-    cache.put("/a", present("1"), asked(now));
-    cache.put_directory("/d", listing(&["x"]), asked(now));
-    assert!(cache.get("/a", 2, now).is_none());
-    assert!(cache.get("/d/x", 2, now).is_none());
-}
-
-#[test]
-fn a_listed_file_keeps_the_cached_attributes_of_the_same_version() {
-    let cache = cache();
-    let now = Instant::now();
-    let known = PathState::Present(Arc::new(file("1", Some(0o600))));
-    cache.put("/a", known, asked(now));
-    assert_eq!(
-        cache.with_cached_attributes("/a", 1, file("1", None)).mode,
-        Some(0o600)
-    );
-    assert_eq!(
-        cache.with_cached_attributes("/a", 1, file("2", None)).mode,
-        None
+        entries.map(|entry| entry.metadata.mode),
+        [Some(0o600), None]
     );
 }
 
-#[test]
-fn a_change_invalidates_the_entries_that_it_concerns_and_no_others() {
-    let cache = cache();
-    let now = Instant::now();
-    let fill = || {
-        let asked = LookupContext {
-            seq: cache.seq(),
-            ..asked(now)
-        };
-        for path in ["/", "/d", "/d/x", "/d/sub/y", "/dd"] {
-            cache.put(path, present("1"), asked);
-        }
-        for dir in ["/", "/d", "/d/sub"] {
-            cache.put_directory(dir, listing(&["x"]), asked);
-        }
-    };
-    let known = |path| cache.get(path, 1, now).is_some();
-    let dir = |path| cache.directory(path, 1, now).is_some();
-
-    fill();
-    cache.forget(change("/d/x", false));
-    assert!(!known("/d/x") && !dir("/d"));
-    assert!(known("/d") && known("/d/sub/y") && dir("/") && dir("/d/sub"));
-
-    fill();
-    cache.forget(change("/d", true));
-    assert!(!known("/d/x") && !known("/d/sub/y") && !dir("/d") && !dir("/d/sub"));
-    assert!(
-        !known("/d") && !dir("/"),
-        "the directory itself may be gone"
+#[tokio::test]
+async fn an_answer_from_before_a_change_counts_only_for_other_names() {
+    let it = Fixture::new(TTL).await;
+    let before = it.asked(0);
+    it.cache.forget(&change("/d/x", false));
+    it.cache.forget(&change("/e", true));
+    it.cache.put("/d/x", present("old"), before);
+    it.cache.put("/f", present("1"), before);
+    it.list("/d", &["x", "y"], before);
+    it.list("/e", &["x"], before);
+    it.expect(
+        0,
+        &[("/d/x", ""), ("/d/y", "listed"), ("/e/x", ""), ("/f", "1")],
     );
-    assert!(known("/dd") && known("/"));
-
-    fill();
-    cache.forget(PathChange::everything());
-    assert!(!known("/") && !known("/dd") && !dir("/"));
-    fill();
-    assert!(known("/") && known("/dd"));
+    assert!(it.cache.whole_listing("/d", &it.snapshot).is_none());
+    it.cache.put("/d/x", present("new"), it.asked(0));
+    it.expect(0, &[("/d/x", "new")]);
 }
 
-#[test]
-fn new_times_of_a_directory_leave_its_names_cached() {
-    let (cache, now) = (cache(), Instant::now());
-    cache.put_directory("/", listing(&["d", "other"]), asked(now));
-    cache.put_directory("/d", listing(&["x"]), asked(now));
-    cache.put("/d", present("old"), asked(now));
-    cache.forget_own_times(&change("/d", false), now);
-    assert_eq!(version(&cache, "/d", now), None);
-    for (path, known) in [("/d/x", "listed"), ("/d/y", "-"), ("/other", "listed")] {
-        assert_eq!(version(&cache, path, now).as_deref(), Some(known));
-    }
-    // An answer that was on its way.
-    cache.put("/d", present("old"), asked(now));
-    assert_eq!(version(&cache, "/d", now), None);
-}
-
-#[test]
-fn a_listing_answers_for_all_other_names_after_an_own_change() {
-    let cache = cache();
-    let now = Instant::now();
-    let before = asked(now);
-    cache.put_directory("/d", listing(&["x"]), before);
-    cache.forget_own_change(change("/d/new", false), now);
-    assert_eq!(
-        version(&cache, "/d/new", now),
-        None,
-        "the own change is not known"
-    );
-    assert_eq!(version(&cache, "/d/other", now).as_deref(), Some("-"));
-    assert_eq!(version(&cache, "/d/x", now).as_deref(), Some("listed"));
-    assert!(
-        cache.directory("/d", 1, now).is_none(),
-        "the listing lacks the own change"
-    );
-
-    // A listing that began before the change.
-    cache.put_directory("/d", listing(&["x"]), before);
-    assert_eq!(version(&cache, "/d/new", now), None);
-    assert_eq!(version(&cache, "/d/other", now).as_deref(), Some("-"));
-
-    // Changes of other clients, and changes of the directory itself, invalidate the listing.
-    cache.forget(change("/d/new", false));
-    assert_eq!(version(&cache, "/d/other", now), None);
-    let asked_now = LookupContext {
-        seq: cache.seq(),
-        ..before
-    };
-    cache.put_directory("/d", listing(&[]), asked_now);
-    cache.forget_own_change(change("/d", true), now);
-    cache.put_directory("/d", listing(&[]), asked_now);
-    assert_eq!(version(&cache, "/d/other", now), None);
-
-    let over = now + TTL.ttl;
-    let asked_now = LookupContext {
-        seq: cache.seq(),
-        ..before
-    };
-    cache.put_directory("/d", listing(&[]), asked_now);
-    assert!(cache.directory_at("/d/", 1).is_some());
-    cache.forget_own_change(change("/d/late", false), over);
-    assert!(
-        cache.directory_at("/d/", 1).is_none(),
-        "an outdated listing was kept"
-    );
-}
-
-#[test]
-fn an_answer_from_before_a_change_is_not_cached() {
-    let cache = cache();
-    let now = Instant::now();
-    let before = asked(now);
-    cache.forget(change("/d/x", false));
-    cache.put("/d/x", present("old"), before);
-    cache.put_directory("/d", listing(&["x"]), before);
-    assert!(cache.get("/d/x", 1, now).is_none());
-    cache.put("/d/y", present("1"), before);
-    assert!(cache.get("/d/y", 1, now).is_some(), "another path changed");
-    let after = LookupContext {
-        seq: cache.seq(),
-        ..before
-    };
-    cache.put("/d/x", present("new"), after);
-    assert_eq!(version(&cache, "/d/x", now).as_deref(), Some("new"));
-}
-
-#[test]
-fn the_memory_of_the_cache_is_bounded_and_large_directories_are_not_cached() {
-    let cache = MetadataCache::new(1 << 20, TTL);
-    let now = Instant::now();
-    for dir in 0..200 {
-        let names: Vec<String> = (0..100).map(|i| format!("file-{i}")).collect();
-        let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        cache.put_directory(&format!("/{dir}"), listing(&names), asked(now));
-    }
-    cache.entries.run_pending_tasks();
-    assert!(cache.entries.weighted_size() <= 1 << 20);
-    let kept = (0..200).filter(|dir| cache.directory(&format!("/{dir}"), 1, now).is_some());
-    assert!((10..100).contains(&kept.count()));
-
-    let names: Vec<String> = (0..2000).map(|i| format!("file-{i}")).collect();
+#[tokio::test]
+async fn only_a_small_directory_is_kept_decoded() {
+    let it = Fixture::new(TTL).await;
+    let names: Vec<String> = (0..6000).map(|n| format!("file-{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    cache.put_directory("/large", listing(&names), asked(now));
-    assert!(cache.directory("/large", 1, now).is_none());
+    it.list("/large", &names, it.asked(0));
+    it.list("/small", &names[..100], it.asked(0));
+    let decoded = |dir| {
+        it.cache
+            .directory(&it.cache.whole_listing(dir, &it.snapshot).unwrap())
+    };
+    assert!(decoded("/large").is_none());
+    assert!(Arc::ptr_eq(
+        &decoded("/small").unwrap(),
+        &decoded("/small").unwrap()
+    ));
+    it.expect(0, &[("/large/file-5999", "listed")]);
 }

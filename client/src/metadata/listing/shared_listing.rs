@@ -2,21 +2,20 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use millpond_proto::MetadataMode;
+use millpond_names::ListingId;
+use millpond_proto::{ErrorKind, MetadataMode};
 use parking_lot::Mutex;
 
 use super::ListingPage;
 use super::names::FileNames;
 use super::store_listing::{ListedDirectory, ListingPosition, RawPage, StoreListing};
-use crate::attr::{Attr, DirEntry};
-use crate::cluster::namespace;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
-use crate::metadata::cache::{CachedAnswer, LookupContext, PathState, remaining, weight_of};
+use crate::metadata::cache::{LookupContext, remaining, weight_of};
 
 /// Called when a directory was listed completely, with its path and the names of its files in the order of the listing.
 pub(crate) type ListingObserver = Box<dyn Fn(&str, FileNames) + Send + Sync>;
@@ -25,16 +24,14 @@ pub(crate) type ListingObserver = Box<dyn Fn(&str, FileNames) + Send + Sync>;
 pub(crate) struct Listings {
     observer: ListingObserver,
     under_way: Mutex<HashMap<Arc<str>, Weak<SharedListing>>>,
-    /// Their number, readable without the lock.
-    count: AtomicUsize,
     /// Bytes of all pages that these listings hold.
     held: AtomicU64,
 }
 
 /// A listing in flight. The first reader to need a page reads it from the store, and all readers get it.
 ///
-/// - While the listing has all its pages, readers may join it, and it answers look-ups for the names in them.
-/// - When it becomes too large for the cache, it drops pages that all readers have, and in any case the oldest ones. A
+/// - While the listing has all its pages, readers may join it.
+/// - When it becomes too large, it drops pages that all readers have, and in any case the oldest ones. A
 ///   reader that falls behind goes on with a listing of its own.
 // The store bills each page, and many programs may list the same directory at the same time.
 pub(super) struct SharedListing {
@@ -54,15 +51,19 @@ struct ListingState {
     first: usize,
     end: Option<Result<(), ClientError>>,
     weight: u64,
-    /// Time at which the store was asked for the oldest page, if that was before this listing began: the owner may have
-    /// had the page already.
+    /// Time at which the store was asked for the first page; `None` until that has come. It can be before this listing
+    /// began: the owner may have had the page already.
     asked_at: Option<Instant>,
-    /// True if no page was dropped, so that the complete listing will be cached.
+    /// True if no page was dropped, so that further readers may join.
     whole: bool,
     /// The names of the files so far.
     names: FileNames,
-    /// The entries of all pages by name, while no page was dropped.
-    index: HashMap<Arc<str>, Arc<Attr>>,
+    /// True if a program has asked for the listing.
+    is_requested: bool,
+    /// True if the listing continues another one, so that its end does not make it complete.
+    is_detached: bool,
+    /// The listing in the cache of names; `None` before the first page, and if it may not be cached.
+    cached_as: Option<ListingId>,
     /// The next page of each reader.
     readers: BTreeMap<u64, usize>,
     next_reader: u64,
@@ -91,13 +92,12 @@ impl Listings {
         Arc::new(Self {
             observer,
             under_way: Mutex::default(),
-            count: AtomicUsize::new(0),
             held: AtomicU64::new(0),
         })
     }
 
     /// Returns a reader of the directory `target` from its start. It joins the listing in flight if that is still
-    /// valid, and starts a new one otherwise. A `whole` listing is cached when it is complete.
+    /// valid, and starts a new one otherwise. Others may join a `whole` listing.
     pub(super) fn join(
         self: &Arc<Self>,
         service: &MetadataService,
@@ -120,13 +120,13 @@ impl Listings {
             && listing.is_joinable(service, &asked)
         {
             drop(under_way);
+            listing.state.lock().is_requested |= target.is_requested;
             return Arc::clone(listing).reader(ListingPosition::default());
         }
         let path: Arc<str> = target.path.as_str().into();
         let source = StoreListing::new(target, ListingPosition::default());
         let listing = Arc::new(self.new_listing(source, asked, true));
         under_way.insert(path, Arc::downgrade(&listing));
-        self.count.store(under_way.len(), Ordering::Release);
         drop(under_way);
         listing.reader(ListingPosition::default())
     }
@@ -149,43 +149,18 @@ impl Listings {
             listings: Arc::clone(self),
             target: source.target().clone(),
             asked,
-            source: tokio::sync::Mutex::new(source),
             state: Mutex::new(ListingState {
                 whole,
+                is_requested: source.target().is_requested,
                 ..ListingState::default()
             }),
+            source: tokio::sync::Mutex::new(source),
         }
-    }
-
-    /// Looks up `name` in the listing of the directory `dir` that is in flight. Returns `None` if there is none, or its
-    /// pages so far lack the name.
-    pub(crate) fn find(
-        &self,
-        service: &MetadataService,
-        dir: &str,
-        name: &str,
-        generation: u64,
-        now: Instant,
-    ) -> Option<CachedAnswer> {
-        if self.count.load(Ordering::Acquire) == 0 {
-            return None;
-        }
-        let listing = self.under_way.lock().get(dir).and_then(Weak::upgrade)?;
-        let asked = listing.asked();
-        let valid = remaining(asked.at, asked.trust.presence(), now);
-        let holds =
-            asked.generation == generation && !service.cache.changed_since(asked.seq, |_| true);
-        if !holds || valid.is_zero() {
-            return None;
-        }
-        let attr = listing.state.lock().index.get(name).map(Arc::clone)?;
-        let known = PathState::Present(attr);
-        Some(CachedAnswer { known, valid })
     }
 }
 
 impl SharedListing {
-    /// Returns the context of the listing, with the time of its oldest page.
+    /// Returns the context of the listing, with the time of its first page.
     fn asked(&self) -> LookupContext {
         LookupContext {
             at: self.state.lock().asked_at.unwrap_or(self.asked.at),
@@ -221,34 +196,40 @@ impl SharedListing {
         }
     }
 
-    /// Reads the next page from `source` and keeps it for the readers. Caches the directory when it is complete.
+    /// Reads the next page from `source` and keeps it for the readers and in the cache.
     ///
     /// # Cancel safety
     /// Safe, as [`StoreListing::next`] is.
     async fn read_page(&self, service: &Arc<MetadataService>, source: &mut StoreListing) {
         let next = source.next(service).await;
-        let mut entries = None;
+        let (cache, path, mut state) = (&service.cache, &self.target.path, self.state.lock());
+        if state.asked_at.is_none()
+            && let Ok(first) = &next
         {
-            let mut state = self.state.lock();
-            match next {
-                Ok(Some(raw)) => self.add_page(service, &mut state, raw),
-                Ok(None) => {
-                    state.end = Some(Ok(()));
-                    let names = std::mem::take(&mut state.names);
-                    (self.listings.observer)(&self.target.path, names);
-                    entries = state.whole.then(|| {
-                        let pages = state.pages.iter();
-                        pages
-                            .flat_map(|page| page.entries.iter().cloned())
-                            .collect()
-                    });
-                }
-                Err(error) => state.end = Some(Err(error)),
-            }
+            let at = first
+                .as_ref()
+                .map_or(self.asked.at, |page| page.asked_at.min(self.asked.at));
+            state.asked_at = Some(at);
+            state.cached_as = cache.begin_listing(path, LookupContext { at, ..self.asked });
         }
-        if let Some(entries) = entries {
-            let path = &self.target.path;
-            service.cache.put_directory(path, entries, self.asked());
+        match next {
+            Ok(Some(raw)) => self.add_page(service, &mut state, raw),
+            Ok(None) => {
+                state.end = Some(Ok(()));
+                if let Some(id) = state.cached_as.filter(|_| !state.is_detached) {
+                    if state.is_requested {
+                        cache.set_requested(id);
+                    }
+                    cache.end_listing(id);
+                }
+                (self.listings.observer)(path, std::mem::take(&mut state.names));
+            }
+            Err(error) => {
+                if error.kind() == ErrorKind::Denied {
+                    cache.put_refusal(path, self.asked);
+                }
+                state.end = Some(Err(error));
+            }
         }
     }
 
@@ -259,38 +240,14 @@ impl SharedListing {
         let weight: u64 = raw.entries.iter().map(weight_of).sum();
         let held = self.listings.held.fetch_add(weight, Ordering::Relaxed) + weight;
         state.weight += weight;
-        let oldest = state.asked_at.unwrap_or(self.asked.at).min(raw.asked_at);
-        state.asked_at = Some(oldest);
         let largest = service.cache.largest_directory();
-        if state.whole && (state.weight > largest || held > 2 * largest) {
-            state.whole = false;
-            state.index = HashMap::new();
+        state.whole &= state.weight <= largest && held <= 2 * largest;
+        if let Some(id) = state.cached_as {
+            service.cache.append_pages(id, &raw.encoded, raw.asked_at);
         }
-        if state.whole {
-            let named = |entry: &DirEntry| (Arc::clone(&entry.name), Arc::clone(&entry.attr));
-            state.index.extend(raw.entries.iter().map(named));
-        } else {
-            self.cache_entries(service, &raw);
-        }
-        state.pages.push_back(ListingPage {
-            entries: raw.entries.into(),
-            asked_at: raw.asked_at,
-            trust: self.asked.trust,
-        });
+        let page = ListingPage::new(raw.entries.into(), raw.asked_at, self.asked.trust);
+        state.pages.push_back(page);
         self.drop_pages(state, largest);
-    }
-
-    /// Caches the entries of a page one by one, since the listing is too large to be cached as a whole.
-    fn cache_entries(&self, service: &MetadataService, raw: &RawPage) {
-        let asked = LookupContext {
-            at: raw.asked_at,
-            ..self.asked
-        };
-        for entry in &raw.entries {
-            let path = namespace::join(&self.target.path, &entry.name);
-            let known = PathState::Present(Arc::clone(&entry.attr));
-            service.cache.put(&path, known, asked);
-        }
     }
 
     /// Drops pages that no reader needs, and the oldest ones if the rest is more than `largest` bytes.
@@ -322,9 +279,6 @@ impl Drop for SharedListing {
         {
             under_way.remove(&*self.target.path);
         }
-        self.listings
-            .count
-            .store(under_way.len(), Ordering::Release);
     }
 }
 
@@ -379,7 +333,9 @@ impl ListingReader {
             seq: service.cache.seq(),
             ..self.listing.asked
         };
-        Arc::new(listings.new_listing(source, asked, false)).reader(self.passed.clone())
+        let mut listing = listings.new_listing(source, asked, false);
+        listing.state.get_mut().is_detached = true;
+        Arc::new(listing).reader(self.passed.clone())
     }
 }
 
@@ -392,7 +348,6 @@ impl Drop for ListingReader {
 impl fmt::Debug for Listings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Listings")
-            .field("under_way", &self.count.load(Ordering::Relaxed))
             .field("held", &self.held.load(Ordering::Relaxed))
             .finish_non_exhaustive()
     }

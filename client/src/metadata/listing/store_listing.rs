@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use millpond_names::NamesPage;
 use millpond_proto::{ErrorKind, MountId};
+use millpond_ufs::Ufs;
 use millpond_ufs::ufs::EntryStream;
-use millpond_ufs::{Ufs, UfsEntry};
 use tokio::time::{sleep, timeout_at};
 
-use crate::attr::{Attr, DirEntry};
-use crate::cluster::namespace;
+use crate::attr::DirEntry;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::owner::TimedPage;
@@ -25,7 +25,8 @@ pub(super) struct ListedDirectory {
     pub(super) mount: MountId,
     /// The path below the mount.
     pub(super) below: String,
-    pub(super) generation: u64,
+    /// False if the directory is only listed ahead of a program.
+    pub(super) is_requested: bool,
     /// Names that mounts hide.
     pub(super) hidden: HashSet<String>,
     /// True if it is no error if the store does not have the directory.
@@ -71,6 +72,8 @@ enum Skip {
 /// A page as the store sent it.
 pub(super) struct RawPage {
     pub(super) entries: Vec<DirEntry>,
+    /// The same entries, for the cache.
+    pub(super) encoded: Vec<NamesPage>,
     pub(super) asked_at: Instant,
 }
 
@@ -103,13 +106,10 @@ impl StoreListing {
         let mut retries = StoreRetries::until(deadline);
         loop {
             let error = match timeout_at(deadline, self.next_raw(service)).await {
-                Ok(Ok(Some((page, asked_at)))) => {
-                    let entries = self.accept(service, page);
-                    if entries.is_empty() {
-                        continue;
-                    }
-                    return Ok(Some(RawPage { entries, asked_at }));
-                }
+                Ok(Ok(Some(page))) => match self.accept(service, page) {
+                    Some(page) => return Ok(Some(page)),
+                    None => continue,
+                },
                 Ok(Ok(None)) => return Ok(None),
                 Ok(Err(error)) => error,
                 Err(_) => {
@@ -177,20 +177,20 @@ impl StoreListing {
         }
     }
 
-    /// Converts the entries of `page` that are new and not hidden, and moves the position past them.
-    fn accept(&mut self, service: &MetadataService, mut page: Vec<UfsEntry>) -> Vec<DirEntry> {
-        let Some(stream) = &mut self.stream else {
-            return Vec::new();
-        };
+    /// Converts the entries of `page` that are new and not hidden, and moves the position past them. Returns `None` if
+    /// there are none.
+    fn accept(
+        &mut self,
+        service: &MetadataService,
+        (mut page, asked_at): TimedPage,
+    ) -> Option<RawPage> {
+        let stream = self.stream.as_mut()?;
         match &mut stream.skip {
             Skip::Nothing => {}
-            Skip::To(name) => match page.iter().position(|entry| *entry.name == **name) {
-                Some(at) => {
-                    page.drain(..=at);
-                    stream.skip = Skip::Nothing;
-                }
-                None => return Vec::new(),
-            },
+            Skip::To(name) => {
+                page.drain(..=page.iter().position(|entry| *entry.name == **name)?);
+                stream.skip = Skip::Nothing;
+            }
             Skip::Count(left) => {
                 let passed = page.len().min(*left);
                 page.drain(..passed);
@@ -200,31 +200,23 @@ impl StoreListing {
                 }
             }
         }
-        let ufs = Arc::clone(&stream.ufs);
+        let ListedDirectory {
+            path,
+            mount,
+            below,
+            hidden,
+            ..
+        } = &self.target;
         self.passed
             .add(page.iter().map(|entry| entry.name.as_str()));
-        page.into_iter()
-            .filter(|entry| !self.target.hidden.contains(&entry.name))
-            .map(|entry| self.convert(service, &*ufs, entry))
-            .collect()
-    }
-
-    /// Converts an entry of the store, and adds cached attributes that the listing lacks.
-    fn convert(&self, service: &MetadataService, ufs: &dyn Ufs, entry: UfsEntry) -> DirEntry {
-        let ListedDirectory { path, below, .. } = &self.target;
-        let below = match below.is_empty() {
-            true => entry.name.clone(),
-            false => format!("{below}/{}", entry.name),
-        };
-        let attr = Attr::from_metadata(entry.metadata, self.target.mount, ufs, &below);
-        let path = namespace::join(path, &entry.name);
-        let attr = service
-            .cache
-            .with_cached_attributes(&path, self.target.generation, attr);
-        DirEntry {
-            name: entry.name.into(),
-            attr: Arc::new(attr),
-        }
+        page.retain(|entry| !hidden.contains(&entry.name));
+        service.cache.add_cached_attributes(path, &mut page);
+        let convert = |entry| DirEntry::from_listed(entry, *mount, &*stream.ufs, below);
+        (!page.is_empty()).then(|| RawPage {
+            encoded: NamesPage::encode(&page),
+            entries: page.into_iter().map(convert).collect(),
+            asked_at,
+        })
     }
 }
 
@@ -295,12 +287,15 @@ async fn open_stream(
         false => service.owner_query(&snapshot, target.mount, &target.below),
     };
     Ok(match question {
-        Some(question) => ListingStream {
-            pages: service.pages_by_owner(question),
-            ufs,
-            skip,
-            by_owner: true,
-        },
+        Some(mut question) => {
+            question.oldest.absence_ms *= u64::from(target.is_requested);
+            ListingStream {
+                pages: service.pages_by_owner(question),
+                ufs,
+                skip,
+                by_owner: true,
+            }
+        }
         None => ListingStream {
             pages: timed_pages(ufs.list(&target.below)),
             ufs,

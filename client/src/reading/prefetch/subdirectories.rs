@@ -4,15 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use millpond_names::NamesPage;
 use millpond_proto::MetadataMode;
 
 use super::siblings::Advice;
-use crate::attr::FileKind;
 use crate::metadata::listing::{self, FileNames};
 use crate::reading::ReadService;
 
 /// Most directories that are listed ahead of a program.
 const MOST_AHEAD: u32 = 16;
+
+/// Most pages of a directory in which subdirectories are looked for.
+const MAX_PARENT_PAGES: usize = 20;
 
 /// A directory that is listed within this time after its parent belongs to a walk through the tree. People are slower.
 const WALK_PAUSE: Duration = Duration::from_millis(500);
@@ -59,7 +62,7 @@ impl ReadService {
                 .collect(),
         };
         for path in paths {
-            if self.metadata.cached_directory(&path).is_some() {
+            if self.metadata.cached_listing(&path).is_some() {
                 continue;
             }
             // If no slot is free, the program is faster than the store.
@@ -78,14 +81,19 @@ impl ReadService {
     /// is "" here.
     fn learn_subdirectories(&self, parent: &str) -> Option<Duration> {
         let path = if parent.is_empty() { "/" } else { parent };
-        let directory = self.metadata.cached_directory(path)?;
+        let listing = self.metadata.cached_listing(path)?;
         let mut names = FileNames::default();
-        for entry in directory.entries() {
-            if entry.attr.kind == FileKind::Directory {
+        for entry in listing
+            .pages
+            .iter()
+            .take(MAX_PARENT_PAGES)
+            .flat_map(NamesPage::entries)
+        {
+            if entry.metadata.is_directory() {
                 names.push(&entry.name);
             }
         }
         self.prefetch.subdirectories.lock().learn(parent, names);
-        Some(directory.asked_at().elapsed())
+        Some(listing.asked_at.elapsed())
     }
 }

@@ -1,0 +1,96 @@
+//! Names of data sets in a cluster: the requests that they cost the store and the nodes.
+
+use super::*;
+
+/// Starts two nodes and a store with `count` files in `/data/d`.
+async fn data_set(count: usize, options: &[(&str, &str)]) -> TestCluster {
+    let cluster = TestCluster::start(2, options).await;
+    for n in 0..count {
+        cluster.server.put("bucket", &format!("d/{n:05}"), "x");
+    }
+    cluster
+}
+
+/// Looks up `count` of `files` files in shuffled order. Returns how many were not cached in `fs`.
+async fn stat_shuffled(fs: &FileSystem, count: usize, files: usize) -> usize {
+    let mut misses = 0;
+    for n in 0..count {
+        let path = format!("/data/d/{:05}", n * 1009 % files);
+        misses += usize::from(fs.look_up_cached(&path).is_none());
+        assert_eq!(fs.stat(&path).await.unwrap().size, 1, "{path}");
+    }
+    misses
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_listing_answers_the_look_ups_of_all_hosts_page_by_page() {
+    let cluster = data_set(3500, &[("metadata", "immutable")]).await;
+    let clients = cluster.clients(2).await;
+    listed_names(&clients[0], "/data/d").await;
+    cluster.server.reset_counters();
+    wait_for("a lease", || clients[1].hears_changes()).await;
+    assert_eq!(stat_shuffled(&clients[1], 3500, 3500).await, 4);
+    assert!(clients[1].is_known_absent("/data/d/none"));
+    assert_eq!(cluster.server.counters().requests, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_costs_readers_only_the_look_up_of_its_name() {
+    let cluster = data_set(1500, &[("metadata", "immutable")]).await;
+    let clients = cluster.clients(3).await;
+    listed_names(&clients[0], "/data/d").await;
+    stat_shuffled(&clients[1], 10, 1500).await;
+    clients[0].unlink("/data/d/01499").await.unwrap();
+    let none = crate::Attributes::default();
+    clients[0].mkdir("/data/d/new", &none).await.unwrap();
+    cluster.server.reset_counters();
+    for fs in &clients {
+        stat_shuffled(fs, 1499, 1499).await;
+    }
+    assert_eq!(cluster.server.counters().requests, 0);
+    for fs in &clients {
+        assert!(fs.stat("/data/d/new").await.unwrap().is_dir());
+        fs.stat("/data/d/01499").await.unwrap_err();
+        let names = listed_names(fs, "/data/d").await;
+        assert_eq!(names[1498..], ["01498", "new"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn look_ups_earn_a_listing_that_hides_no_later_file() {
+    let cluster = data_set(3500, &[("metadata", "immutable")]).await;
+    let fs = &cluster.clients(1).await[0];
+    cluster.server.reset_counters();
+    stat_shuffled(fs, 1, 3500).await;
+    assert_eq!(cluster.server.counters().requests, 1);
+    stat_shuffled(fs, 500, 3500).await;
+    let asked = cluster.server.counters();
+    assert!(asked.requests <= 20, "{asked:?}");
+    // Nobody has asked for the listing, so it does not say that this file is absent.
+    cluster.server.put("bucket", "d/later", "x");
+    assert_eq!(fs.stat("/data/d/later").await.unwrap().size, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expired_file_costs_a_head_and_its_changes_are_seen() {
+    let cluster = data_set(100, &[("metadata_ttl", "0")]).await;
+    let (uri, mut options) = ("s3://bucket/d", cluster.server.options());
+    options.insert("metadata_ttl".to_owned(), "0".to_owned());
+    let hosts = [
+        (cluster.clients(1).await.remove(0), "/data/d"),
+        (standalone_with(uri, options, small()).await, ""),
+    ];
+    for (at, (fs, dir)) in hosts.iter().enumerate() {
+        listed_names(fs, &format!("{dir}/")).await;
+        let (path, key) = (format!("{dir}/{at:05}"), format!("d/{at:05}"));
+        cluster.server.reset_counters();
+        assert_eq!(fs.stat(&path).await.unwrap().size, 1);
+        let asked = cluster.server.counters();
+        assert_eq!((asked.heads, asked.requests), (1, 1));
+        cluster.server.put("bucket", &key, "longer");
+        assert_eq!(fs.stat(&path).await.unwrap().size, 6);
+        cluster.server.delete("bucket", &key);
+        cluster.server.put("bucket", &format!("{key}/f"), "x");
+        assert!(fs.stat(&path).await.unwrap().is_dir());
+    }
+}
