@@ -48,17 +48,20 @@ FORKS = """
         for method in ("spawn", "forkserver"):
             with multiprocessing.get_context(method).Pool(1) as pool:
                 assert pool.apply(read, [f"{url}/file"]) == zlib.crc32(data)
-        assert len(glob.glob(f"{os.environ['TMPDIR']}/millpond-*")) == 1
+        assert len(glob.glob(f"{os.environ['TMPDIR']}/millpond-*-state")) == 1
 """
 
 
 def test_children_read_while_their_parent_is_busy(url: str, tmp_path: Path, is_quick: bool) -> None:
     millpond.write(f"{url}/file", noise(6 * MIB))
-    abandoned = tmp_path / "millpond-python-of-a-killed-program"
-    abandoned.mkdir()
-    os.utime(abandoned, (0, 0))
+    abandoned = tmp_path / "millpond-python-of-a-killed-program.temporary-state"
+    users_own = tmp_path / "millpond-python-examples"
+    for directory in (abandoned, users_own):
+        directory.mkdir()
+        os.utime(directory, (0, 0))
     run_python(write_script(tmp_path, FORKS), url, 3 if is_quick else 100, TMPDIR=str(tmp_path))
     assert not abandoned.exists()
+    assert users_own.exists()
     assert millpond.read(f"{url}/written") == b"by the parent"
 
 

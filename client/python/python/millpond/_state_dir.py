@@ -16,6 +16,8 @@ import time
 # Names the directory for child processes.
 _VARIABLE = "_MILLPOND_INHERITED_STATE"
 _PREFIX = "millpond-python-"
+# A user's own directory may well begin with the prefix.
+_SUFFIX = ".temporary-state"
 # A younger directory may not be locked yet.
 _SECONDS_TO_LOCK = 60
 
@@ -29,7 +31,7 @@ def shared_state_dir() -> str:
     directory = os.environ.get(_VARIABLE, "")
     if not _is_own(directory):
         _remove_abandoned()
-        directory = os.environ[_VARIABLE] = tempfile.mkdtemp(prefix=_PREFIX)
+        directory = os.environ[_VARIABLE] = tempfile.mkdtemp(prefix=_PREFIX, suffix=_SUFFIX)
     _held[directory] = os.open(directory, os.O_RDONLY)
     # Some network file systems cannot lock a directory. Nobody removes it there.
     with contextlib.suppress(OSError):
@@ -54,7 +56,7 @@ def _is_own(directory: str) -> bool:
 
 def _remove_abandoned() -> None:
     """Removes the directories of programs that were killed."""
-    for directory in glob.glob(os.path.join(glob.escape(tempfile.gettempdir()), f"{_PREFIX}*")):
+    for directory in glob.glob(os.path.join(glob.escape(tempfile.gettempdir()), f"{_PREFIX}*{_SUFFIX}")):
         with contextlib.suppress(OSError):
             if _is_own(directory) and os.lstat(directory).st_mtime < time.time() - _SECONDS_TO_LOCK:
                 _remove_if_unused(directory)
