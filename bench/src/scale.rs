@@ -12,6 +12,7 @@
 //! | `growth` | runs at both sizes in turn, and the rows of their steps |
 //! | `data` | more bytes |
 //! | `files` | more files, in one directory and in many |
+//! | `names` | look-ups among a million names, which have goals of their own |
 //! | `clients` | more clients of the same nodes |
 //! | `nodes` | more nodes |
 
@@ -20,6 +21,7 @@ mod cost;
 mod data;
 mod files;
 mod growth;
+mod names;
 mod nodes;
 
 use anyhow::Result;
@@ -43,6 +45,8 @@ const MAX_NODES: usize = 200;
 /// The figures are CPU time, elapsed time, memory and requests to the store, per MiB, file, client or node. Their limit
 /// is the same cost at the smaller size: with a ratio of 1, the cost grows as the work does. Nodes and clients share
 /// this machine, so only ratios say something.
+///
+/// The cases `names` count what look-ups cost among a million files, or with --quick among 10,000.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
@@ -118,10 +122,11 @@ type CaseGroup = fn(&Context, &ScaleArgs) -> Result<Vec<Row>>;
 /// describes the failure.
 pub fn run(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
     args.validate()?;
-    let groups: [(&str, CaseGroup); 5] = [
+    let groups: [(&str, CaseGroup); 6] = [
         ("data", data::measure),
         ("one-directory", files::measure_one_directory),
         ("directories", files::measure_directories),
+        ("names", names::measure),
         ("clients", clients::measure),
         ("nodes", nodes::measure),
     ];

@@ -1,9 +1,12 @@
 //! `millpond-bench scale`: names of the rows, and costs of both sizes that can be compared.
 
 use clap::Parser;
+use millpond_bench::goals::Goals;
 use millpond_bench::record::{Row, Status};
 use millpond_bench::scale::{self, ScaleArgs};
 use millpond_bench::scenario::Context;
+
+use super::support::program::{bench, figures, successful_record};
 
 /// Flags of a run that takes seconds, also in a debug build.
 const SMALL: [&str; 10] = [
@@ -38,7 +41,8 @@ async fn each_cost_is_compared_with_that_of_the_smaller_size() {
     let rows = run(&SMALL).await.unwrap();
     for row in &rows {
         assert_eq!(row.status, Status::Measured, "{}: {:?}", row.id(), row.note);
-        assert!(row.value.is_some() && row.limit.is_some(), "{row:?}");
+        let has_limit = row.limit.is_some() || row.case.starts_with("names/");
+        assert!(row.value.is_some() && has_limit, "{row:?}");
     }
     let find = |id: &str| {
         let row = rows.iter().find(|row| row.id() == id);
@@ -67,6 +71,22 @@ async fn only_wanted_cases_are_measured() {
         ids,
         figures.map(|figure| format!("scale/one-directory/list/{figure}"))
     );
+}
+
+#[test]
+#[ignore = "long"]
+fn the_goals_of_names_are_measured_and_loaded_names_cost_no_request() {
+    let flags = ["--quick", "--runs", "1", "--case", "names", "--json"];
+    let record = successful_record(&bench("scale", &flags));
+    let (figures, goals) = (figures(&record), Goals::built_in().unwrap());
+    for goal in goals.select(&["scale.names".to_owned()]).unwrap() {
+        let row = figures[&format!("{}/{}", goal.case, goal.figure)];
+        let value = row["value"]["median"].as_f64().unwrap();
+        // The other goals need the full size.
+        if goal.figure.ends_with("-requests") {
+            assert!(value <= goal.value, "{row}");
+        }
+    }
 }
 
 #[tokio::test]
