@@ -17,11 +17,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::bail;
-use millpond_net::control::NodeStatus;
-use millpond_proto::NodeId;
+use millpond_net::control::{ClusterStatus, NodeStatus};
 use millpond_proto::reachability::UnreachableNode;
+use millpond_proto::usage::UsageTables;
+use millpond_proto::{MountPath, NodeId};
 use serde::Serialize;
 
+use self::advice::LookUps;
 use self::observation::{Hop, Observation};
 use crate::connect::ClusterArgs;
 use crate::local_mount::LocalMount;
@@ -87,8 +89,12 @@ pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
             args.path.display()
         );
     }
-    if let Some(cluster) = cluster {
-        for NodeStatus { node, stats, .. } in node_reports(&cluster).await.unwrap_or_default() {
+    let mut look_ups = LookUps::Unknown;
+    if let Some((cluster, path)) = cluster
+        && let Some((status, usage)) = cluster_reports(&cluster).await
+    {
+        look_ups = LookUps::at(&path, &status.view.mounts, &usage);
+        for NodeStatus { node, stats, .. } in status.nodes {
             observed.blame_starved_node(node, stats.stalled_permille.min(1000) as f64 / 1000.0);
             if stats.disks_not_read > 0 {
                 observed.blame_bypassed_disk(node);
@@ -104,7 +110,7 @@ pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
         shares: observed.shares(),
         slowest,
         node: observed.slowest_node(slowest),
-        advice: advice::sentence(&observed, slowest),
+        advice: advice::text(&observed, slowest, &look_ups),
         transports: observed.transports,
         unreachable: observed.unreachable,
     };
@@ -114,19 +120,18 @@ pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Measures reads. Returns them, their description, and their cluster if they have one.
+/// Measures reads. Returns them, their description, and their cluster and path there if they have one.
 async fn observe(
     args: &ExplainArgs,
-) -> anyhow::Result<(Observation, &'static str, Option<ClusterArgs>)> {
+) -> anyhow::Result<(Observation, &'static str, Option<(ClusterArgs, MountPath)>)> {
     let mut resolver = PathResolver::default();
     let Some((mount, _)) = LocalMount::find(&args.path)? else {
-        let observed =
-            through_client::sample(&args.cluster, &resolver.resolve(&args.path)?, args.duration)
-                .await?;
+        let path = resolver.resolve(&args.path)?;
+        let observed = through_client::sample(&args.cluster, &path, args.duration).await?;
         return Ok((
             observed,
             "a sample from the namespace",
-            Some(args.cluster.clone()),
+            Some((args.cluster.clone(), path)),
         ));
     };
     // A mount without a cluster has no path in a namespace.
@@ -134,7 +139,7 @@ async fn observe(
         .resolve(&args.path)
         .ok()
         .map(|path| (resolver.cluster(&args.cluster), path));
-    let cluster = in_cluster.as_ref().map(|(cluster, _)| cluster.clone());
+    let cluster = in_cluster.clone();
     let (path, duration) = (args.path.clone(), args.duration);
     let (mut observed, is_sample) =
         tokio::task::spawn_blocking(move || through_mount::observe(&mount, &path, duration))
@@ -150,7 +155,7 @@ async fn observe(
                 return Ok((
                     observed,
                     "a sample through the mount, and past its caches",
-                    Some(cluster),
+                    Some((cluster, path)),
                 ));
             }
             Err(error) => output::notice(format!(
@@ -161,9 +166,11 @@ async fn observe(
     Ok((observed, "a sample through the mount", cluster))
 }
 
-/// Returns the last heartbeats of the nodes; `None` if no coordinator answers.
-async fn node_reports(cluster: &ClusterArgs) -> Option<Vec<NodeStatus>> {
-    Some(cluster.control().ok()?.status().await.ok()?.nodes)
+/// Returns the status, and the usage if the caller may see it; `None` if no coordinator answers.
+async fn cluster_reports(cluster: &ClusterArgs) -> Option<(ClusterStatus, UsageTables)> {
+    let control = cluster.control().ok()?;
+    let (status, usage) = tokio::join!(control.status(), control.usage());
+    Some((status.ok()?, usage.unwrap_or_default()))
 }
 
 /// Prints the shares as bars, and the advice.

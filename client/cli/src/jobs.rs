@@ -13,14 +13,21 @@ mod follow;
 mod manage;
 mod targets;
 
+use std::time::Duration;
+
+use millpond_net::control::ControlClient;
 use millpond_process::Size;
-use millpond_proto::job::{JobKind, JobSpec};
-use millpond_proto::{MetadataMode, MetadataOptions};
+use millpond_proto::job::{JobId, JobKind, JobPhase, JobSpec};
+use tokio::time::{sleep, timeout};
 
 pub(crate) use self::manage::{JobArgs, run};
 use self::targets::TargetArgs;
 use crate::connect::ClusterArgs;
+use crate::look_up_cost::{LookUpCost, MANY_LOOK_UPS};
 use crate::output::{self, PrintArgs, printable};
+
+/// Longest time for which a command waits to learn whether its job has many files.
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Load files into the cache nodes, as a job of the cluster
 ///
@@ -177,25 +184,49 @@ async fn submit(mut spec: JobSpec, args: &SubmitArgs, waits: bool) -> anyhow::Re
     let cluster = args.targets.add_to(&mut spec, &args.cluster).await?;
     let control = cluster.control()?;
     let job = control.submit_job(&spec).await?;
-    if spec.metadata_only
-        && let Ok(status) = control.status().await
-    {
-        let mounts = status
-            .view
-            .mounts
-            .iter()
-            .filter(|mount| spec.paths.iter().any(|path| path.overlaps(&mount.path)));
-        for mount in mounts {
-            let options = MetadataOptions::from_options(&mount.options).unwrap_or_default();
-            if options.ttl.is_none() && options.mode != Some(MetadataMode::Immutable) {
-                output::notice(format!(
-                    "clients trust the metadata of {0} only briefly; `millpond mounts update {0} --option metadata_ttl=1h` makes it last",
-                    printable(mount.path.as_str())
-                ));
-            }
+    let id = job.id;
+    follow::finish(&control, job, waits, args.output).await?;
+    if matches!(spec.kind, JobKind::Load | JobKind::Pin) {
+        // The job goes on, whether or not the coordinators answer these questions.
+        let _ = timeout(ADVICE_TIMEOUT, advise(&control, &spec, id)).await;
+    }
+    Ok(())
+}
+
+/// Names the option that saves look-ups, for each mount whose store would be asked for the files of the job.
+async fn advise(control: &ControlClient, spec: &JobSpec, id: JobId) -> Option<()> {
+    let mounts = control.status().await.ok()?.view.mounts;
+    let concerned = mounts
+        .iter()
+        .filter(|mount| spec.paths.iter().any(|path| path.overlaps(&mount.path)));
+    let advice = concerned.filter_map(|mount| {
+        let cost = LookUpCost::of(mount)?;
+        // Loaded metadata is lost on such a mount, whatever its size and price.
+        let in_vain = || format!("{} keeps attributes only briefly", mount.path);
+        let reason = cost
+            .forecast()
+            .or_else(|| spec.metadata_only.then(in_vain))?;
+        Some(format!("{reason}: {}", cost.remedy()))
+    });
+    let advice: Vec<_> = advice.collect();
+    if !advice.is_empty() && (spec.metadata_only || has_many_files(control, id).await?) {
+        for line in advice {
+            output::notice(printable(&line));
         }
     }
-    follow::finish(&control, job, waits, args.output).await
+    Some(())
+}
+
+/// Waits until a job has found many files, or all of them. Returns `None` if it cannot be followed.
+async fn has_many_files(control: &ControlClient, id: JobId) -> Option<bool> {
+    loop {
+        let job = control.jobs(Some(id)).await.ok()?.jobs.pop()?;
+        let has_many = job.progress.total_files >= MANY_LOOK_UPS;
+        if has_many || !job.state.is_active() || job.progress.phase != JobPhase::Listing {
+            return Some(has_many);
+        }
+        sleep(ADVICE_TIMEOUT / 20).await;
+    }
 }
 
 /// Parses bytes per second, with or without `/s`.

@@ -17,6 +17,7 @@
 //! | `jobs`, `namespace_paths`, `path_list` | `load`, `free`, `pin`, `unpin` and `job`; their paths, which may be on a mount |
 //! | `top`, `label` | usage and cost; the flag that names a client there |
 //! | `explain` | the reason for slow reads |
+//! | `look_up_cost` | the price of a mount's look-ups, and the option that saves them |
 //! | `doctor`, `debug`, `access_log` | checks of host and cluster; support bundles; the requests of a mount |
 //! | `format`, `fsck`, `volume`, `erasure` | making, checking and maintaining volumes and erasure-coded stores |
 //! | `write_back` | changes that wait for the store |
@@ -56,6 +57,7 @@ mod kubernetes;
 mod label;
 mod local_mount;
 mod locks;
+mod look_up_cost;
 mod mount;
 mod mounts;
 mod namespace_paths;

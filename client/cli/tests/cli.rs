@@ -30,6 +30,7 @@ mod cli {
     mod limits;
     mod load_paths;
     mod locks;
+    mod look_ups;
     mod mapped;
     mod memory;
     mod mounted;

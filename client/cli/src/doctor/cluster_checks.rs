@@ -1,4 +1,4 @@
-//! Judges the coordinators, clocks, certificates and versions of a cluster.
+//! Judges the coordinators, clocks, certificates, look-ups and versions of a cluster.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -10,6 +10,7 @@ use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use super::cluster_facts::{ClusterFacts, ContactError};
 use super::finding::{Check, DoctorFinding, Severity, roughly, time_left};
 use super::node_checks;
+use crate::look_up_cost::LookUpCost;
 
 const COORDINATORS: Check = Check("coordinators");
 const CERTIFICATES: Check = Check("certificates");
@@ -59,6 +60,11 @@ pub(super) fn check(cluster: &ClusterFacts, now: SystemTime) -> Vec<DoctorFindin
     findings.extend(node_reports(status, cluster.clock_ahead_ms));
     findings.extend(cluster.authority_end.map(|end| authority(end, now)));
     findings.extend(cluster.tokens.as_deref().and_then(|all| tokens(all, now)));
+    let mounts = &status.view.mounts;
+    findings.extend(mounts.iter().filter_map(|mount| {
+        let cost = LookUpCost::of(mount)?;
+        Some(Check("look-ups").warning(cost.measured(&cluster.usage, mounts)?, &cost.remedy()))
+    }));
     findings
 }
 

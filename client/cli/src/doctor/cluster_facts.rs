@@ -13,6 +13,7 @@ use millpond_process::UsageError;
 use millpond_proto::ErrorKind;
 use millpond_proto::clock::unix_ms;
 use millpond_proto::error::error_chain;
+use millpond_proto::usage::UsageTables;
 
 use super::ScopeArgs;
 use super::mount_facts::MountFacts;
@@ -43,6 +44,8 @@ pub(crate) struct ClusterFacts {
     pub(super) token_error: Option<String>,
     /// The valid tokens; `None` if the caller may not list them.
     pub(crate) tokens: Option<Vec<TokenInfo>>,
+    /// The usage; empty if the caller may not see it.
+    pub(super) usage: UsageTables,
     /// The end of the authority's certificate.
     pub(super) authority_end: Option<SystemTime>,
     /// The reason why this command has no certificate, without which no node answers.
@@ -155,8 +158,13 @@ impl ClusterFacts {
                 None => certify(&control).await,
             }
         };
-        let (group, tokens, identity) =
-            tokio::join!(control.coordinators(), control.tokens(), identity);
+        let (group, tokens, usage, identity) = tokio::join!(
+            control.coordinators(),
+            control.tokens(),
+            control.usage(),
+            identity
+        );
+        self.usage = usage.unwrap_or_default();
         (self.group, self.tokens) = (group.unwrap_or_default(), tokens.ok());
         self.certificate_error = identity.as_ref().err().map(|error| error_chain(error));
         let identity = identity.ok();

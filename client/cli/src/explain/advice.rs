@@ -1,8 +1,11 @@
-//! The one sentence that says what to change.
+//! The advice: one sentence that says what to change, and one about the price of look-ups.
 
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
+use millpond_proto::usage::UsageTables;
+use millpond_proto::{MountPath, MountTable};
 
 use super::observation::{Hop, Observation};
+use crate::look_up_cost::LookUpCost;
 use crate::output::human;
 
 /// Reads below this size pay more for their way through the kernel than for their bytes.
@@ -13,8 +16,56 @@ const QUICK_READ: f64 = 0.002;
 /// Bytes per second that one reader gets from a healthy cache.
 const QUICK_RATE: f64 = 500e6;
 
+/// The look-ups of the mount that was read.
+#[derive(Debug)]
+pub(super) enum LookUps {
+    /// No cluster has told its options.
+    Unknown,
+    /// Its attributes last.
+    Lasting,
+    /// Its attributes expire soon. The texts are those of [`LookUpCost`].
+    Brief {
+        measured: Option<String>,
+        forecast: Option<String>,
+        remedy: String,
+    },
+}
+
+impl LookUps {
+    /// Judges the mount of `path`.
+    pub(super) fn at(path: &MountPath, mounts: &MountTable, usage: &UsageTables) -> Self {
+        let Some((mount, _)) = mounts.resolve(path.as_str()) else {
+            return Self::Unknown;
+        };
+        LookUpCost::of(mount).map_or(Self::Lasting, |cost| Self::Brief {
+            measured: cost.measured(usage, mounts),
+            forecast: cost.forecast(),
+            remedy: cost.remedy(),
+        })
+    }
+}
+
 /// Returns the advice for reads whose slowest hop is `hop`.
-pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
+pub(super) fn text(observed: &Observation, hop: Hop, look_ups: &LookUps) -> String {
+    let is_slow = hop == Hop::Store && observed.store_metadata > observed.at(hop) / 2.0;
+    let sentence = sentence(observed, hop, is_slow.then_some(look_ups));
+    let LookUps::Brief {
+        measured,
+        forecast,
+        remedy,
+    } = look_ups
+    else {
+        return sentence;
+    };
+    match (is_slow, measured, forecast) {
+        (true, Some(price), _) | (true, None, Some(price)) => format!("{sentence} {price}."),
+        (false, Some(price), _) => format!("{sentence} {price}: {remedy}."),
+        (_, None, _) => sentence,
+    }
+}
+
+/// Says what to change at `hop`. `slow_look_ups` is given if these take most of its time.
+fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -> String {
     let is_most = |part: f64| part > observed.at(hop) / 2.0;
     let node = observed.slowest_node(hop);
     let mean_read = observed.bytes / observed.reads.max(1);
@@ -33,9 +84,13 @@ pub(super) fn sentence(observed: &Observation, hop: Hop) -> String {
         (Hop::NodeMemory, None) => ("in node memory and on the nodes' processors".to_owned(), "give the nodes more processor time, or add nodes".to_owned()),
         (Hop::NodeDisk, Some(node)) => (format!("on the node disk of {node}"), format!("replace that disk, and meanwhile run `millpond node cordon {node}`")),
         (Hop::NodeDisk, None) => ("on node disks".to_owned(), "give the nodes faster or more disks, or more --memory".to_owned()),
-        (Hop::Store, _) if is_most(observed.store_metadata) => (
+        (Hop::Store, _) if slow_look_ups.is_some() => (
             "at the store, for look-ups and listings".to_owned(),
-            "set the mount's option metadata_ttl=1h, or cache_profile=dataset if its files do not change".to_owned(),
+            match slow_look_ups {
+                Some(LookUps::Brief { remedy, .. }) => remedy.clone(),
+                Some(LookUps::Lasting) => "run `millpond load` on the data, or with --metadata-only on its names, before it is read".to_owned(),
+                _ => "set the mount's option metadata_ttl=1h, or cache_profile=dataset if its files do not change".to_owned(),
+            },
         ),
         (Hop::Store, _) if observed.is_standalone => ("at the store".to_owned(), "mount with a --cache-dir that holds the data, and fill it with `millpond fs prefetch`".to_owned()),
         (Hop::Store, _) => ("at the store, for data that is not cached".to_owned(), "run `millpond load` on the data before it is read".to_owned()),

@@ -1,0 +1,59 @@
+//! Commands name the option that saves look-ups, if these are most of a mount's requests.
+
+use super::support::lake::Lake;
+use super::support::mount_fixture::wait_for;
+
+const REMEDY: &str = "metadata_ttl=1h";
+
+/// Returns all that a command prints.
+fn printed(lake: &Lake, args: &[&str]) -> String {
+    let output = lake.command(args);
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+/// Reports whether a command names the remedy, and checks that it then names the price, too.
+fn advises(lake: &Lake, args: &[&str]) -> bool {
+    let text = printed(lake, args);
+    let advises = text.contains(REMEDY);
+    assert_eq!(text.contains("at the prices of S3"), advises, "{text}");
+    advises
+}
+
+#[test]
+fn jobs_of_many_files_name_the_option_unless_it_is_set() {
+    let lake = Lake::start(1, 1, &[]);
+    lake.put_files("few", 10, 1);
+    lake.put_files("many", 1000, 0);
+    for command in ["load", "pin"] {
+        assert!(!advises(&lake, &[command, "/data/few", "--wait"]));
+        assert!(advises(&lake, &[command, "/data/many", "--wait"]));
+    }
+    assert!(!advises(&lake, &["unpin", "/data/many"]));
+    wait_for("the advice of a load that does not wait", || {
+        advises(&lake, &["load", "/data/many"])
+    });
+    lake.set_option("cache_profile=dataset");
+    assert!(!advises(&lake, &["load", "/data/many", "--wait"]));
+}
+
+#[test]
+fn doctor_and_explain_name_the_option_after_many_look_ups() {
+    let lake = Lake::start(1, 1, &["metadata=strict"]);
+    lake.put_files("set", 100, 1);
+    lake.run(&["load", "/data/set", "--wait"]);
+    assert!(!advises(&lake, &["doctor"]));
+
+    let paths: Vec<_> = (0..100).map(|n| format!("/data/set/{n:05}")).collect();
+    let paths = paths.iter().map(String::as_str);
+    let cat: Vec<_> = ["fs", "cat"].into_iter().chain(paths).collect();
+    while lake.store.counters().requests < 1200 {
+        assert!(lake.command(&cat).status.success());
+    }
+    wait_for("the reports", || advises(&lake, &["doctor"]));
+    assert!(advises(&lake, &["explain", "/data/set"]));
+
+    let update = ["mounts", "update", "/data", "--unset", "metadata"];
+    lake.run(&[&update[..], &["--option", REMEDY]].concat());
+    assert!(!advises(&lake, &["doctor"]));
+    assert!(!advises(&lake, &["explain", "/data/set"]));
+}
