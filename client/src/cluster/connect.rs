@@ -19,7 +19,7 @@ use millpond_ufs::{UfsContext, UfsMetrics, UfsUri};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::ClusterService;
 use crate::cluster::peers::Peers;
@@ -34,6 +34,9 @@ const VIEW_FILE: &str = "view.json";
 
 /// Longest wait for a coordinator, before the client starts with the last view on disk.
 const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Time after which a client that cannot start from its disk stops calling a busy coordinator.
+const BUSY_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Bounds of the pause after a failed renewal of the certificate.
 // The pause is a hundredth of the time that the certificate is still valid.
@@ -64,8 +67,10 @@ pub(crate) async fn connect(
         true => CredentialScope::None,
         false => CredentialScope::AsMountsSay,
     };
-    let identity = obtain_identity(&control, &config.state_dir);
-    let watch = follow_views(control.clone(), view_file, credentials);
+    let deadline = Instant::now() + BUSY_COORDINATOR_TIMEOUT;
+    let patient = control.waiting_while_busy(deadline);
+    let identity = obtain_identity(if is_new { &patient } else { &control }, &config.state_dir);
+    let watch = follow_views(control.clone(), view_file, credentials, deadline);
     let (identity, watch) = match is_new {
         // A token alone does not allow to follow the views, and each refusal would be logged.
         true => (Ok(identity.await?), watch.await),
@@ -168,10 +173,12 @@ pub(crate) async fn start(
 }
 
 /// Follows the coordinators' views. Returns when there is a first one, from a coordinator or from `file`.
+/// Without one on disk, waits for a busy coordinator until `deadline`.
 async fn follow_views(
     control: ControlClient,
     file: PathBuf,
     credentials: CredentialScope,
+    deadline: Instant,
 ) -> Result<ViewWatch, ClientError> {
     let config = WatchConfig {
         file: Some(file),
@@ -179,7 +186,15 @@ async fn follow_views(
         ..WatchConfig::default()
     };
     let watch = ViewWatch::start(control, config).await?;
-    watch.wait_for_view(PATIENCE).await?;
+    if watch.wait_for_view(PATIENCE).await.is_err() {
+        // The watch tries for ever. Only a call tells a busy coordinator from a wrong address.
+        let patient = watch.control().waiting_while_busy(deadline);
+        let left = deadline.saturating_duration_since(Instant::now());
+        tokio::select! {
+            view = watch.wait_for_view(left) => drop(view?),
+            Err(error) = patient.coordinators() => return Err(error.into()),
+        }
+    }
     Ok(watch)
 }
 

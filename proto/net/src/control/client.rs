@@ -20,6 +20,7 @@ use millpond_proto::credentials::CredentialScope;
 use millpond_proto::wire::{pb, status};
 use millpond_proto::{ClusterId, ErrorKind};
 use parking_lot::Mutex;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -36,6 +37,9 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
 /// Longest pause between two rounds of calls. Short, because a group elects another leader within two seconds.
 const LONGEST_PAUSE: Duration = Duration::from_millis(400);
+
+/// Pauses between two rounds of calls to a busy coordinator. Long, so that its callers spread out.
+const BUSY_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
 
 /// Longest view that is accepted, in bytes. A view of ten thousand mounts and a thousand nodes fits.
 const MAX_VIEW_LEN: usize = 64 << 20;
@@ -84,6 +88,8 @@ impl Default for ControlConfig {
 #[derive(Clone)]
 pub struct ControlClient {
     shared: Arc<ControlState>,
+    /// The time until which calls are repeated if a coordinator is busy.
+    busy_deadline: Option<Instant>,
 }
 
 struct ControlState {
@@ -147,6 +153,7 @@ impl ControlClient {
                 preferred: AtomicUsize::new(0),
                 config,
             }),
+            busy_deadline: None,
         })
     }
 
@@ -219,6 +226,16 @@ impl ControlClient {
         Self::with_addresses(Arc::clone(&self.shared.addresses), config, access)
     }
 
+    /// Returns a clone that repeats its calls until `deadline` if a coordinator is busy: its port
+    /// accepts connections, but it is late or asks for patience. Other failures end a call as usual.
+    #[must_use]
+    pub fn waiting_while_busy(&self, deadline: Instant) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            busy_deadline: Some(deadline),
+        }
+    }
+
     /// Returns the known addresses, the configured ones first.
     pub fn addrs(&self) -> Vec<String> {
         self.shared.addresses.all().to_vec()
@@ -277,18 +294,37 @@ impl ControlClient {
     {
         let start = Instant::now();
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+        let (mut until, mut busy_deadline) =
+            (start + self.shared.config.patience, self.busy_deadline);
         loop {
             let failed = match self.try_each(doing, &attempt).await {
                 Ok((_, response)) => return Ok(response),
                 Err(failed) => failed,
             };
-            let left = self.shared.config.patience.saturating_sub(start.elapsed());
+            if let (Some(deadline), RoundFailure::NobodyAnswered { late, .. }) =
+                (busy_deadline, &failed)
+                && self.is_any_listening(late).await
+            {
+                // Not checked again: a coordinator that is busier still accepts no connections.
+                (until, busy_deadline, backoff) = (until.max(deadline), None, BUSY_PAUSES);
+            }
+            let left = until.saturating_duration_since(Instant::now());
             if failed.is_final() || left.is_zero() {
                 return Err(failed.into_error(self, doing, start.elapsed()));
             }
             let pause = jittered(backoff.fail(), rand::random());
             sleep(pause.min(left)).await;
         }
+    }
+
+    /// Reports whether one of `addrs` accepts a connection. A wrong address may be silent, too.
+    async fn is_any_listening(&self, addrs: &[String]) -> bool {
+        let limit = self.shared.config.connect_timeout;
+        let probes = addrs
+            .iter()
+            .map(|addr| timeout(limit, TcpStream::connect(addr)));
+        let ended = futures::future::join_all(probes).await;
+        ended.iter().any(|probe| matches!(probe, Ok(Ok(_))))
     }
 
     /// Makes a call to each coordinator in turn, until one answers.
@@ -303,10 +339,11 @@ impl ControlClient {
         let stubs = self.stubs();
         let all = &stubs.all;
         let first = self.shared.preferred.load(Ordering::Relaxed);
-        let mut last = String::new();
+        let (mut last, mut late) = (String::new(), Vec::new());
         for step in 0..all.len() {
             let index = (first + step) % all.len();
             let (addr, stub) = &all[index];
+            let began = Instant::now();
             match timeout(self.shared.config.call_timeout, call(stub.clone())).await {
                 Ok(Ok(response)) => {
                     self.shared.preferred.store(index, Ordering::Relaxed);
@@ -325,15 +362,19 @@ impl ControlClient {
                             message: status.message().to_owned(),
                         }));
                     }
+                    if answered || began.elapsed() >= self.shared.config.connect_timeout {
+                        late.push(addr.clone());
+                    }
                     last = format!("{addr}: {}", status::failure_text(&status));
                 }
                 Err(_) => {
+                    late.push(addr.clone());
                     let limit = self.shared.config.call_timeout;
                     last = format!("{addr}: no answer within {}s", limit.as_secs_f32());
                 }
             }
         }
-        Err(RoundFailure::NobodyAnswered(last))
+        Err(RoundFailure::NobodyAnswered { last, late })
     }
 }
 
@@ -347,8 +388,13 @@ impl fmt::Debug for ControlClient {
 enum RoundFailure {
     /// A coordinator answered with an error.
     Answered(NetError),
-    /// No coordinator answered. The text says what happened at the last one.
-    NobodyAnswered(String),
+    /// No coordinator answered.
+    NobodyAnswered {
+        /// The failure at the last one.
+        last: String,
+        /// The addresses at which the call took too long, or was answered with a request to retry.
+        late: Vec<String>,
+    },
 }
 
 impl RoundFailure {
@@ -361,7 +407,7 @@ impl RoundFailure {
     fn into_error(self, client: &ControlClient, doing: &'static str, after: Duration) -> NetError {
         match self {
             Self::Answered(error) => error,
-            Self::NobodyAnswered(last) => NetError::NoCoordinator {
+            Self::NobodyAnswered { last, .. } => NetError::NoCoordinator {
                 doing,
                 tried: client.addrs().join(", "),
                 after,

@@ -680,3 +680,41 @@ async fn views_of_another_cluster_are_refused() {
         .unwrap_err();
     assert!(matches!(error, NetError::OtherCluster { .. }), "{error}");
 }
+
+#[tokio::test]
+async fn a_busy_coordinator_is_waited_for_but_a_wrong_address_is_not() {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    let coordinator = Coordinator::start(&view(1, 1, 1)).await;
+    let front = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let busy = client(&[unused_addr(), front.local_addr().unwrap()]);
+    let (patient, request) = (busy.waiting_while_busy(deadline), join_request());
+    let recovering = async {
+        // Nothing is answered for as long as two ordinary calls wait.
+        for _ in 0..2 {
+            busy.status().await.unwrap_err();
+        }
+        let mut forwards = tokio::task::JoinSet::new();
+        while let Ok((mut caller, _)) = front.accept().await {
+            let mut back = tokio::net::TcpStream::connect(coordinator.addr)
+                .await
+                .unwrap();
+            forwards
+                .spawn(async move { tokio::io::copy_bidirectional(&mut caller, &mut back).await });
+        }
+    };
+    tokio::select! {
+        joined = patient.join(&request) => assert!(joined.is_ok(), "{:?}", joined.err()),
+        () = recovering => panic!("the port is closed"),
+    }
+
+    let other_service = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let wrong = client(&[unused_addr(), other_service.local_addr().unwrap()]);
+    let mut closing = tokio::task::JoinSet::new();
+    closing.spawn(async move { while other_service.accept().await.is_ok() {} });
+    wrong
+        .waiting_while_busy(deadline)
+        .status()
+        .await
+        .unwrap_err();
+    assert!(Instant::now() < deadline);
+}
