@@ -7,6 +7,7 @@
 mod batch;
 mod breaker;
 mod choice;
+mod idle;
 mod link;
 mod liveness;
 mod local;
@@ -20,7 +21,7 @@ mod tcp;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -31,6 +32,7 @@ use millpond_proto::{BlockId, Epoch, ErrorKind, FileId, NodeId, NodeStats};
 use parking_lot::Mutex;
 use prost::Message;
 use quinn::{ClientConfig, VarInt};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
 
@@ -110,6 +112,8 @@ struct ClientState {
     metrics: Arc<BlockClientMetrics>,
     peers: Mutex<HashMap<NodeId, Arc<PeerState>>>,
     tasks: TaskTracker,
+    /// The task that closes idle connections. It starts with the first request.
+    idle_closer: OnceLock<JoinSet<()>>,
     /// `None` if Unix sockets are not used.
     local: Option<LocalSockets>,
 }
@@ -137,6 +141,7 @@ impl BlockClient {
             metrics,
             peers: Mutex::default(),
             tasks: TaskTracker::new(),
+            idle_closer: OnceLock::new(),
         };
         Self {
             shared: Arc::new(shared),
@@ -400,13 +405,14 @@ impl ClientState {
     }
 
     /// Returns the state of `peer`; a new one if its address changed.
-    fn peer(&self, peer: &PeerAddr) -> Arc<PeerState> {
+    fn peer(self: &Arc<Self>, peer: &PeerAddr) -> Arc<PeerState> {
         let mut peers = self.peers.lock();
         if let Some(state) = peers.get(&peer.id)
             && state.addr() == peer.addr
         {
             return Arc::clone(state);
         }
+        self.idle_closer.get_or_init(|| idle::start_closer(self));
         let fresh = Arc::new(PeerState::new(peer, &self.config, &self.metrics));
         if let Some(old) = peers.insert(peer.id, Arc::clone(&fresh)) {
             // Requests in flight still use the old connection until they end.

@@ -110,10 +110,16 @@ pub struct ServerLimits {
     pub drain_timeout: Duration,
 }
 
+impl ServerLimits {
+    /// The default of [`connections`](Self::connections). It fits 2,000 hosts with a mount and 32
+    /// loader processes each.
+    pub const CONNECTIONS: usize = 100_000;
+}
+
 impl Default for ServerLimits {
     fn default() -> Self {
         Self {
-            connections: 4096,
+            connections: Self::CONNECTIONS,
             requests: 4096,
             requests_per_connection: 512,
             in_flight_bytes: 64 << 20,

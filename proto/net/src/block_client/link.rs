@@ -45,6 +45,8 @@ pub(super) struct PeerLink {
     dial: Option<Dial>,
     /// `None` unless the transport is chosen automatically and the peer has answered since its last failure.
     pub(super) path: Option<PathFacts>,
+    /// The transport that was in use when the connection was closed as idle.
+    idle_choice: Option<TransportChoice>,
     breaker: PeerBreaker,
     /// The reason for which the breaker opened last.
     last_failure: Arc<str>,
@@ -102,6 +104,15 @@ impl PeerState {
         }
     }
 
+    /// Drops the QUIC connection, which closes once no request uses it. The next one connects again.
+    pub(super) fn drop_idle_connection(&self, config: &BlockClientConfig) {
+        let choice = self.transport(config);
+        let mut link = self.link.lock();
+        if link.take(&self.metrics).is_some() {
+            link.idle_choice = choice;
+        }
+    }
+
     /// Gives up the connection without closing it, so that requests on it can still end.
     pub(super) fn retire(&self) {
         drop(self.give_up_connection());
@@ -126,7 +137,10 @@ impl PeerState {
         let link = self.link.lock();
         let wants_clear = config.encryption == Encryption::Off;
         let datagram_len = link.connection.as_ref().map_or(0, datagram_len);
-        Some((link.path.as_ref()?).choose(datagram_len, wants_clear, StdInstant::now()))
+        match &link.path {
+            Some(path) => Some(path.choose(datagram_len, wants_clear, StdInstant::now())),
+            None => link.idle_choice.clone(),
+        }
     }
 
     /// Fails if the peer is paused. Otherwise a connection may be attempted.
@@ -342,7 +356,7 @@ impl PeerState {
         link.breaker.fail(StdInstant::now(), rand::random());
         self.metrics.breaker_opens.inc();
         // The next attempt starts afresh, with QUIC.
-        link.path = None;
+        (link.path, link.idle_choice) = (None, None);
         if first && !link.retired {
             info!(node = %self.node, addr = self.addr, %why, "node does not answer");
         }
@@ -368,6 +382,7 @@ impl PeerLink {
             port_watch: None,
             dial: None,
             path: None,
+            idle_choice: None,
             breaker: PeerBreaker::new(Backoff::new(config.backoff, config.longest_backoff)),
             last_failure: Arc::default(),
             retired: false,

@@ -75,6 +75,11 @@ impl PeerPresence {
         self.received.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Returns the number of heads and chunks of responses that have arrived.
+    pub(super) fn answered(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
     /// Records that bytes of a block have arrived.
     pub(super) fn record_data(&self) {
         self.record_head();
@@ -139,7 +144,7 @@ impl PeerPresence {
 
 impl PeerState {
     fn signs_of_life(&self) -> SignsOfLife {
-        SignsOfLife(self.presence.received.load(Ordering::Relaxed) + self.received_datagrams())
+        SignsOfLife(self.presence.answered() + self.received_datagrams())
     }
 }
 

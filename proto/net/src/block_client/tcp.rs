@@ -20,6 +20,7 @@ use tracing::{debug, info};
 
 use super::ClientState;
 use super::choice::TransportChoice;
+use super::idle::MAX_IDLE;
 use super::link::datagram_len;
 use super::peer::{PeerExchange, PeerState};
 use crate::NetError;
@@ -31,9 +32,6 @@ const MAX_CONNECTIONS: usize = 128;
 
 /// Longest wait for a new connection, if the request may take QUIC instead.
 const DIAL_PATIENCE: Duration = Duration::from_millis(100);
-
-/// Age after which an idle connection is not used again, because the node may be closing it.
-const MAX_IDLE: Duration = Duration::from_secs(30);
 
 /// The connections to one peer.
 pub(super) struct TcpPool {
@@ -64,6 +62,11 @@ impl TcpPool {
     /// Closes the idle connections.
     pub(super) fn close(&self) {
         self.idle.lock().clear();
+    }
+
+    /// Closes the connections that have been idle for [`MAX_IDLE`].
+    pub(super) fn close_idle(&self) {
+        (self.idle.lock()).retain(|(_, used)| used.elapsed() <= MAX_IDLE);
     }
 
     /// Keeps `connection` for a later request.

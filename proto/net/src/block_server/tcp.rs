@@ -11,6 +11,7 @@ use tracing::{Instrument, debug, info_span};
 
 use super::connection::{HANDSHAKE_TIMEOUT, RequestStream};
 use super::{BlockService, ServerState};
+use crate::local::descriptor_limit;
 use crate::metrics::RejectReason;
 use crate::stream::{ReceiveHalf, SendHalf};
 use crate::tcp::{self, TcpConnection, TcpEndpoint, TcpIdentity, configure_socket};
@@ -22,13 +23,19 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time for which a caller may acknowledge nothing.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Number of connections beyond which they get only a share of the limit on open files. The disk
+/// tier needs the rest.
+const ASSURED_CONNECTIONS: usize = 4096;
+
 /// Pause before the next attempt to accept, when the system is out of descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts TCP connections until the server stops.
 pub(super) async fn accept<S: BlockService>(endpoint: TcpEndpoint, shared: Arc<ServerState<S>>) {
     // Counted apart from those of QUIC. A client has many, and reads over QUIC if it gets no more.
-    let connections = Arc::new(Semaphore::new(shared.limits.connections));
+    let wanted = shared.limits.connections;
+    let limit = descriptor_limit(wanted).max(wanted.min(ASSURED_CONNECTIONS));
+    let connections = Arc::new(Semaphore::new(limit));
     loop {
         let accepted = tokio::select! {
             () = shared.stop.cancelled() => return,

@@ -14,7 +14,7 @@ use millpond_proto::{ClusterId, ErrorKind, NodeId};
 use tokio_util::task::TaskTracker;
 
 use super::support::{
-    Behaviour, EPOCH, Node, TestClient, ca, content, deadline_in, eventually, read,
+    Behaviour, EPOCH, NODE, Node, TestClient, ca, content, deadline_in, eventually, read,
 };
 
 #[tokio::test]
@@ -279,4 +279,43 @@ async fn throughput_over_loopback_is_printed() {
     let mib = 64.0 / start.elapsed().as_secs_f64();
     eprintln!("64 MiB in 1 MiB requests, 4 at a time: {mib:.0} MiB/s (debug build)");
     assert_eq!(client.metrics.received_bytes.get(), 65 << 20);
+}
+
+#[tokio::test]
+async fn idle_connections_are_closed_but_not_those_of_a_waiting_request() {
+    let ca = ca();
+    let (idle, hanging) = (
+        Node::start(&ca, Behaviour::Serve),
+        Node::start(&ca, Behaviour::Hang),
+    );
+    let over_tcp = BlockClientConfig {
+        transport: millpond_net::block_client::Transport::Tcp,
+        ..BlockClientConfig::default()
+    };
+    let clients = [TestClient::new(&ca), TestClient::with_config(&ca, over_tcp)];
+    let (waiter, peer, request) = (TestClient::new(&ca), hanging.peer(), read(0, 10));
+    let falling_idle = async {
+        eventually("the request is sent", || {
+            hanging.metrics.connections.get() > 0
+        })
+        .await;
+        for client in &clients {
+            client.read(&idle.peer(), 0, 10).await.unwrap();
+        }
+        let (transport, deadline) = (clients[0].inner.transport_to(NODE), deadline_in(50_000));
+        while idle.metrics.connections.get() > 0 {
+            assert!(deadline_in(0) < deadline, "idle connections stay");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(clients[0].inner.transport_to(NODE), transport);
+    };
+    tokio::select! {
+        ended = waiter.inner.request(&peer, &request, deadline_in(60_000)) => panic!("{:?}", ended.err()),
+        () = falling_idle => {}
+    }
+    assert_eq!(waiter.metrics.connections.get(), 1);
+    for client in &clients {
+        assert!(client.inner.unreachable().is_empty());
+        client.read(&idle.peer(), 0, 10).await.unwrap();
+    }
 }
