@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use millpond_net::address::all_addresses;
 use millpond_net::block_client::Transport;
+use millpond_net::block_server::ServerLimits;
 use millpond_net::tcp::Encryption;
 use millpond_process::config::{ENV_PREFIX, load};
 use millpond_process::logging::{LogArgs, LogConfig};
@@ -175,6 +176,11 @@ pub struct NodeArgs {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quic_endpoints: Option<u8>,
 
+    /// Most connections of clients and other nodes, over QUIC and over TCP each [default: 100000]
+    #[arg(long, value_name = "N")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_connections: Option<u32>,
+
     /// Encryption of block data over TCP: on or off [default: on]
     ///
     /// With off, clients with the same setting read without encryption, and so does this node from others if
@@ -189,6 +195,13 @@ pub struct NodeArgs {
     #[arg(long, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
+
+    /// Look for a missing block in all zones before reading the store [default: true]
+    ///
+    /// Turn it off if traffic between zones costs more than requests to the store.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cross_zone_fills: Option<bool>,
 
     /// Share of the blocks relative to other nodes, 1 to 10000 [default: by capacity]
     ///
@@ -205,6 +218,8 @@ pub struct NodeArgs {
     pub drain_on_exit: Option<bool>,
 
     /// Most bytes per second that are moved to other nodes before the node leaves [default: 512MiB]
+    ///
+    /// After a join or a change of weight, blocks move at half of this rate.
     #[arg(long, value_name = "SIZE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_rate: Option<Size>,
@@ -295,8 +310,12 @@ pub struct NodeSettings {
     pub quic_endpoints: u8,
     /// `on` or `off`: whether block data over TCP are always encrypted.
     pub encryption: String,
+    /// Most connections over each transport.
+    pub max_connections: u32,
     /// Failure domain. Empty for none.
     pub zone: String,
+    /// `true` if blocks are looked for in all zones, and handed over between them.
+    pub cross_zone_fills: bool,
     /// Share of the blocks relative to an ordinary node's 100. In proportion to capacity if absent.
     pub weight: Option<u32>,
     /// `true` if the node hands its blocks over before it stops.
@@ -340,7 +359,9 @@ impl Default for NodeSettings {
             transport: "auto".to_owned(),
             quic_endpoints: 0,
             encryption: "on".to_owned(),
+            max_connections: ServerLimits::CONNECTIONS as u32,
             zone: String::new(),
+            cross_zone_fills: true,
             weight: None,
             drain_on_exit: false,
             drain_rate: DEFAULT_DRAIN_RATE,
@@ -386,8 +407,12 @@ pub struct NodeConfig {
     pub quic_endpoints: u8,
     /// [`Encryption::Off`] if clients may read without encryption, and this node reads so from others.
     pub encryption: Encryption,
+    /// Most connections over each transport.
+    pub max_connections: u32,
     /// Failure domain. Empty for none.
     pub zone: String,
+    /// `true` if blocks are looked for in all zones, and handed over between them.
+    pub cross_zone_fills: bool,
     /// Share of the blocks relative to an ordinary node's 100. `None` lets the cluster choose by capacity.
     pub weight: Option<u32>,
     /// `true` if the node hands its blocks over before it stops.
@@ -473,6 +498,9 @@ impl NodeSettings {
                 )));
             }
         };
+        if self.max_connections == 0 {
+            return Err(UsageError::new("--max-connections 0 would admit nobody"));
+        }
         if self.drain_rate.0 == 0 {
             return Err(UsageError::new(
                 "--drain-rate 0 would never end; without --drain-on-exit nothing is handed over",
@@ -502,7 +530,9 @@ impl NodeSettings {
             disk_capacity: self.disk_capacity,
             encrypt_disks: self.encrypt_disks,
             scrub_rate: self.scrub_rate,
+            max_connections: self.max_connections,
             zone: self.zone,
+            cross_zone_fills: self.cross_zone_fills,
             weight: self.weight,
             drain_on_exit: self.drain_on_exit,
             drain_rate: self.drain_rate,

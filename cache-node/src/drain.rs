@@ -1,15 +1,13 @@
 //! Draining: a node that is about to leave hands its blocks to their new owners, so that nobody has to read them from
 //! the UFS again.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -20,7 +18,7 @@ use crate::agent::LeaveNotice;
 use crate::catalog::CatalogEntry;
 use crate::metrics::PutOutcome;
 use crate::server::NodeService;
-use crate::transfer::{PUT_TIMEOUT, send_block};
+use crate::transfer::{PUT_TIMEOUT, Pace, blocks_by_priority, send_block};
 
 /// Number of blocks that are handed over at the same time.
 const PARALLEL_BLOCKS: usize = 4;
@@ -34,7 +32,7 @@ const MAX_UNANSWERED: usize = 2 * PARALLEL_BLOCKS;
 
 /// Hands all blocks of a node to their new owners.
 ///
-/// - Each block is offered to its first owner: the most read blocks first, then those in memory, then the rest.
+/// - Each block is offered to its first owner: pinned, held and much read blocks first.
 /// - The node goes on serving meanwhile, also new owners that lack a block.
 /// - A block for which its new owner has no room is left out and counted.
 /// - The drain ends early if no other node is left, or none answers.
@@ -70,20 +68,20 @@ impl Drain {
         if let Some(node) = &self.service.ufs.write_back {
             node.wait_until_unneeded().await;
         }
-        let blocks = self.blocks_by_demand().await;
+        let blocks = blocks_by_priority(&self.service).await;
         info!(node = %me, blocks = blocks.len(), "handing blocks over to their owners");
         let left = metrics.start_drain(blocks.len());
-        let due = Mutex::new(Instant::now());
+        let pace = Pace::new(self.rate);
         let unanswered = AtomicUsize::new(0);
         let no_owners = CancellationToken::new();
-        let (left, due, unanswered, no_owners) = (&left, &due, &unanswered, &no_owners);
+        let (left, pace, unanswered, no_owners) = (&left, &pace, &unanswered, &no_owners);
         let all = stream::iter(blocks).for_each_concurrent(PARALLEL_BLOCKS, |id| async move {
             if view.load().ring().is_empty() || unanswered.load(Ordering::Relaxed) >= MAX_UNANSWERED
             {
                 no_owners.cancel();
                 return;
             }
-            if let Some(outcome) = self.hand_over(id, due).await {
+            if let Some(outcome) = self.hand_over(id, pace).await {
                 metrics.count_drained(outcome);
                 match outcome {
                     PutOutcome::Refused(ErrorKind::Unavailable | ErrorKind::Timeout) => {
@@ -103,19 +101,9 @@ impl Drain {
         }
     }
 
-    /// Returns all blocks in the store: the most read ones first, then those in memory, then the rest.
-    async fn blocks_by_demand(&self) -> Vec<BlockId> {
-        let stored = self.service.store.list().await;
-        let mut unlisted: HashSet<BlockId> = stored.iter().copied().collect();
-        let hottest = self.service.heat.hottest(std::time::Instant::now());
-        let all = hottest.into_iter().chain(stored);
-        // The most read blocks are in both lists. Each keeps only its first place.
-        all.filter(|id| unlisted.remove(id)).collect()
-    }
-
-    /// Offers a block to its new owner, and again after temporary failures. Keeps to the rate with the help of `due`,
-    /// the time at which the next block may be sent. Returns `None` if the block or its file is gone.
-    async fn hand_over(&self, id: BlockId, due: &Mutex<Instant>) -> Option<PutOutcome> {
+    /// Offers a block to its new owner, and again after temporary failures. Returns `None` if the
+    /// block or its file is gone.
+    async fn hand_over(&self, id: BlockId, pace: &Pace) -> Option<PutOutcome> {
         let block_size = self.service.view.load().view().block_size;
         // Shares the memory limit of fills, so that draining takes no additional memory.
         let reserving = self
@@ -126,27 +114,14 @@ impl Drain {
             return Some(PutOutcome::Refused(ErrorKind::Busy));
         };
         let block = self.service.store.read_whole(&id).await?;
-        self.wait_for_rate(block.len(), due).await;
+        pace.wait(block.len()).await;
         let entry = self.service.quotas.catalog.get(id.file);
         if entry.as_ref().is_some_and(|entry| entry.is_gone) {
             return None;
         }
         let source = entry.as_ref().and_then(CatalogEntry::source);
         let file = source.as_ref().zip(entry.map(|entry| entry.size));
-        Some(send_block(&self.service.view, &self.peers, id, &block, file).await)
-    }
-
-    /// Waits until a block of `bytes` may be sent without exceeding the rate. `due` is the time at which the next block
-    /// may be sent.
-    async fn wait_for_rate(&self, bytes: usize, due: &Mutex<Instant>) {
-        let time = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
-        let start = {
-            let mut due = due.lock();
-            let start = (*due).max(Instant::now());
-            *due = start + time;
-            start
-        };
-        sleep_until(start).await;
+        Some(send_block(&self.service.view, &self.peers, None, id, &block, file).await)
     }
 }
 

@@ -173,6 +173,12 @@ impl Fills {
         fill.reads_ufs().then(|| fill.reader())
     }
 
+    /// Reports whether a fill of `block` would find it at another node.
+    pub(crate) async fn is_at_peer(&self, block: BlockId) -> bool {
+        let FillsInner { peers, limits, .. } = &*self.inner;
+        peers.find(block, &[], limits.peek).await.is_some()
+    }
+
     /// Reserves memory for a block of `len` bytes that is handed over to this node. Returns `None` if fills use all of
     /// it for longer than `patience`.
     ///
@@ -280,6 +286,12 @@ async fn fill_block(
     let deadline = Instant::now() + limits.peek;
     let from_peer =
         source::read_from_peers(job, inner.peers.as_ref(), deadline, &inner.metrics).await;
+    // Its former owner may have handed it over meanwhile.
+    let is_here = || inner.store.locate(&job.block) != Tier::None;
+    let from_peer = match from_peer {
+        None if is_here() => inner.store.read_whole(&job.block).await,
+        from_peer => from_peer,
+    };
     let (block, tier) = match from_peer {
         Some(block) => {
             fill.set_peer_block(block.clone());
@@ -292,6 +304,9 @@ async fn fill_block(
             (block, Tier::Ufs)
         }
     };
+    if is_here() {
+        return Ok(tier);
+    }
     if let Some(allowance) = &job.allowance
         && !allowance
             .admit(

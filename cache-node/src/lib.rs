@@ -21,6 +21,7 @@
 //! | [`ufs_table`] | the open UFS of each mount |
 //! | [`data_dir`] | the node's identity across restarts |
 //! | [`drain`] | hands blocks over before the node leaves |
+//! | [`hand_over`] | moves blocks to their new owners after a change of the ring |
 //! | `gateway` | the S3 gateway of `--s3-listen` |
 //! | [`memory`] | divides `--memory` among its uses |
 //! | [`metrics`] | the node's counters |
@@ -33,6 +34,7 @@ pub mod drain;
 mod error;
 pub mod fill;
 mod gateway;
+pub mod hand_over;
 pub mod jobs;
 pub mod memory;
 pub mod metadata;

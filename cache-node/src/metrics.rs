@@ -3,6 +3,7 @@
 mod store;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
@@ -125,7 +126,7 @@ impl NodeMetrics {
         );
         node.register(
             "put_blocks",
-            "Blocks that clients and draining nodes offered, by outcome",
+            "Blocks that clients and other nodes offered, by outcome",
             metrics.puts.clone(),
         );
         node.register(
@@ -245,12 +246,12 @@ impl NodeMetrics {
         ErrorKind::ALL.into_iter().map(of_kind).sum()
     }
 
-    /// Sets the number of blocks that are to be handed over. The returned value counts it down, and resets it to 0 when
-    /// it is dropped.
+    /// Adds to the number of blocks that are to be handed over. The returned value counts them down, and subtracts the
+    /// rest when it is dropped.
     pub fn start_drain(&self, blocks: usize) -> DrainProgress<'_> {
         let blocks = i64::try_from(blocks).unwrap_or(i64::MAX);
-        self.drain_left.set(blocks);
-        DrainProgress(&self.drain_left)
+        self.drain_left.inc_by(blocks);
+        DrainProgress(&self.drain_left, AtomicI64::new(blocks))
     }
 
     /// Counts the outcome of a block that this node offered to its new owner.
@@ -311,18 +312,19 @@ impl NodeMetrics {
 
 /// Counts down the number of blocks that are still to be handed over.
 #[derive(Debug)]
-pub struct DrainProgress<'a>(&'a Gauge);
+pub struct DrainProgress<'a>(&'a Gauge, AtomicI64);
 
 impl DrainProgress<'_> {
     /// Subtracts one block.
     pub fn finish_one(&self) {
         self.0.dec();
+        self.1.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Drop for DrainProgress<'_> {
     fn drop(&mut self) {
-        self.0.set(0);
+        self.0.dec_by(*self.1.get_mut());
     }
 }
 

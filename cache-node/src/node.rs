@@ -33,6 +33,7 @@ use crate::config::NodeConfig;
 use crate::drain::{Departure, Drain};
 use crate::error::NodeError;
 use crate::fill::{FillLimits, Fills};
+use crate::hand_over::HandOver;
 use crate::jobs::{JobWorker, ListStore};
 use crate::memory::{MemoryPlan, share_memory};
 use crate::metadata::NodeMetadata;
@@ -151,7 +152,10 @@ pub fn run(
         let ufs = Arc::new(ufs);
         let fills = Fills::new(
             store.clone(),
-            Arc::new(PeerBlocks::new(peers.clone(), Arc::clone(&view))),
+            Arc::new(
+                PeerBlocks::new(peers.clone(), Arc::clone(&view))
+                    .with_search(member, config.cross_zone_fills),
+            ),
             FillLimits::for_memory(plan.fills),
             Arc::clone(&metrics),
         );
@@ -177,6 +181,7 @@ pub fn run(
         });
         let limits = ServerLimits {
             in_flight_bytes: plan.replies,
+            connections: config.max_connections as usize,
             ..ServerLimits::default()
         };
         let server = BlockServer::start_with(
@@ -298,6 +303,10 @@ fn start_cache_tasks(
         peers: peers.clone(),
     };
     tasks.spawn(mover.run(end.child_token()));
+    // Slower than a drain, for which somebody waits.
+    let (rate, crosses_zones) = (config.drain_rate.0 / 2, config.cross_zone_fills);
+    let hand_over = HandOver::new(Arc::clone(service), peers.clone(), rate, crosses_zones);
+    tasks.spawn(hand_over.run(end.child_token()));
     let jobs = JobWorker::new(
         Arc::clone(service),
         peers.clone(),

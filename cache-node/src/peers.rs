@@ -1,19 +1,25 @@
 //! Reads blocks that other nodes hold.
 
+mod search;
+
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use millpond_net::block_client::{BlockClient, PeerAddr, SignsOfLife};
-use millpond_proto::wire::frame::{NodeOp, NodeRequest};
-use millpond_proto::{ErrorKind, NodeId};
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
+use millpond_proto::wire::manage::{CacheCall, Presence};
+use millpond_proto::{BlockId, Epoch, ErrorKind, Member, NodeId};
 use millpond_store::Block;
 
+use self::search::{Leftovers, Search};
 use crate::fill::{FillJob, Peek};
 use crate::view::CurrentView;
 
@@ -34,6 +40,8 @@ pub struct PeerBlocks {
     client: BlockClient,
     view: Arc<CurrentView>,
     suspects: Mutex<Suspects>,
+    /// `None` if only the holders that a fill names are asked.
+    search: Option<Search>,
 }
 
 impl PeerBlocks {
@@ -43,7 +51,50 @@ impl PeerBlocks {
             client,
             view,
             suspects: Mutex::default(),
+            search: None,
         }
+    }
+
+    /// Makes the reader of the node `me` search for blocks, in other zones too if it `crosses_zones`.
+    #[must_use]
+    pub fn with_search(mut self, me: NodeId, crosses_zones: bool) -> Self {
+        self.search = Some(Search::new(me, crosses_zones));
+        self
+    }
+
+    /// Asks a node whether it has `block`, and for which owners it has blocks in `epoch`. One that
+    /// `is_earlier` is of a release that knows only the first question.
+    async fn ask(
+        &self,
+        member: &Member,
+        is_earlier: bool,
+        block: BlockId,
+        epoch: Epoch,
+        patience: Duration,
+    ) -> (bool, Option<Leftovers>) {
+        let peer = PeerAddr {
+            id: member.id,
+            addr: member.addr.clone(),
+        };
+        if !is_earlier {
+            let call = CacheCall::Find { block, epoch };
+            match self
+                .client
+                .manage::<(bool, Option<_>)>(&peer, call, patience)
+                .await
+            {
+                Ok((has_it, owners)) => return (has_it, owners.map(Leftovers::For)),
+                Err(error) if error.kind() == ErrorKind::Invalid => {}
+                Err(_) => return (false, None),
+            }
+        }
+        let call = CacheCall::Locate(vec![block]);
+        let found = self
+            .client
+            .manage::<Vec<Presence>>(&peer, call, patience)
+            .await;
+        let has_it = found.is_ok_and(|found| found.iter().any(|it| it.tier != Tier::None));
+        (has_it, Some(Leftovers::Untold))
     }
 }
 
@@ -121,6 +172,32 @@ impl Peek for PeerBlocks {
         let signs = || self.client.signs_of_life(node);
         let block = Suspects::unless_silent(&self.suspects, node, signs, block).await;
         block.unwrap_or(Err(ErrorKind::Timeout))
+    }
+
+    async fn find(&self, block: BlockId, asked: &[NodeId], patience: Duration) -> Option<NodeId> {
+        let (search, placement) = (self.search.as_ref()?, self.view.load());
+        let (epoch, mut answers) = (placement.epoch(), FuturesUnordered::new());
+        for (member, is_earlier) in search.candidates(&placement, &block) {
+            if asked.contains(&member.id) {
+                continue;
+            }
+            answers.push(async move {
+                let answer = self.ask(member, is_earlier, block, epoch, patience);
+                let signs = || self.client.signs_of_life(member.id);
+                let answer = Suspects::unless_silent(&self.suspects, member.id, signs, answer);
+                let (has_it, leftovers) = answer.await?;
+                if let Some(leftovers) = leftovers {
+                    search.record(member, epoch, leftovers);
+                }
+                has_it.then_some(member.id)
+            });
+        }
+        while let Some(holder) = answers.next().await {
+            if holder.is_some() {
+                return holder;
+            }
+        }
+        None
     }
 }
 

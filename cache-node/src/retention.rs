@@ -135,6 +135,7 @@ impl NodeService {
             for block in blocks {
                 self.quotas.catalog.touch(block.file);
             }
+            self.view.misplaced.keep(blocks);
         }
         match change {
             BlockChange::Renew => {

@@ -27,11 +27,12 @@ use millpond_net::tls::PeerIdentity;
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::error::error_chain;
 use millpond_proto::profile::cache_ttl;
+use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::local::LocalRequest;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
-use millpond_proto::{Epoch, ErrorKind, Mount, MountId, NodeId};
+use millpond_proto::{BlockId, Epoch, ErrorKind, Mount, MountId, NodeId};
 use millpond_store::{BlockStore, Demand, Quota};
 use millpond_ufs::Ufs;
 use millpond_ufs::remote::CallServer;
@@ -239,7 +240,7 @@ impl NodeService {
     }
 
     /// Answers a peek: a read of a block that this node already has or is just reading from the UFS. Otherwise the
-    /// answer is `NotFound`. Only a block that clients have often peeked at is filled after all.
+    /// answer is `NotFound`. Only a block that is worth it is filled after all.
     async fn peek(&self, request: NodeRequest, mut reply: Reply) -> Result<(), NetError> {
         let range = match BlockRange::from_request(&request, self.view.load().view().block_size) {
             Ok(range) => range,
@@ -257,11 +258,21 @@ impl NodeService {
         // time.
         match self.fills.join_ufs_read(&request.block) {
             Some(reader) => self.stream(&request, &range, reader, reply, false).await,
-            None if may_fill(&request) && self.peek_misses.record_miss(request.block) => {
+            None if may_fill(&request) && self.is_worth_filling(request.block).await => {
                 self.read(request, reply).await
             }
             None => reply.fail(ErrorKind::NotFound, "not held here").await,
         }
+    }
+
+    /// Counts a client's failed peek. Reports whether there were many, or the client would read from
+    /// the store what this node, as the owner in its zone, can get from another one.
+    async fn is_worth_filling(&self, block: BlockId) -> bool {
+        let placement = self.view.load();
+        let owners = placement.ring().owners(&block, MAX_OWNERS);
+        self.peek_misses.record_miss(block)
+            || placement.leads_zone(owners.as_slice(), self.me)
+                && self.fills.is_at_peer(block).await
     }
 
     /// Answers which tier has the block.

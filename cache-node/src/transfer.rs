@@ -1,16 +1,21 @@
-//! Sends a cached block to the node that owns it, for drains and renames.
+//! Sends a cached block to the node that owns it, for drains, renames and changes of the ring.
 
+use std::collections::HashSet;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use millpond_net::block_client::{BlockClient, PeerAddr, VerifiedData};
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Retention, Tier};
-use millpond_proto::{BlockId, ErrorKind};
-use millpond_store::Block;
-use tokio::time::{Instant, sleep};
+use millpond_proto::{BlockId, ErrorKind, NodeId};
+use millpond_store::{Block, Policy};
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
 use crate::metrics::PutOutcome;
+use crate::server::NodeService;
 use crate::view::{CurrentView, Placement};
 
 /// Longest time for handing over one block.
@@ -25,11 +30,72 @@ const PAUSES: [Duration; 4] = [
     Duration::from_secs(6),
 ];
 
-/// Offers `block` to the owner of `id`, and again after temporary failures. `file` is the source
-/// and the size of its file, if they are known.
+/// Keeps transfers to a rate.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    bytes_per_second: u64,
+    /// The time at which the next block may be sent.
+    due: Mutex<Instant>,
+}
+
+impl Pace {
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        Self {
+            bytes_per_second: bytes_per_second.max(1),
+            due: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// Waits until a block of `bytes` may be sent.
+    pub(crate) async fn wait(&self, bytes: usize) {
+        let time = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        let start = {
+            let mut due = self.due.lock();
+            let start = (*due).max(Instant::now());
+            *due = start + time;
+            start
+        };
+        // A timer would add a millisecond to each small block.
+        if start > Instant::now() {
+            sleep_until(start).await;
+        }
+    }
+}
+
+/// Returns all blocks in the store: pinned ones, held ones, and then the others. Of each kind, the
+/// most read ones come first, and then those in memory.
+pub(crate) async fn blocks_by_priority(service: &Arc<NodeService>) -> Vec<BlockId> {
+    let (stored, service) = (service.store.list().await, Arc::clone(service));
+    let sorted = spawn_blocking(move || {
+        let mut unlisted: HashSet<BlockId> = stored.iter().copied().collect();
+        let hottest = service.heat.hottest(std::time::Instant::now());
+        // The most read blocks are in both lists. Each keeps only its first place.
+        let mut all = Vec::from_iter(
+            hottest
+                .into_iter()
+                .chain(stored)
+                .filter(|id| unlisted.remove(id)),
+        );
+        all.sort_by_cached_key(|id| {
+            let rule = service
+                .quotas
+                .catalog
+                .get(id.file)
+                .and_then(|entry| entry.rule);
+            (!service.store.is_pinned(id), rule != Some(Policy::Hold))
+        });
+        all
+    });
+    // Fails only if the task panics.
+    sorted.await.unwrap_or_default()
+}
+
+/// Offers `block` to the node `to`, or else to the owner of `id`, and again after temporary
+/// failures. `file` is the source and the size of its file, if they are known.
 pub(crate) async fn send_block(
     view: &CurrentView,
     peers: &BlockClient,
+    to: Option<NodeId>,
     id: BlockId,
     block: &Block,
     file: Option<(&BlockSource, u64)>,
@@ -37,7 +103,7 @@ pub(crate) async fn send_block(
     let mut pauses = PAUSES.into_iter();
     loop {
         // Loaded for each attempt, because the block may have another owner after a failure.
-        let outcome = Box::pin(offer(&view.load(), peers, id, block, file)).await;
+        let outcome = Box::pin(offer(&view.load(), peers, to, id, block, file)).await;
         match (outcome, pauses.next()) {
             (PutOutcome::Refused(kind), Some(pause)) if kind.is_transient() => sleep(pause).await,
             _ => return outcome,
@@ -49,13 +115,13 @@ pub(crate) async fn send_block(
 async fn offer(
     placement: &Placement,
     peers: &BlockClient,
+    to: Option<NodeId>,
     id: BlockId,
     block: &Block,
     file: Option<(&BlockSource, u64)>,
 ) -> PutOutcome {
-    let Some(owner) = placement
-        .ring()
-        .owner(&id)
+    let Some(owner) = to
+        .or_else(|| placement.ring().owner(&id))
         .and_then(|owner| placement.view().member(owner))
     else {
         return PutOutcome::Refused(ErrorKind::Unavailable);

@@ -9,13 +9,15 @@ use tokio::time::timeout;
 
 use millpond_proto::{BlockId, ClusterView, Epoch, MemberState, Mount, MountId, NodeId, Ring};
 
-/// Time after which the previous owners of blocks are no longer asked for them.
+use crate::hand_over::Misplaced;
+
+/// Time after which the previous owners of blocks are no longer asked for them first.
 const HAND_OVER: Duration = Duration::from_secs(600);
 
 /// Number of previous rings that are remembered. Nodes often join in bursts, each with a ring of its own.
 const PAST_RINGS: usize = 4;
 
-/// Largest number of nodes that are asked for a block before it is read from the UFS.
+/// Largest number of nodes that are asked for a block before others are searched.
 const MAX_HOLDERS: usize = 2;
 
 /// A cluster view with its ring and the previous rings. Immutable: a new view replaces the whole value.
@@ -75,6 +77,17 @@ impl Placement {
         self.view.epoch
     }
 
+    /// Reports whether two nodes are in the same zone. Those without one are, too.
+    pub(crate) fn share_zone(&self, one: NodeId, other: NodeId) -> bool {
+        let zone = |node| self.view.member(node).map(|member| &member.zone);
+        zone(one) == zone(other)
+    }
+
+    /// Reports whether `node` is the first of a block's `owners` in its zone.
+    pub(crate) fn leads_zone(&self, owners: &[NodeId], node: NodeId) -> bool {
+        owners.iter().find(|owner| self.share_zone(**owner, node)) == Some(&node)
+    }
+
     /// Returns at most two nodes other than `me` that may hold `block`: its present owner first, then its
     /// previous owners. Leaves out nodes that no longer answer.
     pub fn holders(&self, block: &BlockId, me: NodeId, now: Instant) -> Vec<NodeId> {
@@ -104,22 +117,29 @@ pub(crate) fn answers_requests(view: &ClusterView, node: NodeId) -> bool {
 
 /// The placement in use, which all parts of the node share.
 #[derive(Debug)]
-pub struct CurrentView(watch::Sender<Arc<Placement>>);
+pub struct CurrentView {
+    placement: watch::Sender<Arc<Placement>>,
+    /// The blocks that have not followed it yet.
+    pub(crate) misplaced: Misplaced,
+}
 
 impl CurrentView {
     /// Starts with `view` and its ring.
     pub fn new(view: Arc<ClusterView>, ring: Arc<Ring>) -> Self {
-        Self(watch::Sender::new(Arc::new(Placement::new(view, ring))))
+        Self {
+            placement: watch::Sender::new(Arc::new(Placement::new(view, ring))),
+            misplaced: Misplaced::default(),
+        }
     }
 
     /// Returns the present placement.
     pub fn load(&self) -> Arc<Placement> {
-        Arc::clone(&self.0.borrow())
+        Arc::clone(&self.placement.borrow())
     }
 
     /// Replaces the placement if `view` is newer than the present one. Reports whether it was.
     pub fn advance(&self, view: Arc<ClusterView>, ring: Arc<Ring>, now: Instant) -> bool {
-        self.0.send_if_modified(|present| {
+        self.placement.send_if_modified(|present| {
             // Coordinators that have lost changes may use a version again.
             let newer = view.version >= present.view().version && view != *present.view();
             if newer {
@@ -151,10 +171,10 @@ impl CurrentView {
         patience: Duration,
         find: impl Fn(&Placement) -> Option<T>,
     ) -> Option<T> {
-        if let Some(found) = find(&self.0.borrow()) {
+        if let Some(found) = find(&self.placement.borrow()) {
             return Some(found);
         }
-        let mut changes = self.0.subscribe();
+        let mut changes = self.placement.subscribe();
         let appeared = changes.wait_for(|placement| find(placement).is_some());
         let placement = timeout(patience, appeared).await.ok()?.ok()?;
         find(&placement)

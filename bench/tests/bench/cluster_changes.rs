@@ -207,7 +207,8 @@ async fn a_fourth_node_gets_its_share_of_a_warm_cluster_without_the_store() {
     cluster.command_output(&PREFETCH).unwrap();
     assert_eq!(s3.counters().get_bytes, once, "the store was asked again");
     let metrics = ScrapedMetrics::scrape(&cluster.node_admins()[fourth]).unwrap();
-    let taken_over = metrics.sum("millpond_node_peer_read_bytes_total", &[]);
+    let taken_over = metrics.sum("millpond_node_peer_read_bytes_total", &[])
+        + metrics.sum("millpond_node_put_blocks_total", &["outcome=\"kept\""]);
     assert!(taken_over > 0.0, "the fourth node owns nothing");
     cluster.shutdown().unwrap();
     s3.shutdown().await;

@@ -10,7 +10,7 @@ use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::time::timeout;
 use tracing::debug;
 
-use millpond_proto::{ErrorKind, NodeId};
+use millpond_proto::{BlockId, ErrorKind, NodeId};
 use millpond_store::Block;
 
 use crate::metrics::NodeMetrics;
@@ -34,18 +34,23 @@ pub trait Peek: fmt::Debug + Send + Sync + 'static {
         job: &FillJob,
         deadline: Instant,
     ) -> Result<Block, ErrorKind>;
+
+    /// Returns a node that has `block` and is none of `asked`, if one says so within `patience`.
+    async fn find(&self, block: BlockId, asked: &[NodeId], patience: Duration) -> Option<NodeId> {
+        let _ = (block, asked, patience);
+        None
+    }
 }
 
-/// Asks the job's holders for the block, one after the other. Returns the first answer, or `None` if no holder sends
-/// the block before `deadline`.
+/// Asks the job's holders for the block, one after the other, and then searches for another one.
+/// Returns the first answer, or `None` if no node sends the block before `deadline`.
 pub(super) async fn read_from_peers(
     job: &FillJob,
     peers: &dyn Peek,
     deadline: Instant,
     metrics: &NodeMetrics,
 ) -> Option<Block> {
-    let holders = job.holders.iter().map(|node| (*node, job.block));
-    for (node, block) in job.former.iter().copied().chain(holders) {
+    let read = |node: NodeId, block| async move {
         let asked = FillJob {
             block,
             ..job.clone()
@@ -58,8 +63,16 @@ pub(super) async fn read_from_peers(
             Ok(block) => debug!(%node, bytes = block.data.len(), "a peer sent a wrong length"),
             Err(kind) => debug!(%node, %kind, "a peer does not send the block"),
         }
+        None
+    };
+    let holders = job.holders.iter().map(|node| (*node, job.block));
+    for (node, block) in job.former.iter().copied().chain(holders) {
+        if let Some(block) = read(node, block).await {
+            return Some(block);
+        }
     }
-    None
+    let left = deadline.saturating_duration_since(Instant::now());
+    read(peers.find(job.block, &job.holders, left).await?, job.block).await
 }
 
 /// Reads the block from the UFS and passes its bytes to the readers of `fill` as they arrive.

@@ -105,6 +105,7 @@ impl BlockMover {
                     outcome = send_block(
                         &service.view,
                         &self.peers,
+                        None,
                         BlockId::new(renamed, id.index),
                         &block,
                         Some((&target, entry.size)),

@@ -115,6 +115,10 @@ impl NodeService {
             CacheCall::Renamed { mount, renames } => {
                 encode_answer(&self.accept_renames(caller, mount, renames).await?)
             }
+            CacheCall::Find { block, epoch } => encode_answer(&(
+                self.store.locate(&block) != Tier::None,
+                self.view.misplaced.owners(epoch),
+            )),
             CacheCall::GetList { id, offset } => {
                 encode_answer(&self.lists.piece(id, offset).await?)
             }

@@ -1,8 +1,8 @@
-//! Accepts blocks that clients have just written, and those of draining nodes and renamed files.
+//! Accepts blocks that clients have just written, and those that other nodes hand over.
 //!
 //! The content cannot be verified against the store, because no store provides checksums for parts of an object. So
 //! blocks are accepted from clients only for mounts with `cache_writes=true`, and from nodes only while the cluster has
-//! them drain or after a rename. They never replace a block that is already here.
+//! them drain, after a rename, or if this node owns them. They never replace a block that is already here.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use millpond_net::NetError;
 use millpond_net::block_server::DataOffer;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::profile::caches_writes;
+use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::wire::frame::{NodeRequest, Retention, Tier};
 use millpond_proto::{ErrorKind, MemberState, NodeId, Profile};
 use millpond_store::{Block, Demand, Policy};
@@ -80,7 +81,7 @@ impl NodeService {
         } = match caller.role {
             PeerRole::Client => self.written_block_rules(request).await?,
             PeerRole::Node(_) if renamed.is_some() => self.renamed_block_rules(request).await?,
-            PeerRole::Node(node) => self.drained_block_rules(node, request).await?,
+            PeerRole::Node(node) => self.handed_block_rules(node, request).await?,
             PeerRole::Coordinator | PeerRole::GroupMember => {
                 let message = "only clients and nodes may offer blocks";
                 return Err(RequestRefusal::new(ErrorKind::Denied, message));
@@ -89,6 +90,10 @@ impl NodeService {
         let present = self.store.locate(&request.block);
         // A block that is here is never replaced, because the content of an offered one cannot be verified.
         if present != Tier::None {
+            // A reader has made this node fetch it, without the pin that a job gave it.
+            if policy == Policy::Pin && !self.store.is_pinned(&request.block) {
+                self.set_policy(&[request.block], policy).await;
+            }
             return Ok((PutOutcome::Present, present));
         }
         // Reserved before `accept` lets the sender go on, so that no byte arrives without memory for it.
@@ -169,29 +174,40 @@ impl NodeService {
         })
     }
 
-    /// Returns the rules for a block that `node` offers. Refuses it unless that node is draining. The block counts
-    /// towards no quota until a client reads it.
-    async fn drained_block_rules(
+    /// Returns the rules for a block that `node` offers. Refuses it unless that node is draining, or
+    /// this one is among its owners. In a drain it counts towards no quota until a client reads it.
+    async fn handed_block_rules(
         &self,
         node: NodeId,
         request: &NodeRequest,
     ) -> Result<RetentionRules, RequestRefusal> {
-        // The draining node may know the new view before this node does.
+        // The sender may know the new view before this node does.
         let drains = self.view.wait_for(MOUNT_PATIENCE, |placement| {
-            let member = placement.view().member(node);
-            member.filter(|member| member.state == MemberState::Draining)?;
-            Some(())
+            let owners = placement.ring().owners(&request.block, MAX_OWNERS);
+            let owns = placement.epoch() == request.epoch && owners.as_slice().contains(&self.me);
+            match placement.view().member(node)?.state {
+                MemberState::Draining => Some(true),
+                MemberState::Active if owns => Some(false),
+                _ => None,
+            }
         });
-        if drains.await.is_none() {
-            let message = format!("{node} is not draining in the view of this node");
+        let Some(drains) = drains.await else {
+            let message =
+                format!("in the view of this node, {node} has no blocks to hand over to it");
             return Err(RequestRefusal::new(ErrorKind::Denied, message));
-        }
+        };
         // Records the file in the catalog. A block without a known source is still worth having.
-        let _ = self.verified_origin(request).await;
+        let origin = self.verified_origin(request).await.ok().filter(|_| !drains);
+        let placement = self.view.load();
+        let rule = (origin.as_ref()).map(|it| self.pins.policy(&it.mount, &it.source.path));
         Ok(RetentionRules {
-            policy: request.retention.profile.into(),
+            policy: match rule {
+                Some(Policy::Pin) => Policy::Pin,
+                _ => request.retention.profile.into(),
+            },
             ttl: remaining_ttl(request.retention),
-            allowance: None,
+            allowance: origin
+                .and_then(|it| self.quotas.allowance(&it.mount, placement.view(), self.me)),
         })
     }
 }

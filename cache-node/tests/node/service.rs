@@ -1,5 +1,7 @@
 //! Tests of several nodes in one process, with real QUIC between them and a local directory as the UFS.
 
+mod ring;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +32,7 @@ use millpond_store::disk::{DiskFaults, FileOp};
 use millpond_store::{BlockStore, StoreConfig};
 use millpond_ufs::{Ufs, UfsContext};
 
-use super::support::node_service;
+use super::support::searching_service;
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
 const BLOCK: u64 = 64 << 10;
@@ -55,6 +57,17 @@ struct Node {
 impl Node {
     /// Starts node number `id`, first with a view that has no members.
     async fn start(ca: &ClusterCa, id: u64, mounts: &MountTable, store: StoreConfig) -> Self {
+        Self::start_searching(ca, id, mounts, store, true).await
+    }
+
+    /// Starts a node that looks for blocks in other zones if it `crosses_zones`.
+    async fn start_searching(
+        ca: &ClusterCa,
+        id: u64,
+        mounts: &MountTable,
+        store: StoreConfig,
+        crosses_zones: bool,
+    ) -> Self {
         let id = NodeId(id);
         let identity = ca.issue(PeerRole::Node(id)).unwrap();
         let endpoint = quic::server_endpoint("127.0.0.1:0".parse().unwrap(), &identity).unwrap();
@@ -62,7 +75,13 @@ impl Node {
         let first = view(1, &[], mounts);
         let store = BlockStore::open(store).await.unwrap();
         let peers = client(endpoint.clone());
-        let service = Arc::new(node_service(id, first, store.clone(), peers.clone()));
+        let service = Arc::new(searching_service(
+            id,
+            first,
+            store.clone(),
+            peers.clone(),
+            crosses_zones,
+        ));
         let server_metrics = Arc::new(BlockServerMetrics::default());
         let limits = ServerLimits::default();
         let server = BlockServer::start(endpoint, Arc::clone(&service), limits, server_metrics);

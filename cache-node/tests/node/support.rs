@@ -25,12 +25,23 @@ pub(crate) fn node_service(
     store: BlockStore,
     peers: BlockClient,
 ) -> NodeService {
+    searching_service(me, first, store, peers, true)
+}
+
+/// Does the same as [`node_service`] for a node that `crosses_zones` or not.
+pub(crate) fn searching_service(
+    me: NodeId,
+    first: Arc<ClusterView>,
+    store: BlockStore,
+    peers: BlockClient,
+    crosses_zones: bool,
+) -> NodeService {
     let ring = Arc::new(Ring::new(first.epoch, &first.members));
     let view = Arc::new(CurrentView::new(first, ring));
     let metrics = NodeMetrics::new(&mut Registry::default());
     let fills = Fills::new(
         store.clone(),
-        Arc::new(PeerBlocks::new(peers, Arc::clone(&view))),
+        Arc::new(PeerBlocks::new(peers, Arc::clone(&view)).with_search(me, crosses_zones)),
         FillLimits::for_memory(16 << 20),
         Arc::clone(&metrics),
     );

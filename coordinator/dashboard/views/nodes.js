@@ -85,7 +85,7 @@ function stateBadges({ state, stats, unreachable }) {
     unreachable !== null && badge("unreachable", "bad"),
     stats.disks_not_read + stats.disks_not_written > 0 && badge("disk fails", "bad"),
     stats.disks_full > 0 && badge("disk full"),
-    state === "draining" &&
+    (state === "draining" || (state === "active" && stats.drain_left > 0)) &&
       note(stats.drain_left > 0 ? `${format.count(stats.drain_left, "block")} to move` : "owns no blocks"),
   ];
 }

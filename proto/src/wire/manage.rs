@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::frame::{BlockSource, Tier};
 use super::query::{PathAttr, PathInMount, encode};
 use crate::change::PathChange;
-use crate::id::{BlockId, MountId, NodeId};
+use crate::id::{BlockId, Epoch, MountId, NodeId};
 use crate::job::ListId;
 use crate::mount::MountPath;
 use crate::version::FileVersion;
@@ -104,6 +104,14 @@ pub enum CacheCall {
         mount: MountId,
         /// The renames.
         renames: Vec<Rename>,
+    },
+    /// Asks a former owner for a block. Answered with a `(bool, Option<Vec<NodeId>>)`: true if the
+    /// node has it, and the owners for which it still has any blocks, if it knows them yet.
+    Find {
+        /// The block.
+        block: BlockId,
+        /// The epoch of the ring that decides the owners.
+        epoch: Epoch,
     },
 }
 

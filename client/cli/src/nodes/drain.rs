@@ -20,7 +20,7 @@ pub(super) async fn wait(control: &ControlClient, node: NodeId) -> anyhow::Resul
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} blocks {wide_msg}")?;
     let bar = ProgressBar::new(0).with_style(style);
     bar.set_message(format!("moved from {node}"));
-    let mut process = None;
+    let (mut process, mut moved_before) = (None, None);
     loop {
         let status = control.status().await?;
         let Some(member) = status.view.member(node) else {
@@ -43,8 +43,12 @@ pub(super) async fn wait(control: &ControlClient, node: NodeId) -> anyhow::Resul
         }
         if let Some(known) = status.nodes.iter().find(|known| known.node == node) {
             let stats = known.stats;
-            bar.set_length(stats.drained + stats.drain_left);
-            bar.set_position(stats.drained);
+            // The count includes blocks that have followed earlier changes of the ring.
+            let moved = stats
+                .drained
+                .saturating_sub(*moved_before.get_or_insert(stats.drained));
+            bar.set_length(moved + stats.drain_left);
+            bar.set_position(moved);
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -1,0 +1,393 @@
+//! Lets blocks follow the ring: after each change of it, a node moves the blocks that it no longer
+//! owns to their owners. Until a block has arrived, its owner [finds](crate::peers) it here.
+
+mod places;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use futures::{FutureExt as _, StreamExt as _, stream};
+use millpond_net::block_client::BlockClient;
+use millpond_proto::backoff::Backoff;
+use millpond_proto::wire::frame::Tier;
+use millpond_proto::wire::manage::{CacheCall, MAX_CALL_BLOCKS, Presence};
+use millpond_proto::{BlockId, Epoch, ErrorKind, NodeId};
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use self::places::Places;
+use crate::jobs::JobNodes;
+use crate::metrics::PutOutcome;
+use crate::server::NodeService;
+use crate::transfer::{PUT_TIMEOUT, Pace, blocks_by_priority, send_block};
+use crate::view::Placement;
+
+/// Number of blocks that move at the same time. They take memory from fills.
+const PARALLEL_BLOCKS: usize = 2;
+
+/// Pauses between two passes. The first one lets fills end that began under the earlier ring.
+const PASS_PAUSES: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(300));
+
+/// Longest wait for a node to say which blocks it has.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The blocks that a node has for others, as far as its other parts deal with them.
+#[derive(Debug, Default)]
+pub(crate) struct Misplaced {
+    /// The owners for which the node has blocks, and the epoch in which that holds.
+    owners: Mutex<Option<(Epoch, Vec<NodeId>)>>,
+    /// The blocks that jobs have asked the node to keep during this pass; `None` between passes.
+    kept: Mutex<Option<HashSet<BlockId>>>,
+}
+
+impl Misplaced {
+    /// Returns the owners for which the node has blocks in `epoch`; `None` if that is not known.
+    pub(crate) fn owners(&self, epoch: Epoch) -> Option<Vec<NodeId>> {
+        let known = self.owners.lock().clone();
+        known
+            .filter(|(of, _)| *of == epoch)
+            .map(|(_, owners)| owners)
+    }
+
+    fn set_owners(&self, epoch: Epoch, owners: impl IntoIterator<Item = NodeId>) {
+        let owners: HashSet<_> = owners.into_iter().collect();
+        *self.owners.lock() = Some((epoch, owners.into_iter().collect()));
+    }
+
+    /// Keeps the present pass from removing `blocks`: a job may count them as replicas.
+    pub(crate) fn keep(&self, blocks: &[BlockId]) {
+        if let Some(kept) = &mut *self.kept.lock() {
+            kept.extend(blocks);
+        }
+    }
+
+    fn is_kept(&self, block: &BlockId) -> bool {
+        self.kept
+            .lock()
+            .as_ref()
+            .is_some_and(|kept| kept.contains(block))
+    }
+}
+
+/// A block on its way to another node.
+#[derive(Debug, Clone, Copy)]
+struct Move {
+    block: BlockId,
+    to: NodeId,
+    /// True if this node's copy stays, as that of its zone.
+    stays: bool,
+}
+
+/// Moves the blocks of a node in the background.
+#[derive(Debug)]
+pub struct HandOver {
+    service: Arc<NodeService>,
+    peers: BlockClient,
+    rate: u64,
+    crosses_zones: bool,
+    /// The number of copies that each waiting block had when it was first found here. Readers may
+    /// since have made its owner fetch one more, which is no replica.
+    copies: Mutex<HashMap<BlockId, usize>>,
+    /// The blocks that count towards no quota until a pass ends.
+    unaccounted: Mutex<HashSet<BlockId>>,
+}
+
+impl HandOver {
+    /// Prepares the hand-over of a node. `rate` is about the most bytes per second that it sends,
+    /// and that an owner gets from all nodes together.
+    pub fn new(
+        service: Arc<NodeService>,
+        peers: BlockClient,
+        rate: u64,
+        crosses_zones: bool,
+    ) -> Self {
+        Self {
+            service,
+            peers,
+            rate,
+            crosses_zones,
+            copies: Mutex::default(),
+            unaccounted: Mutex::default(),
+        }
+    }
+
+    /// Follows the ring until `stop` is cancelled.
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        let mut settled = self.service.view.load();
+        Box::pin(async move {
+            let view = &self.service.view;
+            while !stop.is_cancelled() {
+                let placement = view.load();
+                let has_changed =
+                    |now: &Placement| (now.epoch() != placement.epoch()).then_some(());
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => {}
+                    _ = view.wait_for(Duration::MAX, has_changed) => {}
+                    () = self.settle(&placement, &mut settled) => {}
+                }
+            }
+        })
+    }
+
+    /// Makes passes until no block is left to move. `settled` is the last placement in which that
+    /// was so. Never returns.
+    async fn settle(&self, placement: &Arc<Placement>, settled: &mut Arc<Placement>) {
+        *self.service.view.misplaced.kept.lock() = None;
+        // A cordoned node keeps its blocks, and a drained one hands them over by itself.
+        if placement
+            .view()
+            .serving()
+            .any(|it| it.id == self.service.me)
+        {
+            let mut pauses = PASS_PAUSES;
+            loop {
+                let failed = self.pass(placement, settled).await;
+                if failed == 0 && pauses.failures() > 0 {
+                    break;
+                }
+                let _shown = self.service.metrics.start_drain(failed);
+                sleep(pauses.fail()).await;
+            }
+            *settled = Arc::clone(placement);
+        }
+        std::future::pending().await
+    }
+
+    /// Moves each misplaced block. Returns the number of those that stay because a node has failed.
+    async fn pass(&self, placement: &Arc<Placement>, settled: &Arc<Placement>) -> usize {
+        let NodeService {
+            view,
+            quotas,
+            store,
+            ..
+        } = &*self.service;
+        let (misplaced, epoch) = (&view.misplaced, placement.epoch());
+        *misplaced.kept.lock() = Some(HashSet::new());
+        let blocks = self.blocks_of_others(placement, settled).await;
+        let (moves, undecided) = self.plan(placement, settled, &blocks).await;
+        let waiting = |moves: &[Move]| {
+            Vec::from_iter(
+                moves
+                    .iter()
+                    .map(|it| it.to)
+                    .chain(undecided.iter().copied()),
+            )
+        };
+        misplaced.set_owners(epoch, waiting(&moves));
+
+        // This node's share of a quota has shrunk, and must not evict what is about to move.
+        let leaving = Vec::from_iter(moves.iter().filter(|it| !it.stays).map(|it| it.block));
+        quotas.remove(&leaving);
+        self.unaccounted.lock().extend(leaving);
+        let (left, refused) = self.move_all(placement, &moves).await;
+        for block in std::mem::take(&mut *self.unaccounted.lock()) {
+            let size = placement.view().block_size;
+            let file = quotas.catalog.block_mount(&block, size);
+            if let Some((mount, len)) = file.filter(|_| store.locate(&block) != Tier::None) {
+                quotas.record_use(mount, block, len);
+            }
+        }
+        misplaced.set_owners(epoch, waiting(&left));
+        *misplaced.kept.lock() = None;
+        let failed = refused + undecided.len();
+        if failed == 0 {
+            *self.copies.lock() = HashMap::new();
+        }
+        failed
+    }
+
+    /// Returns the blocks that may belong to other nodes, the most important ones first.
+    async fn blocks_of_others(
+        &self,
+        placement: &Arc<Placement>,
+        settled: &Arc<Placement>,
+    ) -> Vec<BlockId> {
+        let mut blocks = blocks_by_priority(&self.service).await;
+        let (service, crosses_zones) = (Arc::clone(&self.service), self.crosses_zones);
+        let (placement, settled) = (Arc::clone(placement), Arc::clone(settled));
+        let found = spawn_blocking(move || {
+            let mut owners = HashSet::new();
+            blocks.retain(|block| {
+                let places =
+                    Places::of(block, service.me, &placement, settled.ring(), crosses_zones);
+                // Blocks without a file, such as pages of listings, are of use only to this process.
+                let is_wanted = || {
+                    service
+                        .quotas
+                        .catalog
+                        .get(block.file)
+                        .is_some_and(|it| !it.is_gone)
+                };
+                let places = places.filter(|_| is_wanted());
+                owners.extend(places.as_ref().map(Places::first));
+                places.is_some()
+            });
+            (blocks, placement.epoch(), owners)
+        });
+        // Fails only if the task panics.
+        let Ok((blocks, epoch, owners)) = found.await else {
+            return Vec::new();
+        };
+        self.service.view.misplaced.set_owners(epoch, owners);
+        blocks
+    }
+
+    /// Returns the moves of `blocks`, and the owner of each about which a node did not answer.
+    async fn plan(
+        &self,
+        placement: &Placement,
+        settled: &Placement,
+        blocks: &[BlockId],
+    ) -> (Vec<Move>, Vec<NodeId>) {
+        let me = self.service.me;
+        let (mut moves, mut undecided, mut silent) = (Vec::new(), Vec::new(), HashSet::new());
+        for batch in blocks.chunks(MAX_CALL_BLOCKS) {
+            let places =
+                |block| Places::of(block, me, placement, settled.ring(), self.crosses_zones);
+            let batch = Vec::from_iter(
+                batch
+                    .iter()
+                    .filter_map(|block| Some((*block, places(block)?))),
+            );
+            let held = self.locate(&batch, &mut silent).await;
+            let mut copies = self.copies.lock();
+            for (block, places) in batch {
+                if places.nodes().iter().any(|node| silent.contains(node)) {
+                    undecided.push(places.first());
+                    continue;
+                }
+                let holds = |node| node == me || held.contains(&(node, block));
+                let most = copies.remove(&block).unwrap_or(usize::MAX);
+                if let Some((to, count)) = places.destination(me, holds, most) {
+                    copies.insert(block, count);
+                    moves.push(Move {
+                        block,
+                        to,
+                        stays: places.stays,
+                    });
+                }
+            }
+        }
+        (moves, undecided)
+    }
+
+    /// Returns the copies that other nodes have of `batch`. Adds those that fail to `silent`.
+    async fn locate(
+        &self,
+        batch: &[(BlockId, Places)],
+        silent: &mut HashSet<NodeId>,
+    ) -> HashSet<(NodeId, BlockId)> {
+        let mut asked: BTreeMap<NodeId, Vec<BlockId>> = BTreeMap::new();
+        for (block, places) in batch {
+            for node in places.nodes() {
+                asked.entry(*node).or_default().push(*block);
+            }
+        }
+        asked.retain(|node, _| *node != self.service.me && !silent.contains(node));
+        let nodes = &JobNodes::new(self.peers.clone(), Arc::clone(&self.service.view));
+        let answers = asked.into_iter().map(|(node, blocks)| async move {
+            let call = CacheCall::Locate(blocks.clone());
+            let answer = nodes.call_once::<Vec<Presence>>(node, &call, LOCATE_TIMEOUT);
+            (node, blocks, answer.await)
+        });
+        let mut held = HashSet::new();
+        for (node, blocks, answer) in join_all(answers).await {
+            silent.extend(answer.is_err().then_some(node));
+            let found = blocks
+                .into_iter()
+                .zip(answer.ok().flatten().unwrap_or_default());
+            let found = found.filter(|(_, presence)| presence.tier != Tier::None);
+            held.extend(found.map(|(block, _)| (node, block)));
+        }
+        held
+    }
+
+    /// Carries out `moves`. Returns those that were not, and how many of them failed for another
+    /// reason than lack of room.
+    async fn move_all(&self, placement: &Placement, moves: &[Move]) -> (Vec<Move>, usize) {
+        if moves.is_empty() {
+            return (Vec::new(), 0);
+        }
+        info!(
+            blocks = moves.len(),
+            "handing blocks over to their new owners"
+        );
+        let metrics = &self.service.metrics;
+        // All nodes may be sending to the same few.
+        let owners = moves.iter().map(|it| it.to).collect::<HashSet<_>>().len();
+        let pace = &Pace::new(self.rate / placement.ring().len() as u64 * owners as u64);
+        let (progress, refusing) = (
+            &metrics.start_drain(moves.len()),
+            &Mutex::new(HashSet::new()),
+        );
+        let outcomes = stream::iter(moves.iter().copied()).map(|it| async move {
+            // Nodes of an earlier release refuse every block.
+            if refusing.lock().contains(&it.to) {
+                return Some(it);
+            }
+            let outcome = self.move_one(it, pace).await;
+            progress.finish_one();
+            let outcome = outcome?;
+            metrics.count_drained(outcome);
+            if matches!(outcome, PutOutcome::Refused(_)) {
+                refusing.lock().insert(it.to);
+            }
+            (outcome != PutOutcome::Kept).then_some(it)
+        });
+        let left = outcomes
+            .buffer_unordered(PARALLEL_BLOCKS)
+            .filter_map(std::future::ready);
+        let left: Vec<Move> = left.collect().boxed().await;
+        info!(left = left.len(), "the hand-over has ended");
+        let refused = left
+            .iter()
+            .filter(|it| refusing.lock().contains(&it.to))
+            .count();
+        (left, refused)
+    }
+
+    /// Sends a block, and removes it once it has arrived. Returns `None` if it is gone.
+    async fn move_one(
+        &self,
+        Move {
+            block: id,
+            to,
+            stays,
+        }: Move,
+        pace: &Pace,
+    ) -> Option<PutOutcome> {
+        let NodeService {
+            view,
+            quotas,
+            store,
+            fills,
+            ..
+        } = &*self.service;
+        let entry = quotas.catalog.get(id.file).filter(|it| !it.is_gone)?;
+        let len = view
+            .load()
+            .view()
+            .block_size
+            .block_len(id.index, entry.size);
+        pace.wait(len as usize).await;
+        let Some(_memory) = fills.reserve_memory(len, PUT_TIMEOUT).await else {
+            return Some(PutOutcome::Refused(ErrorKind::Busy));
+        };
+        let (block, source) = (store.read_whole(&id).await?, entry.source());
+        let file = source.as_ref().map(|source| (source, entry.size));
+        let outcome = send_block(view, &self.peers, Some(to), id, &block, file).await;
+        if outcome == PutOutcome::Kept {
+            if !stays && !view.misplaced.is_kept(&id) {
+                store.remove(&id).await;
+            }
+            self.copies.lock().remove(&id);
+        }
+        Some(outcome)
+    }
+}
