@@ -206,7 +206,7 @@ impl NodeRow {
         }
     }
 
-    /// Returns the node's state, with the progress of a drain.
+    /// Returns the node's state, with the progress of a drain or a hand-over.
     fn state_and_progress(&self) -> String {
         let name = state_name(self.state).to_owned();
         // Dead and departed nodes send no heartbeats, so they are not called silent.
@@ -219,9 +219,10 @@ impl NodeRow {
                 format!("{name}, silent")
             }
             _ if self.unreachable.is_some() => format!("{name}, unreachable"),
-            Some(NodeStats { drain_left, .. }) if drain_left > 0 => {
-                format!("{name}, {drain_left} blocks left")
-            }
+            Some(NodeStats { drain_left, .. }) if drain_left > 0 => match self.state {
+                MemberState::Active => format!("{name}, {drain_left} blocks to move"),
+                _ => format!("{name}, {drain_left} blocks left"),
+            },
             _ => name,
         }
     }
