@@ -5,7 +5,7 @@ use std::sync::Arc;
 use millpond_process::memory::{ShrinkableCache, watch};
 use millpond_process::{Size, UsageError};
 use millpond_proto::BlockSize;
-use millpond_store::BlockStore;
+use millpond_store::{BlockStore, TierStats};
 
 use crate::metadata::NodeMetadata;
 
@@ -14,6 +14,15 @@ pub const MIN_MEMORY: Size = Size::mib(64);
 
 /// Number of blocks of the cluster's size that `--memory` must have room for.
 pub const MIN_BLOCKS: u64 = 16;
+
+/// Bytes that the index of the disk tier takes for a block.
+const DISK_ENTRY: u64 = 200;
+
+/// Bytes that the catalog takes for a file with a usual path and version.
+const CATALOG_ENTRY: u64 = 400;
+
+/// Bytes of these entries that count as part of the program, beside `--memory`.
+const FREE_INDEX: u64 = 8 << 20;
 
 /// The parts of `--memory`. Every byte of block data and metadata belongs to one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +74,7 @@ impl MemoryPlan {
 }
 
 /// Shrinks the memory tier of `store` while the host or a control group is short of memory, and lets it grow to `most`
-/// bytes afterwards. Runs until it is dropped.
+/// bytes afterwards. Leaves room for the indexes of many blocks. Runs until it is dropped.
 pub async fn shrink_under_pressure(store: BlockStore, most: u64) {
     watch(ShrinkableStore(store, None), most / 4, most).await;
 }
@@ -76,7 +85,7 @@ pub(crate) async fn share_memory(store: BlockStore, metadata: Arc<NodeMetadata>,
     watch(ShrinkableStore(store, Some(metadata)), most / 4, most).await;
 }
 
-/// The memory tier as a cache that can be shrunk, and the borrower of its memory.
+/// The memory tier as a cache that can be shrunk, and the names that borrow its memory.
 struct ShrinkableStore(BlockStore, Option<Arc<NodeMetadata>>);
 
 impl ShrinkableCache for ShrinkableStore {
@@ -89,8 +98,16 @@ impl ShrinkableCache for ShrinkableStore {
     }
 
     fn lent(&self) -> u64 {
-        self.1.as_deref().map_or(0, NodeMetadata::borrowed_memory)
+        let names = self.1.as_deref().map_or(0, NodeMetadata::borrowed_memory);
+        names + borrowed_by_indexes(&self.0.stats())
     }
+}
+
+/// Returns the bytes that the disk tier's index and the catalog take from the memory tier.
+// Each block counts as a file. That is too much only for large files, where it does not matter.
+fn borrowed_by_indexes(stats: &TierStats) -> u64 {
+    let files = stats.disk_blocks.max(stats.memory_blocks);
+    (stats.disk_blocks * DISK_ENTRY + files * CATALOG_ENTRY).saturating_sub(FREE_INDEX)
 }
 
 #[cfg(test)]
@@ -105,6 +122,21 @@ mod tests {
             assert_eq!(sum, memory.0);
             assert!(plan.tier >= memory.0 / 2);
         }
+    }
+
+    #[test]
+    fn the_indexes_of_many_blocks_borrow_from_the_memory_tier() {
+        let borrowed_mib = |disk_blocks, memory_blocks| {
+            let stats = TierStats {
+                memory_blocks,
+                disk_blocks,
+                ..TierStats::default()
+            };
+            borrowed_by_indexes(&stats) >> 20
+        };
+        assert_eq!(borrowed_mib(10_000, 10_000), 0);
+        assert_eq!(borrowed_mib(1_000_000, 10_000), 564);
+        assert_eq!(borrowed_mib(0, 100_000), 30);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! The test reads four times the limit. `MILLPOND_TEST_MEMORY_GIB=8` makes it read more.
 
-use millpond_bench::cluster::{ClusterSpec, fuse_or_skip, peak_rss};
+use millpond_bench::cluster::{Cluster, ClusterSpec, fuse_or_skip, peak_rss, rss};
 use millpond_s3_fixture::S3Fixture;
 
 use super::support::mounted_cluster::MountedCluster;
@@ -73,6 +73,38 @@ async fn reading_much_more_than_fits_keeps_mount_and_node_under_their_limits() {
         "{used} bytes in {}",
         blocks.display()
     );
+    cluster.shutdown().unwrap();
+    s3.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn files_that_wait_to_be_loaded_take_little_memory() {
+    /// More files than a job works on at a time.
+    const FILES: u64 = 5500;
+
+    let s3 = S3Fixture::start().await;
+    for n in 0..FILES {
+        s3.put("lake", &format!("{n:05}"), "x");
+    }
+    let mut cluster = Cluster::start(ClusterSpec {
+        nodes: 1,
+        node_memory: "64MiB".to_owned(),
+        node_disk: "0".to_owned(),
+        ..ClusterSpec::default()
+    })
+    .unwrap();
+    cluster
+        .add_ufs("/data", "s3://lake", &s3.options())
+        .unwrap();
+    let pid = cluster.node(0).pid();
+    let idle = rss(pid).unwrap();
+    cluster
+        .command_output(&["load", "/data", "--wait"])
+        .unwrap();
+    let growth = (peak_rss(pid).unwrap() - idle) / MIB;
+    println!("node: {growth} MiB more than while it was idle");
+    assert!(growth <= 48, "the load took {growth} MiB");
     cluster.shutdown().unwrap();
     s3.shutdown().await;
 }

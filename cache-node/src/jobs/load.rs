@@ -304,7 +304,8 @@ impl<'a> Loader<'a> {
             pin: self.job.spec.pin,
             holder,
         };
-        match self.job.nodes.call::<Tier>(owner, &call).await {
+        // A call takes several KiB. Unboxed, the thousands of blocks that wait for a slot would, too.
+        match Box::pin(self.job.nodes.call::<Tier>(owner, &call)).await {
             Ok(from) => {
                 if from == Some(Tier::Ufs) {
                     self.store_failures.store(0, Relaxed);

@@ -16,8 +16,9 @@ use crate::block::{Block, has_expired};
 use crate::hold::{CapacitySplit, HeldBlocks, unheld_reserve};
 use crate::policy::{Demand, MAX_COUNTED_USES, Policy};
 
-/// Memory in bytes that an entry takes beside its data and checksums: key, record, index and list links.
-const ENTRY_OVERHEAD: usize = 256;
+/// Memory in bytes that an entry takes beside its data and checksums: key, record, index and list links, its
+/// place in `known`, and the headers of its shared buffers.
+const ENTRY_OVERHEAD: usize = 512;
 
 /// Smallest size of a shard in bytes. A block of any size fits into it.
 const MIN_SHARD_BYTES: u64 = 512 << 20;

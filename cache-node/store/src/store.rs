@@ -15,6 +15,7 @@ use millpond_disk::DiskError;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::{BlockId, ClusterId};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -83,6 +84,8 @@ struct BlockStoreInner {
     expiries: Expiries,
     /// The blocks that go first when room is needed, in this order.
     released: Mutex<LinkedHashSet<BlockId>>,
+    /// One permit for each thread that may change or remove blocks.
+    changers: Semaphore,
     /// Background work of the disk tier and the removal of expired blocks.
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -119,6 +122,7 @@ impl BlockStore {
                 memory,
                 expiries,
                 released: Mutex::default(),
+                changers: Semaphore::new(change::MAX_THREADS),
                 writes: WriteBuffer::new(
                     Arc::clone(&disks),
                     config.write_buffer,
@@ -268,9 +272,9 @@ impl BlockStore {
         self.inner.memory.remove(id);
         // A pending write would bring the block back after its removal.
         self.inner.writes.wait_until_written(id).await;
-        let (disks, id) = (Arc::clone(&self.inner.disks), *id);
-        // Fails only if the task panics.
-        let _ = tokio::task::spawn_blocking(move || disks.remove(&id)).await;
+        let id = *id;
+        self.change_on_thread(move |store| store.disks.remove(&id))
+            .await;
     }
 
     /// Returns the state of each directory of the disk tier: whether requests use or bypass its disk.

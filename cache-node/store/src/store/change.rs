@@ -1,13 +1,22 @@
 //! Changes of blocks that are already stored, as cache jobs make them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond_proto::BlockId;
 use millpond_proto::wire::frame::Tier;
+use tokio::time::timeout;
 
 use super::{BlockStore, BlockStoreInner};
 use crate::disk::DiskTier;
 use crate::policy::Policy;
+
+/// Most threads that change or remove blocks at a time. Each fill may have a block to evict.
+pub(super) const MAX_THREADS: usize = 4;
+
+/// Time after which a change no longer counts for [`MAX_THREADS`], so that a hanging disk does not
+/// hold up the changes of other disks.
+const SLOW_CHANGE: Duration = Duration::from_millis(250);
 
 impl BlockStore {
     /// Reports whether a tier has the block as a pinned one. Does not count as a use.
@@ -89,15 +98,28 @@ impl BlockStore {
             // A pending write would undo the change.
             self.inner.writes.wait_until_written(id).await;
         }
-        let store = Arc::clone(&self.inner);
-        let changed = tokio::task::spawn_blocking(move || {
+        let changed = self.change_on_thread(move |store| {
             stored
                 .iter()
-                .map(|id| id.is_some_and(|id| change(&store, &id)))
+                .map(|id| id.is_some_and(|id| change(store, &id)))
                 .collect()
         });
-        // Fails only if the task panics.
-        changed.await.unwrap_or_else(|_| vec![false; blocks.len()])
+        changed.await.unwrap_or_else(|| vec![false; blocks.len()])
+    }
+
+    /// Runs `change` on one of a few blocking threads. Returns `None` only if it panics.
+    pub(super) async fn change_on_thread<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&BlockStoreInner) -> T + Send + 'static,
+    ) -> Option<T> {
+        let permit = self.inner.changers.acquire().await;
+        let store = Arc::clone(&self.inner);
+        let mut running = tokio::task::spawn_blocking(move || change(&store));
+        if let Ok(ended) = timeout(SLOW_CHANGE, &mut running).await {
+            return ended.ok();
+        }
+        drop(permit);
+        running.await.ok()
     }
 }
 
@@ -154,6 +176,34 @@ mod tests {
         store.set_policy(&pinned, Policy::ScanResistant).await;
         load(&store, &ids(3, 600)).await;
         assert_eq!(stored(&store, &pinned), 0);
+    }
+
+    // A paused clock stands still while a blocking thread runs, so no change is slow by itself.
+    #[tokio::test(start_paused = true)]
+    async fn changes_share_a_few_threads_and_pass_those_that_hang() {
+        let store = BlockStore::open(StoreConfig::new(0, None, None));
+        let store = store.await.unwrap();
+        let (begun, mut begins) = tokio::sync::mpsc::unbounded_channel();
+        let disk = Arc::new(tokio::sync::RwLock::new(()));
+        let (hang, mut changes) = (disk.write().await, tokio::task::JoinSet::new());
+        for _ in 0..2 * MAX_THREADS {
+            let (store, begun, disk) = (store.clone(), begun.clone(), Arc::clone(&disk));
+            let change = move |_: &BlockStoreInner| {
+                begun.send(tokio::time::Instant::now()).unwrap();
+                drop(disk.blocking_read());
+            };
+            changes.spawn(async move { store.change_on_thread(change).await });
+        }
+        for _ in 0..2 {
+            let now = tokio::time::Instant::now();
+            for _ in 0..MAX_THREADS {
+                assert_eq!(begins.recv().await, Some(now));
+            }
+            assert!(begins.is_empty());
+            tokio::time::advance(2 * SLOW_CHANGE).await;
+        }
+        drop(hang);
+        assert!(changes.join_all().await.iter().all(Option::is_some));
     }
 
     #[tokio::test]
