@@ -94,7 +94,12 @@ impl StoreUsage {
         counts.recent_calls += took;
         match op {
             UfsOp::Open | UfsOp::Sync => {}
-            UfsOp::Read | UfsOp::ReadLink | UfsOp::GetAttributes => counts.usage.store_reads += 1,
+            UfsOp::Read | UfsOp::ReadLink => counts.usage.store_reads += 1,
+            // Look-ups confirm known files this way, at the price of a read.
+            UfsOp::GetAttributes => {
+                counts.usage.store_reads += 1;
+                counts.metadata_time += took;
+            }
             UfsOp::Stat | UfsOp::List => {
                 counts.usage.store_lists += 1;
                 counts.metadata_time += took;
