@@ -15,6 +15,7 @@
 //! | `names` | look-ups among a million names, which have goals of their own |
 //! | `clients` | more clients of the same nodes |
 //! | `nodes` | more nodes |
+//! | `tier` | a tier that grows during an epoch, and one that is idle |
 
 mod clients;
 mod cost;
@@ -23,6 +24,7 @@ mod files;
 mod growth;
 mod names;
 mod nodes;
+mod tier;
 
 use anyhow::Result;
 use clap::Args;
@@ -122,13 +124,14 @@ type CaseGroup = fn(&Context, &ScaleArgs) -> Result<Vec<Row>>;
 /// describes the failure.
 pub fn run(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
     args.validate()?;
-    let groups: [(&str, CaseGroup); 6] = [
+    let groups: [(&str, CaseGroup); 7] = [
         ("data", data::measure),
         ("one-directory", files::measure_one_directory),
         ("directories", files::measure_directories),
         ("names", names::measure),
         ("clients", clients::measure),
         ("nodes", nodes::measure),
+        ("tier", tier::measure),
     ];
     let mut rows = Vec::new();
     for (group, measure) in groups {

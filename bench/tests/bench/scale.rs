@@ -41,7 +41,8 @@ async fn each_cost_is_compared_with_that_of_the_smaller_size() {
     let rows = run(&SMALL).await.unwrap();
     for row in &rows {
         assert_eq!(row.status, Status::Measured, "{}: {:?}", row.id(), row.note);
-        let has_limit = row.limit.is_some() || row.case.starts_with("names/");
+        let has_limit =
+            row.limit.is_some() || row.case.starts_with("names/") || row.case == "tier/grow";
         assert!(row.value.is_some() && has_limit, "{row:?}");
     }
     let find = |id: &str| {
@@ -87,6 +88,13 @@ fn the_goals_of_names_are_measured_and_loaded_names_cost_no_request() {
             assert!(value <= goal.value, "{row}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn a_tier_that_grows_during_an_epoch_does_not_read_the_store() {
+    let rows = run(&["--case", "tier/grow"]).await.unwrap();
+    assert!(rows[0].value.as_ref().unwrap().median <= 1.0, "{rows:?}");
 }
 
 #[tokio::test]
