@@ -51,6 +51,8 @@ struct Measurement {
     entries: u64,
     /// [`QuotaAccount::admitted`] when the listing began. Later growth may be missing in `bytes`.
     admitted_before: u64,
+    /// True if a write has started the listing. Its bytes may then be counted twice, or not at all.
+    is_rough: bool,
     began: Instant,
     /// Time from which the tree is listed again for the changes of other hosts.
     expires: Instant,
@@ -77,7 +79,8 @@ impl Quota {
     /// Returns the limit as the size of the mount, and its unused part.
     pub(crate) async fn space(self: &Arc<Self>, mount: &MountState) -> Space {
         let now = Instant::now();
-        if self.account.lock().needs_measurement(now) {
+        let is_rough = self.account.lock().measured.is_some_and(|it| it.is_rough);
+        if is_rough || self.account.lock().needs_measurement(now) {
             self.measure(mount, now, now + STATFS_TIMEOUT).await;
         }
         let account = self.account.lock();
@@ -107,23 +110,28 @@ impl Quota {
                 if measured.is_some_and(|it| it.began >= since) || mount.ending.is_cancelled() {
                     return;
                 }
-                self.start_listing(mount, turn);
+                self.start_listing(mount, turn, false);
             }
         };
         let _ = tokio::time::timeout_at(deadline.into(), waiting).await;
     }
 
     /// Lists the tree in a task, which goes on when no request waits for it any more.
-    fn start_listing(self: &Arc<Self>, mount: &MountState, turn: tokio::sync::OwnedMutexGuard<()>) {
+    fn start_listing(
+        self: &Arc<Self>,
+        mount: &MountState,
+        turn: tokio::sync::OwnedMutexGuard<()>,
+        is_rough: bool,
+    ) {
         let (quota, fs, ending) = (Arc::clone(self), mount.fs.clone(), mount.ending.clone());
         mount.spawn_service(async move {
-            ending.run_until_cancelled(quota.list(&fs)).await;
+            ending.run_until_cancelled(quota.list(&fs, is_rough)).await;
             drop(turn);
         });
     }
 
     /// Lists the tree, which includes the files that are being written here, and records the result.
-    async fn list(&self, fs: &FileSystem) {
+    async fn list(&self, fs: &FileSystem, is_rough: bool) {
         self.read_limit();
         let (began, admitted_before, earlier) = {
             let account = self.account.lock();
@@ -158,6 +166,7 @@ impl Quota {
             },
             entries,
             admitted_before,
+            is_rough,
             began,
             expires: Instant::now() + pause,
         });
@@ -201,7 +210,7 @@ pub(crate) fn try_admit(mount: &MountState, draft: &Draft, end: u64) -> bool {
     let is_due = account.needs_measurement(Instant::now());
     drop(account);
     if is_due && let Ok(turn) = Arc::clone(&quota.listing).try_lock_owned() {
-        quota.start_listing(mount, turn);
+        quota.start_listing(mount, turn, true);
     }
     is_admitted
 }
@@ -276,6 +285,7 @@ mod tests {
             bytes: 10,
             entries: 1,
             admitted_before: 60,
+            is_rough: false,
             began: now,
             expires: now + LEAST_PAUSE,
         });
