@@ -183,13 +183,13 @@ mod tests {
     async fn changes_share_a_few_threads_and_pass_those_that_hang() {
         let store = BlockStore::open(StoreConfig::new(0, None, None));
         let store = store.await.unwrap();
-        let (begun, mut begins) = tokio::sync::mpsc::unbounded_channel();
+        let (begun, mut begins) = tokio::sync::mpsc::channel(2 * MAX_THREADS);
         let disk = Arc::new(tokio::sync::RwLock::new(()));
         let (hang, mut changes) = (disk.write().await, tokio::task::JoinSet::new());
         for _ in 0..2 * MAX_THREADS {
             let (store, begun, disk) = (store.clone(), begun.clone(), Arc::clone(&disk));
             let change = move |_: &BlockStoreInner| {
-                begun.send(tokio::time::Instant::now()).unwrap();
+                begun.try_send(tokio::time::Instant::now()).unwrap();
                 drop(disk.blocking_read());
             };
             changes.spawn(async move { store.change_on_thread(change).await });
