@@ -19,12 +19,13 @@ use std::time::{Duration, Instant};
 
 use millpond_names::NameLimits;
 use millpond_proto::change::parent;
-use millpond_proto::lease::RENEWAL;
+use millpond_proto::lease::{RENEWAL, WatchedPaths};
 use millpond_proto::wire::query::{LeaseAnswer, WatchAnswer, WatchPosition};
 use millpond_proto::{MountId, PathChange};
 use millpond_store::BlockStore;
 use millpond_ufs::info_cache::InfoCache;
 use millpond_ufs::{Metadata, Ufs};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -36,7 +37,7 @@ use self::change_broadcast::ChangeBroadcast;
 use self::coalesce::RequestCoalescer;
 use self::digests::ListingDigests;
 pub(crate) use self::leases::LeaseHolder;
-use self::leases::Leases;
+use self::leases::{Confirmations, Leases};
 pub(crate) use self::listings::PageError;
 use self::listings::RunningListings;
 pub(crate) use self::lookups::LookUpRules;
@@ -117,11 +118,7 @@ impl NodeMetadata {
         blocks: Option<BlockStore>,
         metrics: Arc<NodeMetrics>,
     ) -> Arc<Self> {
-        let answers = own_memory / 2 + borrowable / 8;
-        let limits = NameLimits {
-            answers: answers as usize,
-            listings: (own_memory + borrowable - answers) as usize,
-        };
+        let limits = NameLimits::new(own_memory + borrowable, own_memory / 2 + borrowable / 8);
         Arc::new(Self {
             names: NodeNames::new(limits, blocks),
             own_memory,
@@ -154,16 +151,14 @@ impl NodeMetadata {
     ) {
         self.forget_call(changes, origin, publish);
         if publish {
-            self.wait_for_clients(changes, origin).await;
+            self.wake_clients(changes, origin).wait().await;
         }
     }
 
-    /// Waits until the clients other than `origin` have confirmed `changes`, which are published.
-    async fn wait_for_clients(&self, changes: &[PathChange], origin: u64) {
-        let seq = self.changes.position().seq;
+    /// Has the clients other than `origin` that watch the published `changes` told of them at once.
+    fn wake_clients(&self, changes: &[PathChange], origin: u64) -> Confirmations {
         self.leases
-            .wait_for_confirmation(changes, seq, origin)
-            .await;
+            .wake(changes, self.changes.position().seq, origin)
     }
 
     /// Makes `changes` of the client `origin` pending, each as a part of the call with its number. Returns when no client
@@ -182,14 +177,17 @@ impl NodeMetadata {
             }
             self.forget_call(&all[first..], origin, true);
         }
-        self.wait_for_clients(&all, origin).await;
+        self.wake_clients(&all, origin).wait().await;
     }
 
     /// Ends the pending changes of the call `number` of the client `origin`.
     pub(crate) fn end_changes(&self, origin: u64, number: u64) {
         let mut pending = self.pending.write();
         // With the table locked: whoever finds a change gone from it must find it in the log.
-        self.forget_call(&pending.end(origin, number), origin, true);
+        let changes = pending.end(origin, number);
+        self.forget_call(&changes, origin, true);
+        drop(pending);
+        self.wake_clients(&changes, origin);
     }
 
     /// Ends the pending changes whose writers have died, and frees outdated listings.
@@ -236,17 +234,43 @@ impl NodeMetadata {
             .filter(|seen| seen.log == present.log)
             .unwrap_or(present);
         // Before the answer is made, so that each change is either in it or waits for this client.
-        self.leases.renew(holder, confirmed.seq);
-        let news = self.watch(seen, origin, RENEWAL).await;
+        let mut due = self.leases.renew(holder, confirmed.seq, present.seq);
+        if seen == Some(confirmed) {
+            let woken = timeout(RENEWAL, due.wait_for(|due| *due > confirmed.seq));
+            self.closed.run_until_cancelled(woken).await;
+        }
+        let news = self.watch(seen, origin, Duration::ZERO).await;
         let among = seen.and(news.changes.as_deref());
         let pending = self.pending.read().of_others(origin, among);
         LeaseAnswer { news, pending }
     }
 
+    /// Limits the lease of the client `origin` to `paths`. Returns the number of the change that it
+    /// must receive first, since no writer has waited for it; `None` if it has no lease.
+    pub(crate) fn watch_paths(
+        &self,
+        origin: u64,
+        version: u64,
+        paths: &WatchedPaths,
+    ) -> Option<u64> {
+        let confirmed = self.leases.watch_paths(origin, version, paths.clone())?;
+        let news = self.changes.since(confirmed, origin);
+        let is_near = |changes: Vec<_>| changes.iter().any(|change| paths.is_near(change));
+        if !news.changes.is_none_or(is_near) {
+            return Some(confirmed);
+        }
+        self.leases.wake_one(origin, news.seen.seq);
+        Some(news.seen.seq)
+    }
+
     /// Removes everything that `change` concerns from the cache. With `publish`, also reports the change to all clients
     /// that watch, except the client `origin`.
     pub(crate) fn forget(&self, change: &PathChange, origin: u64, publish: bool) {
-        self.forget_call(std::slice::from_ref(change), origin, publish);
+        let changes = std::slice::from_ref(change);
+        self.forget_call(changes, origin, publish);
+        if publish {
+            self.wake_clients(changes, origin);
+        }
     }
 
     /// Does the same as [`forget`](Self::forget) for all changes of one `call`.

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use millpond_client::{ClientConfig, FileSystem};
@@ -72,6 +73,8 @@ impl JobClient {
             coordinators: self.control.addrs(),
             memory: ClientConfig::MIN_MEMORY,
             metadata_memory: 4 << 20,
+            // A listing that goes past a busy owner leaves no names in the cluster.
+            silence: Duration::from_secs(10),
             label: JOBS.to_owned(),
             ..ClientConfig::default()
         };

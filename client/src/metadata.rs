@@ -10,12 +10,14 @@
 //! | `name_search` | look-ups of new names, many of which one request answers |
 //! | `own_changes`, `change_batches`, `node_notices` | changes of this client: forgotten here, and reported to the nodes in batches |
 //! | `remote_changes`, `change_feed` | changes of other clients: received with a lease, and passed on to followers |
+//! | `watched_paths`, `lateness` | the directories for which writers wait for this client; its pause if they wait too often |
 
 pub(crate) mod cache;
 pub(crate) mod change_batches;
 pub(crate) mod change_feed;
 pub(crate) mod key_answers;
 mod last_known;
+mod lateness;
 pub(crate) mod listing;
 pub(crate) mod lookup;
 pub(crate) mod name_search;
@@ -25,6 +27,7 @@ pub(crate) mod outage;
 pub(crate) mod own_changes;
 pub(crate) mod owner;
 pub(crate) mod remote_changes;
+mod watched_paths;
 
 use std::sync::Arc;
 
@@ -61,6 +64,7 @@ pub(crate) struct MetadataService {
     old_nodes: owner::OldNodes,
     outages: outage::Outages,
     pub(crate) lease: Lease,
+    watching: watched_paths::Watching,
     /// Identifies this client's own changes at the nodes, which do not report them back.
     origin: u64,
 }
@@ -77,6 +81,7 @@ shareable!(MetadataService {
     old_nodes,
     outages,
     lease,
+    watching,
     origin
 });
 
@@ -100,6 +105,7 @@ impl MetadataService {
             old_nodes: owner::OldNodes::default(),
             outages: outage::Outages::default(),
             lease: Lease::new(),
+            watching: watched_paths::Watching::default(),
             origin: rand::random(),
             cluster,
         })

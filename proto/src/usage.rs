@@ -62,6 +62,8 @@ usage! {
     store_written_bytes,
     /// Look-ups and listings that got the last known state, because their store was down.
     stale_answers,
+    /// Seconds for which a client cached no metadata, because it had held up writers again and again.
+    suspended_seconds,
 }
 
 impl Usage {

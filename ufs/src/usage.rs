@@ -122,6 +122,11 @@ impl StoreUsage {
         self.0.lock().usage.stale_answers += 1;
     }
 
+    /// Counts a second for which the client may cache no metadata.
+    pub fn count_suspended_second(&self) {
+        self.0.lock().usage.suspended_seconds += 1;
+    }
+
     /// Counts a wait for a slot or a budget.
     pub(crate) fn count_wait(&self, took: Duration) {
         let mut counts = self.0.lock();

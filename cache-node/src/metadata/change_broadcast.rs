@@ -113,9 +113,17 @@ impl ChangeBroadcast {
         let mut latest = self.latest.subscribe();
         // The sender is a field of `self`, so the wait ends only with a change, the time limit or `close`.
         let news = timeout(patience, latest.wait_for(|seq| *seq != seen.seq));
-        let _ = self.closed.run_until_cancelled(news).await;
+        // Even a timer of no length waits for the next tick of the clock.
+        if !patience.is_zero() {
+            let _ = self.closed.run_until_cancelled(news).await;
+        }
+        self.since(seen.seq, origin)
+    }
+
+    /// Returns the published changes after number `seq` that the client `origin` did not make.
+    pub(super) fn since(&self, seq: u64, origin: u64) -> WatchAnswer {
         let published = self.published.lock();
-        let changes = published.log.since(seen.seq).map(|changes| {
+        let changes = published.log.since(seq).map(|changes| {
             let changes: Vec<&PathChange> = changes.collect();
             // The log and `origins` both end with the latest change.
             let first = published.origins.len() - changes.len();

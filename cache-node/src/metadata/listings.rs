@@ -82,7 +82,7 @@ impl NodeMetadata {
         let page = match content {
             PageContent::Resident(page) => Some(page),
             PageContent::Spilled => self.names.read_spilled((id, number)).await,
-            PageContent::Missing => None,
+            _ => None,
         };
         if page.is_none() && count != Some(number) {
             return Err(PageError::Gone);

@@ -109,7 +109,9 @@ impl NodeMetadata {
         let search = self.names.with_pages(|cache, loaded| {
             let now = Instant::now();
             let is_young = |is_present, at: Instant| rules.oldest.allows(is_present, now - at);
-            if let Some(Answer { value, asked_at }) = cache.answer(path)
+            if let Some(Answer {
+                value, asked_at, ..
+            }) = cache.answer(path)
                 && *value != NameState::Doubtful
                 && is_young(value.metadata().is_some(), *asked_at)
             {
@@ -119,7 +121,7 @@ impl NodeMetadata {
             let listed = match cache.search(path, loaded, now) {
                 Search::Listed(listed) => listed,
                 Search::NeedsPage(page) => return Err(page),
-                Search::Changed | Search::Unknown => return Ok(None),
+                _ => return Ok(None),
             };
             let Some((found, id)) = listed.found else {
                 let age = (now - listed.asked_at).as_millis();
@@ -194,8 +196,8 @@ impl NodeMetadata {
             // With the cache locked: a change that is logged later also forgets the answer later.
             if !self.changes.changed_since(seq, concerned) {
                 let was_changed = matches!(names.search(&at.path, &[], asked_at), Search::Changed);
-                let value = state.clone();
-                names.put(&at.path, Answer { value, asked_at }, STATE_LEN, is_news);
+                let answer = Answer::new(state.clone(), asked_at);
+                names.put(&at.path, answer, STATE_LEN, is_news);
                 // No listing would have saved the look-ups of new and changed names.
                 if let Some(dir) = parent(&at.path).filter(|_| !was_changed)
                     && let Some(demand) = names.demand(dir)
@@ -214,8 +216,7 @@ impl NodeMetadata {
 
     /// Records that the store has refused to list `dir`, or has not found it.
     pub(super) fn doubt_directory(&self, dir: &str) {
-        let (value, asked_at) = (NameState::Doubtful, Instant::now());
-        let answer = Answer { value, asked_at };
+        let answer = Answer::new(NameState::Doubtful, Instant::now());
         self.names.lock().put(dir, answer, STATE_LEN, false);
     }
 }

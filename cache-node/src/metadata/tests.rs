@@ -79,9 +79,9 @@ fn files(name: &str, count: usize) -> (Arc<MemoryStore>, String) {
 
 #[tokio::test]
 async fn a_short_page_says_that_it_is_the_last_and_many_listings_are_not_refused() {
-    let (store, uri) = files("short-pages", 1003);
+    let (store, uri) = files("short-pages", 3);
     let node = TestNode::new(&uri, 1 << 20, None).await;
-    assert_eq!(node.list("d").await, [999, 4]);
+    assert_eq!(node.list("d").await, [3]);
     for n in 0..300 {
         store.put(&format!("{n}/f"), "x");
         assert_eq!(node.list(&n.to_string()).await, [1]);

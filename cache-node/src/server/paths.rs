@@ -162,6 +162,15 @@ impl NodeService {
                     .for_each(|change| self.suspect_change(change));
                 encode_answer(&())
             }
+            PathQuery::WatchPaths {
+                origin,
+                version,
+                paths,
+            } => {
+                let no_lease = || RequestRefusal::new(ErrorKind::Stale, "the lease has ended");
+                let first = self.metadata.watch_paths(origin, version, &paths);
+                encode_answer(&first.ok_or_else(no_lease)?)
+            }
             PathQuery::Lease { seen, origin } => {
                 let client = caller.clone();
                 let hears_of = Box::new(move |change: &PathChange| may_hear_of(&client, change));

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use comfy_table::Table;
 use millpond_net::control::{ClusterStatus, ControlClient, NodeStatus};
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
+use millpond_proto::usage::{Usage, UsageRow};
 use millpond_proto::{Member, MemberState, NodeStats};
 use serde::Serialize;
 use tokio::time::sleep;
@@ -62,6 +63,8 @@ struct ClusterReport {
     mounts: Vec<MountRow>,
     /// Paths of the mounts whose clients get the last known state, because the store is down.
     stale_mounts: Vec<String>,
+    /// Names of the clients that cache no metadata now, because they have held up writers.
+    suspended_clients: Vec<String>,
 }
 
 /// A cache node, as it is printed.
@@ -97,6 +100,9 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let status = control.status().await?;
     let coordinators = control.coordinators().await?;
     let view = &status.view;
+    // Only a leader has these tables, and the rest is worth showing without one.
+    let usage = tokio::time::timeout(USAGE_TIMEOUT, control.usage()).await;
+    let usage = usage.ok().and_then(Result::ok).unwrap_or_default();
     let report = ClusterReport {
         cluster: view.cluster.to_string(),
         version: view.version,
@@ -106,7 +112,8 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         coordinators: coordinators.into_iter().map(Into::into).collect(),
         nodes: NodeRow::all(&status),
         mounts: view.mounts.iter().map(MountRow::new).collect(),
-        stale_mounts: stale_mounts(&control).await,
+        stale_mounts: names_where(usage.mounts, |now| now.stale_answers > 0),
+        suspended_clients: names_where(usage.clients, |now| now.suspended_seconds > 0),
     };
     if args.output.is_json() {
         return output::json(&report);
@@ -114,16 +121,10 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     report.print()
 }
 
-/// Returns the mounts that serve the last known state now; none if no leader tells.
-async fn stale_mounts(control: &ControlClient) -> Vec<String> {
-    let Ok(Ok(usage)) = tokio::time::timeout(USAGE_TIMEOUT, control.usage()).await else {
-        return Vec::new();
-    };
-    let stale = usage
-        .mounts
-        .into_iter()
-        .filter(|row| row.per_minute.stale_answers > 0);
-    stale.map(|row| row.name).collect()
+/// Returns the names of the `rows` whose present growth fulfils `condition`.
+fn names_where(rows: Vec<UsageRow>, condition: impl Fn(&Usage) -> bool) -> Vec<String> {
+    let rows = rows.into_iter().filter(|row| condition(&row.per_minute));
+    rows.map(|row| row.name).collect()
 }
 
 /// Returns the cluster's status once a coordinator leads.
@@ -284,6 +285,12 @@ impl ClusterReport {
         }
         output::line("")?;
         output::line(MountRow::table(&self.mounts).trim_fmt())?;
+        for client in &self.suspended_clients {
+            output::line(format!(
+                "The client {} has held up writers again and again, and caches no metadata for now: give its host more CPU time.",
+                output::printable(client)
+            ))?;
+        }
         for path in &self.stale_mounts {
             output::line(format!(
                 "The store of {path} cannot be reached: cached files are served in their last known version (stale_if_error)."

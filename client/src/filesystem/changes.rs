@@ -44,7 +44,8 @@ impl FileSystem {
     }
 
     /// Follows changes from this call on: those made known here by [`refresh`](Self::refresh) or by readers that found
-    /// their file changed, and those of other clients. Changes made through this client are left out.
+    /// their file changed, and those of other clients. Changes made through this client are left out. Those in
+    /// directories where it has looked up nothing come up to 0.25 s after they have returned.
     pub fn changes(&self) -> Changes {
         self.services.metadata.feed.follow()
     }

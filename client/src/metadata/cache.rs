@@ -156,11 +156,8 @@ impl MetadataCache {
     /// settings of their own.
     pub(crate) fn new(capacity: u64, default: MetadataTrust, snapshot: &Snapshot) -> Self {
         let side = capacity.min(MAX_SIDE_CACHE);
-        let (answers, largest_directory) = (capacity / 4, side / 4);
-        let limits = NameLimits {
-            answers: answers as usize,
-            listings: (capacity - answers - largest_directory) as usize,
-        };
+        let largest_directory = side / 4;
+        let limits = NameLimits::new(capacity - largest_directory, capacity / 4);
         Self {
             names: Mutex::new(MountedNames {
                 cache: NameCache::new(limits),
@@ -243,7 +240,9 @@ impl MetadataCache {
         now: Instant,
     ) -> Option<CachedAnswer> {
         let mut names = self.names_in(snapshot)?;
-        if let Some(Answer { value, asked_at }) = names.answer(path)
+        if let Some(Answer {
+            value, asked_at, ..
+        }) = names.answer(path)
             && let Some(known) = &value.known
             && let valid = remaining(*asked_at, known.validity(value.trust), now)
             && !valid.is_zero()
@@ -311,7 +310,12 @@ impl MetadataCache {
             let before = last_known_in(&mut names, path);
             let is_news =
                 before.is_some_and(|(before, _)| value.to_name_state().contradicts(&before));
-            names.put(path, Answer { value, asked_at }, STATE_LEN + texts, is_news);
+            names.put(
+                path,
+                Answer::new(value, asked_at),
+                STATE_LEN + texts,
+                is_news,
+            );
         }
     }
 

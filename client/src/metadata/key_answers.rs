@@ -93,7 +93,9 @@ impl MetadataService {
             .find_target(path)
             .await?
             .ok_or_else(|| not_found(path))?;
-        let now = self.lookup_context(&snapshot, Some(target.mount));
+        // Keys are listed with all that is below them.
+        self.watch(path, true).await;
+        let now = self.context_in(&snapshot, Some(target.mount), path, true);
         let is_current = |asked: &LookupContext| {
             let concerned =
                 |change: &PathChange| change.concerns(path) || is_below(&change.path, path);

@@ -7,16 +7,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, ready, try_join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use millpond_names::{LookUpAnswer, NameState, instant_before, lacks_version};
 use millpond_proto::wire::frame::NodeOp;
-use millpond_proto::wire::query::PathQuery;
-use millpond_proto::{MetadataMode, MountId, change};
+use millpond_proto::wire::query::{PathInMount, PathQuery};
+use millpond_proto::{MetadataMode, MetadataTrust, MountId, change};
 use tokio::time::{timeout, timeout_at};
 
 use crate::attr::{Attr, DirEntry};
 use crate::cluster::namespace::MountedPath;
+use crate::cluster::snapshot::Snapshot;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{CachedAnswer, PathState, remaining};
@@ -73,6 +74,8 @@ impl MetadataService {
             Some(answer) => return answer,
             None => None,
         };
+        self.watch(change::parent(path).unwrap_or(path), false)
+            .await;
         let seq = self.cache.seq();
         if let Ok(Some(answer)) = timeout(NODE_TIMEOUT, last_known(grace)).await
             && self.may_cache(Instant::now())
@@ -88,6 +91,54 @@ impl MetadataService {
         }
     }
 
+    /// Refreshes `path` in the background if the owner of its directory knows another state than
+    /// `found`, which the store has told this client directly. Otherwise that old
+    /// state could serve other clients during an outage.
+    pub(super) fn correct_owner(
+        self: &Arc<Self>,
+        snapshot: &Snapshot,
+        path: &str,
+        found: NameState,
+    ) {
+        let owner = || {
+            self.cluster.peers.as_ref()?;
+            let (mount, below) = snapshot.view().mounts.resolve(path)?;
+            // Other clients may cache what this one may not.
+            let of_others = MetadataTrust {
+                mode: MetadataMode::Ttl,
+                ttl: Duration::ZERO,
+            };
+            let dir = below.rsplit_once('/').map_or("", |(dir, _)| dir);
+            let question = self.query_with_trust(
+                snapshot,
+                mount.id,
+                dir,
+                snapshot.trust(mount.id, of_others),
+            )?;
+            let query = PathQuery::LastKnown(PathInMount {
+                mount: mount.id,
+                below: below.to_owned(),
+            });
+            let peer = question.peers.into_iter().next()?;
+            (!snapshot.stale_if_error(mount.id).is_zero()).then_some((peer, query))
+        };
+        let Some((peer, query)) = owner() else {
+            return;
+        };
+        let (service, path) = (Arc::clone(self), path.to_owned());
+        self.cluster.tasks.start(async move {
+            let deadline = Instant::now() + NODE_TIMEOUT;
+            if let Ok(LookUpAnswer {
+                known: Some((known, _)),
+                ..
+            }) = service.ask_node(&peer, NodeOp::Stat, query, deadline).await
+                && found.contradicts(&known)
+            {
+                let _ = service.refresh(&path, false).await;
+            }
+        });
+    }
+
     /// Returns the mount of `path` and its `stale_if_error`; `None` if it allows no expired answers.
     fn grace_of(&self, path: &str) -> Option<(MountId, Duration)> {
         let snapshot = self.cluster.snapshot();
@@ -99,7 +150,9 @@ impl MetadataService {
 
     /// Returns the state of `path` if it has expired at most `grace` ago.
     async fn last_known_state(&self, path: &str, grace: Duration) -> Option<CachedAnswer> {
+        let began = Instant::now();
         let (state, at) = self.last_heard(path).await??;
+        let earliest = earliest_time(at, began);
         let target = self.cluster.find_target(path).await.ok()??;
         let known = match state {
             NameState::Present(found) if !lacks_version(&found) => {
@@ -107,7 +160,7 @@ impl MetadataService {
                 PathState::Present(Arc::new(attr))
             }
             NameState::Absent => PathState::Absent,
-            NameState::Present(_) | NameState::Doubtful => return None,
+            _ => return None,
         };
         let span = known.validity(self.trust_of(path));
         let valid = match known {
@@ -115,7 +168,10 @@ impl MetadataService {
             PathState::Absent => Duration::ZERO,
         };
         let left = remaining(at, span + grace, Instant::now());
-        let holds = !left.is_zero() && self.is_still_directory(change::parent(path)?, at).await;
+        let holds = !left.is_zero()
+            && self
+                .is_still_directory(change::parent(path)?, earliest)
+                .await;
         let valid = valid.min(left);
         holds.then_some(CachedAnswer { known, valid })
     }
@@ -143,14 +199,23 @@ impl MetadataService {
                 pages.boxed()
             }
         };
+        let began = Instant::now();
         let first = pages.try_next().await.ok()?;
         let at = match &first {
             Some(first) => first.asked_at(),
             None => self.cache.whole_listing(path, &snapshot)?.asked_at,
         };
         let is_young = !remaining(at, trust.presence() + grace, Instant::now()).is_zero();
-        let holds = is_young && self.is_still_directory(path, at).await;
-        holds.then(|| stream::iter(first.map(Ok)).chain(pages).boxed())
+        let holds = is_young
+            && self
+                .is_still_directory(path, earliest_time(at, began))
+                .await;
+        let pages = stream::iter(first.map(Ok)).chain(pages);
+        holds.then(|| {
+            pages
+                .try_filter(|page| ready(!page.entries().is_empty()))
+                .boxed()
+        })
     }
 
     /// Reports whether nobody has heard after `time` that `dir` or a directory above it is gone or
@@ -179,20 +244,31 @@ impl MetadataService {
         let snapshot = self.cluster.snapshot();
         let (mount, below) = snapshot.view().mounts.resolve(path)?;
         let question = self.directory_owner_query(&snapshot, mount.id, below);
-        let deadline = Instant::now() + NODE_TIMEOUT;
-        // The second owner has answered look-ups whenever the first could not be reached.
-        let asked = question.iter().flat_map(|question| {
-            let query = || PathQuery::LastKnown(question.at.clone());
-            let ask =
-                move |peer| self.ask_node::<LookUpAnswer>(peer, NodeOp::Stat, query(), deadline);
-            question.peers.iter().map(ask)
-        });
-        let asked: Vec<_> = asked.collect();
-        let answers = try_join_all(asked).await.ok()?;
-        let by_nodes = answers.into_iter().filter_map(|answer| answer.known);
-        let by_nodes =
-            by_nodes.map(|(state, age_ms)| (state, instant_before(age_ms, Instant::now())));
-        let own = self.cache.last_known(path, &snapshot);
-        Some(own.into_iter().chain(by_nodes).max_by_key(|(_, at)| *at))
+        let ask = |peer, at: PathInMount| async move {
+            let (query, deadline) = (PathQuery::LastKnown(at), Instant::now() + NODE_TIMEOUT);
+            let answer: LookUpAnswer = self.ask_node(peer, NodeOp::Stat, query, deadline).await?;
+            let timed = |(state, age_ms)| (state, instant_before(age_ms, Instant::now()));
+            Ok::<_, ClientError>(answer.known.map(timed))
+        };
+        let mut asked = Vec::new();
+        if let Some(question) = &question {
+            // The second owner has answered look-ups whenever the first could not be reached.
+            asked.extend(
+                question
+                    .peers
+                    .iter()
+                    .map(|peer| ask(peer, question.at.clone())),
+            );
+        }
+        let mut known = try_join_all(asked).await.ok()?;
+        known.push(self.cache.last_known(path, &snapshot));
+        Some(known.into_iter().flatten().max_by_key(|(_, at)| *at))
     }
+}
+
+/// Returns the earliest that the time `at` can be, which a node has told since `began`. Nodes tell
+/// ages in milliseconds, so their times seem later by that and by the way of their answers.
+fn earliest_time(at: Instant, began: Instant) -> Instant {
+    let error = began.elapsed() + Duration::from_millis(1);
+    at.checked_sub(error).unwrap_or(at)
 }

@@ -196,7 +196,8 @@ async fn read_directory(
             Err(ClientError::NotFound { path })
         };
     };
-    let asked = service.lookup_context(&snapshot, Some(mount));
+    service.watch(&path, false).await;
+    let asked = service.context_in(&snapshot, Some(mount), &path, false);
     let target = ListedDirectory {
         path: path.clone(),
         mount,

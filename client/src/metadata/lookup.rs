@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use millpond_names::NameState;
-use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId};
+use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, change};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::attr::{Attr, FileKind};
@@ -56,6 +56,18 @@ const ROOT_PATIENCE: Duration = Duration::from_secs(2);
 impl MetadataService {
     /// Returns the answer for the normalized `path` from the cache.
     pub(crate) fn cached(&self, path: &str) -> Option<CachedAnswer> {
+        self.cached_state(path)
+            .filter(|answer| !self.is_unwatched_directory(path, &answer.known))
+    }
+
+    /// Reports whether `path` is a directory whose entries can change without this client. Mounts
+    /// have to hear of that at once, since they keep the times of directories.
+    fn is_unwatched_directory(&self, path: &str, known: &PathState) -> bool {
+        matches!(known, PathState::Present(attr) if attr.is_dir()) && !self.is_watched(path, false)
+    }
+
+    /// Does the same as [`cached`](Self::cached), also for a directory that is not watched.
+    fn cached_state(&self, path: &str) -> Option<CachedAnswer> {
         let now = Instant::now();
         if !self.may_cache(now) {
             return None;
@@ -106,9 +118,26 @@ impl MetadataService {
 
     /// Looks up the normalized `path`, in the cache or at the store.
     pub(crate) async fn find(self: &Arc<Self>, path: &str) -> Result<CachedAnswer, ClientError> {
-        if let Some(known) = self.cached_hit(path) {
-            return Ok(known);
+        let hit = self
+            .cached_state(path)
+            .inspect(|_| self.cluster.metrics.count_metadata(CacheOutcome::Hit));
+        let mut answer = match hit {
+            Some(known) => known,
+            None => self.find_uncached(path).await?,
+        };
+        if self.is_unwatched_directory(path, &answer.known) {
+            let seq = self.cache.seq();
+            self.watch(path, false).await;
+            if !self.is_watched(path, false)
+                || self.cache.changed_since(seq, |it| it.concerns(path))
+            {
+                answer.valid = Duration::ZERO;
+            }
         }
+        Ok(answer)
+    }
+
+    async fn find_uncached(self: &Arc<Self>, path: &str) -> Result<CachedAnswer, ClientError> {
         self.cluster.metrics.count_metadata(CacheOutcome::Miss);
         let deadline = tokio::time::Instant::now() + self.cluster.config.deadline;
         self.wait_for_first_lease().await;
@@ -189,7 +218,7 @@ impl MetadataService {
 
     /// Returns the cached answer about `path` together with the context in which the store was asked.
     fn cached_outcome(&self, path: &str) -> Option<(PathState, LookupContext)> {
-        let CachedAnswer { known, valid } = self.cached(path)?;
+        let CachedAnswer { known, valid } = self.cached_state(path)?;
         let mut asked = self.lookup_context(&self.cluster.snapshot(), None);
         asked.trust = self.present_trust(path);
         let span = known.validity(asked.trust);
@@ -237,7 +266,7 @@ impl MetadataService {
 
     /// Asks the store, and retries transient failures until the client's deadline is near. Then it returns the failure,
     /// which says more than a timeout.
-    async fn ask_with_retries(&self, snapshot: &Snapshot, path: &str) -> LookupOutcome {
+    async fn ask_with_retries(self: &Arc<Self>, snapshot: &Snapshot, path: &str) -> LookupOutcome {
         let deadline = tokio::time::Instant::now() + self.cluster.inner_deadline();
         let mut retries = StoreRetries::until(deadline);
         let mut failed = None;
@@ -266,11 +295,13 @@ impl MetadataService {
     }
 
     /// Asks for `path` once: the node that owns its directory, or the store if there is no such node, or it fails or is slow.
-    async fn ask_store(&self, snapshot: &Snapshot, path: &str) -> LookupOutcome {
+    async fn ask_store(self: &Arc<Self>, snapshot: &Snapshot, path: &str) -> LookupOutcome {
         let place = MountedPath::of(&snapshot.view().mounts, path);
+        let dir = change::parent(path).unwrap_or(path);
+        self.watch(dir, false).await;
         if let Some(mount) = place.mount_here() {
-            let asked = self.lookup_context(snapshot, Some(mount));
-            let attr = self.mount_root(snapshot, mount).await;
+            let asked = self.context_in(snapshot, Some(mount), dir, false);
+            let attr = self.mount_root(snapshot, mount, path).await;
             return Ok((PathState::Present(Arc::new(attr)), asked));
         }
         if place.is_fixed_directory() {
@@ -281,7 +312,7 @@ impl MetadataService {
             return Ok((PathState::Absent, self.lookup_context(snapshot, None)));
         };
         let ufs = self.cluster.open_store(snapshot, mount).await?;
-        let asked = self.lookup_context(snapshot, Some(mount));
+        let asked = self.context_in(snapshot, Some(mount), dir, false);
         let direct = async {
             let known = self
                 .cache
@@ -289,11 +320,13 @@ impl MetadataService {
                 .map(|(known, _)| known);
             let (known, at) = (known.as_ref().and_then(NameState::metadata), Instant::now());
             let found = millpond_names::look_up(&*ufs, &below, known).await;
-            if found
-                .as_ref()
-                .is_err_and(|error| error.kind() == ErrorKind::Denied)
-            {
-                self.cache.put_refusal(path, LookupContext { at, ..asked });
+            match &found {
+                Ok(found) => self.correct_owner(snapshot, path, found.clone().into()),
+                Err(error) if error.kind() == ErrorKind::Denied => {
+                    self.cache.put_refusal(path, LookupContext { at, ..asked });
+                    self.correct_owner(snapshot, path, NameState::Doubtful);
+                }
+                Err(_) => {}
             }
             found.map(|found| (found, at))
         };
@@ -315,10 +348,14 @@ impl MetadataService {
 
     /// Returns the attributes of a mount's root. It is a directory, even if its store is down or reports something
     /// else.
-    async fn mount_root(&self, snapshot: &Snapshot, mount: MountId) -> Attr {
+    async fn mount_root(&self, snapshot: &Snapshot, mount: MountId, path: &str) -> Attr {
         let asked = timeout(ROOT_PATIENCE, async {
             let ufs = self.cluster.open_store(snapshot, mount).await.ok()?;
-            let metadata = ufs.stat("").await.ok();
+            let metadata = match self.down_since(mount) {
+                None => ufs.stat("").await.ok(),
+                // Each path leads through the root, and must not wait for the store again.
+                Some(_) => self.cache.last_known(path, snapshot)?.0.metadata().cloned(),
+            };
             let attr = metadata.map(|m| Attr::from_metadata(m, mount, &*ufs, ""));
             Some(match attr {
                 Some(attr) if attr.kind == FileKind::Directory => attr,

@@ -96,7 +96,7 @@ impl MetadataService {
         let Ok(ufs) = self.cluster.open_store(&snapshot, mount).await else {
             return false;
         };
-        let asked = self.lookup_context(&snapshot, Some(mount));
+        let asked = self.context_in(&snapshot, Some(mount), dir, false);
         match ufs.names(&below, start, LARGEST_GROUP).await {
             Ok(page) => {
                 self.cache.put_names(dir, name, start, page, asked);

@@ -6,6 +6,7 @@ use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use millpond_net::block_client::VerifiedData;
+use millpond_proto::change::parent;
 use millpond_proto::wire::query::{PathQuery, encode};
 use millpond_ufs::UfsError;
 use millpond_ufs::info_cache::ObjectStamp;
@@ -52,7 +53,10 @@ impl MetadataService {
         let fetch = Box::pin(fetch);
         // Headers can change while the stamp stays.
         Ok(
-            match self.may_cache(Instant::now()) && !self.is_pending(path) {
+            match self.may_cache(Instant::now())
+                && self.is_watched(parent(path).unwrap_or(path), false)
+                && !self.is_pending(path)
+            {
                 true => self.cache.infos.get_or_fetch(path, stamp, fetch).await?,
                 false => Arc::new(fetch.await?),
             },

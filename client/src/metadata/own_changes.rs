@@ -98,7 +98,8 @@ impl MetadataService {
     /// Caches `attr`, with which this client has written `path`. `begun` is the number of the last change
     /// before the store was called. Caches nothing if there was another change of the path, which may be the later one.
     pub(crate) fn cache_written(&self, path: &str, attr: Arc<Attr>, begun: u64) {
-        let asked = self.lookup_context(&self.cluster.snapshot(), attr.mount);
+        let dir = parent(path).unwrap_or(path);
+        let asked = self.context_in(&self.cluster.snapshot(), attr.mount, dir, false);
         // The change itself was logged at its beginning and at its end.
         if self.cache.count_changes(begun, path) == Some(2) {
             self.cache.put(path, PathState::Present(attr), asked);
@@ -108,7 +109,12 @@ impl MetadataService {
     /// Caches the directory `target` as empty. It did not exist at the time `at`, when `seq` was the last known change,
     /// and was made since.
     pub(crate) fn cache_empty_directory(&self, target: &Target, at: Instant, seq: u64) {
-        let asked = self.lookup_context(&self.cluster.snapshot(), Some(target.mount));
+        let asked = self.context_in(
+            &self.cluster.snapshot(),
+            Some(target.mount),
+            &target.path,
+            false,
+        );
         // An object store takes files below a directory that is still being made.
         let is_filled = |change: &PathChange| is_below(&change.path, &target.path);
         // In other modes the listing would never expire, although other clients may create files there.

@@ -12,7 +12,9 @@ use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::wire::query::{
     self, ListAnswer, MAX_ANSWER_LEN, MaxAge, PathInMount, PathQuery, StatAnswer,
 };
-use millpond_proto::{BlockId, ErrorKind, FileId, MetadataMode, MountId, NodeId, change};
+use millpond_proto::{
+    BlockId, ErrorKind, FileId, MetadataMode, MetadataTrust, MountId, NodeId, change,
+};
 use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::{Metadata, UfsEntry};
 use parking_lot::Mutex;
@@ -52,9 +54,20 @@ impl MetadataService {
         mount: MountId,
         below: &str,
     ) -> Option<OwnerQuery> {
-        let peers = self.cluster.peers.as_ref()?;
         // Also without a lease: the nodes hear of every change, even if this client does not.
         let trust = snapshot.trust(mount, self.cache.default_trust());
+        self.query_with_trust(snapshot, mount, below, trust)
+    }
+
+    /// Does the same as [`owner_query`](Self::owner_query) for a client that believes answers as `trust` says.
+    pub(super) fn query_with_trust(
+        &self,
+        snapshot: &Snapshot,
+        mount: MountId,
+        below: &str,
+        trust: MetadataTrust,
+    ) -> Option<OwnerQuery> {
+        let peers = self.cluster.peers.as_ref()?;
         if trust.mode == MetadataMode::Strict || snapshot.has_no_nodes() {
             return None;
         }
@@ -181,7 +194,7 @@ impl MetadataService {
         }
     }
 
-    /// Returns the pages of the directory `question.at` from the node that owns it. The stream ends after its first
+    /// Returns the pages of the directory `question.at` from the node that owns it. The last may be empty. The stream ends after its first
     /// error; then the store has to be asked.
     pub(crate) fn pages_by_owner(
         self: &Arc<Self>,
@@ -197,12 +210,12 @@ impl MetadataService {
                 listing,
                 page,
             };
-            let deadline = Instant::now() + service.cluster.config.deadline.min(2 * PATIENCE);
+            let config = &service.cluster.config;
+            let deadline = Instant::now() + config.silence.max(2 * PATIENCE).min(config.deadline);
             match service
                 .ask_node::<ListAnswer>(peer, NodeOp::List, query, deadline)
                 .await
             {
-                Ok(answer) if answer.end && answer.entries.is_empty() => None,
                 Ok(answer) => {
                     let asked_at = instant_before(answer.age_ms, Instant::now());
                     let entry = |(name, attr)| UfsEntry {

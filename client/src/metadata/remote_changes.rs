@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::metadata::MetadataService;
+use crate::metadata::lateness::{LATE_AFTER, Lateness, SUSPENSION};
 
 /// First pause after a node has granted no lease.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -29,6 +30,9 @@ const PAUSE_WITHOUT_NODES: Duration = Duration::from_millis(100);
 
 /// Longest time that the first look-ups of a client wait for its first lease, so that their answers can be cached.
 const FIRST_LEASE_PATIENCE: Duration = Duration::from_millis(500);
+
+/// Delay of a timer from which on this process was short of CPU time.
+const OVERSLEPT: Duration = Duration::from_millis(100);
 
 /// The time until which this client is sure to be told of every change.
 #[derive(Debug)]
@@ -86,7 +90,7 @@ impl MetadataService {
 // One request to one node takes the place of a connection to each.
 pub(crate) async fn follow(service: Weak<MetadataService>) {
     let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
-    let mut held: Option<HeldLease> = None;
+    let (mut held, mut lateness) = (None::<HeldLease>, Lateness::default());
     while let Some(service) = service.upgrade() {
         let had_lease = held.is_some();
         let Some(node) = choose_node(&service, held.as_ref()) else {
@@ -95,7 +99,24 @@ pub(crate) async fn follow(service: Weak<MetadataService>) {
             sleep(PAUSE_WITHOUT_NODES).await;
             continue;
         };
+        let (began, before) = (
+            Instant::now(),
+            held.as_ref().map(|it| (it.end, it.was_awaited)),
+        );
         held = renew(&service, node, held).await;
+        // A renewal that fails in time shows a slow node, and one that fails later a slow client.
+        let has_held_up = |(end, was_awaited): (Instant, bool)| match &held {
+            Some(held) => was_awaited || held.was_awaited,
+            None => was_awaited || end.elapsed() > OVERSLEPT,
+        };
+        if began.elapsed() > LATE_AFTER
+            && before.is_some_and(has_held_up)
+            && lateness.record(Instant::now())
+        {
+            held = None;
+            suspend(service).await;
+            continue;
+        }
         if held.is_some() {
             backoff.succeed();
             continue;
@@ -106,12 +127,38 @@ pub(crate) async fn follow(service: Weak<MetadataService>) {
     }
 }
 
+/// Gives up the lease for [`SUSPENSION`], so that no writer waits for this client.
+async fn suspend(service: Arc<MetadataService>) {
+    tracing::warn!(
+        seconds = SUSPENSION.as_secs(),
+        "this client has held up writers again and again, so it caches no metadata for a while; give its host more CPU time"
+    );
+    let (snapshot, watched) = (service.cluster.snapshot(), service.watching.paths());
+    let mounts = watched
+        .paths()
+        .filter_map(|dir| snapshot.view().mounts.resolve(dir));
+    let account = mounts
+        .last()
+        .map(|(mount, _)| service.cluster.accounts.stores.of(mount.id));
+    give_up_lease(&service, true).await;
+    service.send_watched_paths().await;
+    drop(service);
+    for _ in 0..SUSPENSION.as_secs() {
+        account
+            .iter()
+            .for_each(|account| account.count_suspended_second());
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// A lease as its follower knows it.
 struct HeldLease {
     node: PeerAddr,
     /// The position in the node's log up to which the changes are applied.
     seen: WatchPosition,
     end: Instant,
+    /// True if writers wait for this client to confirm some of the latest changes.
+    was_awaited: bool,
 }
 
 /// Returns the node to ask: that of the `held` lease, else any. `None` if it is not in service, since writers do not tell
@@ -172,12 +219,27 @@ async fn renew(
     let changes = seen.and(news.changes);
     match (seen, &changes) {
         // Calls that began without a lease must not cache what they have found.
-        (None, _) => cache.forget(&PathChange::everything()),
+        (None, _) => {
+            service.watching.reset(Some(&node));
+            cache.forget(&PathChange::everything());
+            let service = Arc::clone(service);
+            let tasks = &Arc::clone(&service.cluster).tasks;
+            tasks.start(async move {
+                service.send_watched_paths().await;
+            });
+        }
         (Some(_), Some(changes)) => changes
             .iter()
             .for_each(|change| service.publish(change.clone())),
         (Some(_), None) => service.publish(PathChange::everything()),
     }
+    let is_near = |changes: &Vec<_>| {
+        let watched = service.watching.paths();
+        changes.iter().any(|change| watched.is_near(change))
+    };
+    let was_awaited = changes
+        .as_ref()
+        .is_some_and(|it| !it.is_empty() && is_near(it));
     cache.pending.update(|all| match changes {
         Some(changes) => {
             for ended in changes.iter().filter(|change| !pending.contains(change)) {
@@ -186,11 +248,13 @@ async fn renew(
         }
         None => all.others = pending,
     });
+    service.watching.applied.send_replace(news.seen.seq);
     service.lease.set_end(Some(end));
     Some(HeldLease {
         node,
         seen: news.seen,
         end,
+        was_awaited,
     })
 }
 
@@ -198,6 +262,7 @@ async fn renew(
 async fn give_up_lease(service: &MetadataService, had_lease: bool) {
     service.lease.set_end(None);
     if had_lease {
+        service.watching.reset(None);
         service.publish(PathChange::everything());
         // A kernel with millions of names takes longer for this than the next lease would hold.
         service.feed.wait_for_followers().await;

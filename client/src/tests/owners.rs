@@ -3,6 +3,7 @@
 mod names;
 mod outage;
 mod refusals;
+mod watching;
 
 use std::net::SocketAddr;
 use std::time::Instant;

@@ -13,6 +13,7 @@ use super::frame::FrameError;
 use super::manage::CacheCall;
 use crate::change::PathChange;
 use crate::id::{BlockId, FileId, MountId};
+use crate::lease::WatchedPaths;
 use crate::special::SpecialFile;
 use crate::version::FileVersion;
 
@@ -114,6 +115,16 @@ pub enum PathQuery {
     },
     /// Like [`LookUp`](Self::LookUp), but takes an answer of any age, and never asks the store.
     LastKnown(PathInMount),
+    /// Names the paths that a lease covers. Until then it covers all. The answer is the number of
+    /// the change that the client must have received before it caches any new one of them.
+    WatchPaths {
+        /// Id of the client.
+        origin: u64,
+        /// Grows with each such query of the client, so that a late one replaces no newer one.
+        version: u64,
+        /// All paths.
+        paths: WatchedPaths,
+    },
 }
 
 /// A path in the store behind a mount.

@@ -221,7 +221,9 @@ fn requests() -> impl Strategy<Value = NodeRequest> {
                 }
                 PathQuery::List { .. } => NodeOp::List,
                 PathQuery::Forget { .. } | PathQuery::Pending { .. } => NodeOp::Forget,
-                PathQuery::Watch { .. } | PathQuery::Lease { .. } => NodeOp::Watch,
+                PathQuery::Watch { .. }
+                | PathQuery::Lease { .. }
+                | PathQuery::WatchPaths { .. } => NodeOp::Watch,
                 PathQuery::Store { .. } | PathQuery::WriteBack { .. } => NodeOp::Store,
                 PathQuery::Manage(_) => NodeOp::Manage,
                 PathQuery::Batch(_) => NodeOp::Batch,

@@ -9,10 +9,10 @@ use std::time::Instant;
 
 use hashlink::LinkedHashMap;
 use millpond_proto::PathChange;
-use millpond_proto::change::split;
+use millpond_proto::change::{parent, split};
 
 use crate::demand::Demand;
-use crate::listing::{Listing, ListingId, PageId, Search};
+use crate::listing::{Listed, Listing, ListingId, PageId, Search};
 use crate::page::NamesPage;
 use crate::wire::NameState;
 
@@ -26,6 +26,7 @@ const MAX_CHANGED_NAMES: usize = 1 << 16;
 
 /// The memory that a [`NameCache`] may take, in bytes.
 #[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
 pub struct NameLimits {
     /// For single answers.
     pub answers: usize,
@@ -33,13 +34,31 @@ pub struct NameLimits {
     pub listings: usize,
 }
 
+impl NameLimits {
+    /// Returns limits of `total` bytes, of which `answers` are for single answers.
+    pub const fn new(total: u64, answers: u64) -> Self {
+        Self {
+            answers: answers as usize,
+            listings: (total - answers) as usize,
+        }
+    }
+}
+
 /// The answer to a look-up of one path.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Answer<T> {
     /// The answer, in the form that the user of the cache needs.
     pub value: T,
     /// The time at which the store was asked.
     pub asked_at: Instant,
+}
+
+impl<T> Answer<T> {
+    /// Returns the answer `value`, for which the store was asked at `asked_at`.
+    pub const fn new(value: T, asked_at: Instant) -> Self {
+        Self { value, asked_at }
+    }
 }
 
 /// The knowledge about paths of the namespace. `T` is the value of a single answer.
@@ -199,6 +218,20 @@ impl<T> NameCache<T> {
     pub fn forget(&mut self, change: &PathChange) {
         self.forget_attributes(&change.path);
         self.forget_listings(&change.path);
+        // In an object store, a new file also makes the directories above it.
+        for dir in std::iter::successors(parent(&change.path), |dir| parent(dir)) {
+            let (above, name) = dir_and_name(dir);
+            let may_lack = |listing: &Listing| {
+                let search = listing.search(name, &[]);
+                matches!(
+                    search,
+                    Search::Listed(Listed { found: None, .. }) | Search::NeedsPage(_)
+                )
+            };
+            if self.listings_of(above).any(may_lack) {
+                self.mark_changed(dir, None);
+            }
+        }
         if !change.recursive {
             return;
         }

@@ -31,6 +31,7 @@ pub type PageId = (ListingId, u32);
 
 /// The place of a page's bytes.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub enum PageContent {
     /// They are in the cache.
     Resident(NamesPage),
@@ -42,6 +43,7 @@ pub enum PageContent {
 
 /// The result of a search for one name in the listings of its directory.
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum Search {
     /// A listing tells the state of the name.
     Listed(Listed),

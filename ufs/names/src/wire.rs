@@ -13,6 +13,7 @@ use crate::page::NamesPage;
 
 /// The state of a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum NameState {
     /// It exists, with these attributes.
     Present(Metadata),
@@ -76,13 +77,13 @@ impl LookUpAnswer {
 
 /// One page of a complete listing, with all that another cache needs to use it alone.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct SharedPage {
     pub(crate) id: PageId,
     pub(crate) page_count: u32,
     pub(crate) after: String,
     pub(crate) listing_age_ms: u64,
     pub(crate) page_age_ms: u64,
-    pub(crate) is_requested: bool,
     /// The names of the directory that have changed since the listing.
     pub(crate) changed: Vec<Box<str>>,
     pub(crate) page: NamesPage,

@@ -26,6 +26,7 @@ impl ChangeService {
         self.check_no_draft("make the directory", path)?;
         let attributes = inherit(&parent, attributes, true);
         let call = target.ufs.create_dir(&target.below, &attributes);
+        self.metadata.watch(path, false).await;
         // The time is taken before the directory exists, since from then on other clients may create files in it.
         let (changes, at) = (entry_changes(&target), Instant::now());
         let seq = self.metadata.cache.seq();

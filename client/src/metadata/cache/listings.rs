@@ -40,7 +40,7 @@ impl MetadataCache {
         let listing = names.whole_listing(path)?;
         let page = |number| match names.page((listing.id, number))?.0 {
             PageContent::Resident(page) => Some(page),
-            PageContent::Spilled | PageContent::Missing => None,
+            _ => None,
         };
         let pages = (0..listing.pages).map(page).collect::<Option<_>>()?;
         drop(names);

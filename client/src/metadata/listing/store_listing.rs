@@ -102,13 +102,18 @@ impl StoreListing {
         &mut self,
         service: &Arc<MetadataService>,
     ) -> Result<Option<RawPage>, ClientError> {
-        let deadline = tokio::time::Instant::now() + service.cluster.config.deadline;
+        let next_deadline = || tokio::time::Instant::now() + service.cluster.config.deadline;
+        let mut deadline = next_deadline();
         let mut retries = StoreRetries::until(deadline);
         loop {
             let error = match timeout_at(deadline, self.next_raw(service)).await {
                 Ok(Ok(Some(page))) => match self.accept(service, page) {
                     Some(page) => return Ok(Some(page)),
-                    None => continue,
+                    // A listing that begins again may have to skip thousands of pages.
+                    None => {
+                        deadline = next_deadline();
+                        continue;
+                    }
                 },
                 Ok(Ok(None)) => return Ok(None),
                 Ok(Err(error)) => error,

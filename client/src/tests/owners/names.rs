@@ -30,7 +30,7 @@ async fn one_listing_answers_the_look_ups_of_all_hosts_page_by_page() {
     cluster.server.reset_counters();
     wait_for("a lease", || clients[1].hears_changes()).await;
     assert_eq!(stat_shuffled(&clients[1], 3500, 3500).await, 4);
-    assert!(clients[1].is_known_absent("/data/d/none"));
+    clients[1].stat("/data/d/none").await.unwrap_err();
     assert_eq!(cluster.server.counters().requests, 0);
 }
 

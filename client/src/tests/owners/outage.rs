@@ -1,7 +1,7 @@
 //! Reads while the store is down, alone and in a cluster.
 
 use futures::FutureExt as _;
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, MetadataMode};
 
 use super::*;
 
@@ -91,7 +91,9 @@ async fn a_new_client_gets_the_last_known_state_from_the_nodes() {
     for key in ["loaded", "d/listed", "e/listed", "changed"] {
         cluster.server.put("bucket", key, "old");
     }
+    cluster.server.put("bucket", "empty/", "");
     let first = cluster.client().await;
+    listed_names(&first, "/data/empty").await;
     first.load("/data/loaded").await.unwrap();
     first.stat("/data/changed").await.unwrap();
     first.refresh("/data/changed", false).await.unwrap();
@@ -101,6 +103,7 @@ async fn a_new_client_gets_the_last_known_state_from_the_nodes() {
     cluster.server.faults().fail_all(500);
     let late = cluster.client_with(impatient()).await;
     assert_eq!(listed_names(&late, "/data/d").await, ["listed"]);
+    assert_eq!(listed_names(&late, "/data/empty").await.len(), 0);
     assert_eq!(late.stat("/data/e/listed").await.unwrap().size, 3);
     assert_eq!(read(&late, "/data/loaded").await, "old");
     late.stat("/data/changed").await.unwrap_err();
@@ -159,4 +162,32 @@ async fn no_host_gets_what_another_has_found_replaced_deleted_or_forbidden() {
     let size = |key| async move { Some(second.stat(&format!("/data/{key}")).await.ok()?.size) };
     let sizes = futures::future::join_all(keys.map(size)).await;
     assert_eq!(sizes, [Some(3), Some(5), None, None, None]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_strict_client_finds_replaced_is_forgotten_by_all() {
+    let cluster = TestCluster::start(2, &[]).await;
+    let client = |metadata_mode| {
+        cluster.client_with(ClientConfig {
+            metadata_mode,
+            ..small()
+        })
+    };
+    let (strict, other) = (
+        client(MetadataMode::Strict).await,
+        client(MetadataMode::Immutable).await,
+    );
+    for key in ["same", "replaced"] {
+        cluster.server.put("bucket", key, "old");
+        other.stat(&format!("/data/{key}")).await.unwrap();
+    }
+    cluster.server.put("bucket", "replaced", "newer");
+    strict.stat("/data/same").await.unwrap();
+    strict.stat("/data/replaced").await.unwrap();
+    wait_for("the refresh", || {
+        other.stat_cached("/data/replaced").is_none()
+    })
+    .await;
+    assert_eq!(other.stat("/data/replaced").await.unwrap().size, 5);
+    assert!(other.stat_cached("/data/same").is_some());
 }

@@ -180,7 +180,6 @@ impl<T> NameCache<T> {
             after: slot.after.to_string(),
             listing_age_ms: age_in_ms(listing.asked_at, now),
             page_age_ms: age_in_ms(slot.asked_at, now),
-            is_requested: listing.is_requested,
             changed: listing.changed.keys().cloned().collect(),
             page,
         })
@@ -193,7 +192,6 @@ impl<T> NameCache<T> {
         self.begin_listing(id, dir, before(it.listing_age_ms), shared_at);
         self.update(id, |listing| {
             listing.page_count = Some(it.page_count);
-            listing.is_requested |= it.is_requested;
             (it.changed.iter()).for_each(|name| listing.mark_changed(name, None));
         });
         let content = PageContent::Resident(it.page.clone());

@@ -5,7 +5,6 @@ use millpond_ufs::{Metadata, UfsEntry};
 use proptest::prelude::*;
 
 use super::*;
-use crate::listing::Listed;
 
 const ROOMY: NameLimits = NameLimits {
     answers: 1 << 20,
@@ -64,6 +63,9 @@ fn a_change_leaves_other_names_and_directories_known() {
     assert_eq!(size(&mut cache, "/d/000200"), Some(Some(1)));
     assert_eq!(size(&mut cache, "/d/other"), Some(None));
     assert!(!cache.listings("/d").next().unwrap().is_intact);
+
+    cache.forget(&change("/d/new/deep/f", false));
+    assert_eq!(size(&mut cache, "/d/new"), None);
 
     cache.forget_attributes("/d");
     assert_eq!(size(&mut cache, "/d/000200"), Some(Some(1)));
