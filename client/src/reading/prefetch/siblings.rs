@@ -4,10 +4,11 @@
 //! names rise from open to open count as read in the order of their names. A directory that was not listed yet is listed
 //! after some opens. A reader that has gone through one directory in order is expected to do the same in the next.
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use hashlink::LinkedHashMap;
 
 use super::open_rate::OpenRate;
 use crate::metadata::listing::FileNames;
@@ -26,6 +27,10 @@ const RISING: u32 = 8;
 // Each further open costs a look-up, and the listing answers for a thousand of them. Stores charge as much for it as for
 // about twelve look-ups.
 const OPENS_BEFORE_LISTING: u32 = 8;
+
+/// Most opens elsewhere between two with rising names, for these to have their directory listed early.
+// In a shuffled epoch over many directories, every sixth directory has three rising names by chance.
+const MAX_GAP: u64 = 32;
 
 /// Directories that a reader may begin, and is expected to read in order, after it has finished one in order.
 // More than one, because its threads may be in several small directories at the same time.
@@ -60,7 +65,8 @@ pub(crate) enum Advice {
 /// The directories in which files are opened.
 #[derive(Debug, Default)]
 pub(crate) struct SiblingPredictor {
-    directories: HashMap<Arc<str>, FollowedDirectory>,
+    /// The least recently used is first.
+    directories: LinkedHashMap<Arc<str>, FollowedDirectory>,
     weight: usize,
     clock: u64,
     walk: TreeWalk,
@@ -142,7 +148,7 @@ impl SiblingPredictor {
         let before = directory.names.replace(names);
         let before = before.map_or(0, |names| names.weight());
         self.weight -= before;
-        self.make_room(dir);
+        self.make_room();
     }
 
     /// Expects the next directory that is entered to be read in order, with `window` names fetched ahead at once.
@@ -159,6 +165,8 @@ impl SiblingPredictor {
         let walks_in = self.walk.trusted > 0 && !self.was_entered(dir);
         self.walk.trusted -= u32::from(walks_in);
         let window = self.walk.window;
+        let last_open = self.directories.get(dir).map(|known| known.used);
+        let is_close = last_open.is_some_and(|used| self.clock - used <= MAX_GAP);
         let directory = self.directory(dir);
         if *directory.last == *name {
             return Advice::Nothing;
@@ -183,11 +191,11 @@ impl SiblingPredictor {
             None if directory.opens < OPENS_BEFORE_LISTING => {
                 directory.opens += 1;
                 if directory.opens == OPENS_BEFORE_LISTING
-                    || directory.rising == BELIEVED
+                    || (directory.rising == BELIEVED && is_close)
                     || walks_in
                 {
                     directory.opens = OPENS_BEFORE_LISTING;
-                    self.make_room(dir);
+                    self.make_room();
                     return Advice::List;
                 }
             }
@@ -205,7 +213,7 @@ impl SiblingPredictor {
             self.walk = TreeWalk { trusted, window };
         }
         self.weight = before.saturating_add_signed(change);
-        self.make_room(dir);
+        self.make_room();
         advice
     }
 
@@ -228,26 +236,23 @@ impl SiblingPredictor {
 
     /// Returns the state of `dir`, which is new if there was none.
     fn directory(&mut self, dir: &str) -> &mut FollowedDirectory {
-        let clock = self.clock;
-        if !self.directories.contains_key(dir) {
-            self.directories
-                .insert(Arc::from(dir), FollowedDirectory::default());
-        }
-        let directory = self.directories.entry(Arc::from(dir)).or_default();
-        directory.used = clock;
+        let entry = self.directories.entry(Arc::from(dir));
+        // This also moves a known directory to the end.
+        let directory = entry.or_insert_with(FollowedDirectory::default);
+        directory.used = self.clock;
         directory
     }
 
-    /// Forgets the least recently used directories until the limits are met, but not `keep`.
-    fn make_room(&mut self, keep: &str) {
-        while self.weight > MAX_ALL || self.directories.len() > MAX_DIRECTORIES {
-            let others = self.directories.iter().filter(|(dir, _)| &***dir != keep);
-            let oldest = others.min_by_key(|(_, directory)| directory.used);
-            let Some(oldest) = oldest.map(|(dir, _)| Arc::clone(dir)) else {
-                return;
-            };
-            let gone = self.directories.remove(&oldest);
-            self.weight -= gone.and_then(|d| d.names).map_or(0, |names| names.weight());
+    /// Forgets the least recently used directories until the limits are met, but not the last one.
+    fn make_room(&mut self) {
+        while (self.weight > MAX_ALL || self.directories.len() > MAX_DIRECTORIES)
+            && self.directories.len() > 1
+        {
+            let gone = self
+                .directories
+                .pop_front()
+                .and_then(|(_, gone)| gone.names);
+            self.weight -= gone.map_or(0, |names| names.weight());
         }
     }
 }
