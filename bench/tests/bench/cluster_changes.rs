@@ -56,12 +56,16 @@ fn mounts_appear_nest_and_disappear_in_a_running_client() {
         std::fs::write(source.path().join(name).join("file"), name).unwrap();
     }
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).unwrap();
-    let mount = cluster.add_mount(&["--metadata-ttl", "100ms"]).unwrap();
+    // Nothing expires, so the kernel has to be told of each new table.
+    let mount = cluster.add_mount(&["--metadata", "immutable"]).unwrap();
     let root = cluster.mount(mount).path().to_owned();
     let uri = |name: &str| format!("file://{}/{name}", source.path().display());
     let seen = |path: &str, text: Option<&str>| {
-        wait_until(SEEN_WITHIN, || read(&root.join(path)).as_deref() == text)
-            .unwrap_or_else(|_| panic!("{path} is {:?}, not {text:?}", read(&root.join(path))));
+        let file = root.join(path);
+        wait_until(SEEN_WITHIN, || {
+            file.exists() == text.is_some() && read(&file).as_deref() == text
+        })
+        .unwrap_or_else(|_| panic!("{path} is {:?}, not {text:?}", read(&root.join(path))));
     };
     let none = BTreeMap::new();
 

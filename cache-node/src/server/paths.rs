@@ -211,8 +211,19 @@ impl NodeService {
         let mount = self.known_mount(at.mount).await?;
         check_path_access(caller, mount.path.as_str())?;
         let ufs = self.open_ufs(&mount).await?;
+        let (path, placement) = (mount.path.join(&at.below), self.view.load());
+        // Names are cached by path, so those that another mount hides must not get in.
+        if placement
+            .view()
+            .mounts
+            .resolve(&path)
+            .is_none_or(|(found, _)| found.id != mount.id)
+        {
+            let message = format!("{path} belongs to another mount now");
+            return Err(RequestRefusal::new(ErrorKind::Stale, message));
+        }
         Ok(ResolvedPath {
-            path: mount.path.join(&at.below),
+            path,
             mount: mount.id,
             below: at.below.clone(),
             ufs,

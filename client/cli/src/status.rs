@@ -287,7 +287,7 @@ impl ClusterReport {
         output::line(MountRow::table(&self.mounts).trim_fmt())?;
         for client in &self.suspended_clients {
             output::line(format!(
-                "The client {} has held up writers again and again, and caches no metadata for now: give its host more CPU time.",
+                "The client {} is late again and again, which holds up writers, and caches no metadata for now: give its host more CPU time.",
                 output::printable(client)
             ))?;
         }

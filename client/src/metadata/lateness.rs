@@ -1,11 +1,16 @@
-//! Notices that this client holds up writers again and again. Pure: time is an argument.
+//! Notices that this client holds up writers again and again.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// Time between two requests for changes from which on a client is late. A node holds a request for
-/// 0.25 s, and a kernel may take 0.5 s to forget a name.
-pub(super) const LATE_AFTER: Duration = Duration::from_secs(1);
+use tokio::time::timeout_at;
+
+/// Own delay in one renewal from which on a client is late. A kernel may take 0.5 s to forget a name.
+pub(super) const LATE_AFTER: Duration = Duration::from_millis(700);
+
+/// Interval of the timer whose delays show stalls. Most renewals end before it is due.
+const TICK: Duration = Duration::from_millis(300);
 
 /// Time for which a client that is late too often caches nothing.
 pub(super) const SUSPENSION: Duration = Duration::from_secs(30);
@@ -30,9 +35,33 @@ impl Lateness {
     }
 }
 
+/// Awaits `future`, and adds to `stalled` the time for which this process did not run meanwhile.
+pub(super) async fn count_stalls<T>(future: impl Future<Output = T>, stalled: &mut Duration) -> T {
+    let mut future = pin!(future);
+    loop {
+        let due = tokio::time::Instant::now() + TICK;
+        let outcome = timeout_at(due, &mut future).await;
+        *stalled += due.elapsed();
+        if let Ok(output) = outcome {
+            return output;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use tokio::time::{advance, sleep};
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_node_is_no_stall_of_this_process() {
+        let (second, mut stalled) = (Duration::from_secs(1), Duration::ZERO);
+        count_stalls(sleep(2 * second), &mut stalled).await;
+        assert!(stalled < TICK);
+        count_stalls(advance(2 * second), &mut stalled).await;
+        assert!(stalled > LATE_AFTER);
+    }
 
     #[test]
     fn only_lateness_that_repeats_within_a_minute_is_too_much() {

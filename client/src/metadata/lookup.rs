@@ -297,7 +297,10 @@ impl MetadataService {
     /// Asks for `path` once: the node that owns its directory, or the store if there is no such node, or it fails or is slow.
     async fn ask_store(self: &Arc<Self>, snapshot: &Snapshot, path: &str) -> LookupOutcome {
         let place = MountedPath::of(&snapshot.view().mounts, path);
-        let dir = change::parent(path).unwrap_or(path);
+        // A mount's root is watched by itself, or writers in the mounts beside it would wait for this client.
+        let dir = change::parent(path)
+            .filter(|_| place.mount_here().is_none())
+            .unwrap_or(path);
         self.watch(dir, false).await;
         if let Some(mount) = place.mount_here() {
             let asked = self.context_in(snapshot, Some(mount), dir, false);

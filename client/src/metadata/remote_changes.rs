@@ -7,17 +7,17 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use millpond_net::block_client::PeerAddr;
-use millpond_proto::PathChange;
 use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::lease::LEASE;
 use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::query::{LeaseAnswer, PathQuery, WatchPosition};
+use millpond_proto::{ClusterView, PathChange};
 use rand::seq::IteratorRandom as _;
 use tokio::time::{sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::metadata::MetadataService;
-use crate::metadata::lateness::{LATE_AFTER, Lateness, SUSPENSION};
+use crate::metadata::lateness::{LATE_AFTER, Lateness, SUSPENSION, count_stalls};
 
 /// First pause after a node has granted no lease.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -30,9 +30,6 @@ const PAUSE_WITHOUT_NODES: Duration = Duration::from_millis(100);
 
 /// Longest time that the first look-ups of a client wait for its first lease, so that their answers can be cached.
 const FIRST_LEASE_PATIENCE: Duration = Duration::from_millis(500);
-
-/// Delay of a timer from which on this process was short of CPU time.
-const OVERSLEPT: Duration = Duration::from_millis(100);
 
 /// The time until which this client is sure to be told of every change.
 #[derive(Debug)]
@@ -91,7 +88,9 @@ impl MetadataService {
 pub(crate) async fn follow(service: Weak<MetadataService>) {
     let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
     let (mut held, mut lateness) = (None::<HeldLease>, Lateness::default());
+    let mut view = None;
     while let Some(service) = service.upgrade() {
+        publish_new_mounts(&service, &mut view);
         let had_lease = held.is_some();
         let Some(node) = choose_node(&service, held.as_ref()) else {
             give_up_lease(&service, held.take().is_some()).await;
@@ -99,18 +98,14 @@ pub(crate) async fn follow(service: Weak<MetadataService>) {
             sleep(PAUSE_WITHOUT_NODES).await;
             continue;
         };
-        let (began, before) = (
-            Instant::now(),
-            held.as_ref().map(|it| (it.end, it.was_awaited)),
-        );
-        held = renew(&service, node, held).await;
-        // A renewal that fails in time shows a slow node, and one that fails later a slow client.
-        let has_held_up = |(end, was_awaited): (Instant, bool)| match &held {
-            Some(held) => was_awaited || held.was_awaited,
-            None => was_awaited || end.elapsed() > OVERSLEPT,
-        };
-        if began.elapsed() > LATE_AFTER
-            && before.is_some_and(has_held_up)
+        let was_awaited = held.as_ref().map(|held| held.was_awaited);
+        let mut own_delay = Duration::ZERO;
+        held = renew(&service, node, held, &mut own_delay).await;
+        // A client whose lease has ended cannot know whether writers have waited for it.
+        let may_be_awaited =
+            |was_awaited| was_awaited || held.as_ref().is_none_or(|it| it.was_awaited);
+        if own_delay > LATE_AFTER
+            && was_awaited.is_some_and(may_be_awaited)
             && lateness.record(Instant::now())
         {
             held = None;
@@ -127,11 +122,26 @@ pub(crate) async fn follow(service: Weak<MetadataService>) {
     }
 }
 
+/// Tells the followers of the mounts that differ from those in `known`, the view of the last call.
+fn publish_new_mounts(service: &MetadataService, known: &mut Option<Arc<ClusterView>>) {
+    let view = Arc::clone(service.cluster.snapshot().view());
+    let Some(known) = known
+        .replace(Arc::clone(&view))
+        .filter(|known| !Arc::ptr_eq(known, &view))
+    else {
+        return;
+    };
+    for path in known.mounts.differing_paths(&view.mounts) {
+        let (path, recursive) = (path.to_string(), true);
+        service.publish(PathChange { path, recursive });
+    }
+}
+
 /// Gives up the lease for [`SUSPENSION`], so that no writer waits for this client.
 async fn suspend(service: Arc<MetadataService>) {
     tracing::warn!(
         seconds = SUSPENSION.as_secs(),
-        "this client has held up writers again and again, so it caches no metadata for a while; give its host more CPU time"
+        "this client is late again and again, which holds up writers, so it caches no metadata for a while; give its host more CPU time"
     );
     let (snapshot, watched) = (service.cluster.snapshot(), service.watching.paths());
     let mounts = watched
@@ -186,27 +196,28 @@ fn choose_node(service: &MetadataService, held: Option<&HeldLease>) -> Option<Pe
 }
 
 /// Confirms the changes so far to `node`, applies those that it reports next, and returns the new lease. Returns `None` if
-/// that is not done before the `held` one ends.
+/// that is not done before the `held` one ends. Adds the time that this process loses, and not the node, to `own_delay`.
 async fn renew(
     service: &Arc<MetadataService>,
     node: PeerAddr,
     held: Option<HeldLease>,
+    own_delay: &mut Duration,
 ) -> Option<HeldLease> {
     let deadline = held
         .as_ref()
         .map_or_else(|| Instant::now() + LEASE, |held| held.end);
-    timeout_at(deadline.into(), service.feed.wait_for_followers())
-        .await
-        .ok()?;
+    let began = Instant::now();
+    let confirmed = timeout_at(deadline.into(), service.feed.wait_for_followers()).await;
+    *own_delay += began.elapsed();
+    confirmed.ok()?;
     let seen = held.map(|held| held.seen);
     let query = PathQuery::Lease {
         seen,
         origin: service.origin,
     };
     let end = Instant::now() + LEASE;
-    let news = service
-        .ask_node::<LeaseAnswer>(&node, NodeOp::Watch, query, deadline)
-        .await;
+    let asking = service.ask_node::<LeaseAnswer>(&node, NodeOp::Watch, query, deadline);
+    let news = count_stalls(asking, own_delay).await;
     let news = news.inspect_err(|error| {
         tracing::debug!(node = %node.id, error = error as &dyn std::error::Error, "this node grants no lease");
     });
