@@ -72,6 +72,9 @@ struct Inner {
     limit: AtomicU64,
     /// The most cached files for which the file system has inodes.
     max_files: AtomicU64,
+    /// Locked while a writer makes room. An evicted file's space is free only a moment later, and another writer would
+    /// evict a second one. Taken before `names`.
+    evicting: Mutex<()>,
     /// Locked while files are created, removed or opened by name. Taken before `index`.
     names: Mutex<()>,
     index: Mutex<Index>,
@@ -189,6 +192,7 @@ impl Inner {
             capacity,
             limit: AtomicU64::new(capacity),
             max_files: AtomicU64::new(u64::MAX),
+            evicting: Mutex::default(),
             names: Mutex::default(),
             index: Mutex::new(Index::new(most_open())),
             used: Arc::default(),

@@ -117,19 +117,26 @@ impl Inner {
     /// Adds `bytes` to `charge`, the disk space account of the file `keep`, and evicts other files if necessary.
     /// Returns `false` if there is no space.
     pub(super) fn charge_space(&self, charge: &SpaceCharge, bytes: u64, keep: FileId) -> bool {
-        loop {
-            {
-                // Under this lock the sum is exact, so that it never exceeds the capacity.
-                let _index = self.index.lock();
-                if self.used.load(Ordering::Relaxed) + bytes <= self.limit.load(Ordering::Relaxed) {
-                    charge.add(bytes);
-                    return true;
-                }
+        let try_charge = || {
+            // Under this lock the sum is exact, so that it never exceeds the capacity.
+            let _index = self.index.lock();
+            let fits =
+                self.used.load(Ordering::Relaxed) + bytes <= self.limit.load(Ordering::Relaxed);
+            if fits {
+                charge.add(bytes);
             }
+            fits
+        };
+        if try_charge() {
+            return true;
+        }
+        let _turn = self.evicting.lock();
+        while !try_charge() {
             if !self.evict_one(Some(&keep)) {
                 return false;
             }
         }
+        true
     }
 
     /// Returns the number of cached files.
