@@ -184,8 +184,9 @@ fn a_busy_mount_stays_below_its_limit_and_status_shows_its_use_of_memory() {
             });
         }
     });
-    let peak = memory_of(mount.id(), "VmHWM:");
-    let limit = LIMIT + 64 * MIB;
+    // The code of a debug program alone takes more than the 64 MiB by which a mount may exceed its limit.
+    let peak = memory_of(mount.id(), "VmHWM:") - memory_of(mount.id(), "RssFile:");
+    let limit = LIMIT + 16 * MIB;
     assert!(peak <= limit, "{} MiB of {} MiB", peak / MIB, limit / MIB);
     let status = Command::new(MILLPOND)
         .args(["status", "-o", "json"])
