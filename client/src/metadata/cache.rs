@@ -2,10 +2,8 @@
 //!
 //! Time is an argument, so that tests need not wait.
 
-mod create_bursts;
 mod directory;
 mod listings;
-mod name_group;
 mod pending;
 
 use std::fmt;
@@ -13,7 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use millpond_names::{Answer, ListingId, NameCache, NameLimits, NameState, Search};
+use millpond_names::{
+    Answer, CreateBursts, ListingId, NameCache, NameGroup, NameLimits, NameState, Search,
+};
 use millpond_proto::change::{self, ChangeLog, PathChange};
 use millpond_proto::{ClusterView, FileVersion, MetadataMode, MetadataTrust};
 use millpond_ufs::NamePage;
@@ -27,13 +27,10 @@ use crate::cluster::snapshot::Snapshot;
 use crate::error::ClientError;
 use crate::metadata::key_answers::KeyAnswers;
 
-pub(crate) use create_bursts::LARGEST as LARGEST_GROUP;
 pub use directory::Directory;
-pub(crate) use directory::{remaining, weight_of};
+pub(crate) use directory::remaining;
 pub(crate) use listings::WholeListing;
 
-use create_bursts::CreateBursts;
-use name_group::NameGroup;
 use pending::PendingChanges;
 
 /// Most bytes for each of the caches beside that of names.
@@ -190,11 +187,6 @@ impl MetadataCache {
         self.default
     }
 
-    /// Returns the most bytes of a directory that is kept decoded.
-    pub(crate) const fn largest_directory(&self) -> u64 {
-        self.largest_directory
-    }
-
     /// Returns the number of the last known change.
     // Changes are numbered and not timed, so that clocks play no part in whether an answer is older than a change.
     pub(crate) fn seq(&self) -> u64 {
@@ -274,7 +266,13 @@ impl MetadataCache {
             };
             Some(CachedAnswer { known, valid })
         };
-        from_listing().or_else(|| self.bursts.absence(path, snapshot.generation, now))
+        from_listing().or_else(|| {
+            let (known, valid) = (
+                PathState::Absent,
+                self.bursts.absence(path, snapshot.generation, now)?,
+            );
+            Some(CachedAnswer { known, valid })
+        })
     }
 
     /// Returns the last state of `path` that the store has told, however old, with its time.
@@ -337,7 +335,8 @@ impl MetadataCache {
             return;
         }
         let now = Instant::now();
-        let group = NameGroup::new(start, page.names, asked, now);
+        let valid = asked.at..asked.at + asked.trust.absence();
+        let group = NameGroup::new(start, page.names, asked.generation, valid, now);
         self.bursts.add_group(dir, group, now, |group| {
             let mark = |name: &str| group.mark_changed(name);
             self.mark_changes_since(asked.seq, dir, mark).is_some()

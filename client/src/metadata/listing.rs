@@ -25,7 +25,6 @@ use crate::metadata::cache::{WholeListing, remaining};
 pub(crate) use names::FileNames;
 pub(crate) use shared_listing::{ListingObserver, Listings};
 
-use shared_listing::{ListingReader, NextPage};
 use store_listing::ListedDirectory;
 
 /// The pages of a directory.
@@ -207,29 +206,14 @@ async fn read_directory(
         may_be_absent: fixed,
         hidden: place.children.into_iter().collect::<HashSet<_>>(),
     };
-    // The entries of mounts come from other stores and expire at other times, so nobody else may join this listing.
-    let whole = target.hidden.is_empty();
-    let reader = service.listings.join(&service, target, asked, whole);
+    let reader = service.listings.join(&service, target, asked);
     // A listing that has ended since the caller looked at the cache cannot be joined any more, but is cached now.
     let cached = list_cached(&service, &path, is_requested);
-    Ok(cached.unwrap_or_else(|| first.chain(read_pages(service, reader)).boxed()))
-}
-
-/// Returns the pages that `reader` gets. If the shared listing has dropped pages that it needs, it goes on with a
-/// listing of its own.
-fn read_pages(service: Arc<MetadataService>, reader: ListingReader) -> Pages {
-    stream::unfold(Some((service, reader)), |state| async {
-        let (service, mut reader) = state?;
-        loop {
-            match reader.next(&service).await {
-                NextPage::Page(page) => return Some((Ok(page), Some((service, reader)))),
-                NextPage::End => return None,
-                NextPage::Failed(error) => return Some((Err(error), None)),
-                NextPage::Behind => reader = reader.detach(&service),
-            }
-        }
-    })
-    .boxed()
+    let pages = stream::try_unfold((service, reader), |(service, mut reader)| async {
+        let page = reader.next(&service).await?;
+        Ok(page.map(|page| (page, (service, reader))))
+    });
+    Ok(cached.unwrap_or_else(|| first.chain(pages).boxed()))
 }
 
 /// Returns a page with the `names` in the directory `path` that exist because of mounts; `None` if there are none.

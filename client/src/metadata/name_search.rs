@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use millpond_names::LARGEST_GROUP;
 use millpond_proto::ErrorKind;
 use millpond_proto::change::split;
 use tokio::time::timeout;
@@ -11,7 +12,7 @@ use tokio::time::timeout;
 use crate::cluster::namespace::MountedPath;
 use crate::flights::SharedCall;
 use crate::metadata::MetadataService;
-use crate::metadata::cache::{CachedAnswer, LARGEST_GROUP};
+use crate::metadata::cache::CachedAnswer;
 
 /// Identifies a group that is being listed: the generation of the mount table, the directory, and the text with which
 /// its names begin.

@@ -143,8 +143,8 @@ async fn a_directory_too_large_for_the_cache_is_listed_in_bounded_memory() {
     let mut seen = Vec::new();
     while let Some(page) = pages.next().await {
         seen.extend(page.unwrap().entries().iter().map(|e| e.name.to_string()));
-        let held = fs.services.metadata.listings.held();
-        assert!(held < 2 << 20, "{held} bytes of pages are held");
+        let held = fs.memory().metadata;
+        assert!(held < 1 << 20, "{held} bytes of pages are held");
     }
     let expected: Vec<String> = (0..total).map(|i| format!("f{i:05}")).collect();
     assert!(seen == expected, "{} of {}", seen.len(), expected.len());
@@ -159,8 +159,6 @@ async fn a_directory_too_large_for_the_cache_is_listed_in_bounded_memory() {
         seen.extend(page.unwrap().entries().iter().map(|e| e.name.to_string()));
     }
     assert!(seen == expected, "{} of {}", seen.len(), expected.len());
-    drop((pages, slow));
-    assert_eq!(fs.services.metadata.listings.held(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -49,7 +49,10 @@ async fn a_load_avoids_a_dead_owner_and_returns_the_error_of_a_failing_one() {
 
 #[tokio::test]
 async fn a_file_that_was_replaced_is_stale() {
-    let (cluster, store) = cluster(1).await;
+    let (store, uri) = fresh_store();
+    store.put("f", pattern(3, SIZE));
+    let cluster = Cluster::start_with(1, &uri, false, &[("metadata", "immutable")], small()).await;
+    wait_for("a lease", || cluster.fs.hears_changes()).await;
     cluster.fs.stat("/data/f").await.unwrap();
     store.put("f", pattern(4, SIZE));
     let error = cluster.fs.load("/data/f").await.unwrap_err();

@@ -92,11 +92,12 @@ impl BlockService for Shared {
                     seen: WatchPosition { log: 1, seq: 0 },
                     changes: Some(Vec::new()),
                 };
-                let answer = query::encode(&LeaseAnswer {
-                    news,
-                    pending: Vec::new(),
-                })
-                .unwrap();
+                let pending = Vec::new();
+                let answer = match request.query {
+                    Some(PathQuery::WatchPaths { .. }) => query::encode(&news.seen.seq),
+                    _ => query::encode(&LeaseAnswer { news, pending }),
+                };
+                let answer = answer.unwrap();
                 let sums = page_checksums(&answer);
                 reply.send(Tier::Memory, answer.into(), &sums).await
             }

@@ -69,7 +69,7 @@ pub(crate) fn remaining(since: Instant, span: Duration, now: Instant) -> Duratio
 }
 
 /// Returns the bytes that `entry` takes in memory.
-pub(crate) fn weight_of(entry: &DirEntry) -> u64 {
+fn weight_of(entry: &DirEntry) -> u64 {
     (ENTRY_OVERHEAD + entry.name.len() + weight_of_texts(&entry.attr)) as u64
 }
 

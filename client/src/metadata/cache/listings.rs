@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use millpond_names::{ListingId, NameCache, NamesPage, PageContent, SharedPage};
+use millpond_names::{ListingId, NameCache, NamesPage, PageContent, PageId, SharedPage};
 use millpond_proto::{MetadataTrust, MountId};
 use millpond_ufs::{Ufs, UfsEntry};
 
 use super::directory::ENTRY_OVERHEAD;
 use super::{CachedState, Directory, LookupContext, MetadataCache};
-use crate::attr::{Attr, DirEntry};
+use crate::attr::DirEntry;
 use crate::cluster::namespace;
 use crate::cluster::snapshot::Snapshot;
 
@@ -38,10 +38,7 @@ impl MetadataCache {
     pub(crate) fn whole_listing(&self, path: &str, snapshot: &Snapshot) -> Option<WholeListing> {
         let names = self.names_in(snapshot)?;
         let listing = names.whole_listing(path)?;
-        let page = |number| match names.page((listing.id, number))?.0 {
-            PageContent::Resident(page) => Some(page),
-            _ => None,
-        };
+        let page = |number| resident_page(&names, (listing.id, number));
         let pages = (0..listing.pages).map(page).collect::<Option<_>>()?;
         drop(names);
         let (mount, below) = snapshot.view().mounts.resolve(path)?;
@@ -125,6 +122,11 @@ impl MetadataCache {
         }
     }
 
+    /// Returns a page of a listing, unless that has left the cache.
+    pub(crate) fn listed_page(&self, id: PageId) -> Option<NamesPage> {
+        resident_page(&self.names.lock().cache, id)
+    }
+
     /// Records that the listing `id` is complete.
     pub(crate) fn end_listing(&self, id: ListingId) {
         self.names.lock().cache.end_listing(id);
@@ -154,7 +156,6 @@ impl MetadataCache {
             if let Some(super::PathState::Present(old)) = known
                 && (old.kind, old.size, &old.version) == (new.kind.into(), new.size, &new.version)
             {
-                let old: &Attr = old;
                 new.mode = new.mode.or(old.mode);
                 new.uid = new.uid.or(old.uid);
                 new.gid = new.gid.or(old.gid);
@@ -163,5 +164,12 @@ impl MetadataCache {
                 new.ctime = new.ctime.or(old.ctime);
             }
         }
+    }
+}
+
+fn resident_page(names: &NameCache<CachedState>, id: PageId) -> Option<NamesPage> {
+    match names.page(id)?.0 {
+        PageContent::Resident(page) => Some(page),
+        _ => None,
     }
 }

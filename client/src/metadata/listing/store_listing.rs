@@ -88,11 +88,6 @@ impl StoreListing {
         }
     }
 
-    /// Returns the directory that is listed.
-    pub(super) const fn target(&self) -> &ListedDirectory {
-        &self.target
-    }
-
     /// Returns the next page that is not empty; `None` at the end. A transient failure is retried until the client's
     /// deadline.
     ///

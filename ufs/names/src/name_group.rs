@@ -3,9 +3,8 @@
 //! One request finds a group, however large its directory is. It shows which names with that beginning do not exist.
 
 use std::collections::HashSet;
+use std::ops::Range;
 use std::time::{Duration, Instant};
-
-use super::{LookupContext, remaining};
 
 /// Most names of a group, with those that changed. A group with more is dropped.
 const MOST_NAMES: usize = 1 << 12;
@@ -13,11 +12,15 @@ const MOST_NAMES: usize = 1 << 12;
 /// A group as its store returned it. It tells which names are absent, and nothing about the others.
 // Some stores take a request for the attributes of each name, and a program that creates files needs none.
 #[derive(Debug)]
-pub(crate) struct NameGroup {
+#[non_exhaustive]
+pub struct NameGroup {
     start: Box<str>,
     /// The names that existed, and those that changed since.
     names: HashSet<Box<str>>,
-    asked: LookupContext,
+    /// The generation of the mount table in which the directory was resolved.
+    generation: u64,
+    /// The time from which on the group shows no absence.
+    expires_at: Instant,
     /// Time from which on the group is listed again if files are being created in it.
     renewed_at: Instant,
     /// Files that were created in it since it was listed.
@@ -25,16 +28,24 @@ pub(crate) struct NameGroup {
 }
 
 impl NameGroup {
-    /// Returns the group of `names`, which begin with `start`. The answer to the question `asked` came at `now`.
-    pub(crate) fn new(start: &str, names: Vec<String>, asked: LookupContext, now: Instant) -> Self {
-        let took = now.saturating_duration_since(asked.at);
+    /// Returns the group of `names`, which begin with `start`. It is `valid` from the question to the
+    /// store on, whose answer came at `now`.
+    pub fn new(
+        start: &str,
+        names: Vec<String>,
+        generation: u64,
+        valid: Range<Instant>,
+        now: Instant,
+    ) -> Self {
+        let took = now.saturating_duration_since(valid.start);
         // The next answer may take twice as long. A store that is slower still is asked half of the time at most.
-        let in_time = asked.trust.absence().saturating_sub(2 * took);
+        let in_time = (valid.end - valid.start).saturating_sub(2 * took);
         Self {
             start: start.into(),
             names: names.into_iter().map(Box::from).collect(),
-            asked,
-            renewed_at: asked.at + in_time.max(2 * took),
+            generation,
+            expires_at: valid.end,
+            renewed_at: valid.start + in_time.max(2 * took),
             new_files: 0,
         }
     }
@@ -51,12 +62,12 @@ impl NameGroup {
 
     /// Reports whether the group still answers at `now`, in this `generation` of the mount table.
     pub(crate) fn is_valid(&self, generation: u64, now: Instant) -> bool {
-        self.asked.generation == generation && !self.absence_valid(now).is_zero()
+        self.generation == generation && !self.absence_valid(now).is_zero()
     }
 
     /// Returns how long it is still valid at `now` that names which the group lacks do not exist.
     pub(crate) fn absence_valid(&self, now: Instant) -> Duration {
-        remaining(self.asked.at, self.asked.trust.absence(), now)
+        self.expires_at.saturating_duration_since(now)
     }
 
     /// Reports whether the store had no `name`, and it did not change since.
@@ -65,7 +76,7 @@ impl NameGroup {
     }
 
     /// Marks `name` as changed, so that the group no longer answers for it. Returns `false` if too many names changed.
-    pub(crate) fn mark_changed(&mut self, name: &str) -> bool {
+    pub fn mark_changed(&mut self, name: &str) -> bool {
         if self.covers(name) {
             self.names.insert(name.into());
         }

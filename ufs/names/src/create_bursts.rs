@@ -14,8 +14,7 @@ use millpond_proto::change::split;
 use millpond_ufs::NamePage;
 use parking_lot::Mutex;
 
-use super::name_group::NameGroup;
-use super::{CachedAnswer, PathState};
+use crate::name_group::NameGroup;
 
 /// Names within [`WINDOW`] after which groups of names are listed.
 const FIRST: u32 = 3;
@@ -25,10 +24,10 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// Most names of a group.
 // A thousand sequential numbers do not fit, so groups of numbers have a hundred names. Short answers are fast.
-pub(crate) const LARGEST: usize = 512;
+pub const LARGEST_GROUP: usize = 512;
 
 /// A group with fewer names than this is small: the next one may have a shorter beginning.
-const SMALL: usize = LARGEST / 8;
+const SMALL: usize = LARGEST_GROUP / 8;
 
 /// New files that are needed for a group to be listed again before it expires.
 const FOR_A_GROUP: u32 = 8;
@@ -50,7 +49,8 @@ const GROUPS: usize = 32;
 
 /// The directories in which names are looked up in vain, or files are created.
 #[derive(Debug, Default)]
-pub(crate) struct CreateBursts(Mutex<HashMap<Box<str>, DirectoryBurst>>);
+#[non_exhaustive]
+pub struct CreateBursts(Mutex<HashMap<Box<str>, DirectoryBurst>>);
 
 /// The activity in one directory, and its groups of names.
 #[derive(Debug)]
@@ -123,13 +123,13 @@ impl DirectoryBurst {
 
 impl CreateBursts {
     /// Counts the look-up of an absent name in `dir`, for which the store was asked.
-    pub(crate) fn count_absence(&self, dir: &str, now: Instant) {
+    pub fn count_absence(&self, dir: &str, now: Instant) {
         self.update(dir, now, |burst| burst.count_name(now));
     }
 
     /// Counts the file `name` that is created in `dir`. Returns the beginning of its group if that is to be listed
     /// again now, before it expires.
-    pub(crate) fn count_new_file(&self, dir: &str, name: &str, now: Instant) -> Option<String> {
+    pub fn count_new_file(&self, dir: &str, name: &str, now: Instant) -> Option<String> {
         self.update(dir, now, |burst| {
             burst.count_name(now);
             let mut groups = burst.groups.iter_mut().rev();
@@ -142,7 +142,7 @@ impl CreateBursts {
 
     /// Returns the beginning of the group that is to be listed for the look-up of `name` in `dir`; `None` if the name
     /// has to be looked up by itself.
-    pub(crate) fn group_to_list(
+    pub fn group_to_list(
         &self,
         dir: &str,
         name: &str,
@@ -158,13 +158,8 @@ impl CreateBursts {
         (!is_known && burst.may_list(now)).then(|| start.to_owned())
     }
 
-    /// Returns the answer for `path` if a group shows that it does not exist.
-    pub(crate) fn absence(
-        &self,
-        path: &str,
-        generation: u64,
-        now: Instant,
-    ) -> Option<CachedAnswer> {
+    /// Returns for how long `path` still counts as absent, if a group shows that it is.
+    pub fn absence(&self, path: &str, generation: u64, now: Instant) -> Option<Duration> {
         let (dir, name) = split(path)?;
         let mut bursts = self.0.lock();
         let burst = bursts.get_mut(dir)?;
@@ -173,15 +168,12 @@ impl CreateBursts {
         let valid = group.absence_valid(now);
         burst.answered = burst.answered.saturating_add(1);
         burst.count_name(now);
-        Some(CachedAnswer {
-            known: PathState::Absent,
-            valid,
-        })
+        Some(valid)
     }
 
     /// Keeps `group`, which was listed in `dir`. `mark_changes` marks the names that changed since then, and returns
     /// `false` if the group is outdated.
-    pub(crate) fn add_group(
+    pub fn add_group(
         &self,
         dir: &str,
         mut group: NameGroup,
@@ -213,7 +205,7 @@ impl CreateBursts {
 
     /// Records that `page` was listed in `dir`: the names that begin with `start`, as `name` does. Chooses the beginning
     /// of the next group by their number.
-    pub(crate) fn record_listing(&self, dir: &str, name: &str, start: &str, page: &NamePage) {
+    pub fn record_listing(&self, dir: &str, name: &str, start: &str, page: &NamePage) {
         let mut bursts = self.0.lock();
         let Some(burst) = bursts.get_mut(dir) else {
             return;
@@ -231,14 +223,14 @@ impl CreateBursts {
     }
 
     /// Has the names in `dir` looked up one by one for a while, since the store did not list a group.
-    pub(crate) fn pause(&self, dir: &str, now: Instant) {
+    pub fn pause(&self, dir: &str, now: Instant) {
         if let Some(burst) = self.0.lock().get_mut(dir) {
             burst.pause(now);
         }
     }
 
     /// Forgets what the groups tell about the paths that `change` concerns.
-    pub(crate) fn forget(&self, change: &PathChange) {
+    pub fn forget(&self, change: &PathChange) {
         let mut bursts = self.0.lock();
         if bursts.is_empty() {
             return;
@@ -293,7 +285,7 @@ fn longer_beginning(name: &str, start: &str, some: &[String]) -> usize {
     let mut ends = (start.len() + 1..name.len()).filter(|end| name.is_char_boundary(*end));
     let is_small = |end: &usize| {
         let alike = some.iter().filter(|other| other.starts_with(&name[..*end]));
-        alike.count() <= LARGEST / 2
+        alike.count() <= LARGEST_GROUP / 2
     };
     ends.find(is_small).unwrap_or(name.len())
 }

@@ -1,9 +1,6 @@
 use std::ops::Range;
 
-use millpond_proto::{MetadataMode, MetadataTrust};
-
 use super::*;
-use crate::metadata::cache::LookupContext;
 
 /// Absence is believed for half of this.
 const TTL: Duration = Duration::from_secs(1);
@@ -14,16 +11,9 @@ const COMPLETE: NamePage = NamePage {
     is_complete: true,
 };
 
-fn asked(at: Instant) -> LookupContext {
-    LookupContext {
-        generation: 1,
-        seq: 0,
-        at,
-        trust: MetadataTrust {
-            mode: MetadataMode::Ttl,
-            ttl: TTL,
-        },
-    }
+/// Returns the time for which an answer is valid if the store is asked `at`.
+fn valid(at: Instant) -> Range<Instant> {
+    at..at + TTL / 2
 }
 
 fn change(path: &str, recursive: bool) -> PathChange {
@@ -36,7 +26,7 @@ fn change(path: &str, recursive: bool) -> PathChange {
 /// Keeps the group of `names` that begin with `start`, which the store of `/d` returns at once.
 fn add(bursts: &CreateBursts, start: &str, names: &[&str], at: Instant) {
     let names = names.iter().map(|name| (*name).to_owned()).collect();
-    let group = NameGroup::new(start, names, asked(at), at);
+    let group = NameGroup::new(start, names, 1, valid(at), at);
     bursts.add_group("/d", group, at, |_| true);
 }
 
@@ -105,9 +95,14 @@ fn the_beginning_gets_longer_until_the_group_is_small_enough() {
     };
     let next = |name| bursts.group_to_list("/d", name, 1, start);
     assert_eq!(next("img_04200").as_deref(), Some(""));
-    bursts.record_listing("/d", "img_04200", "", &first(0..LARGEST));
+    bursts.record_listing("/d", "img_04200", "", &first(0..LARGEST_GROUP));
     assert_eq!(next("img_04200").as_deref(), Some("img_04"));
-    bursts.record_listing("/d", "img_04200", "img_04", &first(4000..4000 + LARGEST));
+    bursts.record_listing(
+        "/d",
+        "img_04200",
+        "img_04",
+        &first(4000..4000 + LARGEST_GROUP),
+    );
     assert_eq!(next("img_04200").as_deref(), Some("img_042"));
     bursts.record_listing("/d", "img_04200", "img_042", &COMPLETE);
     assert_eq!(next("img_04300").as_deref(), Some("img_043"), "never again");
@@ -120,7 +115,7 @@ fn a_group_is_listed_again_before_it_expires_while_files_are_created_in_it() {
     let start = Instant::now();
     let bursts = busy(start);
     let ms = Duration::from_millis;
-    let group = NameGroup::new("f", Vec::new(), asked(start), start + ms(50));
+    let group = NameGroup::new("f", Vec::new(), 1, valid(start), start + ms(50));
     bursts.add_group("/d", group, start + ms(50), |_| true);
     let due = |n, at| {
         let made = (0..n).filter_map(|_| bursts.count_new_file("/d", "f1", start + at));
@@ -159,7 +154,7 @@ fn memory_is_bounded() {
     for number in 0..10 * DIRECTORIES {
         let dir = format!("/{number}");
         bursts.count_absence(&dir, now);
-        let group = NameGroup::new("", Vec::new(), asked(now), now);
+        let group = NameGroup::new("", Vec::new(), 1, valid(now), now);
         bursts.add_group(&dir, group, now, |_| true);
         let bursts = bursts.0.lock();
         assert!(bursts.len() <= DIRECTORIES);
