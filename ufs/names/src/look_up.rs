@@ -31,7 +31,10 @@ pub async fn look_up(
             Ok(ObjectAnswer::Info(info)) if is_same_state(&info.metadata, known) => {
                 return Ok(Some(known.clone()));
             }
-            Err(error) if error.kind().is_transient() => return Err(error),
+            Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Busy) => {
+                return Err(error);
+            }
+            // Some stores and proxies fail every HEAD, and are looked up without one.
             Ok(_) | Err(_) => {}
         }
     }

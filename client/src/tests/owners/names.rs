@@ -87,6 +87,10 @@ async fn an_expired_file_costs_a_head_and_its_changes_are_seen() {
         assert_eq!(fs.stat(&path).await.unwrap().size, 1);
         let asked = cluster.server.counters();
         assert_eq!((asked.heads, asked.requests), (1, 1));
+        let faults = cluster.server.faults();
+        faults.fail_next_of(millpond_s3_fixture::S3Op::Head, u64::MAX, 501);
+        assert_eq!(fs.stat(&path).await.unwrap().size, 1);
+        faults.clear();
         cluster.server.put("bucket", &key, "longer");
         assert_eq!(fs.stat(&path).await.unwrap().size, 6);
         cluster.server.delete("bucket", &key);
