@@ -150,7 +150,10 @@ async fn a_directory_too_large_for_the_cache_is_listed_in_bounded_memory() {
     assert!(seen == expected, "{} of {}", seen.len(), expected.len());
     assert_eq!(server.counters().requests, 20);
     assert!(fs.list_cached("/d").is_none());
-    assert!(fs.look_up_cached("/d/f00001").is_none(), "an evicted page answers");
+    assert!(
+        fs.look_up_cached("/d/f00001").is_none(),
+        "an evicted page answers"
+    );
     assert_eq!(fs.stat_cached("/d/f19999").map(|attr| attr.size), Some(1));
 
     // The slow reader continues where it was, without gaps and repetitions.
