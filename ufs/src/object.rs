@@ -463,7 +463,7 @@ struct TreeListing<B> {
     below: String,
     pager: EntryPager,
     next: NextPage,
-    /// Those of all pages so far, because the pager holds entries back.
+    /// The folder blobs of all pages so far, because the pager holds entries back.
     folder_blobs: Option<HashSet<String>>,
 }
 

@@ -135,7 +135,7 @@ impl FileSystem {
     /// stay, and `note` gets an error for their directories.
     ///
     /// # Errors
-    /// Those of [`remove_all`](Self::remove_all).
+    /// The errors of [`remove_all`](Self::remove_all).
     pub async fn remove_listed(
         &self,
         path: &str,

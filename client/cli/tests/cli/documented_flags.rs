@@ -9,7 +9,7 @@ use millpond_coordinator::CoordinatorArgs;
 /// Most commands that a row names. A flag of more commands is listed as one of "many".
 const MAX_NAMED_COMMANDS: usize = 8;
 
-/// How much of a flag's help a row has.
+/// The part of a flag's help that its row shows.
 #[derive(Clone, Copy, PartialEq)]
 enum Help {
     Summary,
