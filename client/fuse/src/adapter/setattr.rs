@@ -17,7 +17,6 @@ use crate::{caller, control, quota};
 /// The attributes to change.
 #[derive(Debug)]
 pub(crate) struct SetattrRequest {
-    caller: CallingUser,
     /// The new size, for `truncate`.
     size: Option<u64>,
     /// True if the file loses its set-user-ID and set-group-ID bits.
@@ -37,7 +36,6 @@ impl SetattrRequest {
         clears_setid_bits: bool,
     ) -> Self {
         Self {
-            caller: CallingUser::current(),
             size,
             clears_setid_bits,
             attributes: AttributeChange {
@@ -75,7 +73,7 @@ pub(super) fn setattr(
         return read_only::refuse(mount, |errno| reply.error(errno));
     }
     let timer = mount.metrics.start(FuseOp::Write);
-    let (task, tid) = (Arc::clone(mount), caller::current());
+    let (task, tid, user) = (Arc::clone(mount), caller::current(), CallingUser::current());
     let request = async move {
         let answer = |changed| match changed {
             Some(Ok((attr, valid))) => {
@@ -88,7 +86,7 @@ pub(super) fn setattr(
             }
             None => reply.error(Errno::EINTR),
         };
-        let work = Box::pin(change_attributes(&task, ino, fh, wanted));
+        let work = Box::pin(change_attributes(&task, ino, fh, wanted, user));
         caller::answer_when_done(tid, work, answer).await;
     };
     mount.run_to_end(request.instrument(tracing::debug_span!("setattr", ino = ino.0)));
@@ -104,6 +102,7 @@ async fn change_attributes(
     ino: INodeNo,
     fh: Option<FileHandle>,
     mut wanted: SetattrRequest,
+    user: CallingUser,
 ) -> Result<(FileAttr, Duration), Errno> {
     let failed = |error| log_failure("setattr", &error);
     let draft = match wanted.size {
@@ -114,7 +113,7 @@ async fn change_attributes(
         mount
             .attr_defaults
             .creators
-            .note(ino.0, &draft.attr(), || wanted.caller.uid());
+            .note(ino.0, &draft.attr(), || user.uid());
     }
     let _paths = volume::keep_paths(mount).await;
     if wanted.clears_setid_bits && wanted.attributes.mode.is_none() {

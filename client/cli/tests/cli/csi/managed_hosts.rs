@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use millpond_fuse::mountinfo;
 use millpond_ufs::keyset::Keyset;
@@ -160,6 +161,21 @@ fn a_user_other_than_root_copies_files_with_their_attributes() {
         "echo new >$m/a; chmod 600 $m/a; echo more >>$m/c"
     ));
     assert_eq!(read(pod.join("c")), "from the storemore\n");
+
+    // A file belongs to the user who replaces it, whoever has sent the request before.
+    let is_done = AtomicBool::new(false);
+    let has_replaced = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                nix::sys::statvfs::statvfs(&pod).unwrap();
+            }
+        });
+        let has_replaced =
+            (1002..1012).all(|user| succeeds(user, "echo new >$m/a; chmod 600 $m/a"));
+        is_done.store(true, Ordering::Relaxed);
+        has_replaced
+    });
+    assert!(has_replaced);
 }
 
 #[test]
