@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use millpond_proto::FileVersion;
+use millpond_proto::{ErrorKind, FileVersion, Lock, LockKind};
 use serde::{Deserialize, Serialize};
 
-use crate::error::UfsError;
+use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::write::{AttributeChange, Condition};
 
@@ -20,6 +20,40 @@ pub const VOLUME_PREFIX: &str = "volume+";
 
 /// Keeps one version of a file readable until it is dropped.
 pub type VersionHold = Arc<()>;
+
+/// The time for which locks were granted, or a lock of another client that is in their way.
+pub type LockOutcome = Result<Duration, Lock>;
+
+/// Begins a path that starts at an inode. No name has this character, so no user can write one.
+const INODE_MARK: char = '\0';
+
+/// Returns a path that leads to the inode `number` whatever its names are, also if it has none.
+/// Names may follow it. Only an [`InodeStore`] takes such paths, in all calls of [`Ufs`](crate::Ufs).
+pub fn inode_path(number: u64) -> String {
+    format!("{INODE_MARK}{number}")
+}
+
+/// Splits `path` into the inode at which it starts, if it is an [`inode_path`], and its names.
+pub fn split_inode_path(path: &str) -> (Option<u64>, &str) {
+    let split = || {
+        let rest = path.strip_prefix(INODE_MARK)?;
+        let (number, names) = rest.split_once('/').unwrap_or((rest, ""));
+        Some((Some(number.parse().ok()?), names))
+    };
+    split().unwrap_or((None, path))
+}
+
+/// Reports whether two owners cannot hold the locks `a` and `b` of one file at the same time.
+pub fn locks_conflict(a: &Lock, b: &Lock) -> bool {
+    let is_exclusive = a.kind == LockKind::Exclusive || b.kind == LockKind::Exclusive;
+    is_exclusive && a.family == b.family && a.range.overlaps(b.range)
+}
+
+/// Returns the error of a call that a store does not implement.
+fn unsupported(call: &str) -> UfsError {
+    let cause = format!("it does not know the call {call}");
+    UfsError::new(ErrorKind::Unsupported, UfsOp::Stat, VOLUME_PREFIX, cause)
+}
 
 /// The calls that [`Ufs::inodes`](crate::Ufs::inodes) adds. All entries of such a store, not only
 /// files, have a [`FileVersion::Inode`].
@@ -46,8 +80,67 @@ pub trait InodeStore: Send + Sync {
     /// The errors of [`stat_inode`](Self::stat_inode).
     async fn block_map(&self, number: u64) -> Result<BlockMap, UfsError>;
 
-    /// Returns the attributes of `path`, if the answer to a change has brought them `since` then.
+    /// Returns the attributes of `path`, if the database has sent them after `since`. Sends no query.
     fn seen_since(&self, path: &str, since: Instant) -> Option<Metadata>;
+
+    /// Returns the attributes of each name in `path`, as far as they exist.
+    ///
+    /// # Errors
+    /// `Unsupported` through a cache node; errors of the database.
+    async fn walk(&self, _path: &str) -> Result<Vec<Metadata>, UfsError> {
+        Err(unsupported("walk"))
+    }
+
+    /// Reports whether the inode `number` is below the root of this store, or has no name. The
+    /// root may be any directory of a volume.
+    ///
+    /// # Errors
+    /// The errors of [`stat_inode`](Self::stat_inode).
+    async fn contains(&self, _number: u64) -> Result<bool, UfsError> {
+        Err(unsupported("contains"))
+    }
+
+    /// Returns the first position at or after `offset` at which the file `number` has stored bytes,
+    /// or with `to_hole` has none; `None` if there is no such position within the file. Its end
+    /// counts as a hole.
+    ///
+    /// # Errors
+    /// The errors of [`stat_inode`](Self::stat_inode).
+    async fn seek(
+        &self,
+        _number: u64,
+        _offset: u64,
+        _to_hole: bool,
+    ) -> Result<Option<u64>, UfsError> {
+        Err(unsupported("seek"))
+    }
+
+    /// Replaces all locks that `client` holds on the inode `number` by `locks`, unless one of them
+    /// conflicts with those of another client. They end unless they are set again in time.
+    ///
+    /// # Errors
+    /// The errors of [`stat_inode`](Self::stat_inode).
+    async fn set_locks(
+        &self,
+        _number: u64,
+        _client: u64,
+        _locks: &[Lock],
+    ) -> Result<LockOutcome, UfsError> {
+        Err(unsupported("set_locks"))
+    }
+
+    /// Returns the lock for which [`set_locks`](Self::set_locks) would refuse `locks`.
+    ///
+    /// # Errors
+    /// Errors of the database.
+    async fn test_locks(
+        &self,
+        _number: u64,
+        _client: u64,
+        _locks: &[Lock],
+    ) -> Result<Option<Lock>, UfsError> {
+        Err(unsupported("test_locks"))
+    }
 
     /// Ends the background work of this process, so that others need not wait for its lease.
     async fn close(&self);
@@ -77,7 +170,8 @@ pub struct Patch {
     pub inode: u64,
     /// The length to which the file is cut first.
     pub cut: Option<u64>,
-    /// The ranges that get the bytes which were sent. Other sent bytes are dropped.
+    /// The ranges that get the bytes which were sent, and become holes where none were. Other sent
+    /// bytes are dropped.
     pub written: Vec<Range<u64>>,
     /// A shorter file is extended to this length, with zeros.
     pub min_size: u64,

@@ -1,11 +1,11 @@
 //! Calls to a process that can reach a store, and their answers. Both are sent as postcard.
 
-use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
+use millpond_proto::{ErrorKind, FileVersion, Lock, Refusal, SpecialFile};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{UfsError, UfsOp};
 use crate::info_cache::ObjectStamp;
-use crate::inodes::{BlockMap, Patch, Patched};
+use crate::inodes::{BlockMap, LockOutcome, Patch, Patched};
 use crate::metadata::{Metadata, NamePage, UfsEntry};
 use crate::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders};
 use crate::write::{
@@ -178,9 +178,57 @@ pub enum RemoteCall {
         patch: Box<Patch>,
         condition: Condition,
     },
+    /// [`RemoteAnswer::Position`]. Cache nodes of 0.4.0 know neither this call nor the following ones.
+    Seek {
+        number: u64,
+        offset: u64,
+        to_hole: bool,
+    },
+    /// [`RemoteAnswer::Locks`]
+    SetLocks {
+        number: u64,
+        client: u64,
+        locks: Vec<Lock>,
+    },
+    /// [`RemoteAnswer::Conflict`]
+    TestLocks {
+        number: u64,
+        client: u64,
+        locks: Vec<Lock>,
+    },
 }
 
 impl RemoteCall {
+    /// Returns the paths at which the call looks up or changes something.
+    pub(super) fn paths(&self) -> [&str; 2] {
+        match self {
+            Self::Stat { path }
+            | Self::ReadLink { path }
+            | Self::Attributes { path }
+            | Self::List { dir: path }
+            | Self::Names { dir: path, .. }
+            | Self::Put { path, .. }
+            | Self::PutOver { path, .. }
+            | Self::PutObject { path, .. }
+            | Self::Upload { path, .. }
+            | Self::UploadOver { path, .. }
+            | Self::UploadObject { path, .. }
+            | Self::Remove { path }
+            | Self::RemoveMember { path }
+            | Self::CreateDir { path, .. }
+            | Self::RemoveDir { path }
+            | Self::Symlink { path, .. }
+            | Self::MakeSpecial { path, .. }
+            | Self::SetAttributes { path, .. }
+            | Self::Object { path, .. }
+            | Self::DescribeCached { path, .. } => [path, ""],
+            Self::Copy { from, to, .. }
+            | Self::Rename { from, to, .. }
+            | Self::HardLink { from, to } => [from, to],
+            _ => ["", ""],
+        }
+    }
+
     /// Reports whether the call can change the store. Other calls can be repeated.
     pub const fn changes(&self) -> bool {
         if let Self::Object { call, .. } = self {
@@ -202,6 +250,9 @@ impl RemoteCall {
                 | Self::StatInode { .. }
                 | Self::PathsOf { .. }
                 | Self::BlockMap { .. }
+                | Self::Seek { .. }
+                | Self::SetLocks { .. }
+                | Self::TestLocks { .. }
         )
     }
 }
@@ -259,6 +310,12 @@ pub enum RemoteAnswer {
     BlockMap(BlockMap),
     /// A file after its patch.
     Patched(Patched),
+    /// The beginning of data or of a hole.
+    Position(Option<u64>),
+    /// The result of setting locks.
+    Locks(LockOutcome),
+    /// A lock that is in the way.
+    Conflict(Option<Lock>),
 }
 
 /// Properties of an open store.

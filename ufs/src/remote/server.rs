@@ -18,6 +18,7 @@ use tokio_util::task::TaskTracker;
 use super::MAX_DATA;
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
 use crate::error::{UfsError, UfsOp};
+use crate::inodes::split_inode_path;
 use crate::object_call::ObjectCall;
 use crate::ufs::{EntryStream, Ufs, read_to_bytes};
 use crate::write::{Attributes, UnfinishedStream, Upload};
@@ -121,6 +122,20 @@ impl RunningCall {
     async fn run(self, call: RemoteCall, data: Bytes) -> Result<(RemoteAnswer, Bytes), UfsError> {
         let ufs = &*self.ufs;
         let volume = || ufs.inodes().ok_or_else(|| no_pending_error(ufs));
+        // The caller may use this mount, which need not be all of its volume.
+        for path in call.paths() {
+            if let (Some(number), _) = split_inode_path(path)
+                && !volume()?.contains(number).await?
+            {
+                let cause = "the file is not below the mounted directory";
+                return Err(UfsError::new(
+                    ErrorKind::NotFound,
+                    UfsOp::Stat,
+                    ufs.uri(),
+                    cause,
+                ));
+            }
+        }
         let answer = match with_all_attributes(call) {
             RemoteCall::Open => RemoteAnswer::Opened(store_info(ufs)),
             RemoteCall::Stat { path } => RemoteAnswer::Metadata(ufs.stat(&path).await?),
@@ -256,6 +271,21 @@ impl RunningCall {
             RemoteCall::BlockMap { number } => {
                 RemoteAnswer::BlockMap(volume()?.block_map(number).await?)
             }
+            RemoteCall::Seek {
+                number,
+                offset,
+                to_hole,
+            } => RemoteAnswer::Position(volume()?.seek(number, offset, to_hole).await?),
+            RemoteCall::SetLocks {
+                number,
+                client,
+                locks,
+            } => RemoteAnswer::Locks(volume()?.set_locks(number, client, &locks).await?),
+            RemoteCall::TestLocks {
+                number,
+                client,
+                locks,
+            } => RemoteAnswer::Conflict(volume()?.test_locks(number, client, &locks).await?),
             RemoteCall::Patch {
                 upload,
                 patch,

@@ -7,8 +7,8 @@ use std::time::Instant;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_proto::{FileVersion, Refusal, SpecialFile};
-use millpond_ufs::inodes::{BlockMap, InodeStore, VersionHold};
+use millpond_proto::{FileVersion, Lock, Refusal, SpecialFile};
+use millpond_ufs::inodes::{BlockMap, InodeStore, LockOutcome, VersionHold};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
 use millpond_ufs::ufs::{ByteStream, EntryStream};
 use millpond_ufs::write::UnfinishedStream;
@@ -17,15 +17,15 @@ use millpond_ufs::{
     RenameMode, Space, Ufs, UfsEntry, UfsError, UfsOp, Upload,
 };
 
-use crate::database::{Access, Transaction};
-use crate::extents::MAX_FILE_SIZE;
+use crate::database::{Access, Transaction, nanos};
+use crate::extents::{self, MAX_FILE_SIZE};
 use crate::failure::{Failure, Result};
-use crate::inodes::{Inode, check_xattrs};
+use crate::inodes::{Inode, ROOT, check_xattrs};
 use crate::lookup::{self, Listed, PAGE_LEN, resolve};
 use crate::names::{self, Entry};
 use crate::session::SessionTasks;
 use crate::upload::{VolumeUpload, sync_blocks};
-use crate::{Volume, block_map, objects, reading};
+use crate::{Volume, block_map, locks, objects, reading};
 
 /// The files of a volume. Unlike in other stores, a version stays readable while it is held or
 /// retained, and a replaced file keeps all its names.
@@ -413,6 +413,57 @@ impl InodeStore for VolumeUfs {
             path,
         )?;
         (asked >= since).then(|| inode.metadata())
+    }
+
+    async fn walk(&self, path: &str) -> Result<Vec<Metadata>, UfsError> {
+        let inodes = self.transact(UfsOp::Stat, path, lookup::walk).await?;
+        Ok(inodes.iter().skip(1).map(Inode::metadata).collect())
+    }
+
+    async fn contains(&self, number: u64) -> Result<bool, UfsError> {
+        if self.volume.database.root == ROOT {
+            return Ok(true);
+        }
+        self.transact(UfsOp::Stat, "", move |tx, _| {
+            Ok(!lookup::paths_of(tx, number, u32::MAX)?.is_empty()
+                || Inode::get(tx, number)?.links == 0)
+        })
+        .await
+    }
+
+    async fn seek(&self, number: u64, offset: u64, to_hole: bool) -> Result<Option<u64>, UfsError> {
+        let found = self.volume.database.transact(Access::Snapshot, move |tx| {
+            extents::seek(tx, &Inode::get(tx, number)?, offset, to_hole)
+        });
+        self.volume.call(UfsOp::Stat, "", found).await
+    }
+
+    async fn set_locks(
+        &self,
+        number: u64,
+        client: u64,
+        wanted: &[Lock],
+    ) -> Result<LockOutcome, UfsError> {
+        let (wanted, lease) = (wanted.to_vec(), self.volume.lease);
+        let held = self.volume.database.transact(Access::Change, move |tx| {
+            locks::set(tx, number, client, &wanted, nanos(lease))
+        });
+        // Locks change no file, so read-only mounts take them too.
+        let held = self.volume.call(UfsOp::Stat, "", held).await?;
+        Ok(held.map_or(Ok(lease), Err))
+    }
+
+    async fn test_locks(
+        &self,
+        number: u64,
+        client: u64,
+        wanted: &[Lock],
+    ) -> Result<Option<Lock>, UfsError> {
+        let wanted = wanted.to_vec();
+        self.transact(UfsOp::Stat, "", move |tx, _| {
+            locks::conflict(tx, number, client, &wanted)
+        })
+        .await
     }
 
     async fn close(&self) {

@@ -15,6 +15,9 @@ pub(crate) const CHUNK: u64 = 64 << 20;
 /// Most bytes of a file.
 pub(crate) const MAX_FILE_SIZE: u64 = 1 << 50;
 
+/// Extents that the search for a hole loads at a time.
+const SEEK_PAGE: u64 = 256;
+
 /// The place of a range of a file. It stays right for each part of the range, so that a
 /// [`RangeMap`] can split and join extents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +143,48 @@ pub(crate) fn replace(
         )?;
     }
     Ok(())
+}
+
+/// Does the same as [`InodeStore::seek`](millpond_ufs::inodes::InodeStore::seek).
+pub(crate) fn seek(
+    tx: &Transaction<'_>,
+    inode: &Inode,
+    offset: u64,
+    to_hole: bool,
+) -> Result<Option<u64>> {
+    if offset >= inode.size {
+        return Ok(None);
+    }
+    let here = present(
+        tx,
+        inode,
+        inode.generation,
+        std::iter::once(offset..offset + 1),
+    )?;
+    let following = |from: u64, limit: u64| {
+        tx.rows::<(u64, u64)>(
+            "SELECT start, stop FROM extents WHERE inode = ?1 AND dropped = 0 AND start >= ?2
+             ORDER BY start LIMIT ?3",
+            (inode.number, from, limit),
+        )
+    };
+    let mut end = match (here.first(), to_hole) {
+        (Some(&(_, stop, ..)), true) => stop,
+        (None, false) => return Ok(following(offset, 1)?.pop().map(|(start, _)| start)),
+        _ => return Ok(Some(offset)),
+    };
+    loop {
+        let before = end;
+        for (start, stop) in following(end, SEEK_PAGE)? {
+            if start > end {
+                return Ok(Some(end));
+            }
+            end = stop;
+        }
+        if end == before {
+            return Ok(Some(end));
+        }
+    }
 }
 
 /// The columns `start`, `stop`, `slice` and `skip`.

@@ -7,11 +7,12 @@
 //! | module | holds |
 //! |---|---|
 //! | `descriptor`, `format`, `volume` | `volume.json`; making a volume; opening it |
-//! | `database`, `schema.sql` | connections and transactions; the tables |
+//! | `ownership` | the store to which a database belongs |
+//! | `database`, `schema.sql`, `additions.sql` | connections and transactions; the tables |
 //! | `inodes`, `lookup`, `names`, `extents`, `slices` | the rows, and their changes within a transaction |
 //! | `blocks`, `reading`, `upload` | the objects; reads of a version; new versions |
 //! | `driver`, `objects`, `block_map` | the calls of [`Ufs`], of gateways, and of cache nodes |
-//! | `session`, `collection`, `compaction`, `packing` | heartbeats and holds; the background work |
+//! | `session`, `worker`, `collection`, `compaction`, `packing` | heartbeats and holds; the background work |
 //! | `backup` | copies of the database in the store |
 //! | `check`, `status` | reports for operators |
 //!
@@ -21,6 +22,7 @@
 //! - Only blocks of slices in `garbage` are deleted. A slice gets there by the deletion of its row,
 //!   which a foreign key refuses while an extent uses it.
 //! - A change saves each inode whose extents or attributes it writes, which excludes other changes.
+//! - A process writes only while its database and its store are those that it has opened.
 //! - No byte is returned before its checksum is verified.
 
 mod backup;
@@ -36,9 +38,11 @@ mod extents;
 mod failure;
 mod format;
 mod inodes;
+mod locks;
 mod lookup;
 mod names;
 mod objects;
+mod ownership;
 mod packing;
 mod reading;
 mod session;
@@ -46,6 +50,7 @@ mod slices;
 mod status;
 mod upload;
 mod volume;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,6 +65,7 @@ pub use collection::Collected;
 pub use compaction::Compacted;
 pub use database::{DatabaseAddress, ForkGuard};
 pub use format::{FormatOptions, format};
+pub use ownership::{AdoptOptions, adopt};
 pub use status::{SessionStatus, VolumeStatus};
 pub use volume::Volume;
 

@@ -4,11 +4,12 @@ use std::collections::HashSet;
 use std::time::Instant;
 
 use millpond_ufs::NamePage;
+use millpond_ufs::inodes::split_inode_path;
 use millpond_ufs::object_call::ObjectHeaders;
 
 use crate::database::{FromRow, Row, RowCache, Transaction};
 use crate::failure::{Failure, Result};
-use crate::inodes::Inode;
+use crate::inodes::{Inode, ROOT};
 
 /// Most entries in a page of a listing.
 pub(crate) const PAGE_LEN: usize = 1000;
@@ -31,17 +32,20 @@ impl FromRow for Listed {
     }
 }
 
-/// Returns the root, and the inodes along `path` as far as they exist. Links are not followed.
+/// Returns the inode at which `path` starts, and those along it as far as they exist. Links are not
+/// followed.
 pub(crate) fn walk(tx: &Transaction<'_>, path: &str) -> Result<Vec<Inode>> {
+    let (start, path) = split_inode_path(path);
+    let start = start.unwrap_or(tx.root);
     let Some(cache) = tx.cache else {
-        return walk_by_steps(tx, path);
+        return walk_by_steps(tx, start, path);
     };
     // The last name may be unknown: it is then taken to be free.
-    let guessed = tx.guesses().map(|cache| walk_cached(cache, tx.root, path));
+    let guessed = tx.guesses().map(|cache| walk_cached(cache, start, path));
     let inodes: Vec<Inode> = match guessed.filter(|known| known.len() >= path.split('/').count()) {
         Some(known) => known.into_iter().map(|(inode, _)| inode).collect(),
         None => {
-            let found = tx.rows("SELECT * FROM walk(?1, ?2)", (tx.root, path))?;
+            let found = tx.rows("SELECT * FROM walk(?1, ?2)", (start, path))?;
             found
                 .iter()
                 .for_each(|inode| cache.put_inode(inode, tx.begun));
@@ -63,8 +67,8 @@ fn names_along(inodes: &[Inode], path: &str) -> impl Iterator<Item = (u64, Strin
     steps.map(|((dir, name), child)| (dir.number, name.to_owned(), child))
 }
 
-fn walk_by_steps(tx: &Transaction<'_>, path: &str) -> Result<Vec<Inode>> {
-    let (mut inodes, mut dir) = (vec![Inode::get(tx, tx.root)?], tx.root);
+fn walk_by_steps(tx: &Transaction<'_>, start: u64, path: &str) -> Result<Vec<Inode>> {
+    let (mut inodes, mut dir) = (Vec::from_iter(Inode::find(tx, start)?), start);
     for name in path.split_terminator('/') {
         let Some(Listed { inode, .. }) = entries(tx, dir, [name])?.pop() else {
             break;
@@ -77,14 +81,16 @@ fn walk_by_steps(tx: &Transaction<'_>, path: &str) -> Result<Vec<Inode>> {
 
 /// Does the same as [`walk`] as far as `cache` knows, and adds when each row was read.
 pub(crate) fn walk_cached(cache: &RowCache, root: u64, path: &str) -> Vec<(Inode, Instant)> {
+    let (start, path) = split_inode_path(path);
     let mut names = path.split_terminator('/');
     let next = |(dir, _): &(Inode, Instant)| cache.inode(cache.child(dir.number, names.next()?)?);
-    std::iter::successors(cache.inode(root), next).collect()
+    std::iter::successors(cache.inode(start.unwrap_or(root)), next).collect()
 }
 
 /// Returns the last step of a walk, if that has reached the end of `path`.
 pub(crate) fn end_of<T>(steps: Vec<T>, path: &str) -> Option<T> {
-    steps.into_iter().nth(path.split_terminator('/').count())
+    let (_, names) = split_inode_path(path);
+    steps.into_iter().nth(names.split_terminator('/').count())
 }
 
 pub(crate) fn number_at(tx: &Transaction<'_>, path: &str) -> Result<Option<u64>> {
@@ -121,6 +127,22 @@ pub(crate) fn paths_of(tx: &Transaction<'_>, number: u64, most: u32) -> Result<V
         paths.extend((dir == tx.root).then_some(path));
     }
     Ok(paths)
+}
+
+/// Reports whether the directory `dir` is `ancestor`, or lies below it. A change then counts only
+/// if no directory above `dir` has moved.
+pub(crate) fn is_within(tx: &Transaction<'_>, mut dir: u64, ancestor: u64) -> Result<bool> {
+    // In a damaged database, directories may form a loop.
+    let mut seen = HashSet::new();
+    while dir != ancestor && dir != ROOT && seen.insert(dir) {
+        let sql = "SELECT parent, name FROM entries WHERE inode = ?1 LIMIT 1";
+        let Some((parent, name)) = tx.rows::<(u64, String)>(sql, [dir])?.pop() else {
+            break;
+        };
+        tx.plan(|plan| plan.assumed_names.extend([(parent, name, Some(dir))]));
+        dir = parent;
+    }
+    Ok(dir == ancestor)
 }
 
 /// Returns those of `names` that the directory `dir` has.

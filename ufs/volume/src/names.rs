@@ -1,13 +1,14 @@
 //! Directory entries: making, removing and renaming them within a transaction.
 
 use millpond_proto::Refusal;
+use millpond_ufs::inodes::split_inode_path;
 use millpond_ufs::name::{MAX_NAME, UNFINISHED, is_well_formed};
 use millpond_ufs::{Attributes, EntryKind, RenameMode};
 
 use crate::database::Transaction;
 use crate::failure::{Failure, Result};
 use crate::inodes::Inode;
-use crate::lookup::{resolve, walk};
+use crate::lookup::{is_within, resolve, walk};
 
 /// A name in an existing directory, which may be free.
 pub(crate) struct Entry<'a> {
@@ -20,16 +21,21 @@ pub(crate) struct Entry<'a> {
 impl<'a> Entry<'a> {
     /// Looks up `path` in order to change it. The root is refused as `if_root`.
     pub(crate) fn at(tx: &Transaction<'_>, path: &'a str, if_root: Refusal) -> Result<Self> {
-        if path.is_empty() {
+        let (_, names) = split_inode_path(path);
+        if names.is_empty() {
             return Err(if_root.into());
         }
         check_name(path)?;
-        let (inodes, depth) = (walk(tx, path)?, path.split('/').count());
+        let (inodes, depth) = (walk(tx, path)?, names.split('/').count());
         let inode = inodes.get(depth).cloned();
 
         let parent = inodes.get(depth - 1).ok_or_else(Failure::not_found)?;
         if !parent.is_dir() {
             return Err(Refusal::NotADirectory.into());
+        }
+        // A program may still have a removed directory open.
+        if parent.links == 0 {
+            return Err(Failure::not_found());
         }
         Ok(Self {
             parent: parent.number,
@@ -123,7 +129,7 @@ impl<'a> Entry<'a> {
 }
 
 pub(crate) fn check_form(path: &str) -> Result<()> {
-    match is_well_formed(path) {
+    match is_well_formed(split_inode_path(path).1) {
         true => Ok(()),
         false => Err(Failure::invalid("the path has empty, . or .. components")),
     }
@@ -144,6 +150,9 @@ pub(crate) fn hard_link(tx: &Transaction<'_>, from: &str, to: &str) -> Result<()
     if inode.is_dir() {
         return Err(Refusal::NotPermitted.into());
     }
+    if inode.links == 0 {
+        return Err(Failure::not_found());
+    }
     entry.attach(tx, &inode)?;
     inode.links += 1;
     touch(tx, inode)
@@ -155,12 +164,19 @@ pub(crate) fn rename(tx: &Transaction<'_>, from: &str, to: &str, mode: RenameMod
     let moved = source.existing()?;
     let moves_directory = moved.is_dir() || target.inode.as_ref().is_some_and(Inode::is_dir);
     tx.plan(|plan| plan.is_exclusive |= moves_directory && source.parent != target.parent);
-    // A directory has one path, and no other one moves meanwhile, so the texts show every loop.
-    let is_below = |path: &str, dir| {
-        path.strip_prefix(dir)
-            .is_some_and(|rest| rest.starts_with('/'))
-    };
-    if is_below(to, from) || (mode == RenameMode::Exchange && is_below(from, to)) {
+    let makes_loop =
+        |moved: &Inode, parent: u64| -> Result<bool> {
+            Ok(moved.is_dir()
+                && source.parent != target.parent
+                && is_within(tx, parent, moved.number)?)
+        };
+    let exchanged = target
+        .inode
+        .as_ref()
+        .filter(|_| mode == RenameMode::Exchange);
+    if makes_loop(&moved, target.parent)?
+        || exchanged.map_or(Ok(false), |other| makes_loop(other, source.parent))?
+    {
         return Err(Failure::invalid("a directory cannot be moved below itself"));
     }
     match (&target.inode, mode) {

@@ -118,6 +118,26 @@ impl VolumeUpload {
 }
 
 impl Sent {
+    /// Returns `patch` without the long ranges that are holes both before and after it, so that the
+    /// cost of a hole does not grow with its length.
+    fn without_holes(&self, tx: &Transaction<'_>, inode: &Inode, patch: &Patch) -> Result<Patch> {
+        let ranges = patch.written.iter().filter(|range| !range.is_empty());
+        let mut written: RangeSet<_> = ranges.clone().cloned().collect();
+        let holes = ranges.flat_map(|range| self.extents.gaps(range));
+        for hole in holes.filter(|hole| len(hole) > CHUNK) {
+            let stored = extents::load(tx, inode, inode.generation, &hole)?;
+            written.remove(hole);
+            written.extend(stored.into_iter().map(|(range, _)| range));
+        }
+        let ends = patch.written.iter().map(|range| range.end);
+        Ok(Patch {
+            written: written.into_iter().collect(),
+            min_size: ends.fold(patch.min_size, u64::max),
+            attributes: patch.attributes.clone(),
+            ..*patch
+        })
+    }
+
     /// Cuts `inode` to `cut`, gives `ranges` the sent bytes, and commits the slices that have them.
     /// The caller sets the new size.
     fn lay_over(
@@ -239,17 +259,29 @@ impl PatchUpload for VolumeUpload {
     async fn apply(&self, patch: Patch, condition: &Condition) -> Result<Patched, UfsError> {
         let (path, condition, number) = (self.path.clone(), condition.clone(), patch.inode);
         let work = async {
+            check_size(
+                patch
+                    .written
+                    .iter()
+                    .map(|range| range.end)
+                    .max()
+                    .unwrap_or(0),
+            )?;
             let sent = self.prepare(Some(number)).await?;
             let commit = self.volume.database.transact(Access::Change, move |tx| {
                 let mut inode = Inode::find(tx, number)?
                     .filter(|inode| inode.kind == EntryKind::File)
                     .ok_or_else(Failure::stale)?;
                 check_condition(Some(&inode), &condition)?;
+                let patch = sent.without_holes(tx, &inode, &patch)?;
                 let overdue = compaction::note_patch(tx, &inode, &patch)?;
                 apply_patch(tx, &mut inode, &patch, &sent)?;
-                let path = match lookup::number_at(tx, &path)? == Some(number) {
-                    true => Some(path.clone()),
-                    false => lookup::paths_of(tx, number, 1)?.pop(),
+                let path = if inode.links == 0 {
+                    None
+                } else if lookup::number_at(tx, &path)? == Some(number) {
+                    Some(path.clone())
+                } else {
+                    lookup::paths_of(tx, number, 1)?.pop()
                 };
                 Ok((
                     Patched {
@@ -283,6 +315,9 @@ fn apply_patch(tx: &Transaction<'_>, inode: &mut Inode, patch: &Patch, sent: &Se
     // These are the times that the writer has shown since its last write.
     inode.mtime = pack_time(patch.modified);
     inode.ctime = inode.ctime.max(inode.mtime);
+    if !patch.attributes.is_empty() {
+        inode.ctime = inode.ctime.max(tx.now);
+    }
     inode.change(tx, &patch.attributes)?;
     inode.save(tx)
 }

@@ -1,5 +1,7 @@
 //! An open volume: its database together with its store.
 
+use std::collections::HashSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +13,13 @@ use millpond_ufs::{Ufs, UfsContext, UfsError, UfsOp, UfsUri};
 use crate::blocks::{BLOCK, BlockStore};
 use crate::database::{Access, Database, DatabaseAddress};
 use crate::descriptor::{
-    Descriptor, KEY_CHECK, check_format, local_directory, plain_options, read_short,
+    Descriptor, DescriptorWatch, KEY_CHECK, check_format, local_directory, plain_options,
+    read_short,
 };
 use crate::failure::{Failure, Result};
 use crate::session::Session;
-use crate::{StoreOptions, lookup};
+use crate::slices::SliceId;
+use crate::{StoreOptions, lookup, ownership};
 
 /// An open volume, for its administration. [`open`](crate::open) gives access to its files.
 #[derive(Debug)]
@@ -32,16 +36,22 @@ pub struct Volume {
     pub(crate) is_writable: bool,
     /// Held during a compaction, which limits the memory of all to a few blocks.
     pub(crate) compacting: tokio::sync::Mutex<()>,
+    /// Held during a backup that is due, so that the end of the process waits for it.
+    pub(crate) backing_up: tokio::sync::Mutex<()>,
+    /// The damaged slices and packs that the worker has reported, and leaves alone.
+    pub(crate) unpackable: parking_lot::Mutex<HashSet<SliceId>>,
     /// Bytes of the windows that reads may assemble from several blocks at a time.
     pub(crate) gathering: tokio::sync::Semaphore,
 }
 
 impl Volume {
-    /// Opens the volume at `uri`, which may lack the prefix `volume+`. Changes nothing.
+    /// Opens the volume at `uri`, which may lack the prefix `volume+`. Changes no file. The database
+    /// of an earlier release gets the tables that it lacks, and learns its store.
     ///
     /// # Errors
     /// `NotFound` if there is no volume; `Unsupported` for a newer format; `Invalid` for wrong
-    /// options or the database of another volume; `Denied` for wrong keys; errors of the store.
+    /// options, the database of another volume, or a copy of the store; `Denied` for wrong keys;
+    /// errors of the store and the database.
     pub fn open<'a>(
         uri: &'a str,
         options: &'a StoreOptions,
@@ -98,7 +108,7 @@ impl Volume {
 
     /// Fails if a backup was restored into another database, which then owns the blocks.
     pub(crate) async fn check_ownership(&self) -> Result<()> {
-        if Descriptor::read(&*self.plain).await? == self.descriptor {
+        if Descriptor::read(&*self.plain).await?.text()? == self.descriptor.text()? {
             return Ok(());
         }
         let cause =
@@ -112,9 +122,11 @@ impl Volume {
     }
 
     pub(crate) fn uri_of(&self, path: &str) -> String {
-        match path {
-            "" => self.uri.clone(),
-            path => format!("{}/{path}", self.uri),
+        match millpond_ufs::inodes::split_inode_path(path) {
+            (Some(number), "") => format!("{}/(inode {number})", self.uri),
+            (Some(number), names) => format!("{}/(inode {number})/{names}", self.uri),
+            (None, "") => self.uri.clone(),
+            (None, path) => format!("{}/{path}", self.uri),
         }
     }
 
@@ -178,7 +190,7 @@ impl Stores {
     }
 
     /// Returns the database with its password: `given`, else that of the options or the descriptor.
-    pub(crate) async fn address(
+    pub(crate) fn address(
         &self,
         given: Option<DatabaseAddress>,
         options: &StoreOptions,
@@ -193,72 +205,77 @@ impl Stores {
                 "move the password from the URL to the option database_password",
             ));
         }
-        let password = match (
-            options.get("database_password"),
-            options.get("database_password_file"),
-        ) {
-            (Some(password), _) => Some(password.clone()),
-            (None, Some(path)) => {
-                let text = tokio::fs::read_to_string(path).await;
-                let text = text.map_err(|error| {
-                    Failure::new(ErrorKind::Denied, format!("cannot read {path}: {error}"))
-                })?;
-                text.trim_start_matches('\u{feff}')
-                    .lines()
-                    .next()
-                    .map(str::to_owned)
-            }
-            (None, None) => context.environment.get("PGPASSWORD").map(str::to_owned),
-        };
         let dir = local_directory(self.plain.uri()).unwrap_or_default();
-        Ok(given
-            .unwrap_or(named)
-            .relative_to(&dir)
-            .or_password(password.as_deref()))
+        let address = given.unwrap_or(named).relative_to(&dir);
+        let address = address.or_root_file_in(context.environment.home());
+        Ok(
+            match ["database_password", "database_password_file"].map(|key| options.get(key)) {
+                [Some(password), _] => address.or_password(Some(password)),
+                [None, Some(file)] => address.or_password_file(Path::new(file)),
+                [None, None] => address.or_password(context.environment.get("PGPASSWORD")),
+            },
+        )
     }
 
-    /// Opens the database that [`address`](Self::address) returns.
+    /// Opens the database that [`address`](Self::address) returns, if it belongs to this store.
     pub(crate) async fn connect(
         self,
         given: Option<DatabaseAddress>,
         options: &StoreOptions,
         context: &UfsContext,
     ) -> Result<Volume, UfsError> {
-        let (uri, id) = (self.uri(), self.descriptor.id.clone());
-        let failed = |failure: Failure| failure.at(UfsOp::Open, &uri);
-        let address = self
-            .address(given, options, context)
+        let connected = Box::pin(async {
+            let address = self.address(given, options, context)?;
+            let volume = self.attach(address, context).await?;
+            ownership::bind(&volume).await.map(|()| volume)
+        });
+        connected
             .await
-            .map_err(failed)?;
+            .map_err(|failure| failure.at(UfsOp::Open, &self.uri()))
+    }
+
+    /// Opens the database at `address`, which has this volume but may belong to a copy of its store.
+    pub(crate) async fn attach(
+        &self,
+        address: DatabaseAddress,
+        context: &UfsContext,
+    ) -> Result<Volume> {
+        let (uri, id) = (self.uri(), self.descriptor.id.clone());
         let hint = match address.is_server() {
             true => format!("the database is {address}"),
             false => {
                 format!("volume.json names {address}, which must be on this host, and writable")
             }
         };
-        let unusable = |failure: Failure| failed(failure.with_hint(&hint));
-        let database = Database::open(address).await.map_err(unusable)?;
+        let unusable = |failure: Failure| failure.with_hint(&hint);
+        let watch = DescriptorWatch::new(&self.plain, &self.descriptor);
+        let database = Database::open(address, watch, context.metrics.of_volume(&uri));
+        let database = database.await.map_err(unusable)?;
         let settings = database.transact(Access::LookUp, move |tx| {
             check_format(
                 tx.value("SELECT format FROM volume", ())?
                     .unwrap_or_default(),
             )?;
             let mut rows = tx.rows("SELECT lease, retention FROM volume WHERE id = ?1", [&*id])?;
+            let cause = "its database belongs to another volume";
             rows.pop()
-                .ok_or_else(|| Failure::invalid("its database belongs to another volume"))
+                .ok_or_else(|| Failure::Lost(ErrorKind::Invalid, cause.to_owned()))
         });
         let (lease, retention): (u64, u64) = settings.await.map_err(unusable)?;
+        database.upgrade().await.map_err(unusable)?;
         Ok(Volume {
             uri,
             is_writable: self.plain.abilities().write,
-            descriptor: self.descriptor,
-            plain: self.plain,
-            blocks: BlockStore::new(self.encoded),
+            descriptor: self.descriptor.clone(),
+            plain: Arc::clone(&self.plain),
+            blocks: BlockStore::new(Arc::clone(&self.encoded)),
             database,
             session: Arc::new(Session::new()),
             lease: Duration::from_nanos(lease),
             retention: Duration::from_nanos(retention),
             compacting: tokio::sync::Mutex::default(),
+            backing_up: tokio::sync::Mutex::default(),
+            unpackable: parking_lot::Mutex::default(),
             gathering: tokio::sync::Semaphore::new(4 * BLOCK as usize),
         })
     }

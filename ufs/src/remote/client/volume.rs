@@ -6,11 +6,12 @@ use std::time::Instant;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::Lock;
 
 use super::{
     PARALLEL_REQUESTS, RemoteAnswer, RemoteCall, RemoteUfs, RemoteUpload, unexpected_answer,
 };
-use crate::inodes::{BlockMap, InodeStore, Patch, PatchUpload, Patched, VersionHold};
+use crate::inodes::{BlockMap, InodeStore, LockOutcome, Patch, PatchUpload, Patched, VersionHold};
 use crate::{Condition, Metadata, UfsError, UfsOp, Upload as _};
 
 #[async_trait]
@@ -48,6 +49,61 @@ impl InodeStore for RemoteUfs {
 
     fn seen_since(&self, _: &str, _: Instant) -> Option<Metadata> {
         None
+    }
+
+    async fn seek(&self, number: u64, offset: u64, to_hole: bool) -> Result<Option<u64>, UfsError> {
+        let (uri, call) = (
+            &self.opened.uri,
+            RemoteCall::Seek {
+                number,
+                offset,
+                to_hole,
+            },
+        );
+        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
+            (_, RemoteAnswer::Position(found), _) => Ok(found),
+            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
+        }
+    }
+
+    async fn set_locks(
+        &self,
+        number: u64,
+        client: u64,
+        locks: &[Lock],
+    ) -> Result<LockOutcome, UfsError> {
+        let (uri, call) = (
+            &self.opened.uri,
+            RemoteCall::SetLocks {
+                number,
+                client,
+                locks: locks.to_vec(),
+            },
+        );
+        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
+            (_, RemoteAnswer::Locks(found), _) => Ok(found),
+            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
+        }
+    }
+
+    async fn test_locks(
+        &self,
+        number: u64,
+        client: u64,
+        locks: &[Lock],
+    ) -> Result<Option<Lock>, UfsError> {
+        let (uri, call) = (
+            &self.opened.uri,
+            RemoteCall::TestLocks {
+                number,
+                client,
+                locks: locks.to_vec(),
+            },
+        );
+        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
+            (_, RemoteAnswer::Conflict(found), _) => Ok(found),
+            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
+        }
     }
 
     async fn close(&self) {}
