@@ -91,7 +91,7 @@ pub trait BlockService: Send + Sync + 'static {
 pub struct ServerLimits {
     /// The most open connections over QUIC, and the most over TCP. Further ones are refused.
     pub connections: usize,
-    /// The most requests served at one time. Further ones fail with `Busy`.
+    /// The most requests served at one time, apart from those that wait for changes. Further ones fail with `Busy`.
     pub requests: usize,
     /// The most requests received and served at one time on one connection. Further ones fail with `Busy`.
     pub requests_per_connection: usize,

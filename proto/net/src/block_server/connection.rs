@@ -129,7 +129,7 @@ impl<S: BlockService> RequestStream<S> {
     async fn admit(
         &self,
         recv: &mut ReceiveHalf,
-    ) -> Result<(NodeRequest, OwnedSemaphorePermit), RequestError> {
+    ) -> Result<(NodeRequest, Option<OwnedSemaphorePermit>), RequestError> {
         let busy = || {
             let message = "too many requests in flight".to_owned();
             RequestError::Refused(RejectReason::Busy, ErrorKind::Busy, message)
@@ -150,10 +150,14 @@ impl<S: BlockService> RequestStream<S> {
             let reason = RejectReason::Denied;
             return Err(RequestError::Refused(reason, ErrorKind::Denied, message));
         }
+        // Each client always has a request for changes waiting. Those must not crowd out reads.
+        if request.op == NodeOp::Watch {
+            return Ok((request, None));
+        }
         // The server-wide limit counts only requests that have arrived. Idle streams use up the limit of their own
         // connection alone.
         let permit = Arc::clone(&self.shared.requests).try_acquire_owned();
-        Ok((request, permit.map_err(|_| busy())?))
+        Ok((request, Some(permit.map_err(|_| busy())?)))
     }
 
     /// Returns what a reply needs to know. `request` is `None` if there is none that could be read.

@@ -9,7 +9,8 @@ use millpond_net::metrics::{RejectLabels, RejectReason};
 use millpond_net::quic;
 use millpond_net::tls::PeerRole;
 use millpond_proto::ErrorKind;
-use millpond_proto::wire::frame::{NodeRequest, RESPONSE_HEADER_LEN, ResponseHead};
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, RESPONSE_HEADER_LEN, ResponseHead};
+use millpond_proto::wire::query::PathQuery;
 use quinn::{Connection, RecvStream};
 use tokio_util::task::TaskTracker;
 
@@ -110,6 +111,32 @@ async fn a_malformed_request_is_refused_and_the_connection_stays_usable() {
     send.write_all(&good).await.unwrap();
     send.finish().unwrap();
     assert_eq!(head(&mut recv).await.outcome, Ok(()));
+}
+
+#[tokio::test]
+async fn requests_that_wait_for_changes_leave_room_for_reads() {
+    let limits = ServerLimits {
+        requests: 1,
+        ..ServerLimits::default()
+    };
+    let (ca, node) = start(Behaviour::Hang, limits);
+    let (_endpoint, connection) = raw_connection(&ca, &node).await;
+    let watch = NodeRequest {
+        op: NodeOp::Watch,
+        query: Some(PathQuery::Lease {
+            seen: None,
+            origin: 1,
+        }),
+        ..read(0, 10)
+    };
+    let mut held = Vec::new();
+    for request in [&watch, &watch, &read(0, 10)] {
+        let (mut send, recv) = connection.open_bi().await.unwrap();
+        send.write_all(&request.encode().unwrap()).await.unwrap();
+        held.push(recv);
+    }
+    let inside = || node.service.inside.load(Ordering::SeqCst);
+    eventually("all are inside", || inside() == 3).await;
 }
 
 #[tokio::test]
