@@ -117,7 +117,7 @@ impl BlockService for NodeService {
     ) -> Result<(), NetError> {
         if matches!(
             request.op,
-            NodeOp::Read | NodeOp::Peek | NodeOp::Stat | NodeOp::List
+            NodeOp::Read | NodeOp::Peek | NodeOp::Probe | NodeOp::Stat | NodeOp::List
         ) {
             let stalled = self.stalls.before_request(Instant::now());
             reply.effort().stalled_us = u32::try_from(stalled.as_micros()).unwrap_or(u32::MAX);

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `cache` | attributes and pages of listings, for a limited time |
 //! | `lookup`, `listing` | questions to the stores, each asked once for all waiting callers |
-//! | `owner` | the same questions to the cache node that owns a directory |
+//! | `owner`, `late_owner` | the same questions to the cache node that owns a directory; when the store is asked in its place |
 //! | `outage`, `last_known` | stores that are down; the expired answers that serve meanwhile |
 //! | `object_info` | headers and user metadata of objects |
 //! | `name_search` | look-ups of new names, many of which one request answers |
@@ -17,6 +17,7 @@ pub(crate) mod change_batches;
 pub(crate) mod change_feed;
 pub(crate) mod key_answers;
 mod last_known;
+mod late_owner;
 mod lateness;
 pub(crate) mod listing;
 pub(crate) mod lookup;
@@ -34,6 +35,7 @@ use std::sync::Arc;
 use millpond_proto::MetadataTrust;
 
 use crate::cluster::ClusterService;
+use crate::cluster::hedge_budget::HedgeBudget;
 use crate::flights::SharedCalls;
 use crate::shareable::shareable;
 use cache::MetadataCache;
@@ -62,6 +64,8 @@ pub(crate) struct MetadataService {
     batches: ChangeBatches,
     silent_nodes: SilentNodes,
     old_nodes: owner::OldNodes,
+    /// The budget for questions to stores in place of overloaded nodes.
+    hedges: parking_lot::Mutex<HedgeBudget>,
     outages: outage::Outages,
     pub(crate) lease: Lease,
     watching: watched_paths::Watching,
@@ -79,6 +83,7 @@ shareable!(MetadataService {
     batches,
     silent_nodes,
     old_nodes,
+    hedges,
     outages,
     lease,
     watching,
@@ -103,6 +108,7 @@ impl MetadataService {
             batches: ChangeBatches::default(),
             silent_nodes: SilentNodes::default(),
             old_nodes: owner::OldNodes::default(),
+            hedges: HedgeBudget::new().into(),
             outages: outage::Outages::default(),
             lease: Lease::new(),
             watching: watched_paths::Watching::default(),

@@ -12,6 +12,7 @@ mod modes;
 mod names;
 mod namespace;
 mod node;
+mod overload;
 mod own_buffers;
 mod owners;
 mod prefetch;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use millpond_net::block_client::{BlockClient, PeerAddr};
+use millpond_net::block_client::{BlockClient, LONGEST_STALL, PeerAddr};
 use millpond_net::control::{ControlClient, ViewWatch};
+use millpond_net::{NetError, cpu_shortage};
+use millpond_proto::wire::frame::{NodeEffort, NodeRequest, Tier};
 use millpond_proto::{ClusterView, Epoch, NodeId};
 use parking_lot::Mutex;
 
@@ -33,8 +35,29 @@ const LEAST_SLOW: Duration = Duration::from_secs(3);
 /// Longest time that a responsive node gets before the store is asked as well.
 const MOST_SLOW: Duration = Duration::from_secs(15);
 
+/// Longest wait for the answer to a probe.
+pub(crate) const PROBE_WAIT: Duration = Duration::from_millis(300);
+
+/// Longest wait for the answer to a probe of a node that is already suspected to be frozen.
+// One reader has already waited for this node in vain. For the next ones the store is asked almost at once.
+pub(crate) const PROBATION: Duration = Duration::from_millis(50);
+
+/// Shortest stall by which a node shows that it is short of CPU time.
+const NOTABLE_STALL: Duration = Duration::from_millis(200);
+
 /// Answers of a node that are remembered.
 const RECENT: usize = 64;
+
+/// The answer of a node to a probe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProbeAnswer {
+    /// The node responds, and holds the block in this tier.
+    Holds(Tier),
+    /// The node responds, and does not hold the block yet.
+    Responds,
+    /// The node cannot be reached.
+    Failed,
+}
 
 /// The client's connections to the cache nodes.
 pub(crate) struct Peers {
@@ -48,6 +71,9 @@ pub(crate) struct Peers {
     pub(crate) bypasses: Mutex<BypassPolicy>,
     /// Files whose blocks several nodes serve.
     pub(crate) hot: HotFiles,
+    /// Stands for a shortage of CPU time in tests, whose outcome must not depend on the load of their machine.
+    #[cfg(test)]
+    pub(crate) is_starved: std::sync::atomic::AtomicBool,
 }
 
 impl Peers {
@@ -61,6 +87,8 @@ impl Peers {
             silent: Mutex::default(),
             bypasses: Mutex::default(),
             hot: HotFiles::default(),
+            #[cfg(test)]
+            is_starved: false.into(),
         }
     }
 
@@ -114,7 +142,93 @@ impl Peers {
 
     /// Records that the process of `node` exists but sends nothing, and returns what to expect of it.
     pub(crate) fn record_stall(&self, node: NodeId) -> StallOutlook {
-        (self.silent.lock().entry(node).or_default()).record_stall(Instant::now())
+        let is_shared = self.is_short_of_cpu();
+        (self.silent.lock().entry(node).or_default()).record_stall(Instant::now(), is_shared)
+    }
+
+    /// Records the account that `node` has given of a request, which tells if it is short of CPU time.
+    pub(crate) fn record_effort(&self, node: NodeId, effort: NodeEffort) {
+        if (NOTABLE_STALL..LONGEST_STALL).contains(&Duration::from_micros(effort.stalled_us.into()))
+        {
+            (self.silent.lock().entry(node).or_default()).record_recovery(Instant::now());
+        }
+    }
+
+    /// Records that `node` has answered a question about a path.
+    pub(crate) fn record_answer(&self, node: NodeId) {
+        if let Some(silence) = self.silent.lock().get_mut(&node) {
+            silence.record_answer(Instant::now());
+        }
+    }
+
+    /// Records that `node` has refused a question about a path as busy. Reports whether it is worth asking again.
+    pub(crate) fn record_refusal(&self, node: NodeId) -> bool {
+        let passes = (self.silent.lock().entry(node).or_default()).record_refusal(Instant::now());
+        passes || self.is_short_of_cpu()
+    }
+
+    /// Reports whether `node`, which responds, is late because it has too much to do: it delivers other data, or it or
+    /// this process is short of CPU time. The store is then asked in its place only within the budget.
+    pub(crate) fn is_overloaded(&self, node: NodeId) -> bool {
+        let has_recovered = |it: &NodeSilence| it.has_recovered(Instant::now());
+        self.client.is_delivering(node)
+            || self.is_short_of_cpu()
+            || self.silent.lock().get(&node).is_some_and(has_recovered)
+    }
+
+    /// Reports whether this process or any node is short of CPU time.
+    pub(crate) fn is_any_starved(&self) -> bool {
+        let has_recovered = |it: &NodeSilence| it.has_recovered(Instant::now());
+        self.is_short_of_cpu() || self.silent.lock().values().any(has_recovered)
+    }
+
+    #[cfg(not(test))]
+    fn is_short_of_cpu(&self) -> bool {
+        cpu_shortage::is_short()
+    }
+
+    #[cfg(test)]
+    fn is_short_of_cpu(&self) -> bool {
+        self.is_starved.load(Ordering::Relaxed)
+    }
+
+    /// Returns the time that a node has for its answer to a probe; less if it `was_suspect`.
+    pub(crate) fn probe_wait(&self, was_suspect: bool) -> Duration {
+        let wait = if was_suspect { PROBATION } else { PROBE_WAIT };
+        match self.is_short_of_cpu() {
+            true => wait * cpu_shortage::STRETCH,
+            false => wait,
+        }
+    }
+
+    /// Sends the probe `request` to `peer`. Unless the answer comes early in `wait`, also finds out whether its port
+    /// accepts connections.
+    // The caller limits the wait. With a deadline of its own the probe would fail while this process gets no CPU time,
+    // although the answer has arrived.
+    pub(crate) async fn probe(
+        &self,
+        peer: &PeerAddr,
+        request: &NodeRequest,
+        wait: Duration,
+        deadline: tokio::time::Instant,
+    ) -> ProbeAnswer {
+        let mut asking = std::pin::pin!(self.client.request(peer, request, deadline));
+        let answer = match tokio::time::timeout(wait / 4, &mut asking).await {
+            Ok(answer) => answer,
+            Err(_) => self.client.knock_during(peer, asking).await,
+        };
+        match answer {
+            Ok(response) => {
+                self.record_effort(peer.id, response.head.effort);
+                match response.head.tier {
+                    Tier::None => ProbeAnswer::Responds,
+                    tier => ProbeAnswer::Holds(tier),
+                }
+            }
+            // Any answer shows that the node responds, even a refusal.
+            Err(NetError::Refused { .. } | NetError::Reset { .. }) => ProbeAnswer::Responds,
+            Err(_) => ProbeAnswer::Failed,
+        }
     }
 
     /// Reports whether `node` is suspected to be frozen: it did not respond lately, and has not answered since.

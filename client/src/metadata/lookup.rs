@@ -335,8 +335,8 @@ impl MetadataService {
         };
         let (found, at) = match self.directory_owner_query(snapshot, mount, &below) {
             Some(question) => {
-                self.hedged(self.look_up_at_owner(question, path, asked), direct)
-                    .await?
+                let by_owner = self.look_up_at_owner(&question, path, asked);
+                self.hedged(&question, by_owner, direct).await?
             }
             None => direct.await?,
         };

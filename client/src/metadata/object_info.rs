@@ -14,8 +14,8 @@ use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
 use millpond_ufs::remote::{RemoteAnswer, RemoteCall};
 
 use super::MetadataService;
+use super::owner::OwnerQuery;
 use crate::attr::Attr;
-use crate::cluster::target::Target;
 use crate::error::ClientError;
 
 impl MetadataService {
@@ -45,10 +45,15 @@ impl MetadataService {
                         .await,
                 )
             };
-            ObjectInfo::try_from(
-                self.hedged(self.describe_by_owner(&target, stamp), direct)
-                    .await??,
-            )
+            let snapshot = self.cluster.snapshot();
+            let answer = match self.owner_query(&snapshot, target.mount, &target.below) {
+                Some(question) => {
+                    let by_owner = self.describe_by_owner(&question, stamp);
+                    self.hedged(&question, by_owner, direct).await
+                }
+                None => direct.await,
+            };
+            ObjectInfo::try_from(answer??)
         };
         let fetch = Box::pin(fetch);
         // Headers can change while the stamp stays.
@@ -67,13 +72,12 @@ impl MetadataService {
     /// release.
     async fn describe_by_owner(
         &self,
-        target: &Target,
+        question: &OwnerQuery,
         stamp: ObjectStamp,
     ) -> Option<Result<ObjectAnswer, UfsError>> {
-        let (mount, snapshot) = (target.mount, self.cluster.snapshot());
-        let question = self.owner_query(&snapshot, mount, &target.below)?;
+        let mount = question.at.mount;
         let call = encode(&RemoteCall::DescribeCached {
-            path: target.below.clone(),
+            path: question.at.below.clone(),
             stamp,
         })
         .ok()?;

@@ -75,6 +75,10 @@ impl MetadataService {
         loop {
             let since = Instant::now();
             sleep(SLOW_CALL.min(self.cluster.config.deadline / 4)).await;
+            // Overload makes all calls slow. Probes would add to it, and the verdict is not due yet.
+            if (self.cluster.peers.as_ref()).is_some_and(|peers| peers.is_any_starved()) {
+                sleep_until((since + self.cluster.inner_deadline() / 2).into()).await;
+            }
             if self
                 .suspect(mount, since)
                 .wait_for(Option::is_some)

@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use millpond_names::{LONG_LIFETIME, LookUpAnswer, NameState, instant_before};
 use millpond_net::block_client::PeerAddr;
+use millpond_proto::backoff::jittered;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::wire::query::{
     self, ListAnswer, MAX_ANSWER_LEN, MaxAge, PathInMount, PathQuery, StatAnswer,
@@ -24,10 +25,11 @@ use crate::cluster::snapshot::{OWNERS, Snapshot};
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::LookupContext;
+use crate::metadata::late_owner::PAGE_WAIT;
 use crate::metrics::Fallback;
 
-/// Time after which the store is asked as well, although the owner responds.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Pause before a node that is busy is asked again.
+const BUSY_PAUSE: Duration = Duration::from_millis(300);
 
 /// A question about a path, and the nodes to ask.
 // The question names the oldest answer that will do. So clients with different rules can share a node, and the node
@@ -114,7 +116,7 @@ impl MetadataService {
     /// the answer, and when the store was asked for it; `None` if the owner fails.
     pub(super) async fn look_up_at_owner(
         &self,
-        question: OwnerQuery,
+        question: &OwnerQuery,
         path: &str,
         asked: LookupContext,
     ) -> Option<(Option<Metadata>, Instant)> {
@@ -170,30 +172,6 @@ impl MetadataService {
         Some((answer.found.map(Metadata::from), at))
     }
 
-    /// Returns the answer of `owner`, or that of `direct` if the owner fails or `direct` is faster. `direct` starts
-    /// when the owner fails or is slow.
-    pub(crate) async fn hedged<T, E>(
-        &self,
-        owner: impl Future<Output = Option<T>>,
-        direct: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, E> {
-        // The owner asks the store for all clients at once, so a client asks it only if the owner takes long.
-        let mut owner = std::pin::pin!(owner);
-        match tokio::time::timeout(PATIENCE, &mut owner).await {
-            Ok(Some(answer)) => return Ok(answer),
-            Ok(None) => return direct.await,
-            Err(_) => self.cluster.metrics.count_fallback(Fallback::Slow),
-        }
-        let mut direct = std::pin::pin!(direct);
-        tokio::select! {
-            answer = &mut direct => answer,
-            answer = owner => match answer {
-                Some(answer) => Ok(answer),
-                None => direct.await,
-            },
-        }
-    }
-
     /// Returns the pages of the directory `question.at` from the node that owns it. The last may be empty. The stream ends after its first
     /// error; then the store has to be asked.
     pub(crate) fn pages_by_owner(
@@ -210,12 +188,12 @@ impl MetadataService {
                 listing,
                 page,
             };
-            let config = &service.cluster.config;
-            let deadline = Instant::now() + config.silence.max(2 * PATIENCE).min(config.deadline);
-            match service
-                .ask_node::<ListAnswer>(peer, NodeOp::List, query, deadline)
-                .await
-            {
+            let deadline = Instant::now() + service.cluster.config.deadline;
+            let asking =
+                Box::pin(service.ask_node::<ListAnswer>(peer, NodeOp::List, query, deadline));
+            let answer = service.unless_late(&question, PAGE_WAIT, asking).await;
+            let late = || Err(service.cluster.timeout_error("listing", &question.at.below));
+            match answer.unwrap_or_else(late) {
                 Ok(answer) => {
                     let asked_at = instant_before(answer.age_ms, Instant::now());
                     let entry = |(name, attr)| UfsEntry {
@@ -233,7 +211,13 @@ impl MetadataService {
         .boxed()
     }
 
-    /// Sends `query` to `peer`, and decodes the answer.
+    /// Returns a request for `op` that concerns no block.
+    pub(super) fn node_request(&self, op: NodeOp) -> NodeRequest {
+        let epoch = self.cluster.snapshot().view().epoch;
+        NodeRequest::new(op, epoch, BlockId::new(FileId([0; 16]), 0))
+    }
+
+    /// Sends `query` to `peer`, and decodes the answer. Repeats a question about a path while the node is briefly busy.
     pub(crate) async fn ask_node<T: DeserializeOwned>(
         &self,
         peer: &PeerAddr,
@@ -247,23 +231,29 @@ impl MetadataService {
         let request = NodeRequest {
             len: MAX_ANSWER_LEN,
             query: Some(query),
-            ..NodeRequest::new(
-                op,
-                self.cluster.snapshot().view().epoch,
-                BlockId::new(FileId([0; 16]), 0),
-            )
+            ..self.node_request(op)
         };
+        let is_about_path = matches!(op, NodeOp::Stat | NodeOp::List);
         let answer = async {
             let started = Instant::now();
-            let response = peers
-                .client
-                .request(peer, &request, deadline.into())
-                .await?;
+            let response = loop {
+                match peers.client.request(peer, &request, deadline.into()).await {
+                    Err(error)
+                        if is_about_path
+                            && error.kind() == ErrorKind::Busy
+                            && peers.record_refusal(peer.id)
+                            && Instant::now() + BUSY_PAUSE < deadline => {}
+                    response => break response?,
+                }
+                tokio::time::sleep(jittered(BUSY_PAUSE, rand::random())).await;
+            };
             peers.report_epoch(response.head.epoch);
-            if matches!(op, NodeOp::Stat | NodeOp::List) {
-                self.cluster
-                    .hops
-                    .add_metadata(peer.id, started.elapsed(), response.head.effort);
+            if is_about_path {
+                let effort = response.head.effort;
+                (self.cluster.hops).add_metadata(peer.id, started.elapsed(), effort);
+                peers.record_answer(peer.id);
+                peers.record_effort(peer.id, effort);
+                self.count_answer();
             }
             response.read_data().await
         };
@@ -274,7 +264,7 @@ impl MetadataService {
             },
             Err(error) => ClientError::from(error),
         };
-        if matches!(op, NodeOp::Stat | NodeOp::List) {
+        if is_about_path {
             self.cluster
                 .metrics
                 .count_fallback(Fallback::from(error.kind()));

@@ -42,12 +42,18 @@ pub(super) enum Manner {
     Slow(Duration),
     /// It answers reads with this error.
     Fails(ErrorKind),
+    /// It holds look-ups until its manner changes.
+    Hesitant,
+    /// It refuses look-ups as busy.
+    Quarantined,
 }
 
 /// The part of a node that its test can access.
 pub(super) struct Shared {
     pub(super) manner: Mutex<Manner>,
     pub(super) reads: AtomicU64,
+    /// Look-ups that were held or refused.
+    questions: AtomicU64,
     held: Mutex<HashSet<BlockId>>,
     /// Bytes that the node serves instead of those of the UFS.
     kept: Mutex<Option<bytes::Bytes>>,
@@ -101,6 +107,17 @@ impl BlockService for Shared {
                 let sums = page_checksums(&answer);
                 reply.send(Tier::Memory, answer.into(), &sums).await
             }
+            NodeOp::Stat if *self.manner.lock() == Manner::Hesitant => {
+                self.questions.fetch_add(1, Ordering::SeqCst);
+                while *self.manner.lock() == Manner::Hesitant {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+                reply.fail(ErrorKind::Unsupported, "not here").await
+            }
+            NodeOp::Stat if *self.manner.lock() == Manner::Quarantined => {
+                self.questions.fetch_add(1, Ordering::SeqCst);
+                reply.fail(ErrorKind::Busy, "stood still").await
+            }
             NodeOp::Stats
             | NodeOp::Stat
             | NodeOp::List
@@ -134,7 +151,7 @@ impl Shared {
             Manner::Mute => std::future::pending().await,
             Manner::Fails(kind) => return reply.fail(kind, "as told").await,
             Manner::Slow(pause) => tokio::time::sleep(pause).await,
-            Manner::Good | Manner::Corrupt => {}
+            Manner::Good | Manner::Corrupt | Manner::Hesitant | Manner::Quarantined => {}
         }
         let start = request.block.index * BLOCK + u64::from(request.offset);
         let range = start..start + u64::from(request.len);
@@ -183,6 +200,7 @@ impl Node {
         let shared = Arc::new(Shared {
             manner: Mutex::new(Manner::Good),
             reads: AtomicU64::new(0),
+            questions: AtomicU64::new(0),
             held: Mutex::default(),
             kept: Mutex::default(),
             peeks: Mutex::default(),
@@ -253,6 +271,10 @@ impl Node {
 
     pub(super) fn reads(&self) -> u64 {
         self.shared.reads.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn questions(&self) -> u64 {
+        self.shared.questions.load(Ordering::SeqCst)
     }
 
     /// Ends the node and closes its port.

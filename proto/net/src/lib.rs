@@ -13,6 +13,7 @@
 //! | [`block_client`] | requests to cache nodes |
 //! | [`block_server`] | the server of those requests |
 //! | [`control`] | calls to the coordinators, and the cluster view |
+//! | [`cpu_shortage`] | longer waits for peers while this process is short of CPU time |
 //! | [`metrics`] | counters of the block client and server |
 
 pub mod address;
@@ -21,6 +22,7 @@ pub mod block_client;
 pub mod block_server;
 pub mod ca;
 pub mod control;
+pub mod cpu_shortage;
 mod error;
 mod file;
 mod local;

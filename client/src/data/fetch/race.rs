@@ -358,6 +358,7 @@ impl<'a> Race<'a> {
         match end.result {
             Ok((data, tier, epoch)) => {
                 end.peers.record_latency(end.node, end.took);
+                end.peers.record_effort(end.node, end.effort);
                 let now = std::time::Instant::now();
                 end.peers.hot.record(self.name.id.file, end.owners, now);
                 if let Some(bypass) = &self.bypass {

@@ -22,6 +22,7 @@ use super::breaker::{PeerBreaker, PeerPaused};
 use super::choice::{PathFacts, TransportChoice};
 use super::peer::PeerState;
 use super::{BlockClientConfig, CLOSE_CODE, ClientState, Transport};
+use crate::cpu_shortage::stretch;
 use crate::metrics::BlockClientMetrics;
 use crate::tcp::Encryption;
 use crate::{NetError, quic};
@@ -243,7 +244,8 @@ impl PeerState {
             return quic.await.map(Some);
         }
         let mut tcp = pin!(self.dial_tcp(shared, Encryption::On, None));
-        let quic_failure = match timeout(QUIC_HEAD_START, &mut quic).await {
+        // A second handshake takes CPU time from the first.
+        let quic_failure = match timeout(stretch(QUIC_HEAD_START), &mut quic).await {
             Ok(Ok(connection)) => return Ok(Some(connection)),
             Ok(Err(why)) => why,
             Err(_) => tokio::select! {

@@ -8,6 +8,7 @@ use quinn::Connection;
 use tokio::time::{Instant, timeout_at};
 
 use super::presence::{LONGEST_STALL, PeerPresence};
+use crate::cpu_shortage::stretch;
 use crate::quic::KEEP_ALIVE;
 
 /// Delay of a timer beyond which this process is taken to lack CPU time.
@@ -129,7 +130,7 @@ impl QuicLiveness {
                     excuses -= 1;
                     continue;
                 }
-                if self.presence.is_listening() && now < heard + LONGEST_STALL {
+                if self.presence.is_listening() && now < heard + stretch(LONGEST_STALL) {
                     continue;
                 }
                 return Err(WaitFailure::Silent(self.patience));

@@ -15,8 +15,10 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use super::peer::PeerState;
 use super::{BlockClient, PeerAddr};
 use crate::address::ServerAddress;
+use crate::cpu_shortage::{self, stretch};
 
 /// Longest time for which a stalled peer is waited for. After it, the coordinators call a node silent, too.
+/// A process that is [short of CPU time](crate::cpu_shortage) waits longer.
 pub const LONGEST_STALL: Duration = Duration::from_secs(3);
 
 /// Shortest time between two knocks at one peer.
@@ -90,12 +92,13 @@ impl PeerPresence {
     /// Reports whether the peer's port has accepted a knock lately.
     pub(super) fn is_listening(&self) -> bool {
         let accepted = self.knocks.lock().accepted;
-        accepted.is_some_and(|at| at.elapsed() < KNOCK_LIFE)
+        accepted.is_some_and(|at| at.elapsed() < stretch(KNOCK_LIFE))
     }
 
     /// Knocks again and again, except when another caller has just done so.
     async fn keep_knocking(&self) -> Infallible {
         loop {
+            cpu_shortage::observe();
             let now = Instant::now();
             let is_due = {
                 let sent = &mut self.knocks.lock().sent;
@@ -134,7 +137,7 @@ impl PeerPresence {
         let mut cause = "a firewall drops the packets, or the host is down";
         if done.is_err() && self.is_listening() {
             cause = "its TCP port is open, so UDP is blocked or the process hangs";
-            done = timeout(LONGEST_STALL, attempt).await;
+            done = timeout(stretch(LONGEST_STALL), attempt).await;
         }
         done.unwrap_or_else(|_| {
             Err(format!("no answer within {}ms: {cause}", limit.as_millis()).into())

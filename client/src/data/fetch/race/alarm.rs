@@ -7,8 +7,8 @@
 //! |---|---|
 //! | is absent | at once |
 //! | is stalled | once a reader waits, and within the budget if the stall is [expected to pass](StallOutlook); at the latest when the stall lasts |
-//! | responds, and delivers other data | seconds later, if a reader waits, and within the budget |
-//! | responds, and delivers nothing | seconds later |
+//! | responds, and is [overloaded](Peers::is_overloaded) | seconds later, if a reader waits, and within the budget |
+//! | responds, and is idle | seconds later |
 //!
 //! A node that fills a block from a slow store does so for all clients, and a second request to the store would only slow
 //! it down. And a node that is short of CPU time has the data for which the store would bill.
@@ -16,24 +16,17 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use millpond_net::NetError;
 use millpond_net::block_client::{PeerAddr, Presence, SignsOfLife};
+use millpond_net::cpu_shortage;
 use millpond_proto::NodeId;
-use millpond_proto::wire::frame::{NodeOp, Tier};
-use tokio::time::{Instant, timeout};
+use millpond_proto::wire::frame::NodeOp;
+use tokio::time::Instant;
 
 use super::{OwnerState, Race, RaceSource};
-use crate::cluster::peers::Peers;
+use crate::cluster::peers::{PROBE_WAIT, Peers, ProbeAnswer};
 use crate::cluster::silence::StallOutlook;
 use crate::data::fetch::in_flight::FetchTicket;
 use crate::metrics::Fallback;
-
-/// Longest wait for the answer to a probe.
-const PROBE_WAIT: Duration = Duration::from_millis(300);
-
-/// Longest wait for the answer to a probe of a node that is already suspected to be frozen.
-// One reader has already waited for this node in vain. For the next ones the store is asked almost at once.
-const PROBATION: Duration = Duration::from_millis(50);
 
 /// Delay of an alarm from which on this process counts as short of CPU time.
 // The answer of a node may have arrived in time, and not been read yet. So the node is not judged before this process
@@ -42,17 +35,6 @@ const MAX_TIMER_LAG: Duration = Duration::from_millis(100);
 
 /// Most times that the alarms of one race are postponed for that reason.
 const POSTPONED: u32 = 3;
-
-/// The answer of a node to a probe.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProbeAnswer {
-    /// The node responds, and holds the block in this tier.
-    Holds(Tier),
-    /// The node responds, and does not hold the block yet.
-    Responds,
-    /// The node cannot be reached.
-    Failed,
-}
 
 /// The next measure against a late source, and when it is due.
 pub(super) struct Alarm<'a> {
@@ -127,28 +109,9 @@ impl<'a> Race<'a> {
     /// Asks `peer` whether it responds, and gives it up if it does not answer soon. A node that `was_suspect` when it
     /// was asked for the data has less time.
     pub(super) fn probe(&mut self, peers: &'a Peers, peer: PeerAddr, was_suspect: bool) {
-        // The alarm alone limits the wait, since it is postponed while this process gets no CPU time. With a deadline
-        // of its own the probe would fail then, although the answer has arrived, and the store would be asked for a
-        // block that the node is already reading from it.
         let (request, asked, deadline) = (self.request(NodeOp::Probe), peer.clone(), self.deadline);
-        let wait = if was_suspect { PROBATION } else { PROBE_WAIT };
-        let answer = Box::pin(async move {
-            let mut asking = std::pin::pin!(peers.client.request(&asked, &request, deadline));
-            // Most nodes answer at once, and need no knock.
-            let answer = match timeout(wait / 4, &mut asking).await {
-                Ok(answer) => answer,
-                Err(_) => peers.client.knock_during(&asked, asking).await,
-            };
-            match answer {
-                Ok(response) if response.head.tier != Tier::None => {
-                    ProbeAnswer::Holds(response.head.tier)
-                }
-                Ok(_) => ProbeAnswer::Responds,
-                // Any answer shows that the node responds, even a refusal.
-                Err(NetError::Refused { .. } | NetError::Reset { .. }) => ProbeAnswer::Responds,
-                Err(_) => ProbeAnswer::Failed,
-            }
-        });
+        let wait = peers.probe_wait(was_suspect);
+        let answer = Box::pin(async move { peers.probe(&asked, &request, wait, deadline).await });
         let node = ProbedNode {
             signs: peers.client.signs_of_life(peer.id),
             peers,
@@ -202,7 +165,7 @@ impl<'a> Race<'a> {
                 StallOutlook::Passing if self.is_wanted() && self.try_spend() => {
                     self.join_store(Fallback::Hung);
                 }
-                _ => self.set_alarm(PROBATION, Measure::Judge(node)),
+                _ => self.set_alarm(peers.probe_wait(true), Measure::Judge(node)),
             },
             Presence::Responsive => {
                 peers.record_response(id);
@@ -211,7 +174,7 @@ impl<'a> Race<'a> {
                 }
                 // The probe waits behind other requests.
                 (node.signs, node.was_suspect) = (peers.client.signs_of_life(id), false);
-                self.set_alarm(PROBE_WAIT, Measure::Judge(node));
+                self.set_alarm(peers.probe_wait(false), Measure::Judge(node));
             }
         }
     }
@@ -226,13 +189,13 @@ impl<'a> Race<'a> {
         self.service.try_spend_hedge(self.file, self.part)
     }
 
-    /// Reports whether the store may be read in place of `node`, which responds. If it delivers other data, that takes a
+    /// Reports whether the store may be read in place of `node`, which responds. If it is overloaded, that takes a
     /// reader who waits, and the budget or the passing of half of the time for the read.
     pub(super) fn may_leave_slow_node(&self, node: NodeId) -> bool {
         let cluster = &self.service.cluster;
-        let is_delivering = |peers: &Peers| peers.client.is_delivering(node);
+        let is_overloaded = |peers: &Peers| peers.is_overloaded(node);
         let is_urgent = Instant::now() + cluster.inner_deadline() / 2 > self.deadline;
-        !cluster.peers.as_ref().is_some_and(is_delivering)
+        !cluster.peers.as_ref().is_some_and(is_overloaded)
             || self.is_wanted() && (is_urgent || self.try_spend())
     }
 
@@ -255,6 +218,7 @@ impl<'a> Race<'a> {
                 pause,
                 left,
             } => {
+                cpu_shortage::observe();
                 peers.client.ping(peer.id);
                 self.ping_or_probe(peers, peer, pause * 2, left);
             }

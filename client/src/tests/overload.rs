@@ -1,0 +1,78 @@
+//! Look-ups and reads while the client and its node are short of CPU time.
+
+use std::sync::atomic::Ordering;
+
+use tokio::time::timeout;
+
+use super::node::{Cluster, Manner};
+use super::*;
+
+/// Longer than a look-up or a read waits for a node in calm.
+const BEYOND_PATIENCE: Duration = Duration::from_secs(4);
+
+/// Starts a node that has TCP, and a new client. The store has the files `f` and `g`.
+async fn cluster(is_starved: bool) -> Cluster {
+    let (store, uri) = fresh_store();
+    store.put("f", "1");
+    store.put("g", "2");
+    let config = ClientConfig {
+        silence: Duration::from_secs(20),
+        deadline: Duration::from_secs(60),
+        ..small()
+    };
+    let cluster = Cluster::start_with(1, &uri, true, &[], config).await;
+    let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
+    peers.is_starved.store(is_starved, Ordering::Relaxed);
+    cluster
+}
+
+#[tokio::test]
+async fn a_new_client_waits_for_a_stalled_node_if_it_is_starved_too() {
+    let cluster = cluster(true).await;
+    let file = cluster.fs.open("/data/f").await.unwrap();
+    let frozen = cluster.nodes[0].freeze();
+    let mut read = std::pin::pin!(file.read(0, 1));
+    assert!(timeout(BEYOND_PATIENCE / 2, &mut read).await.is_err());
+    drop(frozen);
+    assert_eq!(read.await.unwrap(), "1");
+}
+
+#[tokio::test]
+async fn a_late_look_up_goes_to_the_store_in_calm_but_not_in_overload() {
+    let (calm, starved) = (cluster(false).await, cluster(true).await);
+    calm.nodes[0].behave(Manner::Hesitant);
+    starved.nodes[0].behave(Manner::Hesitant);
+    let mut waiting = std::pin::pin!(starved.fs.stat("/data/f"));
+    let (found, early) = tokio::join!(
+        calm.fs.stat("/data/f"),
+        timeout(BEYOND_PATIENCE, &mut waiting)
+    );
+    assert!(found.is_ok() && early.is_err());
+    starved.nodes[0].behave(Manner::Good);
+    assert_eq!(waiting.await.unwrap().size, 1);
+}
+
+#[tokio::test]
+async fn a_node_that_refuses_look_ups_is_asked_again_but_waited_for_only_once() {
+    let cluster = cluster(false).await;
+    let node = &cluster.nodes[0];
+    node.behave(Manner::Quarantined);
+    cluster.fs.stat("/data/f").await.unwrap();
+    assert!(node.questions() > 1);
+    let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
+    wait_for("the end of the wait", || !peers.record_refusal(node.id)).await;
+    let before = node.questions();
+    cluster.fs.stat("/data/g").await.unwrap();
+    // After each look-up, the client also asks the node whether it has an outdated answer.
+    assert!(node.questions() <= before + 3);
+}
+
+#[tokio::test]
+async fn a_look_up_finds_out_for_later_ones_that_a_node_is_frozen() {
+    let cluster = cluster(false).await;
+    cluster.fs.stat("/data/f").await.unwrap();
+    let _frozen = cluster.nodes[0].freeze();
+    cluster.fs.stat("/data/g").await.unwrap();
+    let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
+    assert!(peers.is_suspect(cluster.nodes[0].id));
+}
