@@ -135,6 +135,32 @@ groups:
         annotations:
           summary: "{{ $value }} objects of {{ $labels.store }} on {{ $labels.instance }} cannot be read."
 
+      - alert: MillpondVolumeBackupOld
+        expr: >-
+          min by (volume) (millpond_volume_backup_age_seconds)
+          > 2 * max by (volume) (millpond_volume_backup_interval_seconds > 0) + 600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The database of {{ $labels.volume }} has had no backup for {{ $value | humanizeDuration }}."
+
+      # Garbage waits for the next backup, and for a day in a volume without regular ones.
+      - alert: MillpondVolumeGarbageStays
+        expr: >-
+          min by (volume) (millpond_volume_garbage_age_seconds)
+          > max by (volume) (millpond_volume_backup_interval_seconds) + 172800
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Unused blocks of {{ $labels.volume }} have stayed for {{ $value | humanizeDuration }}."
+
+      - alert: MillpondVolumeDatabaseFails
+        expr: increase(millpond_volume_database_errors_total[2m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The database of {{ $labels.volume }} fails for {{ $labels.instance }}."
+
       - alert: MillpondWriteBackBehind
         expr: max without (instance) (millpond_coordinator_write_back_age_seconds) > 1800
         for: 1m

@@ -1,5 +1,7 @@
 //! Prometheus metrics of the calls to stores.
 
+mod volume;
+
 use millpond_proto::ErrorKind;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -13,6 +15,8 @@ use crate::error::{UfsError, UfsOp};
 use crate::usage::StoreUsage;
 use std::sync::Arc;
 use std::time::Duration;
+use volume::VolumeFamilies;
+pub use volume::VolumeMetrics;
 
 /// The metrics of all stores that a process has open.
 ///
@@ -33,6 +37,7 @@ pub struct UfsMetrics {
     /// The counters of the one store that is opened with this value.
     pub(crate) store: Arc<StoreUsage>,
     pub(crate) erasure: ErasureMetrics,
+    volumes: VolumeFamilies,
     requests: Family<CallLabels, Counter>,
     read_bytes: Counter,
     written_bytes: Counter,
@@ -74,6 +79,7 @@ impl UfsMetrics {
         let metrics = Self {
             store: Arc::default(),
             erasure: ErasureMetrics::new(registry),
+            volumes: VolumeFamilies::new(registry),
             requests: Family::default(),
             read_bytes: Counter::default(),
             written_bytes: Counter::default(),
@@ -140,6 +146,11 @@ impl UfsMetrics {
             metrics.backoffs.clone(),
         );
         metrics
+    }
+
+    /// Returns the metrics of the formatted volume at `uri`.
+    pub fn of_volume(&self, uri: &str) -> VolumeMetrics {
+        self.volumes.of(uri)
     }
 
     /// Returns the number of bytes that reads returned, over all mounts of the process.

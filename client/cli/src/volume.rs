@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use millpond_process::UsageError;
 use millpond_volume::{
-    CheckOptions, DatabaseAddress, FormatOptions, RestoreOptions, Volume, VolumeStatus,
+    AdoptOptions, CheckOptions, DatabaseAddress, FormatOptions, RestoreOptions, Volume,
+    VolumeStatus,
 };
 
 use crate::connect::{classify_ufs_error, ufs_context};
@@ -48,10 +49,29 @@ enum VolumeCommand {
     Backup(StoreArgs),
     /// Load a backup into a new database
     ///
-    /// Changes after the backup are lost. This also moves a volume between SQLite and PostgreSQL.
+    /// Changes after the backup are lost. This also moves a volume between SQLite and PostgreSQL,
+    /// and makes a copy of its prefix a volume of its own.
     #[command(after_help = "Examples:
   millpond volume restore volume+s3://bucket/vol --database postgres://pond@db/vol")]
     Restore(RestoreArgs),
+    /// Tell the database that the store has moved to this URI
+    ///
+    /// The former store counts as a copy from then on. For a copy that is to live beside its
+    /// original, use restore.
+    #[command(after_help = "Examples:\n  millpond volume adopt volume+s3://new-bucket/vol")]
+    Adopt(AdoptArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct AdoptArgs {
+    #[command(flatten)]
+    store: StoreArgs,
+    /// The URI is another way to the very same objects, so keep the known ones
+    #[arg(long)]
+    alias: bool,
+    /// Adopt although the volume is still mounted, or blocks are missing
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -64,7 +84,7 @@ struct RestoreArgs {
     /// Name of the backup [default: the last one]
     #[arg(long, value_name = "NAME")]
     from: Option<String>,
-    /// Restore although the volume is still mounted
+    /// Restore although the volume is still mounted, or its database cannot be examined
     #[arg(long)]
     force: bool,
 }
@@ -113,6 +133,7 @@ pub(crate) async fn run(args: VolumeArgs) -> Result<()> {
             )
         }
         VolumeCommand::Restore(args) => restore(args).await,
+        VolumeCommand::Adopt(args) => adopt(args).await,
         VolumeCommand::Compact(store) => {
             let done = open(&store).await?.compact().await?;
             print(
@@ -139,6 +160,15 @@ async fn restore(args: RestoreArgs) -> Result<()> {
         &backup,
         format!("restored the backup {}\n{status}", printable(&backup.name)),
     )
+}
+
+async fn adopt(args: AdoptArgs) -> Result<()> {
+    let (store, options) = (&args.store, args.store.options()?);
+    let mut settings = AdoptOptions::default();
+    (settings.alias, settings.force) = (args.alias, args.force);
+    let adopted = millpond_volume::adopt(&store.uri, &options, settings, ufs_context()).await;
+    let status = adopted.map_err(classify_ufs_error)?.status().await?;
+    print(store, &status, describe(&status))
 }
 
 /// Runs `millpond format` for a volume.

@@ -232,6 +232,36 @@ tests:
       - <<: *firing
         exp_samples: [{labels: '{alertname="MillpondErasureObjectsLost"}', value: 1}]
 
+  - name: A volume misses its backups
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_volume_backup_age_seconds', values: 7200+60x60}
+      - {series: 'millpond_volume_backup_interval_seconds', values: 3600x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondVolumeBackupOld"}', value: 1}]
+
+  - name: A volume without regular backups keeps its garbage
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_volume_backup_age_seconds', values: 200000+60x60}
+      - {series: 'millpond_volume_garbage_age_seconds', values: 200000+60x60}
+      - {series: 'millpond_volume_backup_interval_seconds', values: 0x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondVolumeGarbageStays"}', value: 1}]
+
+  - name: The database of a volume is down
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_volume_database_errors_total', values: 0x40 0+6x20}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondVolumeDatabaseFails"}', value: 1}]
+
   - name: A write-back backlog grows old
     interval: 1m
     input_series:

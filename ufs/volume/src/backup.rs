@@ -59,6 +59,7 @@ impl Volume {
 }
 
 pub(crate) async fn make_if_due(volume: &Volume) -> Result<()> {
+    let _turn = volume.backing_up.lock().await;
     let is_due = volume.database.transact(Access::LookUp, |tx| {
         tx.exists(
             "SELECT 1 FROM volume
@@ -72,6 +73,39 @@ pub(crate) async fn make_if_due(volume: &Volume) -> Result<()> {
         make(volume).await?;
     }
     Ok(())
+}
+
+/// Makes a backup if a file has changed since the last one, unless regular backups are turned off.
+pub(crate) async fn make_if_changed(volume: &Volume) -> Result<()> {
+    let _turn = volume.backing_up.lock().await;
+    // The ctime tells of processes that were killed. It is that of a write, and not of its commit.
+    let own = volume.database.last_change();
+    let is_changed = volume.database.transact(Access::Survey, move |tx| {
+        tx.exists(
+            "SELECT 1 FROM (SELECT coalesce(backed_up, created) AS since FROM volume
+                WHERE backup_interval > 0) AS backup
+             WHERE ?1 > since OR EXISTS (SELECT 1 FROM inodes WHERE ctime > since)",
+            [own],
+        )
+    });
+    if is_changed.await? {
+        make(volume).await?;
+    }
+    Ok(())
+}
+
+/// Reports whether the store has the last backup of the database, or there is none.
+pub(crate) async fn has_last(volume: &Volume) -> Result<bool> {
+    let last = volume.database.transact(Access::LookUp, |tx| {
+        tx.value("SELECT nullif(backed_up, 0) FROM volume", ())
+    });
+    let Some(begun) = last.await? else {
+        return Ok(true);
+    };
+    match volume.blocks.ufs.stat(&path_of(&name_of(begun))).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        found => Ok(found.map(|_| true)?),
+    }
 }
 
 /// Makes a new backup if the last one keeps garbage from being deleted.
@@ -106,8 +140,7 @@ async fn make(volume: &Volume) -> Result<Backup> {
     });
     let begun = begun.await?;
     let dump = database.transact(Access::Survey, dump::write).await?;
-    let time = humantime::format_rfc3339_micros(unpack_time(begun));
-    let name = time.to_string().replace(':', "-") + SUFFIX;
+    let name = name_of(begun);
     let path = path_of(&name);
     if volume.blocks.is_local {
         volume.blocks.make_directory(BACKUPS_DIR).await?;
@@ -172,6 +205,12 @@ async fn names(store: &dyn Ufs) -> Result<Vec<String>> {
     names.retain(|name| name.starts_with(|c: char| c.is_ascii_digit()) && name.ends_with(SUFFIX));
     names.sort();
     Ok(names)
+}
+
+/// Returns the name of the backup that has `begun` then.
+fn name_of(begun: i64) -> String {
+    let time = humantime::format_rfc3339_micros(unpack_time(begun));
+    time.to_string().replace(':', "-") + SUFFIX
 }
 
 fn path_of(name: &str) -> String {

@@ -90,6 +90,11 @@ pub(crate) async fn collect_expired(volume: &Volume) -> Result<()> {
         )
     });
     counted.await?;
+    let garbage = volume.database.transact(Access::LookUp, |tx| {
+        tx.value("SELECT CAST(sum(size) AS BIGINT) FROM garbage", ())
+    });
+    let garbage = garbage.await?.unwrap_or_default();
+    volume.database.metrics.show_garbage(garbage);
     // A cancelled request may still bring a block, and a read may still want one.
     delete_blocks(volume, now - nanos(volume.lease))
         .await
@@ -195,7 +200,14 @@ async fn delete_blocks(volume: &Volume, before: i64) -> Result<Collected> {
                 (before, BATCH),
             )
         });
-        let batch: Vec<(SliceId, u64, i64)> = batch.await?;
+        let mut batch: Vec<(SliceId, u64, i64)> = batch.await?;
+        // A process that is ending must get through a batch, also of long slices.
+        let mut blocks = 0;
+        batch.retain(|&(id, size, _)| {
+            let has_room = blocks < BATCH;
+            blocks += BlockKey::all(id, size).count();
+            has_room
+        });
         if batch.is_empty() {
             return Ok(deleted);
         }

@@ -18,12 +18,15 @@ mod value;
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::metrics::VolumeMetrics;
 use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
+use crate::descriptor::DescriptorWatch;
 use crate::failure::{Failure, Result};
 use crate::inodes::ROOT;
 
@@ -37,6 +40,8 @@ pub(crate) use transaction::Transaction;
 pub(crate) use value::{FromRow, FromValue, Row, Value};
 
 const SCHEMA: &str = include_str!("schema.sql");
+
+const ADDITIONS: &str = include_str!("additions.sql");
 
 /// Most connections of a process to the database of one volume.
 const CONNECTIONS: usize = 4;
@@ -65,6 +70,15 @@ impl Access {
     }
 }
 
+/// The database that a process has opened. A restore or a move of the store makes it another one.
+#[derive(Debug)]
+pub(crate) struct Binding {
+    /// The id of the volume.
+    pub(crate) volume: String,
+    /// The row of `stores`, unless that table was empty and the process cannot fill it.
+    pub(crate) store: Option<i64>,
+}
+
 /// The statements of a transaction. They are run again after a conflict or a broken connection.
 type Work<'a> = &'a mut dyn FnMut(&mut Transaction<'_>) -> Result<()>;
 
@@ -80,6 +94,20 @@ trait Engine: Debug + Send + Sync {
 
     /// Returns the rows that were last seen, if the database is a server.
     fn cache(&self) -> Option<&RowCache>;
+
+    /// Adds the [`ADDITIONS`] unless they are there.
+    fn upgrade(&self) -> Result<()>;
+
+    /// Makes transactions fail once the database does not match `binding`.
+    fn bind(&self, binding: Binding);
+
+    /// Keeps other hosts away for `lease`, if the database is a file.
+    fn extend_claim(&self, _lease: Duration) {}
+
+    /// Reports once that a server was reached again after a broken connection.
+    fn take_reconnection(&self) -> bool {
+        false
+    }
 }
 
 /// An open database. A commit survives the death of the process at once, and a power failure after
@@ -89,14 +117,22 @@ pub(crate) struct Database {
     engine: Arc<dyn Engine>,
     /// Has a token for each running transaction that writes.
     writers: TaskTracker,
+    /// The time of the last transaction of this process that has saved an inode.
+    last_change: Arc<AtomicI64>,
     pub(crate) address: DatabaseAddress,
+    pub(crate) watch: DescriptorWatch,
+    pub(crate) metrics: VolumeMetrics,
     /// The directory at which paths begin.
     pub(crate) root: u64,
 }
 
 impl Database {
     /// Opens the existing database at `address`, and changes nothing in it.
-    pub(crate) async fn open(address: DatabaseAddress) -> Result<Self> {
+    pub(crate) async fn open(
+        address: DatabaseAddress,
+        watch: DescriptorWatch,
+        metrics: VolumeMetrics,
+    ) -> Result<Self> {
         blocking(move || {
             let engine: Arc<dyn Engine> = match &address.0 {
                 Place::File(path) => Arc::new(Sqlite::open(path)?),
@@ -105,7 +141,10 @@ impl Database {
             Ok(Self {
                 engine,
                 writers: TaskTracker::new(),
+                last_change: Arc::default(),
                 address,
+                watch,
+                metrics,
                 root: ROOT,
             })
         })
@@ -133,26 +172,73 @@ impl Database {
         .await
     }
 
+    /// Adds the tables that the database of an earlier release lacks.
+    pub(crate) async fn upgrade(&self) -> Result<()> {
+        let engine = Arc::clone(&self.engine);
+        blocking(move || engine.upgrade()).await
+    }
+
+    /// Makes transactions fail once the database does not match `binding`.
+    pub(crate) fn bind(&self, binding: Binding) {
+        self.engine.bind(binding);
+    }
+
+    /// Keeps other hosts from opening a SQLite file for `lease` from now.
+    pub(crate) async fn extend_claim(&self, lease: Duration) -> Result<()> {
+        let engine = Arc::clone(&self.engine);
+        blocking(move || {
+            engine.extend_claim(lease);
+            Ok(())
+        })
+        .await
+    }
+
     /// Runs `work` as one transaction, again if need be. An error undoes its changes.
     pub(crate) async fn transact<T: Send + 'static>(
         &self,
         access: Access,
         work: impl Fn(&Transaction<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
+        self.watch.check().inspect_err(|it| self.count(it))?;
         let (engine, root, since) = (Arc::clone(&self.engine), self.root, Instant::now());
         // The semaphore is never closed.
         let slot = engine.slots(access).acquire_owned().await;
         let writer = access.writes().then(|| self.writers.token());
-        blocking(move || {
+        let last_change = access.writes().then(|| Arc::clone(&self.last_change));
+        let running = blocking(move || {
             let (_slot, _writer, mut result) = (slot, writer, None);
             engine.transact(access, since, &mut |tx| {
                 tx.root = root;
                 result = Some(work(tx)?);
+                if let Some(time) = last_change.as_ref().filter(|_| tx.has_saved.get()) {
+                    time.fetch_max(tx.now, Relaxed);
+                }
                 Ok(())
             })?;
             result.ok_or_else(interrupted)
-        })
-        .await
+        });
+        let mut result = running.await;
+        // The volume may have been restored into another database while this one was away.
+        if self.engine.take_reconnection() {
+            Box::pin(self.watch.refresh()).await;
+            result = self.watch.check().and(result);
+        }
+        result.inspect_err(|it| self.count(it))
+    }
+
+    /// Counts `failure` as an error of the database, unless it is the answer to a caller's request.
+    fn count(&self, failure: &Failure) {
+        use ErrorKind::{Invalid, NotFound, Stale, Unsupported};
+        match failure {
+            Failure::Other(NotFound | Invalid | Stale | Unsupported, _) | Failure::Store(_) => {}
+            Failure::Refused(refusal, _) if *refusal != Refusal::NoSpace => {}
+            _ => self.metrics.count_database_error(),
+        }
+    }
+
+    /// Returns the time of the database at which this process has last saved an inode, or 0.
+    pub(crate) fn last_change(&self) -> i64 {
+        self.last_change.load(Relaxed)
     }
 
     /// Waits until no transaction writes, including those whose futures were dropped.
@@ -164,7 +250,10 @@ impl Database {
     /// Makes all commits so far survive a power failure. Other transactions go on meanwhile.
     pub(crate) async fn sync(&self) -> Result<()> {
         let engine = Arc::clone(&self.engine);
-        blocking(move || engine.sync()).await
+        let synced = blocking(move || engine.sync()).await;
+        synced
+            .and_then(|()| self.watch.check())
+            .inspect_err(|it| self.count(it))
     }
 
     /// Returns the rows that were last seen, if the database is a server.

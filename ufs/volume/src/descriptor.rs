@@ -1,11 +1,14 @@
 //! `volume.json`: the object that marks a prefix as a volume, and names its database.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, FileVersion};
 use millpond_ufs::options::VOLUME_OPTIONS;
 use millpond_ufs::{Scheme, Ufs, UfsUri, read_to_bytes};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::StoreOptions;
@@ -30,7 +33,7 @@ const FIXED_OPTIONS: [(&str, &str); 3] = [
 const MAX_LEN: u64 = 64 << 10;
 
 /// The content of `volume.json`. It is never encrypted, and has no secrets.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Descriptor {
     pub(crate) format: u64,
     /// Random. Only the database with the same id may change the blocks.
@@ -40,6 +43,9 @@ pub(crate) struct Descriptor {
     pub(crate) encrypted: bool,
     /// The [`FIXED_OPTIONS`] with which the volume was formatted.
     pub(crate) options: StoreOptions,
+    /// The version of the object from which this was read.
+    #[serde(skip)]
+    version: Option<FileVersion>,
 }
 
 impl Descriptor {
@@ -52,11 +58,12 @@ impl Descriptor {
             database,
             encrypted: has_keys(options),
             options: fixed,
+            version: None,
         }
     }
 
     pub(crate) async fn read(store: &dyn Ufs) -> Result<Self> {
-        let text = match read_short(store, DESCRIPTOR).await {
+        let (text, version) = match read_short(store, DESCRIPTOR).await {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let cause = "there is no volume.json; `millpond format` makes a new volume";
                 return Err(Failure::new(ErrorKind::NotFound, cause));
@@ -70,7 +77,10 @@ impl Descriptor {
         // A newer format may have other fields, so its number is looked at first.
         let value: serde_json::Value = serde_json::from_slice(&text).map_err(damaged)?;
         check_format(value["format"].as_u64().unwrap_or_default())?;
-        serde_json::from_value(value).map_err(damaged)
+        Ok(Self {
+            version: Some(version),
+            ..serde_json::from_value(value).map_err(damaged)?
+        })
     }
 
     pub(crate) fn text(&self) -> Result<String> {
@@ -96,6 +106,44 @@ impl Descriptor {
             .into_iter()
             .chain(self.options.clone())
             .collect())
+    }
+}
+
+/// Notices a restore that could not tell the old database, because it did not reach it.
+#[derive(Debug)]
+pub(crate) struct DescriptorWatch {
+    store: Arc<dyn Ufs>,
+    id: String,
+    version: Mutex<Option<FileVersion>>,
+    is_replaced: AtomicBool,
+}
+
+impl DescriptorWatch {
+    pub(crate) fn new(store: &Arc<dyn Ufs>, opened: &Descriptor) -> Self {
+        Self {
+            store: Arc::clone(store),
+            id: opened.id.clone(),
+            version: Mutex::new(opened.version.clone()),
+            is_replaced: AtomicBool::new(false),
+        }
+    }
+
+    /// Asks the store. If that fails, its last answer stays valid.
+    pub(crate) async fn refresh(&self) {
+        let found = self.store.stat(DESCRIPTOR).await;
+        let is_changed = found.is_ok_and(|found| found.version != *self.version.lock());
+        if is_changed && let Ok(present) = Descriptor::read(&*self.store).await {
+            self.is_replaced.store(present.id != self.id, Relaxed);
+            *self.version.lock() = present.version;
+        }
+    }
+
+    /// Fails if the store has named another database at the last refresh.
+    pub(crate) fn check(&self) -> Result<()> {
+        match self.is_replaced.load(Relaxed) {
+            true => Err(Failure::replaced()),
+            false => Ok(()),
+        }
     }
 }
 
@@ -134,10 +182,11 @@ pub(crate) fn local_directory(uri: &str) -> Option<PathBuf> {
 }
 
 /// Reads the descriptor or the key check.
-pub(crate) async fn read_short(store: &dyn Ufs, key: &str) -> Result<Bytes> {
+pub(crate) async fn read_short(store: &dyn Ufs, key: &str) -> Result<(Bytes, FileVersion)> {
     let found = store.stat(key).await?;
     let version = found.version.ok_or_else(Failure::not_found)?;
-    Ok(read_to_bytes(store, key, &version, 0..found.size.min(MAX_LEN)).await?)
+    let bytes = read_to_bytes(store, key, &version, 0..found.size.min(MAX_LEN)).await?;
+    Ok((bytes, version))
 }
 
 fn is_fixed(key: &str) -> bool {

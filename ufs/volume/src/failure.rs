@@ -12,6 +12,8 @@ pub(crate) enum Failure {
     /// A call of the store that holds the blocks has failed.
     Store(UfsError),
     Refused(Refusal, String),
+    /// The place of the database was examined, and does not have this volume.
+    Lost(ErrorKind, String),
     Other(ErrorKind, String),
 }
 
@@ -32,16 +34,27 @@ impl Failure {
         Self::new(ErrorKind::Stale, "the file is not in this version any more")
     }
 
+    /// Returns the failure of a process that has outlived a restore or a move of its volume.
+    pub(crate) fn replaced() -> Self {
+        let cause = "the volume was restored or moved after this process had opened it, so nothing \
+                     is written and no block is deleted; mount it again";
+        Self::Lost(ErrorKind::Corrupt, cause.to_owned())
+    }
+
     /// Appends `text` to the cause.
     pub(crate) fn with_hint(self, text: &str) -> Self {
-        Self::new(self.kind(), format!("{self}; {text}"))
+        let (kind, cause) = (self.kind(), format!("{self}; {text}"));
+        match self {
+            Self::Lost(..) => Self::Lost(kind, cause),
+            _ => Self::Other(kind, cause),
+        }
     }
 
     pub(crate) fn kind(&self) -> ErrorKind {
         match self {
             Self::Store(error) => error.kind(),
             Self::Refused(refusal, _) => refusal.kind(),
-            Self::Other(kind, _) => *kind,
+            Self::Lost(kind, _) | Self::Other(kind, _) => *kind,
         }
     }
 
@@ -50,7 +63,9 @@ impl Failure {
         match self {
             Self::Store(error) => error,
             Self::Refused(refusal, cause) => UfsError::refused(refusal, op, uri, cause),
-            Self::Other(kind, cause) => UfsError::new(kind, op, uri, cause),
+            Self::Lost(kind, cause) | Self::Other(kind, cause) => {
+                UfsError::new(kind, op, uri, cause)
+            }
         }
     }
 }
@@ -59,7 +74,9 @@ impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Store(error) => error.fmt(f),
-            Self::Refused(_, cause) | Self::Other(_, cause) => f.write_str(cause),
+            Self::Refused(_, cause) | Self::Lost(_, cause) | Self::Other(_, cause) => {
+                f.write_str(cause)
+            }
         }
     }
 }

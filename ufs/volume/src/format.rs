@@ -108,7 +108,7 @@ async fn make(
         plain,
         encoded,
     };
-    let database = stores.address(settings.database, options, context).await?;
+    let database = stores.address(settings.database, options, context)?;
     let filled = Database::create(database.clone(), move |tx| {
         let [lease, retention, interval] =
             [settings.lease, settings.retention, settings.backup_interval].map(nanos);
@@ -160,7 +160,7 @@ async fn check_empty(store: &dyn Ufs) -> Result<()> {
     Err(Failure::Refused(Refusal::NotEmpty, cause.to_owned()))
 }
 
-async fn put_new(store: &dyn Ufs, key: &str, text: String) -> Result<()> {
+pub(crate) async fn put_new(store: &dyn Ufs, key: &str, text: String) -> Result<()> {
     store
         .put(key, text.into(), &Attributes::default(), &Condition::Absent)
         .await?;

@@ -163,6 +163,7 @@ impl Inode {
 
     /// Writes the row. Each change of what belongs to the inode needs this, to exclude other ones.
     pub(crate) fn save(&self, tx: &Transaction<'_>) -> Result<()> {
+        tx.has_saved.set(true);
         if self.revision.is_some() {
             tx.plan(|plan| plan.locked.extend([(self.number, self.revision)]));
         }

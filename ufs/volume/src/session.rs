@@ -1,22 +1,27 @@
-//! The session of a process: its heartbeats, the versions that it holds, and its turn as worker.
+//! The session of a process: its heartbeats, the versions that it holds, and its background tasks.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use millpond_proto::Refusal;
 use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::Volume;
 use crate::database::{Access, Transaction, nanos};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::slices::{self, SliceId};
-use crate::{Volume, backup, collection, compaction};
+use crate::worker::{Task, Worker};
 
 pub(crate) const HEARTBEATS_PER_LEASE: u32 = 10;
+
+/// The part of a lease after which upkeep begins, so that short jobs do some.
+const FIRST_ROUND_DIVISOR: u32 = 30;
 
 /// Bytes of all inline slices, beyond which short writes go to the store too.
 const MAX_INLINE_BYTES: u64 = 1 << 30;
@@ -68,14 +73,31 @@ impl Session {
 
     /// Adds the row of the session, if it is new or was taken for dead.
     pub(crate) fn register(&self, tx: &Transaction<'_>) -> Result<()> {
-        let host = rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned();
         tx.run(
             "INSERT INTO sessions VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO NOTHING",
-            (self.id, host, std::process::id(), tx.now),
+            (self.id, host_name(), std::process::id(), tx.now),
         )
+    }
+
+    /// Ends the sessions that were silent for `lease`, and for half of one while the database was
+    /// up. After an outage all look dead, until they had time for a beat.
+    pub(crate) fn end_silent(&self, tx: &Transaction<'_>, lease: i64) -> Result<()> {
+        if self.steady_beats.load(Relaxed) >= HEARTBEATS_PER_LEASE / 2 {
+            return end_dead(tx, lease).map(drop);
+        }
+        // This process may not live that long, so it leaves its observation to the next one.
+        tx.run(
+            "INSERT INTO silent_sessions SELECT id, heartbeat, ?2 FROM sessions WHERE heartbeat < ?1
+             ON CONFLICT DO NOTHING",
+            [tx.now - lease, tx.now],
+        )?;
+        let dead: Vec<(i64,)> = tx.rows(
+            "SELECT id FROM sessions JOIN silent_sessions AS silent
+                ON session = id AND silent.heartbeat = sessions.heartbeat
+             WHERE noticed < ?1",
+            [tx.now - lease / 2],
+        )?;
+        dead.iter().try_for_each(|(id,)| end(tx, *id))
     }
 
     /// Renews the lease, and makes the holds in the database those of this moment.
@@ -120,6 +142,7 @@ pub(crate) struct SessionTasks {
     volume: Arc<Volume>,
     tasks: TaskTracker,
     stop: CancellationToken,
+    worker: OnceLock<Arc<Worker>>,
 }
 
 impl SessionTasks {
@@ -130,53 +153,62 @@ impl SessionTasks {
             volume: Arc::clone(volume),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
+            worker: OnceLock::new(),
         };
-        tasks.repeat("heartbeat", HEARTBEATS_PER_LEASE, heartbeat);
+        let (lease, beat) = (volume.lease, volume.lease / HEARTBEATS_PER_LEASE);
+        tasks.repeat("heartbeat", beat, beat, heartbeat);
+        tasks.repeat("check", lease, lease, |volume| async move {
+            volume.database.watch.refresh().await;
+            Ok(())
+        });
         Ok(tasks)
     }
 
     /// Collects garbage, compacts and makes backups from now on, whenever no other session does.
     pub(crate) fn start_worker(&self) {
-        self.repeat("garbage collection", 3, |volume| async move {
-            if become_worker(&volume).await? {
-                collection::collect_expired(&volume).await?;
-            }
-            Ok(())
-        });
-        self.repeat("backup", 1, |volume| async move {
-            if become_worker(&volume).await? {
-                backup::make_if_due(&volume).await?;
-            }
-            Ok(())
-        });
-        self.repeat("compaction", 3, |volume| async move {
-            if become_worker(&volume).await? {
-                compaction::compact_quiet(&volume).await?;
-            }
-            Ok(())
-        });
+        let worker = self.worker.get_or_init(|| Worker::new(&self.volume).into());
+        for task in Task::ALL {
+            let (worker, lease) = (Arc::clone(worker), self.volume.lease);
+            let (delay, pause) = (lease / FIRST_ROUND_DIVISOR, lease / task.rounds_per_lease());
+            self.repeat(task.name(), delay, pause, move |_| {
+                let worker = Arc::clone(&worker);
+                async move { worker.round(task).await }
+            });
+        }
     }
 
-    fn repeat<F>(&self, task: &'static str, times_per_lease: u32, step: fn(Arc<Volume>) -> F)
-    where
+    /// Runs `step` after `delay`, and then again after each `pause`.
+    fn repeat<F>(
+        &self,
+        task: &'static str,
+        delay: Duration,
+        pause: Duration,
+        step: impl Fn(Arc<Volume>) -> F + Send + Sync + 'static,
+    ) where
         F: Future<Output = Result<()>> + Send + 'static,
     {
         let volume = Arc::clone(&self.volume);
         let steps = async move {
+            sleep(delay).await;
             loop {
-                sleep(volume.lease / times_per_lease).await;
                 if let Err(error) = step(Arc::clone(&volume)).await {
                     tracing::warn!(volume = volume.uri(), %error, "{task} failed, trying again");
                 }
+                sleep(pause).await;
             }
         };
         self.tasks
             .spawn(self.stop.clone().run_until_cancelled_owned(steps));
     }
 
-    /// Stops the tasks, and ends the session. One with open files is left to expire: the process
-    /// that takes over the mount needs their versions.
+    /// Does the upkeep that is due, stops the tasks, and ends the session. One with open files is
+    /// left to expire: the process that takes over the mount needs their versions.
     pub(crate) async fn close(&self) -> Result<()> {
+        if let Some(worker) = self.worker.get().filter(|_| !self.stop.is_cancelled())
+            && let Err(error) = worker.finish().await
+        {
+            tracing::warn!(volume = self.volume.uri(), %error, "the last upkeep failed");
+        }
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
@@ -191,6 +223,7 @@ impl SessionTasks {
             }
         });
         ended.await?;
+        self.volume.database.extend_claim(Duration::ZERO).await?;
         self.volume.database.sync().await
     }
 }
@@ -203,6 +236,7 @@ impl Drop for SessionTasks {
 
 async fn heartbeat(volume: Arc<Volume>) -> Result<()> {
     let (session, begun) = (Arc::clone(&volume.session), Instant::now());
+    volume.database.extend_claim(volume.lease).await?;
     // If this fails, they stay pending until the session ends.
     let finished = std::mem::take(&mut *session.finished.lock());
     // While a beat is on its way, it is unknown whether the database is up.
@@ -212,12 +246,17 @@ async fn heartbeat(volume: Arc<Volume>) -> Result<()> {
         for &(id, size) in &finished {
             slices::discard_pending(tx, id, size)?;
         }
-        tx.value("SELECT inline_bytes FROM volume", ())
+        tx.rows::<(u64, i64, i64, i64)>(
+            "SELECT inline_bytes, ?1 - coalesce(nullif(backed_up, 0), created), backup_interval,
+                coalesce(?1 - (SELECT min(since) FROM garbage), 0) FROM volume",
+            [tx.now],
+        )
     });
-    let (inline_bytes, session) = (beat.await?, &volume.session);
-    session
-        .inline_bytes
-        .store(inline_bytes.unwrap_or_default(), Relaxed);
+    let (inline_bytes, backup, interval, garbage) = beat.await?.pop().unwrap_or_default();
+    let (session, metrics) = (&volume.session, &volume.database.metrics);
+    session.inline_bytes.store(inline_bytes, Relaxed);
+    let span = |nanos: i64| Duration::from_nanos(nanos.max(0).unsigned_abs());
+    metrics.show_ages(span(backup), span(interval), span(garbage));
     if begun.elapsed() < volume.lease / 2 {
         session
             .steady_beats
@@ -226,31 +265,24 @@ async fn heartbeat(volume: Arc<Volume>) -> Result<()> {
     Ok(())
 }
 
-/// Ends dead sessions, and reports whether this one is the worker of the volume. That only saves
-/// work: each step is safe beside the same step of another process.
-async fn become_worker(volume: &Volume) -> Result<bool> {
-    let (session, lease) = (Arc::clone(&volume.session), nanos(volume.lease));
-    let found = volume.database.transact(Access::LookUp, move |tx| {
-        tx.rows(
-            "SELECT worker, EXISTS (SELECT 1 FROM sessions WHERE heartbeat < ?1) FROM volume",
-            [tx.now - lease],
-        )
-    });
-    if let Some((Some::<i64>(worker), false)) = found.await?.pop() {
-        return Ok(worker == session.id);
-    }
-    let elected = volume.database.transact(Access::Housekeeping, move |tx| {
-        // After an outage of the database all sessions look dead, until they had time for a beat.
-        if session.steady_beats.load(Relaxed) >= HEARTBEATS_PER_LEASE / 2 {
-            end_dead(tx, lease)?;
-        }
-        session.register(tx)?;
-        tx.exists(
-            "UPDATE volume SET worker = ?1 WHERE worker IS NULL OR worker = ?1 RETURNING 1",
-            [session.id],
-        )
-    });
-    elected.await
+pub(crate) fn host_name() -> String {
+    let system = rustix::system::uname();
+    system.nodename().to_string_lossy().into_owned()
+}
+
+/// Refuses a volume that has a session whose `lease` has not run out.
+pub(crate) fn check_unused(tx: &Transaction<'_>, lease: Duration) -> Result<()> {
+    let mut users = tx.rows::<(u64, String)>(
+        "SELECT process, host FROM sessions WHERE heartbeat >= ?1 LIMIT 1",
+        [tx.now - nanos(lease)],
+    )?;
+    let Some((process, host)) = users.pop() else {
+        return Ok(());
+    };
+    let cause = format!(
+        "process {process} on {host} still uses its database; unmount it everywhere, or give --force"
+    );
+    Err(Failure::Refused(Refusal::InUse, cause))
 }
 
 /// Ends the sessions whose `lease` has run out, and returns their number.

@@ -27,5 +27,8 @@ mod volume {
     mod hosts;
     mod released;
     mod server;
+    mod setups;
+    mod stores;
     mod support;
+    mod upkeep;
 }

@@ -21,9 +21,13 @@ pub(super) fn lookup(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, rep
     if mount.is_volume
         && let Some(name) = name.to_str()
     {
-        let (task, name) = (Arc::clone(mount), name.to_owned());
+        let (task, name, tid) = (Arc::clone(mount), name.to_owned(), caller::current());
         return mount.run(async move {
             match volume::look_up(&task, parent.0, &name).await.transpose() {
+                Some(Err(errno)) if errno != Errno::ESTALE => {
+                    let entry = store_outage::known_entry(&task, parent.0, &name, (errno, tid));
+                    reply.send(&task, entry.ok_or(errno), FuseOutcome::Error);
+                }
                 Some(entry) => reply.send(&task, entry, FuseOutcome::Miss),
                 None => reply.send_absence(Duration::ZERO),
             }

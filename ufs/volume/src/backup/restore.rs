@@ -5,17 +5,22 @@ use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::ErrorKind;
 use millpond_ufs::{Attributes, Condition, Ufs, UfsContext, UfsError, UfsOp};
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
 use super::dump::{self, in_temporary_file};
 use super::{Backup, names, path_of};
-use crate::database::Database;
+use crate::database::{Access, Database, Transaction};
 use crate::descriptor::{DESCRIPTOR, Descriptor, new_id};
 use crate::failure::{Failure, Result};
+use crate::ownership::{self, Ownership};
 use crate::volume::{Stores, store_uri};
-use crate::{DatabaseAddress, StoreOptions, Volume};
+use crate::{DatabaseAddress, StoreOptions, Volume, session};
+
+/// Inode numbers that a restore skips: at least, and for each second since the last change in the
+/// backup. The old database has given out some, and staged writes may still name them.
+const SKIPPED_NUMBERS: (i64, i64) = (1 << 24, 10_000);
 
 /// The settings of [`restore`].
 #[derive(Debug, Clone, Default)]
@@ -24,16 +29,18 @@ pub struct RestoreOptions {
     pub database: Option<DatabaseAddress>,
     /// The name of the backup; by default the last one.
     pub from: Option<String>,
-    /// Restores also while processes use the old database.
+    /// Restores also while processes use the old database, or if that cannot be examined.
     pub force: bool,
 }
 
 /// Gives the volume at `uri` a new database with the content of a backup, and opens it. The old
-/// database stays as it is, but cannot be mounted and deletes no block any more.
+/// database keeps its rows, but its processes stop. A copy of a store becomes a volume of its own,
+/// and the original goes on.
 ///
 /// # Errors
 /// `NotFound` without a backup; refused as `InUse` while the volume is mounted, and as `Exists` if
-/// the new database has a volume; the errors of [`Volume::open`]. None of them changes anything.
+/// the new database has a volume; the errors of an old database that may be intact; the errors of
+/// [`Volume::open`]. None of them changes anything.
 pub fn restore<'a>(
     uri: &'a str,
     options: &'a StoreOptions,
@@ -42,18 +49,20 @@ pub fn restore<'a>(
 ) -> BoxFuture<'a, Result<(Arc<Volume>, Backup), UfsError>> {
     Box::pin(async move {
         let mut stores = Stores::open(store_uri(uri), options, &context).await?;
-        let loaded = async {
-            if !settings.force
-                && let Ok(old) = Volume::open(uri, options, context.clone()).await
-            {
-                check_unused(&old).await?;
-            }
-            let database = stores
-                .address(settings.database.clone(), options, &context)
-                .await?;
+        let loaded = Box::pin(async {
+            let old = match find_old(&stores, options, &context, settings.force).await {
+                Err(_) if settings.force => None,
+                old => old?,
+            };
+            let database = stores.address(settings.database.clone(), options, &context)?;
             let backup = load(&mut stores, database.clone(), settings).await?;
+            if let Some(old) = old
+                && let Err(error) = ownership::unbind_all(&old).await
+            {
+                tracing::warn!(%error, "mounts of the old database stop only within a lease");
+            }
             Ok::<_, Failure>((database, backup))
-        };
+        });
         let (database, backup) = loaded
             .await
             .map_err(|failure| failure.at(UfsOp::Put, &stores.uri()))?;
@@ -64,17 +73,44 @@ pub fn restore<'a>(
     })
 }
 
-async fn check_unused(volume: &Volume) -> Result<()> {
-    // A database that cannot tell is what a backup is for.
-    let sessions = volume.status().await.map(|status| status.sessions);
-    let Some(user) = sessions.into_iter().flatten().find(|session| !session.dead) else {
-        return Ok(());
-    };
-    let cause = format!(
-        "process {} on {} still uses its database; unmount it everywhere, or give --force",
-        user.process, user.host
-    );
-    Err(Failure::Refused(Refusal::InUse, cause))
+/// Returns the volume with its old database; `None` if that is lost, or belongs to another store.
+/// Unless it is `forced`, fails if processes use it.
+async fn find_old(
+    stores: &Stores,
+    options: &StoreOptions,
+    context: &UfsContext,
+    forced: bool,
+) -> Result<Option<Volume>> {
+    // An option that names a wrong database must not hide the one in the descriptor.
+    let mut without = options.clone();
+    let without = without.remove("database").map(|_| without);
+    for options in std::iter::once(options).chain(&without) {
+        let examined = async {
+            let address = stores.address(None, options, context)?;
+            let old = stores.attach(address, context).await?;
+            ownership::examine(&old).await.map(|found| (old, found))
+        };
+        let (old, found) = match examined.await {
+            Err(Failure::Lost(..) | Failure::Other(ErrorKind::Corrupt, _)) => continue,
+            Err(failure) => {
+                return Err(failure.with_hint(
+                    "it may be intact and in use, so nothing was restored; give --force if it is lost",
+                ));
+            }
+            Ok(examined) => examined,
+        };
+        let (is_own, may_be_own) = match found {
+            Ownership::Foreign { may_be_alias, .. } => (false, may_be_alias),
+            _ => (true, true),
+        };
+        if may_be_own && !forced {
+            let lease = old.lease;
+            let unused = move |tx: &Transaction<'_>| session::check_unused(tx, lease);
+            old.database.transact(Access::LookUp, unused).await?;
+        }
+        return Ok(is_own.then_some(old));
+    }
+    Ok(None)
 }
 
 async fn load(
@@ -108,8 +144,13 @@ async fn load(
     let id = id.clone();
     let filled = Database::create(database.clone(), move |tx| {
         dump::load(tx, &dump)?;
+        let changed = tx.value("SELECT max(ctime) FROM inodes", ())?;
+        let seconds = tx.now.saturating_sub(changed.unwrap_or(tx.now)).max(0) / 1_000_000_000;
         // No garbage is deleted until this database has a backup of its own.
-        tx.run("UPDATE volume SET id = ?1, backed_up = 0", [&*id])
+        tx.run(
+            "UPDATE volume SET id = ?1, backed_up = 0, last_inode = last_inode + ?2",
+            (&*id, SKIPPED_NUMBERS.0 + SKIPPED_NUMBERS.1 * seconds),
+        )
     });
     filled.await?;
     let publish = async {

@@ -1,12 +1,13 @@
 //! The place of a database. No text that is made of it has its password.
 
+mod url;
+
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
-use tokio_postgres::config::SslMode;
 
 /// The path of a SQLite file, or a `postgres://` URL. It is displayed without its password.
 #[derive(Debug, Clone)]
@@ -22,10 +23,26 @@ pub(super) enum Place {
 pub(super) struct Server {
     /// Without the password.
     pub(super) url: String,
-    pub(super) config: Config,
+    /// The settings of the driver for each host. There is at least one.
+    pub(super) hosts: Vec<Config>,
+    /// Time after which the next host is tried.
+    pub(super) connect_timeout: Duration,
+    pub(super) password_file: Option<PathBuf>,
+    pub(super) tls: Tls,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Tls {
     pub(super) trust: Trust,
-    /// The certificate authorities, in place of those of the host.
+    /// True if the certificate authorities of the host count.
+    pub(super) trusts_host: bool,
+    /// True if the URL has no `sslrootcert`.
+    has_default_root: bool,
+    /// Further certificate authorities.
     pub(super) root_file: Option<PathBuf>,
+    /// The certificates and the key of the client.
+    pub(super) client_files: Option<(PathBuf, PathBuf)>,
+    pub(super) needs_tls13: bool,
 }
 
 /// The parts of a server's certificate that are verified.
@@ -51,8 +68,16 @@ impl DatabaseAddress {
         matches!(self.0, Place::Server(_))
     }
 
+    pub(crate) fn file(&self) -> Option<&Path> {
+        match &self.0 {
+            Place::File(path) => Some(path),
+            Place::Server(_) => None,
+        }
+    }
+
     pub(crate) fn has_password(&self) -> bool {
-        matches!(&self.0, Place::Server(server) if server.config.get_password().is_some())
+        let has_one = |host: &Config| host.get_password().is_some();
+        matches!(&self.0, Place::Server(server) if server.hosts.iter().any(has_one))
     }
 
     /// Sets the password, unless the URL had one.
@@ -60,7 +85,30 @@ impl DatabaseAddress {
         if let (false, Some(password), Place::Server(server)) =
             (self.has_password(), password, &mut self.0)
         {
-            server.config.password(password);
+            for host in &mut server.hosts {
+                host.password(password);
+            }
+        }
+        self
+    }
+
+    /// Names the file from which each connection takes the password, unless the URL had one.
+    pub(crate) fn or_password_file(mut self, file: &Path) -> Self {
+        if let (false, Place::Server(server)) = (self.has_password(), &mut self.0) {
+            // The process may change its directory before the next connection.
+            server.password_file = Some(std::path::absolute(file).unwrap_or_else(|_| file.into()));
+        }
+        self
+    }
+
+    /// Trusts the certificate authorities that `psql` finds in `home`, unless the URL names others.
+    pub(crate) fn or_root_file_in(mut self, home: Option<&Path>) -> Self {
+        if let Place::Server(server) = &mut self.0
+            && server.tls.has_default_root
+            && server.tls.trust != Trust::Nothing
+        {
+            let file = home.map(|home| home.join(".postgresql/root.crt"));
+            server.tls.root_file = file.filter(|file| file.exists());
         }
         self
     }
@@ -83,7 +131,7 @@ impl FromStr for DatabaseAddress {
             .any(|key| text.contains(key));
         match text.split_once("://") {
             Some(("postgres" | "postgresql", rest)) => {
-                Ok(Self(Place::Server(parse_url(rest)?.into())))
+                Ok(Self(Place::Server(url::parse(rest)?.into())))
             }
             None if !(text.is_empty() || is_mistyped_url || has_keywords) => {
                 Ok(PathBuf::from(text).into())
@@ -100,65 +148,6 @@ impl fmt::Display for DatabaseAddress {
             Place::Server(server) => f.write_str(&server.url),
         }
     }
-}
-
-/// Parses what follows the scheme. The driver knows all of it but the checks of certificates.
-fn parse_url(text: &str) -> Result<Server, String> {
-    let (login, rest) = text.rsplit_once('@').unwrap_or(("", text));
-    if login.contains(['/', '?']) {
-        return Err("write /, ? and @ in a user name or password as %2F, %3F and %40".into());
-    }
-    let (user, mut password) = login.split_once(':').unwrap_or((login, ""));
-    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (mut shown, mut passed, mut mode, mut root) = (Vec::new(), Vec::new(), "prefer", None);
-    for pair in query.split_terminator('&') {
-        match pair.split_once('=') {
-            Some(("password", value)) => {
-                password = value;
-                continue;
-            }
-            Some(("sslmode", value)) => mode = value,
-            Some(("sslrootcert", value)) => {
-                root = Some(percent_decode_str(value).decode_utf8_lossy())
-            }
-            _ => passed.push(pair),
-        }
-        shown.push(pair);
-    }
-    let url = |pairs: &[&str]| {
-        let (user, at) = (
-            user.replace('@', "%40"),
-            if user.is_empty() { "" } else { "@" },
-        );
-        let url = format!("postgres://{user}{at}{place}?{}", pairs.join("&"));
-        url.trim_end_matches('?').to_owned()
-    };
-    let mut config = Config::from_str(&url(&passed))
-        .map_err(|error| millpond_proto::error::error_chain(&error))?;
-    let (ssl_mode, trust) = match (mode, root.as_deref()) {
-        ("disable", _) => (SslMode::Disable, Trust::Nothing),
-        ("verify-full", _) | (_, Some("system")) => (SslMode::Require, Trust::IssuerAndName),
-        ("allow" | "prefer", None) => (SslMode::Prefer, Trust::Nothing),
-        ("require", None) => (SslMode::Require, Trust::Nothing),
-        ("allow" | "prefer" | "require" | "verify-ca", Some(_)) => {
-            (SslMode::Require, Trust::Issuer)
-        }
-        ("verify-ca", None) => return Err("sslmode=verify-ca needs sslrootcert=FILE".into()),
-        _ => return Err("sslmode is disable, prefer, require, verify-ca or verify-full".into()),
-    };
-    config.ssl_mode(ssl_mode);
-    if !password.is_empty() {
-        config.password(percent_decode_str(password).collect::<Vec<_>>());
-    }
-    let root_file = root
-        .filter(|root| root != "system")
-        .map(|root| PathBuf::from(&*root));
-    Ok(Server {
-        url: url(&shown),
-        config,
-        trust,
-        root_file,
-    })
 }
 
 #[cfg(test)]

@@ -5,6 +5,9 @@
 
 mod attempt;
 mod connection;
+mod errors;
+mod login;
+mod pool;
 mod tls;
 
 use std::sync::Arc;
@@ -12,14 +15,17 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use millpond_proto::{ErrorKind, Refusal};
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::address::Server;
-use super::{Access, CONNECTIONS, Engine, Row, RowCache, SCHEMA, Work, interrupted, pack_time};
+use super::{
+    ADDITIONS, Access, Binding, CONNECTIONS, Engine, Row, RowCache, SCHEMA, Work, interrupted,
+    pack_time,
+};
 use crate::failure::{Failure, Result};
 use attempt::Attempt;
 use connection::{ANSWER_TIMEOUT, Call, Connection};
+use pool::{Pool, all_waiting, is_broken};
 
 /// Attempts of a change beside other writers.
 const PLANNED_ATTEMPTS: u32 = 4;
@@ -32,14 +38,10 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Time after which an unused connection is closed. Heartbeats keep one open.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
 #[derive(Debug)]
 pub(super) struct Postgres {
-    server: Server,
+    pool: Arc<Pool>,
     slots: Arc<Semaphore>,
-    idle: Mutex<Vec<Connection>>,
     cache: RowCache,
     clock: ServerClock,
 }
@@ -53,11 +55,10 @@ struct Progress {
 }
 
 impl Postgres {
-    fn new(server: &Server) -> Self {
+    fn new(server: &Server, first: Option<Connection>) -> Self {
         Self {
-            server: server.clone(),
+            pool: Pool::new(server, first),
             slots: Arc::new(Semaphore::new(CONNECTIONS)),
-            idle: Mutex::default(),
             cache: RowCache::new(),
             clock: ServerClock::default(),
         }
@@ -65,19 +66,22 @@ impl Postgres {
 
     /// Fails at once if the server is down.
     pub(super) fn open(server: &Server) -> Result<Self> {
-        let (database, mut connection) = (Self::new(server), Connection::open(server)?);
+        let database = Self::new(server, Some(Connection::open(server)?));
+        // The search path would skip a schema that the role may not use, as if it were not there.
         let calls = [
-            "DELETE FROM connections WHERE used_on < current_date - 1",
+            "DELETE FROM millpond.connections WHERE used_on < current_date - 1",
             "SELECT clock()",
         ];
-        database
-            .clock
-            .set_by(|| connection.rows(&calls.map(Call::plain)))?;
-        database.idle.lock().push(connection);
+        database.pool.lend(|connection| {
+            let rows = || connection.rows(&calls.map(Call::plain));
+            database.clock.set_by(rows).map(drop)
+        })?;
         Ok(database)
     }
 
     pub(super) fn create(server: &Server, fill: Work<'_>) -> Result<()> {
+        // A pooler in transaction mode shows by giving the same session to the second connection.
+        drop(Connection::open(server)?);
         let mut connection = Connection::open(server)?;
         let other =
             Call::plain("SELECT 1 WHERE getdatabaseencoding() NOT IN ('UTF8', 'SQL_ASCII')");
@@ -86,13 +90,13 @@ impl Postgres {
                 "the database must be created with ENCODING 'UTF8'",
             ));
         }
-        let common = SCHEMA
-            .replace(" WITHOUT ROWID", "")
-            .replace(" BLOB", " BYTEA")
-            .replace(" TEXT", r#" TEXT COLLATE "C""#);
-        let own = include_str!("postgres/schema.sql");
+        let (common, own) = (translate(SCHEMA), include_str!("postgres/schema.sql"));
+        let script = format!(
+            "BEGIN; CREATE SCHEMA millpond; {common} {own} {}",
+            additions()
+        );
         // The transaction that fills the tables goes on from here.
-        match connection.run_script(&format!("BEGIN; CREATE SCHEMA millpond; {common} {own}")) {
+        match connection.run_script(&script) {
             Err(Failure::Refused(Refusal::Exists, _)) => {
                 let cause = format!(
                     "a volume exists already in {}; name another database",
@@ -103,7 +107,7 @@ impl Postgres {
             made => made?,
         }
         connection.timeout = Duration::MAX;
-        Attempt::new(&Self::new(server), &mut connection).write_locked(Access::Change, fill)
+        Attempt::new(&Self::new(server, None), &mut connection).write_locked(Access::Change, fill)
     }
 
     pub(super) fn destroy(server: &Server) -> Result<()> {
@@ -145,7 +149,7 @@ impl Postgres {
             }
             progress.conflicts += 1;
             match &result {
-                Err(Failure::Other(ErrorKind::Unavailable, _)) => return result,
+                _ if is_broken(&result) => return result,
                 Err(Failure::Other(ErrorKind::Busy, _)) if progress.conflicts < MAX_ATTEMPTS => {}
                 Err(_) if may_guess && !is_sent => {}
                 _ => return result,
@@ -162,33 +166,24 @@ impl Engine for Postgres {
     fn transact(&self, access: Access, since: Instant, work: Work<'_>) -> Result<()> {
         // Otherwise each call in the queue would add its own wait for a server that hangs.
         if since.elapsed() > ANSWER_TIMEOUT {
-            let cause = "the connections to its database wait for answers";
-            return Err(Failure::new(ErrorKind::Unavailable, cause));
+            return Err(all_waiting());
         }
         let mut progress = Progress::default();
         loop {
-            let idle = self.idle.lock().pop();
-            let result = idle
-                .map_or_else(|| Connection::open(&self.server), Ok)
-                .and_then(|mut connection| {
-                    let result = self.transact_on(&mut connection, access, &mut progress, work);
-                    if is_unavailable(&result) {
-                        // The next server may be a standby that lacks the last commits.
-                        self.cache.clear();
-                        self.idle.lock().clear();
-                    } else {
-                        connection.used = Instant::now();
-                        let mut idle = self.idle.lock();
-                        idle.retain(|other| other.used.elapsed() < IDLE_TIMEOUT);
-                        idle.push(connection);
-                    }
-                    result
-                });
-            // A commit is looked up also after the wait for its answer has run out.
-            let more = progress
-                .unanswered
-                .map_or(Duration::ZERO, |_| RECONNECT_TIMEOUT);
-            if !is_unavailable(&result) || since.elapsed() > RECONNECT_TIMEOUT + more {
+            let result = self
+                .pool
+                .lend(|connection| self.transact_on(connection, access, &mut progress, work));
+            if is_broken(&result) {
+                // The next server may be a standby that lacks the last commits.
+                self.cache.clear();
+            }
+            // After the wait for an answer has run out, there is still time to look up a commit, or
+            // to try the other hosts.
+            let limit = match progress.unanswered.is_some() || self.pool.server.hosts.len() > 1 {
+                true => 2 * RECONNECT_TIMEOUT,
+                false => RECONNECT_TIMEOUT,
+            };
+            if !is_unavailable(&result) || since.elapsed() > limit {
                 return result;
             }
             #[expect(
@@ -206,6 +201,49 @@ impl Engine for Postgres {
     fn cache(&self) -> Option<&RowCache> {
         Some(&self.cache)
     }
+
+    fn upgrade(&self) -> Result<()> {
+        let find = "SELECT 1 FROM pg_tables WHERE schemaname = 'millpond' AND tablename = 'stores'";
+        let upgraded = self.pool.lend(|connection| {
+            if !connection.rows(&[Call::plain(find)])?.is_empty() {
+                return Ok(());
+            }
+            // With the locks of `begin_writing`, neither writers nor other upgrades come between.
+            let lock = |number| format!("SELECT pg_advisory_xact_lock(1886350948, {number});");
+            let script = format!(
+                "BEGIN; {} {} DO $upgrade$ BEGIN IF NOT EXISTS ({find}) THEN
+                    EXECUTE $additions$ {} $additions$;
+                 END IF; END $upgrade$; COMMIT",
+                lock(1),
+                lock(2),
+                additions()
+            );
+            let ended = connection.run_script(&script);
+            ended.inspect_err(|_| drop(connection.roll_back()))
+        });
+        upgraded.map_err(|it| it.with_hint("its owner must open it once with this release"))
+    }
+
+    fn bind(&self, binding: Binding) {
+        self.pool.binding.get_or_init(|| binding);
+    }
+
+    fn take_reconnection(&self) -> bool {
+        let flag = &self.pool.has_reconnected;
+        flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
+    }
+}
+
+/// Gives the common `tables` the types of PostgreSQL.
+fn translate(tables: &str) -> String {
+    tables
+        .replace(" WITHOUT ROWID", "")
+        .replace(" BLOB", " BYTEA")
+        .replace(" TEXT", r#" TEXT COLLATE "C""#)
+}
+
+fn additions() -> String {
+    translate(ADDITIONS) + include_str!("postgres/additions.sql")
 }
 
 fn is_unavailable(result: &Result<()>) -> bool {

@@ -1,12 +1,13 @@
 //! A database in a local file. It has one writer at a time, so no change needs a plan.
 
+mod claim;
 mod pool;
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
@@ -17,9 +18,11 @@ use tokio::sync::Semaphore;
 
 use super::transaction::{RowSink, Statements};
 use super::{
-    Access, CONNECTIONS, Engine, Row, RowCache, SCHEMA, Transaction, Value, Work, pack_time,
+    ADDITIONS, Access, Binding, CONNECTIONS, Engine, Row, RowCache, SCHEMA, Transaction, Value,
+    Work, pack_time,
 };
 use crate::failure::{Failure, Result};
+use claim::Claim;
 pub use pool::ForkGuard;
 use pool::Pool;
 
@@ -29,7 +32,12 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct Sqlite {
     path: PathBuf,
+    /// The inode that it had when it was opened.
+    inode: u64,
+    binding: OnceLock<Binding>,
     pool: Pool,
+    /// Ends after the connections of the pool.
+    claim: Claim,
     writer_slot: Arc<Semaphore>,
     reader_slots: Arc<Semaphore>,
 }
@@ -37,9 +45,14 @@ pub(super) struct Sqlite {
 impl Sqlite {
     pub(super) fn open(path: &Path) -> Result<Self> {
         // SQLite puts its log beside the file that a link leads to.
-        let path = path.canonicalize()?;
+        let path = path.canonicalize().map_err(|error| missing(path, error))?;
+        let attributes = path.metadata()?;
+        let claim = Claim::take(&path, &attributes)?;
         Ok(Self {
+            inode: attributes.ino(),
+            binding: OnceLock::new(),
             pool: Pool::open(CONNECTIONS, || connect(&path))?,
+            claim,
             writer_slot: Arc::new(Semaphore::new(1)),
             reader_slots: Arc::new(Semaphore::new(CONNECTIONS - 1)),
             path,
@@ -55,14 +68,37 @@ impl Sqlite {
             ),
             _ => Failure::new(ErrorKind::Denied, format!("cannot create {shown}: {error}")),
         })?;
+        // A process may still use these for a deleted database, and must not share them.
+        for suffix in ["-wal", "-shm"] {
+            let _ = fs::remove_file(beside(path, suffix));
+        }
         let filled = connect(path).and_then(|connection| {
             connection.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL")?;
             transact(&connection, Access::Repair, &mut |tx| {
                 connection.execute_batch(SCHEMA)?;
+                connection.execute_batch(ADDITIONS)?;
                 fill(tx)
             })
         });
         filled.inspect_err(|_| drop(fs::remove_file(path)))
+    }
+
+    /// Fails if the file was deleted or replaced, so that nobody else would find a commit.
+    fn check_file(&self) -> Result<()> {
+        let is_there = match self.path.metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+            found => found?.ino() == self.inode,
+        };
+        is_there.then_some(()).ok_or_else(Failure::replaced)
+    }
+
+    fn check_binding(&self, tx: &Transaction<'_>) -> Result<()> {
+        let holds = match self.binding.get().map(|it| (it.store, &*it.volume)) {
+            Some((Some(row), _)) => tx.exists("SELECT 1 FROM stores WHERE id = ?1", [row])?,
+            Some((None, id)) => tx.exists("SELECT 1 FROM volume WHERE id = ?1", [id])?,
+            None => true,
+        };
+        holds.then_some(()).ok_or_else(Failure::replaced)
     }
 }
 
@@ -75,20 +111,24 @@ impl Engine for Sqlite {
     }
 
     fn transact(&self, access: Access, _: Instant, work: Work<'_>) -> Result<()> {
+        self.claim.check()?;
+        if access.writes() {
+            self.check_file()?;
+        }
+        let mut checked = |tx: &mut Transaction<'_>| self.check_binding(tx).and_then(|()| work(tx));
         self.pool.lend(
             || connect(&self.path),
-            |connection| transact(connection, access, work),
+            |connection| transact(connection, access, &mut checked),
         )
     }
 
     fn sync(&self) -> Result<()> {
+        self.check_file()?;
         // SQLite syncs the main file before it reuses the log. It has no lock on the log, so
         // closing this descriptor releases none.
-        let mut log = self.path.clone().into_os_string();
-        log.push("-wal");
-        match File::open(log) {
+        match File::open(beside(&self.path, "-wal")) {
             // The last connection was closed for a fork, which moved the log into the main file.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && self.path.exists() => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             log => Ok(log?.sync_data()?),
         }
     }
@@ -96,6 +136,52 @@ impl Engine for Sqlite {
     fn cache(&self) -> Option<&RowCache> {
         None
     }
+
+    fn upgrade(&self) -> Result<()> {
+        let find = "SELECT 1 FROM sqlite_master WHERE name = 'stores'";
+        let upgrade = |connection: &Connection| {
+            if connection.prepare(find)?.exists([])? {
+                return Ok(());
+            }
+            transact(
+                connection,
+                Access::Repair,
+                &mut |tx| match tx.exists(find, ())? {
+                    true => Ok(()),
+                    false => Ok(connection.execute_batch(ADDITIONS)?),
+                },
+            )
+        };
+        self.pool.lend(|| connect(&self.path), upgrade)
+    }
+
+    fn bind(&self, binding: Binding) {
+        self.binding.get_or_init(|| binding);
+    }
+
+    fn extend_claim(&self, lease: Duration) {
+        self.claim.extend(lease);
+    }
+}
+
+/// Returns the failure for a database that cannot be found. It counts as lost only if its directory
+/// is there: otherwise it may be on another host, or on a disk that is not mounted.
+fn missing(path: &Path, error: io::Error) -> Failure {
+    if error.kind() != io::ErrorKind::NotFound || !path.parent().is_some_and(Path::is_dir) {
+        return error.into();
+    }
+    if Claim::is_held(path) {
+        let cause = "its database was deleted while a process uses it; unmount it";
+        return Failure::Refused(Refusal::InUse, cause.to_owned());
+    }
+    Failure::Lost(ErrorKind::Unavailable, format!("its database: {error}"))
+}
+
+/// Returns the path of a file that belongs to `database`.
+fn beside(database: &Path, suffix: &str) -> PathBuf {
+    let mut path = database.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
 }
 
 impl Statements for &Connection {

@@ -1,6 +1,6 @@
 //! The statements of a transaction.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Instant;
 
 use super::plan::{Plan, RowCache};
@@ -34,6 +34,8 @@ pub(crate) struct Transaction<'a> {
     pub(crate) begun: Instant,
     /// The directory at which paths begin.
     pub(crate) root: u64,
+    /// True once it has written the row of an inode.
+    pub(crate) has_saved: Cell<bool>,
     /// The place for the rows that it reads, if they come from a server and are committed.
     pub(crate) cache: Option<&'a RowCache>,
     /// True if it may take rows from the cache. After a failure it is then repeated without.
@@ -49,6 +51,7 @@ impl<'a> Transaction<'a> {
             now,
             begun: Instant::now(),
             root: ROOT,
+            has_saved: Cell::new(false),
             cache: None,
             may_guess: false,
             plan: None,

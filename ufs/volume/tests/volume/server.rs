@@ -1,22 +1,10 @@
 //! Volumes on PostgreSQL: passwords, TLS, round trips and outages.
 
-use std::time::Duration;
-
 use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture, Relay};
 use millpond_ufs::{Attributes, Condition, RenameMode, UfsContext};
-use millpond_volume::{FormatOptions, StoreOptions};
+use millpond_volume::StoreOptions;
 
 use super::support::{LONG, Rig, assert_fails, open, pattern, wait_for};
-
-/// Returns a volume whose heartbeats are too rare to matter.
-async fn quiet_volume(url: &str) -> Rig {
-    let settings = FormatOptions {
-        database: Some(url.parse().unwrap()),
-        lease: Duration::from_secs(3600),
-        ..Default::default()
-    };
-    Rig::format(None, &StoreOptions::new(), settings).await
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn passwords_and_certificates_are_checked_and_the_bucket_has_no_password() {
@@ -24,7 +12,7 @@ async fn passwords_and_certificates_are_checked_and_the_bucket_has_no_password()
         return;
     };
     let url = server.new_database().unwrap();
-    let rig = quiet_volume(&url.replace('@', &format!(":{DATABASE_PASSWORD}@"))).await;
+    let rig = Rig::quiet(&url.replace('@', &format!(":{DATABASE_PASSWORD}@"))).await;
     let descriptor = String::from_utf8(rig.store.get("volume.json").unwrap().into()).unwrap();
     assert!(
         descriptor.contains(&url)
@@ -89,7 +77,7 @@ async fn a_change_is_one_round_trip_and_counts_once_if_its_connection_breaks() {
         .new_database()
         .unwrap()
         .replace(&server.addr.to_string(), &relay.addr.to_string());
-    let rig = quiet_volume(&format!("{url}?sslmode=disable")).await;
+    let rig = Rig::quiet(&format!("{url}?sslmode=disable")).await;
     let five_changes = async || {
         let before = relay.round_trips();
         rig.ufs.create_dir("d", &none).await.unwrap();
@@ -126,7 +114,7 @@ async fn calls_fail_while_the_server_is_down_and_work_again_when_it_is_back() {
     let Ok(mut server) = PostgresFixture::start(false).map_err(millpond_s3_fixture::skip) else {
         return;
     };
-    let rig = quiet_volume(&server.new_database().unwrap()).await;
+    let rig = Rig::quiet(&server.new_database().unwrap()).await;
     rig.put("kept", "x".into()).await;
     let upload = rig.ufs.upload("f", &Attributes::default()).await.unwrap();
     upload.part(0, 0, pattern(1, LONG)).await.unwrap();

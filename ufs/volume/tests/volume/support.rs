@@ -44,6 +44,16 @@ impl Rig {
         Self::format(server, options, settings).await
     }
 
+    /// Returns a volume on the server at `url`, whose heartbeats are too rare to matter.
+    pub(crate) async fn quiet(url: &str) -> Self {
+        let settings = FormatOptions {
+            database: Some(url.parse().unwrap()),
+            lease: Duration::from_secs(3600),
+            ..Default::default()
+        };
+        Self::format(None, &StoreOptions::new(), settings).await
+    }
+
     pub(crate) async fn format(
         server: Server,
         options: &StoreOptions,

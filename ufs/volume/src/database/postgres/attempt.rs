@@ -20,6 +20,10 @@ const FOR_WHOLE_TABLES: &str = "SET LOCAL enable_seqscan = on; SET LOCAL enable_
     SET LOCAL enable_mergejoin = on; SET LOCAL statement_timeout = 0;
     SET LOCAL idle_in_transaction_session_timeout = '1min'";
 
+/// The binding is checked under the locks, so that no change follows the end of a store's row.
+const BEGIN_WRITING: &str =
+    "SELECT begin_writing(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9), check_binding(?10, ?11)";
+
 pub(super) struct Attempt<'a> {
     database: &'a Postgres,
     connection: &'a mut Connection,
@@ -79,6 +83,9 @@ impl<'a> Attempt<'a> {
         let asked = Instant::now();
         let (_, inodes) = clock.set_by(|| self.connection.rows(&calls))?;
         self.is_open = false;
+        if !(plan.locked.is_empty() && plan.new_inodes.is_empty()) {
+            self.database.pool.note_change(self.connection);
+        }
         for row in &inodes {
             cache.put_inode(&Inode::from_row(row)?, asked);
         }
@@ -107,6 +114,10 @@ impl<'a> Attempt<'a> {
         self.is_sent = true;
         self.connection.rows(&self.queued)?;
         self.is_open = false;
+        if access == Access::Change {
+            // It has not renewed the cached rows that it has changed.
+            self.database.cache.clear();
+        }
         Ok(())
     }
 
@@ -118,7 +129,7 @@ impl<'a> Attempt<'a> {
         self.is_open = true;
         self.connection.writes += 1;
         let names = || plan.assumed_names.iter();
-        let check = Call::plain("SELECT begin_writing(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)")
+        let check = Call::plain(BEGIN_WRITING)
             .with(self.connection.id)
             .with(self.connection.writes)
             .with(is_housekeeping)
@@ -128,7 +139,7 @@ impl<'a> Attempt<'a> {
             .with(array(names().map(|(parent, ..)| Some(*parent))))
             .with(names().map(|(_, name, _)| name.clone()).collect::<Vec<_>>())
             .with(array(names().map(|(.., inode)| *inode)));
-        vec![Call::plain("BEGIN"), check]
+        vec![Call::plain("BEGIN"), self.database.pool.with_binding(check)]
     }
 }
 

@@ -8,14 +8,13 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::{FutureExt as _, TryStreamExt as _};
-use millpond_proto::error::error_chain;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::ErrorKind;
 use tokio::runtime::{self, Runtime};
 use tokio::task::yield_now;
 use tokio_postgres::Client;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
-use super::tls;
+use super::login;
 use crate::database::address::Server;
 use crate::database::transaction::RowSink;
 use crate::database::{Row, Value, interrupted};
@@ -23,18 +22,6 @@ use crate::failure::{Failure, Result};
 
 /// Longest wait for the next answer of the server.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Longest wait for one of the hosts in a URL.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The settings of each connection. A frozen client loses its locks before others give up. And all
-/// plans use indexes, because one that was made for a new volume is kept while the tables grow.
-const SETTINGS: &str = "SET search_path = millpond; SET client_min_messages = error;
-    SET default_transaction_isolation = 'read committed';
-    SET idle_in_transaction_session_timeout = '5s'; SET tcp_user_timeout = '30s';
-    SET tcp_keepalives_idle = '30s'; SET plan_cache_mode = force_generic_plan; SET jit = off;
-    SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_hashjoin = off;
-    SET enable_mergejoin = off; SET enable_material = off; SET random_page_cost = 1";
 
 /// A statement with its parameters.
 pub(super) struct Call {
@@ -76,6 +63,8 @@ pub(super) struct Connection {
     client: Client,
     prepared: HashMap<&'static str, tokio_postgres::Statement>,
     driver: Driver,
+    /// The index of its host in the URL.
+    pub(super) host: usize,
     /// Its row in `connections`.
     pub(super) id: i64,
     /// The number of its last writing transaction.
@@ -106,35 +95,22 @@ impl Drop for Driver {
 
 impl Connection {
     pub(super) fn open(server: &Server) -> Result<Self> {
-        let mut config = server.config.clone();
-        config
-            .application_name(server.config.get_application_name().unwrap_or("millpond"))
-            .connect_timeout(
-                *server
-                    .config
-                    .get_connect_timeout()
-                    .unwrap_or(&CONNECT_TIMEOUT),
-            )
-            .keepalives_idle(ANSWER_TIMEOUT)
-            .keepalives_interval(CONNECT_TIMEOUT)
-            .keepalives_retries(5);
+        Self::open_among(server, &Vec::from_iter(0..server.hosts.len()))
+    }
+
+    /// Tries the `hosts` with these indexes in turn.
+    pub(super) fn open_among(server: &Server, hosts: &[usize]) -> Result<Self> {
         let driver = Driver(Some(
             runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?,
         ));
-        let client = driver.wait(async {
-            let connecting = Box::pin(config.connect(tls::connector(server)?));
-            let (client, connection) = within(ANSWER_TIMEOUT, connecting).await?;
-            // The task ends with the driver. Its error also ends the calls of the client.
-            runtime::Handle::current().spawn(connection);
-            within(ANSWER_TIMEOUT, client.batch_execute(SETTINGS)).await?;
-            Ok(client)
-        })?;
+        let (host, client) = driver.wait(login::to_primary(server, hosts))?;
         Ok(Self {
             client,
             prepared: HashMap::new(),
             driver,
+            host,
             id: rand::random(),
             writes: 0,
             timeout: ANSWER_TIMEOUT,
@@ -202,65 +178,13 @@ impl Connection {
     }
 }
 
-async fn within<T>(
+pub(super) async fn within<T, E: Into<Failure>>(
     timeout: Duration,
-    call: impl Future<Output = Result<T, tokio_postgres::Error>>,
+    call: impl Future<Output = Result<T, E>>,
 ) -> Result<T> {
     let silent = |_| Failure::new(ErrorKind::Unavailable, "its database does not answer");
-    Ok(tokio::time::timeout(timeout, call)
-        .await
-        .map_err(silent)??)
-}
-
-impl From<tokio_postgres::Error> for Failure {
-    fn from(error: tokio_postgres::Error) -> Self {
-        const PASSWORD_HINT: &str = "give the password as the option database_password or database_password_file, or in PGPASSWORD";
-        let Some(answer) = error.as_db_error() else {
-            // The driver tells its own errors apart only by their text.
-            return match error_chain(&error) {
-                cause if cause.contains("password missing") => {
-                    Self::new(ErrorKind::Denied, "its database needs a password")
-                        .with_hint(PASSWORD_HINT)
-                }
-                cause if cause.contains("certificate") || cause.contains("support TLS") => {
-                    Self::new(
-                        ErrorKind::Denied,
-                        format!("its database is not trusted: {cause}"),
-                    )
-                    .with_hint("check sslmode and sslrootcert in its URL")
-                }
-                cause => Self::new(
-                    ErrorKind::Unavailable,
-                    format!("its database cannot be reached: {cause}"),
-                ),
-            };
-        };
-        let cause = format!("its database reports: {}", answer.message());
-        // The codes are in appendix A of the manual of PostgreSQL.
-        let kind = match answer.code().code() {
-            "28P01" => return Self::new(ErrorKind::Denied, cause).with_hint(PASSWORD_HINT),
-            "53100" => return Self::Refused(Refusal::NoSpace, cause),
-            "42P06" => return Self::Refused(Refusal::Exists, cause),
-            "28000" | "42501" => ErrorKind::Denied,
-            "3D000" => return Self::invalid(cause).with_hint("create it first"),
-            "42P01" | "42883" => {
-                return Self::new(ErrorKind::Corrupt, "its database has no volume")
-                    .with_hint("`millpond volume restore` loads the last backup");
-            }
-            "22021" => ErrorKind::Invalid,
-            // Another transaction has come in between.
-            "40001" | "40P01" | "23503" | "23505" => ErrorKind::Busy,
-            // The server is a standby now, has ended the connection, or lacks resources.
-            code if ["08", "25", "53", "57", "58"]
-                .iter()
-                .any(|class| code.starts_with(class)) =>
-            {
-                ErrorKind::Unavailable
-            }
-            _ => ErrorKind::Internal,
-        };
-        Self::new(kind, cause)
-    }
+    let answer = tokio::time::timeout(timeout, call).await;
+    answer.map_err(silent)?.map_err(Into::into)
 }
 
 type CodecError = Box<dyn Error + Sync + Send>;

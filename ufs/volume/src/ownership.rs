@@ -1,0 +1,221 @@
+//! A database belongs to one store. A copy of that store has the same `volume.json`, but a process
+//! that used it would put blocks where no other process looks for them.
+
+mod location;
+
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use millpond_proto::Refusal;
+use millpond_ufs::{UfsContext, UfsError, UfsOp};
+
+use crate::database::{Access, Binding, Transaction, blocking};
+use crate::descriptor::local_directory;
+use crate::failure::{Failure, Result};
+use crate::volume::{Stores, store_uri};
+use crate::{CheckOptions, StoreOptions, Volume, backup, session};
+use location::Location;
+
+/// The relation of a database to the store through which it was opened.
+pub(crate) enum Ownership {
+    /// It has this `row` in `stores`. An outdated one describes the store as it was.
+    Own { row: i64, is_outdated: bool },
+    /// The database is new or of release 0.4.0, and knows no store yet.
+    Unbound,
+    /// The database belongs to the store at `uri`.
+    Foreign { uri: String, may_be_alias: bool },
+}
+
+/// Compares the store of `volume` with those that its database knows. Changes nothing.
+pub(crate) async fn examine(volume: &Volume) -> Result<Ownership> {
+    let known = volume.database.transact(Access::LookUp, |tx| {
+        let rows: Vec<(i64, String)> =
+            tx.rows("SELECT id, location FROM stores ORDER BY id", ())?;
+        let parse = |(row, text): (i64, String)| Ok((row, serde_json::from_str(&text)?));
+        rows.into_iter()
+            .map(parse)
+            .collect::<Result<Vec<(i64, Location)>>>()
+    });
+    let (known, here) = (known.await?, Location::find(&*volume.plain).await?);
+    let mut same = None;
+    if let Some(here) = &here {
+        for (row, place) in known.iter().filter(|(_, place)| here.is_same(place)) {
+            let (row, is_outdated) = (*row, here != place);
+            if here.uri == place.uri {
+                return Ok(Ownership::Own { row, is_outdated });
+            }
+            same = Some(row);
+        }
+    }
+    let own = |row, is_outdated| Ownership::Own { row, is_outdated };
+    if contains_database(volume).await? {
+        let first = known.first();
+        return Ok(first.map_or(Ownership::Unbound, |(row, _)| own(*row, true)));
+    }
+    // A snapshot of a disk may look the same as its origin, but lacks the later backups.
+    if (same.is_some() || known.is_empty()) && backup::has_last(volume).await? {
+        return Ok(same.map_or(Ownership::Unbound, |row| own(row, false)));
+    }
+    let uri = known
+        .first()
+        .map_or("a store with a later backup", |(_, it)| &it.uri);
+    let is_like = |here: Location| known.iter().any(|(_, place)| here.may_be_alias(place));
+    Ok(Ownership::Foreign {
+        uri: uri.to_owned(),
+        may_be_alias: here.is_some_and(is_like),
+    })
+}
+
+/// Reports whether the database is a file in the store, and so was copied or moved with it.
+async fn contains_database(volume: &Volume) -> Result<bool> {
+    let file = volume.database.address.file().map(ToOwned::to_owned);
+    let Some((dir, file)) = local_directory(volume.plain.uri()).zip(file) else {
+        return Ok(false);
+    };
+    blocking(move || {
+        Ok(file.canonicalize()?.starts_with(dir.canonicalize()?) && file.metadata()?.nlink() == 1)
+    })
+    .await
+}
+
+/// Refuses a store that is not that of the database, and otherwise ties the process to both. A
+/// database that knows no store gets this one.
+pub(crate) async fn bind(volume: &Volume) -> Result<()> {
+    let mut found = examine(volume).await?;
+    if volume.is_writable {
+        match record(volume, &found).await {
+            // Another process may have been faster.
+            Ok(()) if matches!(found, Ownership::Unbound) => found = examine(volume).await?,
+            Err(Failure::Store(error)) if !error.kind().is_transient() => {
+                tracing::warn!(%error, "the store has no mark, so its copies are not recognised");
+            }
+            recorded => recorded?,
+        }
+    }
+    let store = match found {
+        Ownership::Own { row, .. } => Some(row),
+        Ownership::Unbound => None,
+        Ownership::Foreign { uri, .. } => {
+            return Err(Failure::invalid(format!(
+                "this is a copy of the volume, or it has moved: its database belongs to {uri}. \
+                 `millpond volume restore {0} --database NEW` makes a copy a volume of its own. \
+                 After a move run `millpond volume adopt {0}`, and add --alias if this is another \
+                 way to the very same objects",
+                volume.uri()
+            )));
+        }
+    };
+    volume.database.bind(Binding {
+        volume: volume.descriptor.id.clone(),
+        store,
+    });
+    Ok(())
+}
+
+/// Adds the first row of `stores`, or renews an outdated one.
+async fn record(volume: &Volume, found: &Ownership) -> Result<()> {
+    let (sql, row) = match *found {
+        Ownership::Own {
+            row,
+            is_outdated: true,
+        } => ("UPDATE stores SET location = ?2 WHERE id = ?1", row),
+        Ownership::Unbound => (
+            "INSERT INTO stores SELECT ?1, ?2 WHERE NOT EXISTS (SELECT 1 FROM stores)",
+            rand::random(),
+        ),
+        _ => return Ok(()),
+    };
+    let here = serde_json::to_string(&Location::mark(&*volume.plain).await?)?;
+    let database = &volume.database;
+    let recorded = database.transact(Access::Housekeeping, move |tx| tx.run(sql, (row, &*here)));
+    recorded.await?;
+    database.sync().await
+}
+
+/// Stops all processes that have the database of `volume` open.
+pub(crate) async fn unbind_all(volume: &Volume) -> Result<()> {
+    let database = &volume.database;
+    let deleted = database.transact(Access::Repair, |tx| tx.run("DELETE FROM stores", ()));
+    deleted.await
+}
+
+/// The settings of [`adopt`].
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct AdoptOptions {
+    /// The URI is a further way to the same objects, so the known ones stay valid.
+    pub alias: bool,
+    /// Adopts the store also while the volume is mounted, or if a check finds problems.
+    pub force: bool,
+}
+
+/// Tells the database of the volume that its store is now at `uri`, and opens it. The former store
+/// counts as a copy from then on.
+///
+/// # Errors
+/// Refused as `InUse` while the former store is mounted; `Invalid` if the new one lacks blocks; the
+/// errors of [`Volume::open`].
+pub fn adopt<'a>(
+    uri: &'a str,
+    options: &'a StoreOptions,
+    settings: AdoptOptions,
+    context: UfsContext,
+) -> BoxFuture<'a, Result<Arc<Volume>, UfsError>> {
+    Box::pin(async move {
+        let stores = Stores::open(store_uri(uri), options, &context).await?;
+        let adopted = async {
+            let address = stores.address(None, options, &context)?;
+            let volume = Arc::new(stores.attach(address, &context).await?);
+            if !matches!(examine(&volume).await?, Ownership::Own { .. }) {
+                enter_store(&volume, settings).await?;
+            }
+            bind(&volume).await.map(|()| volume)
+        };
+        adopted
+            .await
+            .map_err(|failure| failure.at(UfsOp::Open, &stores.uri()))
+    })
+}
+
+async fn enter_store(
+    volume: &Arc<Volume>,
+    AdoptOptions { alias, force }: AdoptOptions,
+) -> Result<()> {
+    if !volume.is_writable && !alias {
+        return Err(Refusal::ReadOnly.into());
+    }
+    let must_be_unused = !(alias || force);
+    let lease = volume.lease;
+    let check_unused = move |tx: &Transaction<'_>| match must_be_unused {
+        true => session::check_unused(tx, lease),
+        false => Ok(()),
+    };
+    volume
+        .database
+        .transact(Access::LookUp, check_unused)
+        .await?;
+    if !force
+        && let Some(problem) = volume
+            .check(CheckOptions::default())
+            .await?
+            .problems
+            .first()
+    {
+        return Err(Failure::invalid(format!(
+            "{}: {}; copy all objects after the last unmount, or give --force",
+            problem.subject, problem.fault
+        )));
+    }
+    let here = serde_json::to_string(&Location::mark(&*volume.plain).await?)?;
+    let row: i64 = rand::random();
+    let entered = volume.database.transact(Access::Repair, move |tx| {
+        check_unused(tx)?;
+        if !alias {
+            tx.run("DELETE FROM stores", ())?;
+        }
+        tx.run("INSERT INTO stores VALUES (?1, ?2)", (row, &*here))
+    });
+    entered.await?;
+    volume.database.sync().await
+}
