@@ -4,6 +4,7 @@
 //! So a wrong address, key or bucket is an error message, and not a directory whose every use fails.
 
 mod background;
+mod ending;
 mod flags;
 pub(crate) mod helper;
 mod link;
@@ -225,11 +226,15 @@ async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::R
         Some(takeover) => Ok(Some(mount.take_over(takeover).await?)),
         None => mount.mount(args).await,
     };
+    let listener = fs
+        .is_volume(&setup.mount.subtree)
+        .then(|| ending::EndListener::new(&dir));
     let result = match mounted {
         Ok(Some(mounted)) => mount.serve(mounted, &readiness, &stop).await,
         other => other.map(drop),
     };
     readiness.set_not_ready("unmounted");
+    let _waiting = listener.flatten().map(ending::EndListener::announce);
     // After the unmount, during which programs still close files. This uploads closed files that no store has yet.
     fs.shutdown().await;
     if let Some(admin) = admin {

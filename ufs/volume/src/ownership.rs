@@ -23,8 +23,8 @@ pub(crate) enum Ownership {
     Own { row: i64, is_outdated: bool },
     /// The database is new or of release 0.4.0, and knows no store yet.
     Unbound,
-    /// The database belongs to the store at `uri`.
-    Foreign { uri: String, may_be_alias: bool },
+    /// The database belongs to the store that `other` describes.
+    Foreign { other: String, may_be_alias: bool },
 }
 
 /// Compares the store of `volume` with those that its database knows. Changes nothing.
@@ -57,12 +57,13 @@ pub(crate) async fn examine(volume: &Volume) -> Result<Ownership> {
     if (same.is_some() || known.is_empty()) && backup::has_last(volume).await? {
         return Ok(same.map_or(Ownership::Unbound, |row| own(row, false)));
     }
-    let uri = known
-        .first()
-        .map_or("a store with a later backup", |(_, it)| &it.uri);
+    let other = match known.first() {
+        Some((_, place)) => format!("the store that it has known at {}", place.uri),
+        None => "a store with a later backup".to_owned(),
+    };
     let is_like = |here: Location| known.iter().any(|(_, place)| here.may_be_alias(place));
     Ok(Ownership::Foreign {
-        uri: uri.to_owned(),
+        other,
         may_be_alias: here.is_some_and(is_like),
     })
 }
@@ -96,9 +97,9 @@ pub(crate) async fn bind(volume: &Volume) -> Result<()> {
     let store = match found {
         Ownership::Own { row, .. } => Some(row),
         Ownership::Unbound => None,
-        Ownership::Foreign { uri, .. } => {
+        Ownership::Foreign { other, .. } => {
             return Err(Failure::invalid(format!(
-                "this is a copy of the volume, or it has moved: its database belongs to {uri}. \
+                "this is a copy of the volume, or it has moved: its database belongs to {other}. \
                  `millpond volume restore {0} --database NEW` makes a copy a volume of its own. \
                  After a move run `millpond volume adopt {0}`, and add --alias if this is another \
                  way to the very same objects",

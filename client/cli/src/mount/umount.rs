@@ -2,12 +2,14 @@
 
 use std::path::PathBuf;
 
-use millpond_fuse::unmount::{Force, unmount};
+use millpond_fuse::unmount::{Force, find_ours, unmount};
+
+use super::ending::EndWaiter;
 
 /// Unmount a directory that millpond mounted
 ///
-/// The mount's process then ends by itself. The command also removes mounts whose process has died ("transport endpoint
-/// is not connected").
+/// The mount's process then ends by itself; with a formatted volume, the command waits for its last backup. It also
+/// removes mounts whose process has died ("transport endpoint is not connected").
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct UmountArgs {
@@ -35,6 +37,11 @@ pub(crate) async fn run_umount(args: UmountArgs) -> anyhow::Result<()> {
         (false, false) => Force::Clean,
     };
     // The system call may block until the mount's process has answered.
-    tokio::task::spawn_blocking(move || unmount(&args.dir, force)).await??;
-    Ok(())
+    let unmounted = tokio::task::spawn_blocking(move || {
+        let (_, mount) = find_ours(&args.dir)?;
+        let waiter = (force == Force::Clean).then(|| EndWaiter::connect(&mount));
+        unmount(&args.dir, force)?;
+        Ok(waiter.flatten().map_or(Ok(()), EndWaiter::wait)?)
+    });
+    unmounted.await?
 }

@@ -282,6 +282,30 @@ fn takeovers_fail_no_call_and_keep_a_removed_file_readable() {
 }
 
 #[test]
+fn an_unmount_leaves_a_backup_and_no_session_and_the_store_can_then_move() {
+    let Some(mut volume) = TestVolume::format(false) else {
+        return;
+    };
+    let mut mount = volume.mount();
+    fs::write(volume.fixture.dir().join("f"), pattern(1, 0, 100_000)).unwrap();
+    // A child of another test may have the closed file for a moment.
+    wait_for("the unmount", || {
+        millpond(&["umount"], &volume.fixture.dir())
+            .status
+            .success()
+    });
+    let store = volume.fixture.store();
+    assert_eq!(fs::read_dir(store.join("vol/backups")).unwrap().count(), 1);
+    let mut copy = Command::new("cp");
+    copy.args(["-a", "vol", "moved"]).current_dir(store);
+    succeeds(&copy.output().unwrap());
+    volume.uri = format!("volume+{}/moved", volume.fixture.uri());
+    assert_eq!(volume.run(&["volume", "adopt"])["files"], 1);
+    volume.run(&["fsck", "--read-data"]);
+    mount.wait().unwrap();
+}
+
+#[test]
 fn files_can_be_removed_when_the_disk_of_blocks_and_database_is_full() {
     let Some(fixture) = MountFixture::new() else {
         return;
