@@ -3,6 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `clock` | a clock that runs on while the process is stopped |
+//! | `lease` | the lease of locks that a formatted volume keeps |
 //! | `lock_client` | sends calls to the coordinators, in order and each once |
 //! | `session` | the lease of the locks, and callers that wait for a lock |
 //!
@@ -11,6 +12,7 @@
 //! - Every call ends: with an answer, or with the lease.
 
 mod clock;
+mod lease;
 mod lock_client;
 mod session;
 
@@ -26,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::ClusterService;
 use crate::error::ClientError;
+pub use lease::LockLease;
 use lock_client::LockClient;
 use session::LockSession;
 

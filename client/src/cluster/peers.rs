@@ -40,7 +40,7 @@ pub(crate) const PROBE_WAIT: Duration = Duration::from_millis(300);
 
 /// Longest wait for the answer to a probe of a node that is already suspected to be frozen.
 // One reader has already waited for this node in vain. For the next ones the store is asked almost at once.
-pub(crate) const PROBATION: Duration = Duration::from_millis(50);
+const PROBATION: Duration = Duration::from_millis(50);
 
 /// Shortest stall by which a node shows that it is short of CPU time.
 const NOTABLE_STALL: Duration = Duration::from_millis(200);
@@ -157,7 +157,7 @@ impl Peers {
     /// Records that `node` has answered a question about a path.
     pub(crate) fn record_answer(&self, node: NodeId) {
         if let Some(silence) = self.silent.lock().get_mut(&node) {
-            silence.record_answer(Instant::now());
+            silence.record_answer();
         }
     }
 

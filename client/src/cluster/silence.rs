@@ -89,9 +89,8 @@ impl NodeSilence {
     }
 
     /// Records that the node has answered a question.
-    pub(super) fn record_answer(&mut self, now: Instant) {
+    pub(super) const fn record_answer(&mut self) {
         self.refusing = None;
-        self.record_response(now);
     }
 
     /// Records that the node responds.
@@ -154,7 +153,7 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let passes = [0, 2, 3, 60].map(|time| node.record_refusal(at(time)));
         assert_eq!(passes, [true, true, false, false]);
-        node.record_answer(at(61));
+        node.record_answer();
         assert!(node.record_refusal(at(62)));
     }
 }

@@ -28,12 +28,19 @@ use crate::cluster::through_nodes::ThroughNodes;
 // Most blocks have a single copy, at the first owner. The second one only takes its place when it cannot be reached.
 pub(crate) const OWNERS: usize = 2;
 
+/// Reports whether `mount` is a formatted volume.
+pub(crate) fn is_volume(mount: &Mount) -> bool {
+    mount.ufs.starts_with(VOLUME_PREFIX)
+}
+
 /// A view and everything derived from it. Immutable: a later view replaces the whole snapshot.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     routing: Arc<Routing>,
     /// Counts the changes of the mount table that this client saw.
     pub(crate) generation: u64,
+    /// True if any mount is a formatted volume.
+    pub(crate) has_volume: bool,
     stores: Arc<BTreeMap<MountId, Arc<LazyStore>>>,
     metadata: Arc<BTreeMap<MountId, MetadataOptions>>,
 }
@@ -43,7 +50,9 @@ impl Snapshot {
     pub(crate) fn first(routing: Arc<Routing>) -> Self {
         let stores = stores(&routing.view.mounts, &BTreeMap::new());
         let metadata = metadata_options(&routing.view.mounts);
+        let has_volume = routing.view.mounts.iter().any(is_volume);
         Self {
+            has_volume,
             routing,
             generation: 1,
             stores: Arc::new(stores),
@@ -58,13 +67,16 @@ impl Snapshot {
         if *mounts == self.view().mounts {
             return Self {
                 generation: self.generation,
+                has_volume: self.has_volume,
                 stores: Arc::clone(&self.stores),
                 metadata: Arc::clone(&self.metadata),
                 routing,
             };
         }
+        let has_volume = mounts.iter().any(is_volume);
         Self {
             generation: self.generation + 1,
+            has_volume,
             stores: Arc::new(stores(mounts, &self.stores)),
             metadata: Arc::new(metadata_options(mounts)),
             routing,

@@ -14,13 +14,13 @@ use millpond_proto::MountId;
 use millpond_proto::wire::frame::NodeOp;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::cluster::peers::{PROBATION, Peers, ProbeAnswer};
+use crate::cluster::peers::{Peers, ProbeAnswer};
 use crate::cluster::silence::StallOutlook;
 use crate::metadata::MetadataService;
 use crate::metadata::owner::OwnerQuery;
 use crate::metrics::Fallback;
 
-/// Time that a node gets for a look-up, unless it is suspected to be frozen.
+/// Time that a node gets for a look-up.
 const LOOK_UP_WAIT: Duration = Duration::from_secs(2);
 
 /// The same for a page of a listing.
@@ -69,7 +69,7 @@ impl MetadataService {
             return Some(answer.await);
         };
         let asked = Instant::now();
-        if let Ok(answer) = timeout(PROBATION, &mut answer).await {
+        if let Ok(answer) = timeout(CHECK_INTERVAL, &mut answer).await {
             return Some(answer);
         }
         // Boxed, because few questions get here.
@@ -93,15 +93,11 @@ impl MetadataService {
         asked: Instant,
         wait: Duration,
     ) {
-        let was_suspect = peers.is_suspect(peer.id);
-        while !was_suspect && asked.elapsed() + 2 * CHECK_INTERVAL < LOOK_UP_WAIT {
+        while asked.elapsed() + 2 * CHECK_INTERVAL < LOOK_UP_WAIT {
             cpu_shortage::observe();
             sleep(CHECK_INTERVAL).await;
         }
-        let (request, wait_for_probe) = (
-            self.node_request(NodeOp::Probe),
-            peers.probe_wait(was_suspect),
-        );
+        let (request, wait_for_probe) = (self.node_request(NodeOp::Probe), peers.probe_wait(false));
         let (deadline, signs) = (
             asked + self.cluster.config.deadline,
             peers.client.signs_of_life(peer.id),

@@ -83,7 +83,7 @@ impl MetadataService {
             return None;
         }
         let mut owners = snapshot.owners(&at.ring_key(uri), OWNERS);
-        owners.retain(|peer| !peers.client.is_down(peer.id));
+        owners.retain(|peer| !peers.client.is_down(peer.id) && !peers.is_suspect(peer.id));
         if owners.is_empty() {
             self.cluster.metrics.count_fallback(Fallback::BreakerOpen);
             return None;
@@ -248,6 +248,7 @@ impl MetadataService {
                 tokio::time::sleep(jittered(BUSY_PAUSE, rand::random())).await;
             };
             peers.report_epoch(response.head.epoch);
+            peers.record_response(peer.id);
             if is_about_path {
                 let effort = response.head.effort;
                 (self.cluster.hops).add_metadata(peer.id, started.elapsed(), effort);

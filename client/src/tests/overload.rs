@@ -75,4 +75,8 @@ async fn a_look_up_finds_out_for_later_ones_that_a_node_is_frozen() {
     cluster.fs.stat("/data/g").await.unwrap();
     let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
     assert!(peers.is_suspect(cluster.nodes[0].id));
+    let late = || cluster.metric("millpond_client_fallbacks_total{reason=\"slow\"}");
+    let before = late();
+    cluster.fs.stat("/data/h").await.unwrap_err();
+    assert_eq!(late(), before);
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 // `std::time::Instant` stands still while the host sleeps, so a lease measured with it would last longer than the
 // coordinators honour it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct BootTime(Duration);
+pub(super) struct BootTime(pub(super) Duration);
 
 impl BootTime {
     /// Returns the present time.
