@@ -15,7 +15,7 @@
 //! | `names` | look-ups among a million names, which have goals of their own |
 //! | `clients` | more clients of the same nodes |
 //! | `nodes` | more nodes |
-//! | `tier` | a tier that grows during an epoch, and one that is idle |
+//! | `tier` | a tier that grows during an epoch, one that is idle, and one with a single writer |
 
 mod clients;
 mod cost;

@@ -1,11 +1,13 @@
-//! Cases of a tier as a whole: the reads of the store while it grows, and its packets while it is idle.
+//! Cases of a tier as a whole: the reads of the store while it grows, its packets while it is idle, and
+//! its requests for a new file.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_client::{ClientConfig, FileSystem};
+use millpond_client::{Attributes, ClientConfig, FileSystem};
 use millpond_process::Size;
+use millpond_proto::lease::RENEWAL;
 use millpond_s3_fixture::S3Fixture;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -13,12 +15,13 @@ use rand::seq::SliceRandom as _;
 
 use super::growth::limit_name;
 use super::{SCENARIO, ScaleArgs};
-use crate::cluster::{Cluster, ClusterSpec, READY};
+use crate::cluster::{Cluster, ClusterSpec, READY, ScrapedMetrics};
 use crate::measure::{Spread, interrupt};
 use crate::record::{Better, Row};
 use crate::scenario::Context;
 
 const BUCKET: &str = "tier";
+const SERVED_REQUESTS: &str = "millpond_node_served_requests_total";
 const FILE_LEN: u32 = 16 << 10;
 /// Number of files that a client reads at a time.
 const WORKERS: usize = 8;
@@ -77,6 +80,8 @@ pub(super) fn measure(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
     let mut rows = context.measure(SCENARIO, [("tier/grow", "from-store")], grow)?;
     let idle = || measure_idle(context, args, "tier/idle");
     rows.extend(context.measure(SCENARIO, [("tier/idle", "packets")], idle)?);
+    let create = || measure_creates(context, args, "tier/create");
+    rows.extend(context.measure(SCENARIO, [("tier/create", "requests")], create)?);
     Ok(rows)
 }
 
@@ -132,6 +137,56 @@ fn measure_idle(context: &Context, args: &ScaleArgs, case: &str) -> Result<Vec<R
         case,
         "packets",
         "packets/s/member",
+        Better::Lower,
+        large?,
+    );
+    Ok(vec![row.with_limit_value(&limit_name(args.factor), small?)])
+}
+
+/// Measures the requests to nodes for a new file, beside both numbers of clients that have looked only at the directory
+/// above it.
+fn measure_creates(context: &Context, args: &ScaleArgs, case: &str) -> Result<Vec<Row>> {
+    let [small, large] = args.both(args.clients).map(|idle| {
+        let (cluster, _store) = start(context, GROWTH[0], 1)?;
+        let writer = cluster.client(context, ClientConfig::default())?;
+        context
+            .runtime
+            .block_on(writer.mkdir("/data/out", &Attributes::default()))?;
+        for _ in 0..idle {
+            let client = cluster.client(context, ClientConfig::default())?;
+            context.runtime.block_on(read(client, vec![0]))?;
+        }
+        context.step(format!("creating files beside {idle} clients"));
+        let (files, admins) = (context.pick(300, 100), cluster.node_admins());
+        let served = |labels: &[&str]| -> Result<f64> {
+            let count = |admin| Ok(ScrapedMetrics::scrape(admin)?.sum(SERVED_REQUESTS, labels));
+            admins.iter().map(String::as_str).map(count).sum()
+        };
+        let counts = || anyhow::Ok((served(&[])?, served(&["op=\"watch\""])?));
+        let run = |run| {
+            let (began, before) = (Instant::now(), counts()?);
+            for n in 0..files {
+                let path = format!("/data/out/{run}-{n}");
+                context.runtime.block_on(async {
+                    let file = writer.create(&path, Attributes::default(), true).await?;
+                    anyhow::Ok(file.close().await?)
+                })?;
+            }
+            let after = counts()?;
+            // A client that nothing wakes renews its lease at most this often, with or without a writer.
+            let renewals = (idle + 1) as f64 * (began.elapsed().div_duration_f64(RENEWAL) + 1.0);
+            let caused = after.0 - before.0 - renewals.min(after.1 - before.1);
+            Ok(caused / f64::from(files))
+        };
+        let runs = (0..context.runs).map(run).collect::<Result<Vec<_>>>()?;
+        cluster.end_clients()?;
+        Spread::of(runs).context("there was no run")
+    });
+    let row = Row::computed(
+        SCENARIO,
+        case,
+        "requests",
+        "requests/file",
         Better::Lower,
         large?,
     );

@@ -97,6 +97,14 @@ async fn a_tier_that_grows_during_an_epoch_does_not_read_the_store() {
     assert!(rows[0].value.as_ref().unwrap().median <= 1.0, "{rows:?}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn a_new_file_costs_no_more_beside_clients_that_have_not_looked() {
+    let flags = ["--case", "tier/create", "--clients", "3"];
+    let rows = run(&flags).await.unwrap();
+    assert!(rows[0].ratio.as_ref().unwrap().median <= 1.2, "{rows:?}");
+}
+
 #[tokio::test]
 async fn flags_that_measure_nothing_are_refused() {
     for flags in [
