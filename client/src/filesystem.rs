@@ -95,6 +95,7 @@ impl FileSystem {
     ///   client [finds](Self::finish_writes) them.
     /// - Reads under way fail with [`ClientError::ShutDown`]. Blocks on their way to the local disk tier get a moment
     ///   to arrive.
+    /// - A formatted volume first gets the upkeep that is due, which may include a backup of its database.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.services.shutdown())
     }
