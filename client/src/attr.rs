@@ -8,6 +8,9 @@ use millpond_proto::{FileId, FileVersion, MountId, SpecialFile};
 use millpond_ufs::{EntryKind, Metadata, Ufs, UfsEntry};
 use serde::Serialize;
 
+/// The mount of a formatted volume, and the number of an inode in it.
+pub type InodeId = (MountId, u64);
+
 /// The kind of file that a path names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(into = "String")]
@@ -169,6 +172,11 @@ impl Attr {
     /// Returns the number of its inode, if it is in a formatted volume.
     pub fn inode(&self) -> Option<u64> {
         Some(self.version.as_ref()?.inode()?.0)
+    }
+
+    /// Returns its identity under all names, if it is in a formatted volume.
+    pub fn inode_id(&self) -> Option<InodeId> {
+        self.mount.zip(self.inode())
     }
 
     /// Reports whether it is a directory.

@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `write` | files that are being written |
 //! | `names` | directories, links, renames, removals and attributes |
+//! | `file_ref` | calls on formatted volumes, by inode or by directory and name |
 //! | `notes` | notes on local disk, by which the next client finishes what a crash interrupted |
 
+pub(crate) mod file_ref;
 pub(crate) mod names;
 pub(crate) mod notes;
 pub(crate) mod write;

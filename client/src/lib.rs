@@ -53,13 +53,14 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
-pub use attr::{Attr, DirEntry, FileKind, StatFs};
+pub use attr::{Attr, DirEntry, FileKind, InodeId, StatFs};
+pub use changing::file_ref::{FileRef, NewEntry};
 pub use changing::names::Removal;
 pub use changing::write::{
     Draft, FIRST_PART, PARTS_AT_ONCE, PartUpload, ResumedDraft, Unsent, UploadSource, Writer,
     WriterDeath,
 };
-pub use cluster::locks::{ClusterLocks, LockError, LockGrant};
+pub use cluster::locks::{ClusterLocks, LockError, LockGrant, LockLease};
 pub use config::ClientConfig;
 pub use data::block_names::{BlockName, BlockNames};
 pub use data::disk::Backing;
@@ -78,6 +79,7 @@ pub use metadata::outage::StoreOutage;
 pub use metrics::disk::DiskStats;
 pub use millpond_disk::DiskError;
 pub use millpond_net::block_client::BlockMapping;
+pub use millpond_ufs::inodes::{LockOutcome, locks_conflict};
 pub use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, RenameMode, Space};
 pub use millpond_volume::ForkGuard;
 pub use read_times::{HopTimes, ReadTimes};

@@ -57,6 +57,8 @@ pub enum RecordKind {
     DraftBytes = 7,
     /// The life of a draft that is a log, or must not be sent. Release 0.2.0 ignores it.
     DraftLife = 8,
+    /// The locks of a file that no coordinator keeps. Releases up to 0.4.0 ignore it.
+    KeptLocks = 9,
 }
 
 /// Changes of records that take effect together, when this is dropped. Other threads wait until then.

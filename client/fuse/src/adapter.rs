@@ -11,6 +11,7 @@ mod fsync;
 mod getattr;
 mod getlk;
 mod hard_links;
+mod kept_locks;
 mod link;
 mod lock_request;
 mod logged;
@@ -44,9 +45,11 @@ mod volume;
 mod write;
 mod xattr;
 
+pub(crate) use kept_locks::resume_locks;
 pub(crate) use lock_request::LockRequest;
 pub(crate) use setattr::SetattrRequest;
 pub(crate) use version_switch::resume_switch;
+pub(crate) use volume::follow_open_files;
 pub(crate) use xattr::{LOCATION, XattrMode};
 
 use std::ffi::OsStr;
@@ -164,7 +167,7 @@ impl Adapter {
         }
     }
 
-    /// Handles a `close`: uploads what was written and releases the caller's cluster locks.
+    /// Handles a `close`: uploads what was written and releases the caller's locks.
     pub(crate) fn flush(
         &self,
         ino: INodeNo,
@@ -174,11 +177,18 @@ impl Adapter {
     ) {
         let reply = self.logged("flush", Subject::Inode(ino), reply);
         let tid = caller::current();
+        if self
+            .mount
+            .kept_locks
+            .has(ino.0, |owner, _| owner == lock_owner.0)
+        {
+            return kept_locks::flush(&self.mount, fh, lock_owner.0, tid, reply);
+        }
         if self.mount.locks.is_some() {
             let file = (ino, fh);
             return unlock_on_close::flush(&self.mount, file, lock_owner.0, tid, reply);
         }
-        if self.mount.read_only {
+        if self.mount.read_only && !self.mount.gets_locks {
             // No file has anything to upload. After ENOSYS the kernel sends no more `flush`.
             return reply.error(Errno::ENOSYS);
         }
@@ -195,7 +205,7 @@ impl Adapter {
             self.mount.handle_cache.remove(ino.0);
         }
         unlock_on_close::release(&self.mount, ino, fh);
-        close::release(&self.mount, fh, reply);
+        kept_locks::release(&self.mount, ino, fh, reply);
     }
 
     /// Uploads a file and makes it durable.
@@ -287,10 +297,10 @@ impl Adapter {
         reply.ok();
     }
 
-    /// Finds the next data or hole. On a read-only mount answers ENOSYS, after which the kernel
-    /// treats files as having no holes.
+    /// Finds the next data or hole. On a read-only mount without volumes answers ENOSYS, after
+    /// which the kernel treats files as having no holes.
     pub(crate) fn lseek(&self, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        if self.mount.read_only {
+        if self.mount.read_only && !self.mount.volumes.is_used() {
             return reply.error(Errno::ENOSYS);
         }
         lseek::lseek(&self.mount, fh, offset, whence, reply);
@@ -301,7 +311,7 @@ impl Adapter {
         getlk::getlk(&self.mount, wanted, reply);
     }
 
-    /// Takes or releases a cluster lock. With `sleep`, waits for it.
+    /// Takes or releases a lock. With `sleep`, waits for it.
     pub(crate) fn setlk(&self, wanted: LockRequest, sleep: bool, reply: ReplyEmpty) {
         let reply = self.logged("setlk", Subject::Inode(wanted.ino), reply);
         setlk::setlk(&self.mount, wanted, sleep, reply);
@@ -405,7 +415,7 @@ impl Adapter {
         }
     }
 
-    /// Writes to an open file, which is uploaded by `close` or `fsync`. Fails with EIO if a cluster
+    /// Writes to an open file, which is uploaded by `close` or `fsync`. Fails with EIO if a
     /// lock that was taken through the handle is lost.
     pub(crate) fn write(
         &self,

@@ -57,12 +57,12 @@ impl Drop for Entered<'_> {
 }
 
 impl Filesystem for DeviceRequests {
-    /// Negotiates capabilities when the kernel connects. Fails if cluster locks are wanted and the
-    /// kernel cannot send lock requests.
+    /// Negotiates capabilities when the kernel connects. Fails if lock requests are needed and the
+    /// kernel cannot send them.
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         session::negotiate(config);
         let mount = &self.0.mount;
-        if mount.locks.is_some() {
+        if mount.gets_locks {
             session::negotiate_locks(config)?;
         }
         let offer = KernelOffer::new(config);

@@ -14,10 +14,11 @@ use std::time::{Duration, Instant};
 use fuser::FileAttr;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use millpond_client::{ChangeMark, ClientError, DirEntry, FileSystem, ListingPage};
-use millpond_proto::FileId;
+use millpond_client::{ChangeMark, ClientError, DirEntry, FileRef, FileSystem, ListingPage};
+use millpond_proto::{FileId, MountId};
 
 use crate::attr::AttrDefaults;
+use crate::inode::VolumeNumbers;
 use crate::takeover::DirPosition;
 
 /// Number of entries that stay readable after the cursor has passed them, about 2 MiB. The cursor
@@ -58,7 +59,7 @@ impl CursorEntry {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ListedEntry<'a> {
     pub(crate) name: &'a str,
-    /// Outside of volumes, the inode number is filled in when the entry is added to the reply.
+    /// Outside of volumes the inode number is 0, and is filled in when the entry is added to the reply.
     pub(crate) attr: FileAttr,
     pub(crate) version: Option<FileId>,
     /// Time for which the kernel may cache the entry.
@@ -73,6 +74,8 @@ pub(crate) struct DirCursor {
     fs: FileSystem,
     attr_defaults: AttrDefaults,
     path: String,
+    /// The directory, its volume and the numbers of its entries, if it is in a volume.
+    volume: Option<(FileRef, Option<MountId>, VolumeNumbers)>,
     /// A moment before the entries in `window` were listed.
     mark: ChangeMark,
     /// The listing in progress; `None` before its start and after its end.
@@ -110,6 +113,7 @@ impl DirCursor {
             fs,
             attr_defaults,
             path,
+            volume: None,
             pages: None,
             base: 0,
             window: VecDeque::new(),
@@ -126,9 +130,10 @@ impl DirCursor {
         self
     }
 
-    /// Sets the path for listings that begin from now on, since the directory may have been renamed.
-    pub(crate) fn set_path(&mut self, path: String) {
-        self.path = path;
+    /// Lists `dir` in a volume from now on, whose path may have changed.
+    pub(crate) fn set_volume_dir(&mut self, dir: FileRef, numbers: VolumeNumbers) {
+        dir.path().clone_into(&mut self.path);
+        self.volume = Some((dir, self.fs.volume_at(&self.path), numbers));
     }
 
     /// Reports whether entry `number` can be returned without waiting, or is known not to exist.
@@ -260,7 +265,10 @@ impl DirCursor {
 
     /// Returns the next page of the stream, `None` at its end.
     async fn load_page(&mut self) -> Result<Option<Vec<CursorEntry>>, ClientError> {
-        let pages = self.pages.get_or_insert_with(|| self.fs.pages(&self.path));
+        let pages = self.pages.get_or_insert_with(|| match &self.volume {
+            Some((dir, ..)) => dir.pages(),
+            None => self.fs.pages(&self.path),
+        });
         let page = pages.next().await.transpose();
         match &page {
             Ok(Some(_)) => {}
@@ -290,10 +298,12 @@ impl DirCursor {
             );
             return None;
         }
+        // The root of another mount is known by its name.
+        let ino = self.volume.as_ref().and_then(|(_, volume, numbers)| {
+            numbers.ino(entry.attr.inode_id().filter(|id| Some(id.0) == *volume)?)
+        });
         Some(CursorEntry {
-            attr: self
-                .attr_defaults
-                .file_attr(entry.attr.inode().unwrap_or(0), &entry.attr),
+            attr: self.attr_defaults.file_attr(ino.unwrap_or(0), &entry.attr),
             version: entry.attr.file_id,
             name: (*entry.name).into(),
             valid_until,

@@ -34,6 +34,7 @@ pub(crate) use affected::AffectedPath;
 pub(crate) use handle_group::HandleGroup;
 use map::InodeMap;
 use names::ExtraNames;
+pub(crate) use numbered::VolumeNumbers;
 pub(crate) use opens::{CacheAdvice, InodeOpens};
 pub(crate) use saved::{OpenInode, SharedInodes};
 pub(crate) use version_end::VersionEnd;
@@ -66,6 +67,7 @@ pub(crate) enum InodeBinding {
 pub(crate) struct InodeTable {
     /// Path of the mount's root in the namespace; "" for the root of the namespace.
     root: Box<str>,
+    /// The binding of the files at the root. Those of a volume below it have their own.
     binding: InodeBinding,
     inodes: InodeMap,
     /// Attached inodes that do not have the number derived from their name: because it was taken
@@ -74,6 +76,8 @@ pub(crate) struct InodeTable {
     displaced: HashMap<(u64, Box<str>), u64>,
     /// Names of hard-linked inodes beside their first one.
     extra_names: ExtraNames,
+    /// Names that files of a volume have lost on other hosts, and that the kernel may still trust.
+    lost_names: ExtraNames,
     /// Inodes that the kernel forgot recently, for look-ups by number.
     forgotten: forgotten::ForgottenInodes,
     /// Number of names freed so far. It becomes the generation of new inodes, which distinguishes
@@ -155,6 +159,7 @@ impl InodeTable {
             inodes,
             displaced: HashMap::new(),
             extra_names: ExtraNames::new(),
+            lost_names: ExtraNames::new(),
             forgotten: forgotten::ForgottenInodes::default(),
             freed_names: 0,
             derive,
@@ -265,10 +270,13 @@ impl InodeTable {
         let mut found = self.find(parent, name);
         let mut version_conflict = false;
         if let Ok(ino) = found
-            && self.stands_for_other(ino, kind, version)
+            // A mount may have taken the name from a volume.
+            && (self.stands_for_other(ino, kind, version) || self.is_numbered(ino))
         {
-            version_conflict = self.is_numbered(ino)
-                || (may_conflict && kind == FileType::RegularFile && self.may_switch(ino));
+            version_conflict = may_conflict
+                && kind == FileType::RegularFile
+                && self.may_switch(ino)
+                && !self.is_numbered(ino);
             if !version_conflict {
                 self.detach(ino);
                 found = self.find(parent, name);
@@ -331,6 +339,11 @@ impl InodeTable {
         self.inodes
             .get(&ino)
             .is_some_and(|inode| inode.kind == FileType::Directory)
+    }
+
+    /// Reports whether `ino` is a regular file.
+    pub(crate) fn is_regular_file(&self, ino: u64) -> bool {
+        (self.inodes.get(&ino)).is_some_and(|inode| inode.kind == FileType::RegularFile)
     }
 
     /// Returns the last attributes that the kernel got for `ino`, if it is a directory.
@@ -413,11 +426,12 @@ impl InodeTable {
         kind: FileType,
         version: Option<FileId>,
     ) -> Result<Option<FileAttr>, Replaced> {
+        let is_replaced = self.is_replaced(ino);
         let inode = self.inodes.get_mut(&ino).ok_or(Replaced)?;
         if let Some(pinned_attr) = inode.pinned_attr(ino) {
             return Ok(Some(pinned_attr));
         }
-        if inode.kind != kind || inode.is_replaced(self.binding) {
+        if inode.kind != kind || is_replaced {
             return Err(Replaced);
         }
         inode.attr_version = version;
@@ -441,8 +455,9 @@ impl InodeTable {
         version: FileId,
         attr: FileAttr,
     ) -> Result<CacheAdvice, Replaced> {
+        let is_replaced = self.is_replaced(ino);
         let inode = self.inodes.get_mut(&ino).ok_or(Replaced)?;
-        if inode.is_replaced(self.binding) {
+        if is_replaced {
             return Err(Replaced);
         }
         let attr_version = inode.attr_version;
@@ -471,8 +486,9 @@ impl InodeTable {
         ino: u64,
         draft: &Arc<Draft>,
     ) -> Result<CacheAdvice, Replaced> {
+        let is_replaced = self.is_replaced(ino);
         let inode = self.inodes.get_mut(&ino).ok_or(Replaced)?;
-        if inode.is_replaced(self.binding) {
+        if is_replaced {
             return Err(Replaced);
         }
         let opens = inode.opens.get_or_insert_with(Box::default);
@@ -645,7 +661,7 @@ impl InodeTable {
     fn insert(&mut self, parent: u64, name: &str, kind: FileType, free: FreeIno) -> u64 {
         let known = self.forgotten.remove(free.ino);
         let known = known.filter(|it| it.parent == parent && *it.name == *name);
-        let generation = known.map_or(self.freed_names, |it| it.generation);
+        let generation = known.map_or(self.freed_names % numbered::NUMBERED, |it| it.generation);
         let inode = Inode::new(parent, name, kind, generation);
         self.inodes.insert(free.ino, inode);
         if free.attempt > 0 {
@@ -684,6 +700,7 @@ impl InodeTable {
                 self.forgotten.insert(at, forgotten);
             }
             self.remove_extra_names(at);
+            self.take_lost_names(at);
             at = parent;
             if let Some(parent) = self.inodes.get_mut(&at) {
                 parent.children -= 1;

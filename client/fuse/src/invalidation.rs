@@ -188,7 +188,14 @@ pub(crate) fn expire_if_changing(
 }
 
 /// The inode of a directory, and a name in it.
-type Name = (u64, Box<str>);
+pub(crate) type Name = (u64, Box<str>);
+
+/// Has the kernel look up `names` again, which hold other files by now. Waits for that, but not for
+/// the lock of a directory that the caller's own request may hold.
+pub(crate) async fn forget_names(mount: &Arc<MountState>, names: Vec<Name>) {
+    let names = names.into_iter().map(|name| (name, true)).collect();
+    let _ = timeout(NAME_PATIENCE, expire_names(mount, names)).await;
+}
 
 /// Has the kernel look up `names` again before it uses them. A kernel that cannot do that drops
 /// those that come with `true`. The returned handle ends when it has.

@@ -35,7 +35,8 @@
 //! | `quota` | a limit on the sum of the sizes of all files |
 //! | `invalidation`, `notifier` | tells the kernel to drop what it has cached |
 //! | `descriptors` | threads with file descriptors of their own |
-//! | `locks` | cluster-wide locks |
+//! | `locks`, `kept_locks` | locks that the coordinators keep; those that the mount or a volume keeps |
+//! | `volumes` | the state that requests on formatted volumes share |
 //! | `caller`, `proc_status` | the calling thread, as `/proc` shows it; fields of `/proc/PID/status` |
 //! | [`control`] | the virtual directory `.millpond`: statistics, settings, hints |
 //! | `access_log` | a record of each request, while somebody reads it |
@@ -70,6 +71,7 @@ mod in_memory_dir;
 mod inode;
 mod inode_limit;
 mod invalidation;
+mod kept_locks;
 pub mod kernel;
 mod kernel_listings;
 mod kernel_readahead;
@@ -95,6 +97,7 @@ mod reply;
 pub mod session;
 pub mod takeover;
 pub mod unmount;
+mod volumes;
 mod writer_processes;
 
 /// Name of the extended attribute that shows where a file's blocks are, as JSON of a

@@ -22,21 +22,22 @@ pub(crate) struct LinkTargets {
 #[derive(Debug)]
 struct CachedTarget {
     /// The client's answer for the link. It is compared by address: each answer of the store is a
-    /// new object.
-    attr: Arc<Attr>,
+    /// new object. `None` in a volume, where another target means another inode.
+    attr: Option<Arc<Attr>>,
     target: Arc<str>,
 }
 
 impl LinkTargets {
     /// Returns the cached target of the link `ino`, if it was read under the same `attr`.
-    pub(crate) fn get(&self, ino: u64, attr: &Arc<Attr>) -> Option<Arc<str>> {
+    pub(crate) fn get(&self, ino: u64, attr: Option<&Arc<Attr>>) -> Option<Arc<str>> {
         let targets = self.targets.lock();
         let link = targets.get(&ino)?;
-        Arc::ptr_eq(&link.attr, attr).then(|| Arc::clone(&link.target))
+        (link.attr.as_ref().map(Arc::as_ptr) == attr.map(Arc::as_ptr))
+            .then(|| Arc::clone(&link.target))
     }
 
     /// Caches a target that was read after the store had answered with `attr`.
-    pub(crate) fn insert(&self, ino: u64, attr: Arc<Attr>, target: Arc<str>) {
+    pub(crate) fn insert(&self, ino: u64, attr: Option<Arc<Attr>>, target: Arc<str>) {
         let mut targets = self.targets.lock();
         if targets.len() >= CAPACITY {
             targets.clear();

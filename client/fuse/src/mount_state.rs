@@ -27,6 +27,7 @@ use crate::handle_cache::HandleCache;
 use crate::handles::Handles;
 use crate::in_memory_dir::InMemoryDir;
 use crate::inode::{HandleGroup, InodeBinding, InodeTable, SharedInodes, VersionEnd};
+use crate::kept_locks::KeptLocks;
 use crate::kernel_listings::KernelListings;
 use crate::link_targets::LinkTargets;
 use crate::locks::FileLocks;
@@ -38,6 +39,7 @@ use crate::page_cache::PageCache;
 use crate::passthrough::PassthroughFiles;
 use crate::quota::Quota;
 use crate::takeover::{HandleRecord, KernelOffer, SavedState, SessionGate};
+use crate::volumes::Volumes;
 use crate::writer_processes::{KilledWriters, ProcessIds, WriterProcesses};
 
 /// The state that all requests of one mount share.
@@ -50,11 +52,8 @@ pub(crate) struct MountState {
     pub(crate) open_attr_ttl: Duration,
     /// True if the kernel may open files without a request. They have no handles then.
     pub(crate) kernel_opens: bool,
-    /// True if a formatted volume is mounted.
-    pub(crate) is_volume: bool,
-    /// In a volume, requests share this while they use a path, and hold it alone to change the paths
-    /// of other requests.
-    pub(crate) paths: tokio::sync::RwLock<()>,
+    /// The state of the formatted volumes in the mount.
+    pub(crate) volumes: Volumes,
     /// True if every change is refused with EROFS.
     pub(crate) read_only: bool,
     /// False if calls for extended attributes are answered with ENOSYS, after which the kernel
@@ -80,8 +79,12 @@ pub(crate) struct MountState {
     pub(crate) kernel_listings: KernelListings<Directory>,
     /// The directory `.millpond`.
     pub(crate) control: Control,
-    /// Locks that hold for the whole cluster. `None` if the kernel keeps them for this host.
+    /// True if the kernel sends lock requests. Otherwise it keeps all locks, for this host.
+    pub(crate) gets_locks: bool,
+    /// Locks that the coordinators keep, if they are to keep those of files outside volumes.
     pub(crate) locks: Option<FileLocks>,
+    /// All other locks that the kernel sends.
+    pub(crate) kept_locks: KeptLocks,
     /// A random number of this mount. It names files without a path in lock requests, together with
     /// their inode numbers, so that two mounts never lock the same name by accident.
     pub(crate) unnamed_lock_id: u64,
@@ -168,10 +171,13 @@ impl MountState {
         options: &MountOptions,
         saved: Option<SavedState>,
     ) -> Self {
+        let used_numbers = saved.as_ref().map_or(0, SavedState::used_numbers);
+        let (root, is_resumed) = (&*options.subtree, used_numbers > 0);
+        let (is_volume, has_volume) = (fs.is_volume(root), fs.has_volume(root));
         // Both shortcuts tie an inode to one version, and the inodes of a volume change in place.
-        let is_volume = fs.is_volume(&options.subtree);
+        // The first one holds for the whole mount, and the kernel relies on it after a takeover.
         let options = &MountOptions {
-            kernel_opens: options.kernel_opens && !is_volume,
+            kernel_opens: options.kernel_opens && !is_volume && (is_resumed || !has_volume),
             passthrough: options.passthrough && !is_volume,
             ..options.clone()
         };
@@ -179,7 +185,6 @@ impl MountState {
         if let Some(records) = records {
             fs.save_drafts_in(records);
         }
-        let used_numbers = saved.as_ref().map_or(0, SavedState::used_numbers);
         let started = saved
             .as_ref()
             .map_or_else(SystemTime::now, |saved| saved.started);
@@ -187,15 +192,15 @@ impl MountState {
             || Arc::new(FuseMetrics::new(&mut Default::default())),
             Arc::clone,
         );
-        let binding = if is_volume {
-            InodeBinding::Number
-        } else if options.kernel_opens {
+        let binding = if options.kernel_opens {
             InodeBinding::Version
+        } else if fs.volume_at(root).is_some() {
+            InodeBinding::Number
         } else {
             InodeBinding::Name
         };
         // Files of an earlier process may be passed through, also if this one has no cache directory.
-        let may_have_files = fs.has_disk() || used_numbers > 0;
+        let may_have_files = fs.has_disk() || is_resumed;
         let wants_passthrough = options.passthrough && !options.kernel_opens && may_have_files;
         let locks = options.locks.clone();
         let locks = locks.map(|cluster| FileLocks::new(cluster, records.cloned()));
@@ -208,13 +213,14 @@ impl MountState {
         Self {
             open_attr_ttl,
             quota: Quota::find(&fs, &options.subtree),
+            gets_locks: locks.is_some() || has_volume,
             locks,
+            kept_locks: KeptLocks::new(records.cloned()),
+            volumes: Volumes::new(&fs, root, is_resumed),
             unnamed_lock_id: std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0),
             fs,
             attr_defaults: AttrDefaults::new(options, started),
             kernel_opens: options.kernel_opens,
-            is_volume,
-            paths: tokio::sync::RwLock::default(),
             read_only: options.read_only,
             has_xattr: options.xattr,
             inodes: SharedInodes::new(inodes, records.cloned()),

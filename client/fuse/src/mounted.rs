@@ -151,6 +151,10 @@ impl MountedFs {
         );
         mount.spawn_service(following);
         mount.spawn_service(inode_limit::enforce(Arc::clone(&mount), ended.clone()));
+        mount.spawn_service(crate::adapter::follow_open_files(
+            Arc::clone(&mount),
+            ended.clone(),
+        ));
         if mount.locks.is_some() {
             mount.spawn_service(watch_lost_locks(Arc::clone(&mount), ended.clone()));
         }

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `draft`, `writer` | a file that is being written; a handle on it |
 //! | `open` | opening files for writing |
-//! | `drafts`, `overlay` | the drafts of a client by path; their place in look-ups and listings |
+//! | `drafts`, `overlay` | the drafts of a client, by path or inode; their place in look-ups and listings |
 //! | `draft_lock` | locks drafts while their names change |
 //! | `staging` | the written bytes, in memory or on the local disk |
 //! | `upload` | sends bytes to a store |

@@ -29,9 +29,9 @@ impl FileSystem {
     /// Returns the paths of drafts that the next process could not continue: because parts of them exist only in an
     /// upload, or because there is no staging directory.
     pub fn drafts_bound_to_process(&self) -> Vec<String> {
-        let drafts = self.services.changing.drafts.in_tree("/").into_iter();
-        let bound = drafts.filter(|(_, draft)| draft.is_bound_to_process());
-        bound.map(|(path, _)| path.into()).collect()
+        let drafts = self.services.changing.drafts.all().into_iter();
+        let bound = drafts.filter(|draft| draft.is_bound_to_process());
+        bound.filter_map(|draft| draft.path()).collect()
     }
 
     /// Opens the version `saved` without asking its store. Returns `None` if no mount holds its path any more.

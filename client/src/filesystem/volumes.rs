@@ -3,26 +3,56 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use millpond_ufs::inodes::VOLUME_PREFIX;
+use millpond_proto::MountId;
+use millpond_proto::change::is_below;
+use millpond_ufs::RenameMode;
 
 use super::FileSystem;
-use crate::attr::Attr;
+use crate::attr::{Attr, InodeId};
+use crate::changing::file_ref::FileRef;
 use crate::cluster::namespace::{self, MountedPath};
-use crate::data::block_names::BlockNames;
-
+use crate::cluster::snapshot::is_volume;
 use crate::cluster::target::Target;
+use crate::data::block_names::BlockNames;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
 impl FileSystem {
     /// Reports whether `path` and all that is below it are in one formatted volume.
     pub fn is_volume(&self, path: &str) -> bool {
+        self.volume_at(path).is_some() && self.view().mounts.children(path).is_empty()
+    }
+
+    /// Reports whether `path` or anything below it is in a formatted volume.
+    pub fn has_volume(&self, path: &str) -> bool {
         let view = self.view();
-        let is_volume = view
-            .mounts
-            .resolve(path)
-            .is_some_and(|(mount, _)| mount.ufs.starts_with(VOLUME_PREFIX));
-        is_volume && MountedPath::of(&view.mounts, path).children.is_empty()
+        let mut volumes = view.mounts.iter().filter(|mount| is_volume(mount));
+        self.volume_at(path).is_some() || volumes.any(|mount| is_below(mount.path.as_str(), path))
+    }
+
+    /// Reports whether the namespace has any formatted volume. Allocates nothing.
+    pub fn has_volumes(&self) -> bool {
+        self.services.cluster.snapshot().has_volume
+    }
+
+    /// Returns the mount that holds the normalized `path`, if that is a formatted volume.
+    pub fn volume_at(&self, path: &str) -> Option<MountId> {
+        let snapshot = self.services.cluster.snapshot();
+        let (mount, _) = snapshot.view().mounts.resolve(path)?;
+        is_volume(mount).then_some(mount.id)
+    }
+
+    /// Reports whether the normalized `path` is a name in a formatted volume, and no directory that
+    /// exists because of a mount.
+    pub fn is_volume_entry(&self, path: &str) -> bool {
+        self.volume_at(path).is_some()
+            && !MountedPath::of(&self.view().mounts, path).is_fixed_directory()
+    }
+
+    /// Returns the file `inode` of a formatted volume, which was last seen at the normalized `path`.
+    /// Without an inode, it is whichever directory has that path.
+    pub fn file_ref(&self, path: String, inode: Option<InodeId>) -> FileRef {
+        FileRef::new(&self.services.changing, path, inode)
     }
 
     /// Returns the names under which cache nodes keep the blocks of the file `attr` at the normalized
@@ -109,6 +139,9 @@ impl FileSystem {
             let changing = &self.services.changing;
             let held = changing.lock_drafts(from).await?;
             changing.drafts.move_paths(from, to);
+            changing
+                .drafts
+                .move_last_paths(from, to, RenameMode::Replace);
             held.rebase_and_unlock(changing).await;
             Ok(())
         })

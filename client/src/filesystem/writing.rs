@@ -71,7 +71,7 @@ impl FileSystem {
     }
 
     /// Cuts the file `path` to `size`, or extends it with zeros. The store has the new size when this returns, unless
-    /// the file is open for writing: then it changes when that handle is flushed.
+    /// an object is open for writing: then it changes when that handle is flushed.
     ///
     /// # Errors
     /// The errors of [`open_for_writing`](Self::open_for_writing) and of [`Draft::flush`].

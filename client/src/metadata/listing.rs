@@ -79,6 +79,16 @@ impl ListingPage {
         }
     }
 
+    /// Returns a page of `entries` that may be believed for `ttl` after `asked_at`.
+    pub(crate) const fn lasting(
+        entries: Arc<[DirEntry]>,
+        asked_at: Instant,
+        ttl: Duration,
+    ) -> Self {
+        let mode = MetadataMode::Ttl;
+        Self::new(entries, asked_at, MetadataTrust { mode, ttl })
+    }
+
     /// Replaces each entry for which `replacement` returns another one. A page with replacements must not be cached.
     pub(crate) fn with_replacements(
         self,

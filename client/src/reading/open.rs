@@ -42,9 +42,12 @@ impl ReadService {
         Some(names)
     }
 
-    /// Reports whether other hosts may have changed the volume at `path`, with no cluster to tell this one.
-    fn misses_changes(&self, path: &str) -> bool {
-        self.cluster.peers.is_none() && self.metadata.trust_of(path).mode == MetadataMode::Ttl
+    /// Reports whether `path` is in a volume that other hosts may change, with no cluster to tell
+    /// this one before its cached answers expire.
+    pub(crate) fn misses_changes(&self, path: &str) -> bool {
+        self.cluster.peers.is_none()
+            && self.cluster.snapshot().has_volume
+            && self.metadata.trust_of(path).mode == MetadataMode::Ttl
     }
 
     /// Returns the identity of the content of `attr` at `path`, another name of the same file.
@@ -185,14 +188,16 @@ impl ReadService {
                 Box::pin(self.metadata.look_up_fresh(path)).await
             }
             // What another host has closed, the next open must see.
-            Some(PathState::Present(attr))
-                if attr.inode().is_some() && self.misses_changes(path) =>
-            {
-                let fresh = Box::pin(timeout(
-                    REVALIDATE_TIMEOUT,
-                    self.metadata.look_up_fresh(path),
-                ));
-                fresh.await.unwrap_or(Ok(attr))
+            known if self.misses_changes(path) => {
+                let fresh = timeout(REVALIDATE_TIMEOUT, self.metadata.look_up_fresh(path));
+                match (Box::pin(fresh).await, known) {
+                    (Ok(fresh), _) => fresh,
+                    (Err(_), Some(PathState::Present(attr))) => Ok(attr),
+                    (Err(_), _) => Box::pin(self.metadata.find_for_reader(path))
+                        .await?
+                        .known
+                        .attr_of(path),
+                }
             }
             Some(known) => {
                 self.cluster.metrics.count_metadata(CacheOutcome::Hit);

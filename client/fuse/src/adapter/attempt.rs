@@ -3,7 +3,7 @@
 //!
 //! The kernel has checked that each change was possible, and has held the directory's lock ever
 //! since. So if the change is found to be made, the first attempt has made it, or another host has.
-//! The other modules of the adapter do not know whether a request is repeated.
+//! Only the calls on volumes ask themselves whether a request is repeated.
 
 use std::sync::atomic::Ordering;
 
@@ -46,7 +46,7 @@ impl Attempt {
         Self(request)
     }
 
-    const fn is_repeated(self) -> bool {
+    pub(super) const fn is_repeated(self) -> bool {
         self.0.is_resent()
     }
 
@@ -168,7 +168,7 @@ impl Attempt {
 }
 
 /// Has all clients forget what they know of `path`. The first attempt may not have told them.
-async fn announce(mount: &MountState, path: &str) {
+pub(super) async fn announce(mount: &MountState, path: &str) {
     if let Err(error) = mount.fs.refresh(path, false).await {
         tracing::debug!(path, %error, "a change of an earlier process was not announced");
     }

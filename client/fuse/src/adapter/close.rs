@@ -7,7 +7,7 @@ use fuser::{Errno, FileHandle};
 use millpond_client::{ClientError, Draft};
 
 use super::changes::run_change;
-use super::hard_links;
+use super::{hard_links, version_switch};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState};
 use crate::reply::ReplyEmpty;
@@ -37,7 +37,7 @@ pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: Re
         // A shell opens a file, makes it the standard output, and closes the first descriptor. The
         // empty file must not replace the old one before its program has even started.
         let is_unwritten =
-            !task.is_volume && writer.is_changed() && !open.writer_processes.has_written();
+            writer.inode().is_none() && writer.is_changed() && !open.writer_processes.has_written();
         if is_unwritten && logs::note_output(writer, open.ino, pid) {
             return Ok(());
         }
@@ -73,8 +73,8 @@ pub(super) async fn update_inode(
     // A log may have been sent since the last call.
     let had_changes = draft.is_changed() || draft.is_log();
     let result = call.await;
-    if mount.is_volume && draft.take_foreign_changes() {
-        invalidation::drop_pages(mount, ino);
+    if draft.take_foreign_changes() {
+        version_switch::drop_old_pages(mount, ino).await;
     }
     if !detach_if_given_up(mount, ino, draft).await && had_changes && result.is_ok() {
         // An upload replaces the file under one name only.

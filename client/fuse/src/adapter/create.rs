@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use fuser::{Errno, INodeNo, OpenFlags, Owner};
 use millpond_client::{Attributes, Writer};
-use millpond_proto::Refusal;
 use tracing::Instrument;
 
 use super::attempt::Attempt;
@@ -86,7 +85,7 @@ pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: Re
 /// Makes the file and opens it for writing. Also returns how long the kernel may cache its name and
 /// attributes.
 async fn create_file(
-    mount: &MountState,
+    mount: &Arc<MountState>,
     creation: CreateRequest,
     attempt: Attempt,
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
@@ -98,19 +97,20 @@ async fn create_file(
         clears_setid_bits,
         pid: _,
     } = creation;
-    let _paths = volume::keep_paths(mount).await;
+    if let Some(dir) = volume::parent_of(mount, parent.0, &name) {
+        let (new, how) = ((parent.0, &dir, &*name), (flags, clears_setid_bits));
+        let (entry, valid, opened) =
+            Box::pin(volume::create(mount, new, attributes, how, attempt)).await?;
+        return Ok((entry, valid.min(CHECK_TIME), opened));
+    }
     let path = mount.inodes.lock().child_path(parent.0, &name);
     let path = path.ok_or(Errno::ESTALE)?;
     let mut exclusive = attempt.is_exclusive(mount, &path, flags);
-    if mount.is_volume || (exclusive && mount.locks.is_some()) {
-        // Programs that share lock files between hosts must know at once who has made one. And a
-        // file in a volume needs its inode.
+    if exclusive && mount.locks.is_some() {
+        // Programs that share lock files between hosts must know at once who has made one.
         let made = mount.fs.make_file(&path, &attributes).await;
-        if let Err(error) = attempt.made(mount, &path, made).await
-            && (exclusive || error.refusal() != Some(Refusal::Exists))
-        {
-            return Err(log_failure("create", &error));
-        }
+        let made = attempt.made(mount, &path, made).await;
+        made.map_err(|error| log_failure("create", &error))?;
         exclusive = false;
     }
     let user = attributes.uid;

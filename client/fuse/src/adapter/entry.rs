@@ -28,7 +28,6 @@ pub(super) fn register_lookup(
 ) -> Result<KernelEntry, Errno> {
     let mut inodes = mount.inodes.lock();
     let version = version_by_first_name(mount, &inodes, parent, name, attr);
-    inodes.bind(parent, name, attr);
     let lookup = inodes.lookup(parent, name, file_type(attr.kind), version);
     kernel_entry(mount, &mut inodes, lookup, attr, version)
 }
@@ -45,25 +44,6 @@ pub(super) fn register_created(
     defaults.creators.note(ino, attr, || user);
     entry.attr.uid = defaults.file_attr(ino, attr).uid;
     Ok(entry)
-}
-
-/// Like [`register_lookup`] in a volume, unless `attr` contradicts what the table knows of the
-/// name, the inode or its version.
-pub(super) fn register_if_known(
-    mount: &MountState,
-    parent: u64,
-    name: &str,
-    attr: &Attr,
-) -> Option<Result<KernelEntry, Errno>> {
-    let (ino, kind, version) = (attr.inode()?, file_type(attr.kind), attr.file_id);
-    let mut inodes = mount.inodes.lock();
-    if version.is_some_and(|version| inodes.has_other_version(ino, version))
-        || !inodes.claim(parent, name, kind, ino)
-    {
-        return None;
-    }
-    let lookup = inodes.lookup(parent, name, kind, version);
-    Some(kernel_entry(mount, &mut inodes, lookup, attr, version))
 }
 
 /// The result of [`register_or_conflict`].
@@ -187,8 +167,8 @@ fn version_by_first_name(
     attr: &Attr,
 ) -> Option<FileId> {
     match inodes.first_link_path(parent, name) {
-        Some(first) if !mount.is_volume => mount.fs.identity_at(&first, attr),
-        _ => attr.file_id,
+        Some(first) => mount.fs.identity_at(&first, attr),
+        None => attr.file_id,
     }
 }
 
@@ -202,14 +182,7 @@ fn kernel_entry(
 ) -> Result<KernelEntry, Errno> {
     let lookup = lookup.ok_or(Errno::ESTALE)?;
     mount.metrics.inodes.set(inodes.len() as i64);
-    // The client shows a draft under only one name of its file.
-    let draft = mount.is_volume.then(|| inodes.draft(lookup.ino)).flatten();
-    let drafted = draft
-        .filter(|draft| draft.version() != version)
-        .map(|draft| draft.attr());
-    let fresh = mount
-        .attr_defaults
-        .file_attr(lookup.ino, drafted.as_ref().unwrap_or(attr));
+    let fresh = mount.attr_defaults.file_attr(lookup.ino, attr);
     Ok(KernelEntry {
         attr: shown_attr(inodes, lookup, version, fresh),
         generation: inodes.generation(lookup.ino),

@@ -6,7 +6,7 @@ use fuser::{Errno, FileHandle, INodeNo};
 use millpond_client::ClientError;
 
 use super::changes::run_change;
-use super::close;
+use super::{close, volume};
 use crate::control;
 use crate::mount_state::{FuseFile, MountState};
 use crate::reply::ReplyEmpty;
@@ -40,16 +40,21 @@ pub(super) async fn make_durable(
     open: Option<&FuseFile>,
 ) -> Result<(), ClientError> {
     let current_path = || mount.inodes.lock().current_path(ino);
+    let file = volume::file_of(mount, ino);
     // The upload comes first, because a store can only make durable what it has received.
     let draft = match open.and_then(|open| open.writer.as_ref()) {
         Some(writer) => Some(Arc::clone(writer.draft())),
-        None => current_path().and_then(|path| mount.fs.draft(&path)),
+        None => match &file {
+            Some(file) => file.draft(),
+            None => current_path().and_then(|path| mount.fs.draft(&path)),
+        },
     };
     if let Some(draft) = draft {
         close::update_inode(mount, ino, &draft, draft.flush()).await?;
     }
-    match current_path() {
-        Some(path) => mount.fs.sync(&path).await,
-        None => Ok(()),
+    match (file, current_path()) {
+        (Some(file), _) => file.sync().await,
+        (None, Some(path)) => mount.fs.sync(&path).await,
+        (None, None) => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use tracing::Instrument;
 
 use super::{entry, store_outage, version_switch, volume};
 use crate::caller;
-use crate::metrics::{FuseOp, FuseOutcome};
+use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::MountState;
 use crate::reply::ReplyAttr;
 
@@ -26,6 +26,13 @@ pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
     if let Some(errno) = mount.failed_lookups.take(ino.0, caller::current()) {
         timer.finish(FuseOutcome::Error);
         return reply.error(errno);
+    }
+    if let Some(file) = volume::file_of(mount, ino.0) {
+        let (task, may_cache) = (Arc::clone(mount), mount.inodes.lock().count_getattr(ino.0));
+        return mount.run(async move {
+            let found = Box::pin(volume::get_attributes(&task, ino.0, &file)).await;
+            send(&task, (timer, FuseOutcome::Miss), found, may_cache, reply);
+        });
     }
     let (known, is_written) = open_attributes(mount, ino.0);
     let may_cache;
@@ -64,23 +71,34 @@ pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
             Some(known) => Ok(refreshed_attributes(&task, ino.0, &path, known).await),
             None => stored_attributes(&task, ino.0, &path).await,
         };
-        match found {
-            Ok((attr, valid)) => {
-                timer.finish(if is_at_hand {
-                    FuseOutcome::Hit
-                } else {
-                    FuseOutcome::Miss
-                });
-                let valid = if may_cache { valid } else { Duration::ZERO };
-                reply.attr(&task.kernel_ttl(valid), &attr);
-            }
-            Err(errno) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(errno);
-            }
-        }
+        let outcome = match is_at_hand {
+            true => FuseOutcome::Hit,
+            false => FuseOutcome::Miss,
+        };
+        send(&task, (timer, outcome), found, may_cache, reply);
     };
     mount.run(request.instrument(tracing::debug_span!("getattr", ino = ino.0)));
+}
+
+/// Answers with the attributes that were `found`, and counts a success with `outcome`.
+fn send(
+    mount: &MountState,
+    (timer, outcome): (OpTimer, FuseOutcome),
+    found: Result<(FileAttr, Duration), Errno>,
+    may_cache: bool,
+    reply: ReplyAttr,
+) {
+    match found {
+        Ok((attr, valid)) => {
+            timer.finish(outcome);
+            let valid = if may_cache { valid } else { Duration::ZERO };
+            reply.attr(&mount.kernel_ttl(valid), &attr);
+        }
+        Err(errno) => {
+            timer.finish(FuseOutcome::Error);
+            reply.error(errno);
+        }
+    }
 }
 
 /// Returns the attributes of the version that is open or bound, if there is one, and whether the
@@ -110,7 +128,7 @@ async fn stored_attributes(
     path: &str,
 ) -> Result<(FileAttr, Duration), Errno> {
     let found = match store_outage::look_up(mount, ino, path, "getattr").await {
-        Ok(found) => volume::of_inode(mount, ino, path, found).await,
+        Ok(found) => found,
         Err(errno) => {
             let last = mount.inodes.lock().last_directory_attr(ino);
             let last = last.filter(|_| store_outage::is_outage(errno));
@@ -146,7 +164,6 @@ pub(super) async fn refreshed_attributes(
     let Ok(Ok(found)) = found else {
         return (known, mount.open_attr_ttl);
     };
-    let found = volume::of_inode(mount, ino, path, found).await;
     let version = found.attr.as_ref().and_then(|attr| attr.file_id);
     let (Some(attr), Some(version)) = (found.attr, version) else {
         return (known, mount.open_attr_ttl);

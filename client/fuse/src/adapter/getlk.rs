@@ -6,6 +6,7 @@ use fuser::{Errno, ReplyLock};
 use millpond_proto::{Lock, LockFamily, LockKind};
 use tracing::Instrument;
 
+use super::kept_locks;
 use super::lock_request::{LockRequest, lock_path, locked_file};
 use crate::errno::errno_of_lock;
 use crate::metrics::{FuseOp, FuseOutcome};
@@ -45,6 +46,9 @@ async fn conflicting_lock(
     mount: &MountState,
     wanted: LockRequest,
 ) -> Result<Option<(Lock, bool)>, Errno> {
+    if kept_locks::keeps(mount, wanted.ino) {
+        return kept_locks::conflicting_lock(mount, wanted).await;
+    }
     let (locks, _open) = locked_file(mount, wanted)?;
     let kind = wanted.kind()?.ok_or(Errno::EINVAL)?;
     let lock = Lock {

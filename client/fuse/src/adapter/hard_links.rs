@@ -7,10 +7,14 @@ use crate::mount_state::MountState;
 /// Makes all other names of `ino` hard links to its new content again: an upload replaces the file
 /// under one name only. A name for which this fails keeps the old content.
 pub(super) async fn link_again(mount: &Arc<MountState>, ino: u64) {
-    if mount.is_volume {
-        return forget_names(mount, ino);
-    }
-    let names = mount.inodes.lock().hard_link_paths(ino);
+    let names = {
+        let inodes = mount.inodes.lock();
+        // In a volume the names stay one file.
+        if inodes.is_numbered(ino) {
+            return;
+        }
+        inodes.hard_link_paths(ino)
+    };
     let Some((first, others)) = names.split_first() else {
         return;
     };

@@ -4,10 +4,11 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 
 use fuser::INodeNo;
-use millpond_client::ClientError;
+use millpond_client::{Attr, ClientError};
 
 use super::attempt::Attempt;
-use super::new_entry::make_entry;
+use super::new_entry::{Wanted, make_entry};
+use super::target_entry::TargetEntry;
 use super::{hard_links, open_readers};
 use crate::control;
 use crate::mount_state::MountState;
@@ -20,26 +21,26 @@ pub(super) fn link(
     (parent, name): (INodeNo, &OsStr),
     reply: ReplyEntry,
 ) {
-    let attempt = Attempt::current();
-    make_entry(
-        mount,
-        parent,
-        name,
-        reply,
-        ("link", None),
-        move |mount, target| async move {
-            let from = linkable_path(&mount, ino).ok_or_else(|| ClientError::NotFound {
-                path: target.path.clone(),
-            })?;
-            open_readers::attach_draft(&mount, ino.0).await;
-            let made = mount.fs.hard_link(&from, &target.path).await;
-            let attr = attempt.made(&mount, &target.path, made).await?;
-            mount.inodes.lock().link(ino.0, target.parent, &target.name);
-            // The link count has changed, and the cached metadata of every name contains it.
-            hard_links::forget_names(&mount, ino.0);
-            Ok(attr)
-        },
-    );
+    make_entry(mount, "link", (parent, name), Wanted::Link(ino), reply);
+}
+
+/// Makes `target` a name of the file `ino`, outside of volumes.
+pub(super) async fn link_by_path(
+    mount: &MountState,
+    ino: INodeNo,
+    target: &TargetEntry,
+    attempt: Attempt,
+) -> Result<Attr, ClientError> {
+    let from = linkable_path(mount, ino).ok_or_else(|| ClientError::NotFound {
+        path: target.path.clone(),
+    })?;
+    open_readers::attach_draft(mount, ino.0).await;
+    let made = mount.fs.hard_link(&from, &target.path).await;
+    let attr = attempt.made(mount, &target.path, made).await?;
+    mount.inodes.lock().link(ino.0, target.parent, &target.name);
+    // The link count has changed, and the cached metadata of every name contains it.
+    hard_links::forget_names(mount, ino.0);
+    Ok(attr)
 }
 
 /// Returns the path of `ino`. `None` if the file was removed or belongs to the control directory.

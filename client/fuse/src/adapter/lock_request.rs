@@ -49,7 +49,7 @@ impl LockRequest {
 /// nothing may be written through the handle.
 pub(super) fn is_lost(mount: &MountState, ino: INodeNo, fh: FileHandle) -> bool {
     let locks = mount.locks.as_ref();
-    locks.is_some_and(|locks| locks.is_lost(ino.0, fh.0))
+    mount.kept_locks.is_lost(ino.0, fh.0) || locks.is_some_and(|locks| locks.is_lost(ino.0, fh.0))
 }
 
 /// Returns the locks of this mount and the open file. Fails if the owner has lost its locks on the

@@ -18,20 +18,10 @@ use crate::reply::ReplyEntry;
 /// Answers a look-up of `name` in the directory `parent`.
 pub(super) fn lookup(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
     let reply = EntryReply::new(mount, FuseOp::Lookup, reply);
-    if mount.is_volume
-        && let Some(name) = name.to_str()
+    if let Some(name) = name.to_str()
+        && let Some(dir) = volume::parent_of(mount, parent.0, name)
     {
-        let (task, name, tid) = (Arc::clone(mount), name.to_owned(), caller::current());
-        return mount.run(async move {
-            match volume::look_up(&task, parent.0, &name).await.transpose() {
-                Some(Err(errno)) if errno != Errno::ESTALE => {
-                    let entry = store_outage::known_entry(&task, parent.0, &name, (errno, tid));
-                    reply.send(&task, entry.ok_or(errno), FuseOutcome::Error);
-                }
-                Some(entry) => reply.send(&task, entry, FuseOutcome::Miss),
-                None => reply.send_absence(Duration::ZERO),
-            }
-        });
+        return volume::lookup(mount, (parent.0, dir), name, reply);
     }
     let path = name.to_str().ok_or(Errno::ENOENT).and_then(|name| {
         let inodes = mount.inodes.lock();

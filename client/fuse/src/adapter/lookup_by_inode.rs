@@ -8,6 +8,7 @@ use fuser::{Errno, INodeNo};
 use millpond_proto::ErrorKind;
 
 use super::entry::{self, EntryReply, KernelEntry};
+use super::volume;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyEntry;
@@ -41,6 +42,9 @@ async fn find_inode(
         true => mount.inodes.lock().parent(ino).ok_or(Errno::ESTALE)?,
         false => ino,
     };
+    if let Some(file) = volume::file_of(mount, wanted) {
+        return volume::look_up_inode(mount, wanted, &file).await;
+    }
     let path = mount.inodes.lock().current_path(wanted);
     let path = path.ok_or(Errno::ESTALE)?;
     let found = match mount.fs.look_up(&path).await {

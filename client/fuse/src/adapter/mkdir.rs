@@ -4,8 +4,9 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 
 use fuser::{INodeNo, Owner};
+use millpond_client::NewEntry;
 
-use super::new_entry::{make_entry, new_attributes};
+use super::new_entry::{Wanted, make_entry, new_attributes};
 use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
@@ -17,13 +18,6 @@ pub(super) fn mkdir(
     mode: u32,
     reply: ReplyEntry,
 ) {
-    let attributes = new_attributes(owner, mode);
-    make_entry(
-        mount,
-        parent,
-        name,
-        reply,
-        ("mkdir", Some(owner.uid)),
-        move |mount, target| async move { mount.fs.mkdir(&target.path, &attributes).await },
-    );
+    let wanted = Wanted::New(NewEntry::Directory, new_attributes(owner, mode));
+    make_entry(mount, "mkdir", (parent, name), wanted, reply);
 }

@@ -4,9 +4,10 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 
 use fuser::{Errno, INodeNo, Owner};
+use millpond_client::NewEntry;
 use millpond_proto::SpecialFile;
 
-use super::new_entry::{make_entry, new_attributes};
+use super::new_entry::{Wanted, make_entry, new_attributes};
 use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
@@ -28,21 +29,7 @@ pub(super) fn mknod(
         libc::S_IFCHR => Some(SpecialFile::CharDevice(device)),
         _ => return reply.error(Errno::EINVAL),
     };
-    let attributes = new_attributes(owner, mode);
-    make_entry(
-        mount,
-        parent,
-        name,
-        reply,
-        ("mknod", Some(owner.uid)),
-        move |mount, target| async move {
-            match special {
-                None => mount.fs.make_file(&target.path, &attributes).await,
-                Some(special) => {
-                    let fs = &mount.fs;
-                    fs.make_special(&target.path, special, &attributes).await
-                }
-            }
-        },
-    );
+    let entry = special.map_or(NewEntry::File, NewEntry::Special);
+    let wanted = Wanted::New(entry, new_attributes(owner, mode));
+    make_entry(mount, "mknod", (parent, name), wanted, reply);
 }

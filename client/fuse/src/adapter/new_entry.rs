@@ -5,15 +5,16 @@
 
 use std::ffi::OsStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use fuser::{Errno, INodeNo, Owner};
-use millpond_client::{Attr, Attributes, ClientError};
+use millpond_client::{Attributes, NewEntry};
 use tracing::Instrument;
 
 use super::attempt::Attempt;
-use super::entry::EntryReply;
+use super::entry::{EntryReply, KernelEntry};
 use super::target_entry::TargetEntry;
-use super::{entry, read_only, volume};
+use super::{entry, link, read_only, volume};
 use crate::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
@@ -29,18 +30,23 @@ pub(super) fn new_attributes(owner: Owner, mode: u32) -> Attributes {
     }
 }
 
-/// Runs `call`, which makes the entry `name` in `parent`, and answers with the new entry. `user`
-/// is the creator of its inode, if that is new.
-pub(super) fn make_entry<F>(
+/// The entry that a request makes.
+#[derive(Debug)]
+pub(super) enum Wanted {
+    /// A new inode with these attributes.
+    New(NewEntry, Attributes),
+    /// Another name of this file.
+    Link(INodeNo),
+}
+
+/// Makes the entry `name` in `parent` for the call `op`, and answers with it.
+pub(super) fn make_entry(
     mount: &Arc<MountState>,
-    parent: INodeNo,
-    name: &OsStr,
+    op: &'static str,
+    (parent, name): (INodeNo, &OsStr),
+    wanted: Wanted,
     reply: ReplyEntry,
-    (op, user): (&'static str, Option<u32>),
-    call: impl FnOnce(Arc<MountState>, TargetEntry) -> F + Send + 'static,
-) where
-    F: Future<Output = Result<Attr, ClientError>> + Send,
-{
+) {
     if mount.read_only {
         return read_only::refuse(mount, |errno| reply.error(errno));
     }
@@ -52,36 +58,64 @@ pub(super) fn make_entry<F>(
     let (task, tid) = (Arc::clone(mount), caller::current());
     let attempt = Attempt::current();
     let request = async move {
-        let _paths = volume::keep_paths(&task).await;
-        let target = target.renewed(&task);
         let work = async {
-            let made = call(Arc::clone(&task), target.clone()).await;
-            attempt.made(&task, &target.path, made).await
+            let linked = match wanted {
+                Wanted::Link(ino) => volume::file_of(&task, ino.0),
+                Wanted::New(..) => None,
+            };
+            match (&target.dir, wanted, linked) {
+                (Some(dir), Wanted::New(entry, attributes), _) => {
+                    Box::pin(volume::make(
+                        &task,
+                        (&target, dir),
+                        (entry, attributes),
+                        attempt,
+                    ))
+                    .await
+                }
+                (Some(dir), _, Some(file)) => {
+                    Box::pin(volume::link(&task, (&target, dir), &file, attempt)).await
+                }
+                (_, wanted, _) => Box::pin(make_by_path(&task, op, &target, wanted, attempt)).await,
+            }
         };
-        let answer = |made| match made {
-            Some(Ok(attr)) => reply_created(&task, &target, &attr, user, reply),
-            Some(Err(error)) => reply.fail(log_failure(op, &error)),
-            None => reply.fail(Errno::EINTR),
+        let answer = |made: Option<_>| {
+            reply.send(&task, made.unwrap_or(Err(Errno::EINTR)), FuseOutcome::Miss)
         };
         caller::answer_when_done(tid, work, answer).await;
     };
     mount.run_to_end(request.instrument(tracing::debug_span!("make", op)));
 }
 
-/// Answers with the entry that was made.
-fn reply_created(
-    mount: &MountState,
+/// Makes `target` outside of volumes. Counts a look-up of it, and returns the reply with its
+/// validity.
+async fn make_by_path(
+    mount: &Arc<MountState>,
+    op: &'static str,
     target: &TargetEntry,
-    attr: &Attr,
-    user: Option<u32>,
-    reply: EntryReply,
-) {
+    wanted: Wanted,
+    attempt: Attempt,
+) -> Result<(KernelEntry, Duration), Errno> {
+    let (fs, path) = (&mount.fs, &target.path);
+    let made = match &wanted {
+        Wanted::New(NewEntry::Directory, attributes) => fs.mkdir(path, attributes).await,
+        Wanted::New(NewEntry::Symlink(to), attributes) => fs.symlink(path, to, attributes).await,
+        Wanted::New(NewEntry::Special(kind), attributes) => {
+            fs.make_special(path, *kind, attributes).await
+        }
+        Wanted::New(_, attributes) => fs.make_file(path, attributes).await,
+        Wanted::Link(ino) => link::link_by_path(mount, *ino, target, attempt).await,
+    };
+    let attr = attempt.made(mount, path, made).await;
+    let attr = attr.map_err(|error| log_failure(op, &error))?;
     mount.note_entry_change(target.parent);
-    let cached = mount.fs.look_up_cached(&target.path);
-    let valid = cached.map(|found| found.valid).unwrap_or_default();
-    let entry = entry::register_created(mount, (target.parent, &target.name), attr, user);
-    let entry = entry.map(|entry| (entry, valid));
-    reply.send(mount, entry, FuseOutcome::Miss);
+    let valid = fs.look_up_cached(path).map(|found| found.valid);
+    let creator = match wanted {
+        Wanted::New(_, attributes) => attributes.uid,
+        Wanted::Link(_) => None,
+    };
+    let entry = entry::register_created(mount, (target.parent, &target.name), &attr, creator)?;
+    Ok((entry, valid.unwrap_or_default()))
 }
 
 /// The bits of a mode that are not the file type.

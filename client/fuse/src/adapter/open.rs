@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use fuser::{Errno, FileAttr, INodeNo, OpenAccMode, OpenFlags};
-use millpond_client::{Draft, Writer};
+use fuser::{Errno, FileAttr, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
+use millpond_client::{Draft, FileHandle, Writer};
 use tracing::Instrument;
 
 use super::attempt::Attempt;
@@ -42,9 +42,10 @@ pub(super) fn open(
     let timer = mount.metrics.start(FuseOp::Open);
     let (task, Attempt(number)) = (Arc::clone(mount), Attempt::opening(mount));
     let request = async move {
-        let opened = match writes {
-            true => open_for_writing(&task, ino).await,
-            false => open_for_reading(&task, ino).await,
+        let opened = match (volume::file_of(&task, ino.0), writes) {
+            (Some(file), _) => Box::pin(volume::open(&task, (ino.0, &file), writes, pid)).await,
+            (None, true) => open_for_writing(&task, ino).await,
+            (None, false) => open_for_reading(&task, ino).await,
         };
         match opened {
             Ok(mut opened) => {
@@ -134,12 +135,12 @@ fn reply_opened(
     // until all handles are released.
     let passed = mount.passthrough.count_open(
         ino,
-        // The content of a draft is not in the disk tier.
+        // The content of a draft is not in the disk tier, and a file of a volume changes in place.
         || {
             opened
                 .file
                 .as_ref()
-                .filter(|_| opened.draft().is_none())?
+                .filter(|file| opened.draft().is_none() && file.attr().inode().is_none())?
                 .backing()
         },
     );
@@ -164,14 +165,15 @@ fn reply_opened(
     match passed {
         Some(passed) => {
             mount.metrics.passthrough_opens.inc();
-            let direct = flags.0 & libc::O_DIRECT != 0;
-            reply.opened_passthrough(fh, session::passed_flags(direct), &passed.kernel_file);
+            let mut flags = session::passed_flags(flags.0 & libc::O_DIRECT != 0);
+            flags.set(FopenFlags::FOPEN_NOFLUSH, !mount.gets_locks);
+            reply.opened_passthrough(fh, flags, &passed.kernel_file);
         }
         None => {
             mount.metrics.set_passthrough(mount.passthrough.state());
             // The kernel has to report each `close`, because that uploads the file or releases
             // locks.
-            let is_told = writes || mount.locks.is_some();
+            let is_told = writes || mount.gets_locks;
             let flags = session::open_flags(keep_pages, is_told);
             reply.opened(fh, flags | session::direct_flag(is_direct));
         }
@@ -184,11 +186,11 @@ async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
     let written = mount.inodes.lock().draft(ino.0);
     let written = written.filter(|draft| draft.is_changed());
     let written = written.or_else(|| mount.fs.draft(&path));
-    if let Some(draft) = written.filter(|draft| !volume::is_other(mount, ino.0, draft.inode())) {
+    if let Some(draft) = written {
         return open_draft(mount, ino, draft, None);
     }
     let failed = |error| log_failure("open", &error);
-    let mut file = volume::open(mount, ino.0, &path).await.map_err(failed)?;
+    let mut file = mount.fs.open(&path).await.map_err(failed)?;
     for _ in 0..version_switch::ATTEMPTS {
         version_switch::switch_or_detach(mount, ino.0, file.file_id()).await;
         let is_outdated = {
@@ -200,16 +202,17 @@ async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
             break;
         }
         // The inode has switched to a version that is newer than `file`.
-        file = volume::open(mount, ino.0, &path).await.map_err(failed)?;
+        file = mount.fs.open(&path).await.map_err(failed)?;
     }
-    // The draft of a file in a volume may get its next version at any moment.
-    if let Some(draft) = mount
-        .is_volume
-        .then(|| mount.inodes.lock().draft(ino.0))
-        .flatten()
-    {
-        return open_draft(mount, ino, draft, None);
-    }
+    open_stored(mount, ino, file)
+}
+
+/// Opens `file`, a stored version of `ino`. Fails with ESTALE if another version is open.
+pub(super) fn open_stored(
+    mount: &MountState,
+    ino: INodeNo,
+    file: Arc<FileHandle>,
+) -> Result<FuseFile, Errno> {
     let attr = mount.attr_defaults.file_attr(ino.0, file.attr());
     let (opened, group) = {
         let mut inodes = mount.inodes.lock();
@@ -250,9 +253,6 @@ async fn open_for_writing(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
 
 /// Returns a writer for the draft that is open on `ino`, or else for the file that its name holds.
 pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result<Writer, Errno> {
-    if mount.is_volume {
-        return Box::pin(volume::open_writer(mount, ino)).await;
-    }
     let (path, open) = {
         let inodes = mount.inodes.lock();
         (inodes.path(ino.0), inodes.draft(ino.0))
@@ -267,7 +267,7 @@ pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result
 }
 
 /// Opens the draft of `ino`: for writing with `writer`, else for reading.
-fn open_draft(
+pub(super) fn open_draft(
     mount: &MountState,
     ino: INodeNo,
     draft: Arc<Draft>,

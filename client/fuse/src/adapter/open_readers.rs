@@ -31,8 +31,7 @@ pub(super) async fn attach_drafts_below(mount: &MountState, ino: u64) {
 pub(super) async fn attach_draft(mount: &MountState, ino: u64) {
     let path = {
         let inodes = mount.inodes.lock();
-        inodes
-            .reads_stored_version(ino)
+        (inodes.reads_stored_version(ino) && !inodes.is_numbered(ino))
             .then(|| inodes.current_path(ino))
             .flatten()
     };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use fuser::{FileHandle, INodeNo};
 
+use super::volume;
 use crate::dir_cursor::DirCursor;
 use crate::in_memory_dir::InMemoryDir;
 use crate::kernel_listings::ListingCaching;
@@ -19,7 +20,8 @@ pub(super) fn opendir(mount: &MountState, ino: INodeNo, reply: ReplyOpen) {
     match mount.path(ino) {
         Ok(path) => {
             let mark = mount.fs.change_mark();
-            let whole = mount.fs.list_cached(&path);
+            let is_plain = volume::directory(mount, ino.0).is_none();
+            let whole = is_plain.then(|| mount.fs.list_cached(&path)).flatten();
             let (dir, caching) = match whole {
                 Some(listing) => {
                     // On a writable mount new files must show at the next rewind, and with cluster

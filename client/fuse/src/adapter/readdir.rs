@@ -50,7 +50,6 @@ pub(super) fn readdir<L: DirReply>(
     }
     let task = Arc::clone(mount);
     mount.run(async move {
-        let _paths = volume::keep_paths(&task).await;
         let filled = match &*dir {
             FuseDir::Stream(cursor) => read_stream(&task, (ino.0, fh), offset, cursor, reply).await,
             FuseDir::InMemory(whole) => read_from_start(&task, (ino, fh), whole, reply).await,
@@ -85,10 +84,8 @@ async fn read_stream<L: DirReply>(
     reply: L,
 ) -> Filled<L> {
     let mut cursor = cursor.lock().await;
-    if mount.is_volume
-        && let Ok(path) = mount.path(INodeNo(dir.0))
-    {
-        cursor.set_path(path);
+    if let Some(dir) = volume::directory(mount, dir.0) {
+        cursor.set_volume_dir(dir, mount.volumes.numbers);
     }
     // After `rewinddir` a program expects the current entries. The first read begins at 0 too, but
     // has nothing to drop.
@@ -170,9 +167,7 @@ fn fill_from_listing<L: DirReply>(
     let shown = listable.map(|(number, entry)| {
         let shown = ListedEntry {
             name: &entry.name,
-            attr: mount
-                .attr_defaults
-                .file_attr(entry.attr.inode().unwrap_or(0), &entry.attr),
+            attr: mount.attr_defaults.file_attr(0, &entry.attr),
             version: entry.attr.file_id,
             valid,
         };
@@ -221,7 +216,7 @@ fn fill_entries<'a, L: DirReply>(
                 &mut inodes,
                 ino,
                 number as u64 + DOT_ENTRIES + 1,
-                &shown,
+                (&shown, is_outdated),
             )
         {
             break;
@@ -241,14 +236,15 @@ pub(super) trait DirReply: Send + 'static {
     /// Adds `.` or `..`. Returns true if there was no room.
     fn add_dot(&mut self, ino: u64, offset: u64, name: &str) -> bool;
 
-    /// Adds an entry of the directory `parent`. Returns true if there was no room.
+    /// Adds an entry of the directory `parent`, which comes with whether its listing is outdated.
+    /// Returns true if there was no room.
     fn add(
         &mut self,
         mount: &MountState,
         inodes: &mut InodeTable,
         parent: u64,
         offset: u64,
-        item: &ListedEntry<'_>,
+        item: (&ListedEntry<'_>, bool),
     ) -> bool;
 
     /// Sends the reply.
@@ -266,16 +262,14 @@ impl DirReply for ReplyDirectory {
     /// Adds the name and the inode number. Counts no look-up.
     fn add(
         &mut self,
-        mount: &MountState,
+        _: &MountState,
         inodes: &mut InodeTable,
         parent: u64,
         offset: u64,
-        item: &ListedEntry<'_>,
+        (item, _): (&ListedEntry<'_>, bool),
     ) -> bool {
-        let ino = match mount.is_volume {
-            true => item.attr.ino,
-            false => INodeNo(inodes.peek(parent, item.name)),
-        };
+        let ino = number_in_volume(inodes, parent, item);
+        let ino = INodeNo(ino.unwrap_or_else(|| inodes.peek(parent, item.name)));
         Self::add(self, ino, offset, item.attr.kind, item.name)
     }
 
@@ -302,7 +296,7 @@ impl DirReply for ReplyDirectoryPlus {
         inodes: &mut InodeTable,
         parent: u64,
         offset: u64,
-        item: &ListedEntry<'_>,
+        (item, is_outdated): (&ListedEntry<'_>, bool),
     ) -> bool {
         let mut valid = mount.kernel_ttl(item.valid);
         if mount.kernel_opens && item.attr.kind == FileType::RegularFile && item.version.is_none() {
@@ -313,25 +307,24 @@ impl DirReply for ReplyDirectoryPlus {
             valid = Duration::ZERO;
         }
         // A hard-linked name needs a look-up too: it may belong to another inode by now.
-        let mut is_shared = inodes.is_hard_linked(parent, item.name);
-        let mut lookup = None;
-        if mount.is_volume {
-            // A listing may be outdated, so only a look-up gives a known inode another name.
-            let FileAttr {
-                ino, kind, nlink, ..
-            } = item.attr;
-            let is_claimed = inodes.claim(parent, item.name, kind, ino.0);
-            if kind != FileType::Directory && !is_claimed {
-                lookup = inodes.lookup_number(ino.0);
-            }
-            is_shared |= !is_claimed || (kind != FileType::Directory && nlink > 1);
-        }
+        let (kind, numbered) = (item.attr.kind, number_in_volume(inodes, parent, item));
+        // A listing may be outdated, so only a look-up gives a known inode of a volume another name.
+        let is_unclaimed = numbered.is_some_and(|ino| !inodes.claim(parent, item.name, kind, ino));
+        let is_shared = is_unclaimed || inodes.is_hard_linked(parent, item.name);
         let version = item.version.filter(|_| !is_shared);
         if is_shared {
             valid = Duration::ZERO;
         }
-        let lookup = lookup
-            .or_else(|| inodes.lookup_or_conflict(parent, item.name, item.attr.kind, version));
+        let lookup = match numbered {
+            Some(ino) if is_unclaimed => {
+                inodes.lookup_unclaimed((parent, item.name), kind, ino, is_outdated)
+            }
+            Some(ino) => {
+                valid = volume::entry_validity(mount, inodes, &item.attr, valid);
+                inodes.lookup_number(ino, version)
+            }
+            None => inodes.lookup_or_conflict(parent, item.name, kind, version),
+        };
         let Some(lookup) = lookup else {
             return true;
         };
@@ -378,6 +371,13 @@ impl DirReply for ReplyDirectoryPlus {
     fn fail(self, errno: Errno) {
         self.error(errno);
     }
+}
+
+/// Returns the number of the inode that `item` in `parent` has in a volume.
+fn number_in_volume(inodes: &InodeTable, parent: u64, item: &ListedEntry<'_>) -> Option<u64> {
+    let is_plain =
+        || item.attr.kind == FileType::Directory && inodes.has_plain_directory(parent, item.name);
+    Some(item.attr.ino.0).filter(|ino| *ino != 0 && !is_plain())
 }
 
 /// Number of entries before the listing: `.` and `..`.

@@ -30,14 +30,20 @@ pub(super) fn readlink(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyData) 
 /// Returns the target of the link `ino`, and whether it was cached.
 async fn target_of(mount: &MountState, ino: INodeNo) -> Result<(Arc<str>, FuseOutcome), Errno> {
     let failed = |error| log_failure("readlink", &error);
-    let _paths = volume::keep_paths(mount).await;
-    let path = mount.path(ino)?;
-    let found = mount.fs.look_up(&path).await.map_err(failed)?;
-    let attr = found.attr.ok_or(Errno::ENOENT)?;
-    if let Some(target) = mount.link_targets.get(ino.0, &attr) {
+    let file = volume::file_of(mount, ino.0);
+    let (path, mut attr) = (mount.path(ino)?, None);
+    if file.is_none() {
+        let found = mount.fs.look_up(&path).await.map_err(failed)?;
+        attr = Some(found.attr.ok_or(Errno::ENOENT)?);
+    }
+    if let Some(target) = mount.link_targets.get(ino.0, attr.as_ref()) {
         return Ok((target, FuseOutcome::Hit));
     }
-    let target: Arc<str> = mount.fs.read_link(&path).await.map_err(failed)?.into();
+    let read = match &file {
+        Some(file) => file.read_link(),
+        None => mount.fs.read_link(&path),
+    };
+    let target: Arc<str> = read.await.map_err(failed)?.into();
     mount.link_targets.insert(ino.0, attr, Arc::clone(&target));
     Ok((target, FuseOutcome::Miss))
 }

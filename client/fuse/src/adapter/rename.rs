@@ -32,12 +32,12 @@ pub(super) fn rename(
         // RENAME_WHITEOUT is only used by overlay file systems.
         Err(Errno::EINVAL)
     };
-    let names = mode.and_then(|mode| {
+    let names = mode.and_then(|wanted| {
         let from = TargetEntry::new(mount, parent, name)?;
         Ok((
             from,
             TargetEntry::new(mount, new_parent, new_name)?,
-            attempt.rename_mode(mode)?,
+            (wanted, attempt.rename_mode(wanted)?),
         ))
     });
     change_names(
@@ -45,21 +45,21 @@ pub(super) fn rename(
         reply,
         "rename",
         names,
-        move |mount, (from, to, mode)| async move {
+        move |mount, (from, to, (wanted, mode))| async move {
+            if let (Some(dir), Some(new_dir)) = (&from.dir, &to.dir) {
+                // A volume renames in one step, so no attempt leaves a copy.
+                return Box::pin(volume::rename(
+                    &mount,
+                    (&from, dir),
+                    (&to, new_dir),
+                    wanted,
+                    attempt,
+                ))
+                .await;
+            }
             if attempt.has_renamed(&mount, &from, &to).await? {
                 return Ok(());
             }
-            let remaining = match mode {
-                RenameMode::Replace => volume::vacate(&mount, &to).await?,
-                RenameMode::Exchange | RenameMode::NoReplace => None,
-            };
-            let is_dir = |ino| mount.inodes.lock().is_directory(ino);
-            let _paths =
-                match mount.is_volume && (is_dir(from.ino(&mount)) || is_dir(to.ino(&mount))) {
-                    true => (Some(mount.paths.write().await), None),
-                    false => (None, volume::keep_paths(&mount).await),
-                };
-            let (from, to) = (from.renewed(&mount), to.renewed(&mount));
             open_readers::attach_drafts_below(&mount, from.ino(&mount)).await;
             match mode {
                 RenameMode::Exchange => {
@@ -70,7 +70,6 @@ pub(super) fn rename(
             }
             mount.fs.rename(&from.path, &to.path, mode).await?;
             move_names(&mount, &from, &to, mode);
-            volume::renew_draft(&mount, remaining).await;
             Ok(())
         },
     );

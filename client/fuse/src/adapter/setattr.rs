@@ -86,7 +86,20 @@ pub(super) fn setattr(
             }
             None => reply.error(Errno::EINTR),
         };
-        let work = Box::pin(change_attributes(&task, ino, fh, wanted, user));
+        let work = async {
+            let Some(file) = volume::file_of(&task, ino.0) else {
+                return Box::pin(change_attributes(&task, ino, fh, wanted, user)).await;
+            };
+            let (by, change) = ((ino.0, fh, tid), (wanted.size, wanted.attributes));
+            Box::pin(volume::set_attributes(
+                &task,
+                by,
+                &file,
+                change,
+                wanted.clears_setid_bits,
+            ))
+            .await
+        };
         caller::answer_when_done(tid, work, answer).await;
     };
     mount.run_to_end(request.instrument(tracing::debug_span!("setattr", ino = ino.0)));
@@ -115,7 +128,6 @@ async fn change_attributes(
             .creators
             .note(ino.0, &draft.attr(), || user.uid());
     }
-    let _paths = volume::keep_paths(mount).await;
     if wanted.clears_setid_bits && wanted.attributes.mode.is_none() {
         let mode = match &draft {
             Some(draft) => draft.mode(),

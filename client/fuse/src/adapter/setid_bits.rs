@@ -53,13 +53,17 @@ pub(super) async fn clear_unannounced(
         mode: Some(mode),
         ..AttributeChange::default()
     };
-    match draft.path() {
-        // The draft has no changes to upload, so the store must get the new mode separately.
-        Some(path) if !draft.attributes_changed(&change) => {
-            mount.fs.set_attributes(&path, &change).await.map(drop)
-        }
-        _ => Ok(()),
+    if draft.attributes_changed(&change) {
+        return Ok(());
     }
+    // The draft has no changes to upload, so the store must get the new mode separately.
+    if let Some(file) = draft.file() {
+        let changed = file.set_attributes(&change).await?;
+        draft.note_attributes(&changed);
+    } else if let Some(path) = draft.path() {
+        mount.fs.set_attributes(&path, &change).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

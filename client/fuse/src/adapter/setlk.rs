@@ -1,4 +1,4 @@
-//! The FUSE call `setlk`: `flock` and `fcntl` locks that hold for the whole cluster.
+//! The FUSE call `setlk`, and the `flock` and `fcntl` locks that the coordinators keep.
 //!
 //! Locks order writes. What was written through a file is uploaded before others can get a lock on
 //! it. Whoever gets a lock sees everything that was closed, synced or unlocked before, in this file
@@ -12,6 +12,7 @@ use millpond_client::{ClientError, LockError, LockGrant};
 use millpond_proto::{ErrorKind, Lock, LockFamily, LockRange};
 use tracing::Instrument;
 
+use super::kept_locks;
 use super::lock_request::{LockRequest, lock_path, locked_file, share_written};
 use crate::errno::errno_of_lock;
 use crate::locks::{BOTH, FCNTL, FLOCK, FileLocks, LockHolder};
@@ -23,14 +24,18 @@ use crate::{caller, invalidation};
 /// Time that a non-blocking `flock` waits before it fails. The kernel reports that another
 /// descriptor was closed only after `close` has returned, so its lock may be released a moment
 /// later.
-const CLOSE_GRACE: Duration = Duration::from_millis(100);
+pub(super) const CLOSE_GRACE: Duration = Duration::from_millis(100);
 
 /// Takes or releases a lock. With `waits`, waits for conflicting locks to be released.
 pub(super) fn setlk(mount: &Arc<MountState>, wanted: LockRequest, waits: bool, reply: ReplyEmpty) {
     let timer = mount.metrics.start(FuseOp::Other);
-    let task = Arc::clone(mount);
+    let (task, is_kept) = (Arc::clone(mount), kept_locks::keeps(mount, wanted.ino));
     let request = async move {
-        match change_lock(&task, wanted, waits).await {
+        let changed = match is_kept {
+            true => Box::pin(kept_locks::change_lock(&task, wanted, waits)).await,
+            false => Box::pin(change_lock(&task, wanted, waits)).await,
+        };
+        match changed {
             Ok(()) => {
                 timer.finish(FuseOutcome::Miss);
                 reply.ok();
@@ -41,7 +46,12 @@ pub(super) fn setlk(mount: &Arc<MountState>, wanted: LockRequest, waits: bool, r
             }
         }
     };
-    mount.spawn(request.instrument(tracing::debug_span!("lock", ino = wanted.ino.0)));
+    let request = request.instrument(tracing::debug_span!("lock", ino = wanted.ino.0));
+    match is_kept {
+        // It notices itself that its caller is killed, and must not stop within a commit.
+        true => mount.run_to_end(request),
+        false => mount.spawn(request),
+    }
 }
 
 /// Uploads what was written, takes or releases the lock, and brings the file up to date.

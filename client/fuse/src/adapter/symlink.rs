@@ -4,10 +4,10 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
 
-use fuser::{INodeNo, Owner};
-use millpond_client::{Attributes, ClientError};
+use fuser::{Errno, INodeNo, Owner};
+use millpond_client::{Attributes, NewEntry};
 
-use super::new_entry::{make_entry, new_attributes};
+use super::new_entry::{Wanted, make_entry, new_attributes};
 use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
@@ -24,22 +24,14 @@ pub(super) fn symlink(
         mode: None,
         ..new_attributes(owner, 0)
     };
-    let target = target.to_str().map(str::to_owned);
-    make_entry(
-        mount,
-        parent,
-        name,
-        reply,
-        ("symlink", Some(owner.uid)),
-        move |mount, target_entry| async move {
-            let target = target.ok_or_else(|| ClientError::BadPath {
-                path: target_entry.path.clone(),
-                why: "the target of the link is not UTF-8",
-            })?;
-            mount
-                .fs
-                .symlink(&target_entry.path, &target, &attributes)
-                .await
-        },
-    );
+    // Millpond serves no names that are not UTF-8.
+    let Some(target) = target.to_str() else {
+        return reply.error(if mount.read_only {
+            Errno::EROFS
+        } else {
+            Errno::EINVAL
+        });
+    };
+    let wanted = Wanted::New(NewEntry::Symlink(target.to_owned()), attributes);
+    make_entry(mount, "symlink", (parent, name), wanted, reply);
 }

@@ -3,7 +3,9 @@
 use std::ffi::OsStr;
 
 use fuser::{Errno, INodeNo};
+use millpond_client::FileRef;
 
+use super::volume;
 use crate::control;
 use crate::mount_state::MountState;
 
@@ -15,6 +17,8 @@ pub(super) struct TargetEntry {
     pub(super) name: String,
     /// Path in the namespace.
     pub(super) path: String,
+    /// The directory, if the entry is in a volume.
+    pub(super) dir: Option<FileRef>,
 }
 
 impl TargetEntry {
@@ -25,23 +29,20 @@ impl TargetEntry {
         if control::is_control_name(parent.0, name) || control::is_control(parent) {
             return Err(Errno::EPERM);
         }
-        let path = mount.inodes.lock().current_child_path(parent.0, name);
+        let dir = volume::parent_of(mount, parent.0, name);
+        let inodes = mount.inodes.lock();
+        // A directory of a volume needs no name.
+        let path = match dir.is_some() && inodes.is_numbered(parent.0) {
+            true => inodes.child_path(parent.0, name),
+            false => inodes.current_child_path(parent.0, name),
+        };
         Ok(Self {
+            dir,
             parent: parent.0,
             name: name.to_owned(),
             // The directory itself was removed.
             path: path.ok_or(Errno::ENOENT)?,
         })
-    }
-
-    /// Finds the path again in a volume, since a directory above may have been renamed.
-    pub(super) fn renewed(mut self, mount: &MountState) -> Self {
-        if mount.is_volume
-            && let Some(path) = mount.inodes.lock().child_path(self.parent, &self.name)
-        {
-            self.path = path;
-        }
-        self
     }
 
     /// Returns the inode number of the entry, or the one that it would get.

@@ -21,14 +21,13 @@ pub(super) fn unlink(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, rep
         "unlink",
         TargetEntry::new(mount, parent, name),
         move |mount, target| async move {
-            let remaining = volume::vacate(&mount, &target).await?;
-            let _paths = volume::keep_paths(&mount).await;
-            let target = target.renewed(&mount);
+            if let Some(dir) = &target.dir {
+                return Box::pin(volume::remove(&mount, (&target, dir), false, attempt)).await;
+            }
             open_readers::keep_content(&mount, target.ino(&mount)).await;
             let removed = mount.fs.unlink(&target.path).await;
             attempt.removed(&mount, &target.path, removed).await?;
             forget_name(&mount, &target);
-            volume::renew_draft(&mount, remaining).await;
             Ok(())
         },
     );
@@ -43,8 +42,9 @@ pub(super) fn rmdir(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, repl
         "rmdir",
         TargetEntry::new(mount, parent, name),
         move |mount, target| async move {
-            let _paths = volume::keep_paths(&mount).await;
-            let target = target.renewed(&mount);
+            if let Some(dir) = &target.dir {
+                return Box::pin(volume::remove(&mount, (&target, dir), true, attempt)).await;
+            }
             let removed = mount.fs.rmdir(&target.path).await;
             attempt.removed(&mount, &target.path, removed).await?;
             forget_name(&mount, &target);

@@ -5,8 +5,6 @@
 //! they match, the file switches to the new version, and its readers find more behind what they
 //! have read. The inode keeps its number, by which `tail -F` recognises the file. Otherwise the
 //! readers keep the version that they opened, and the name gets a new inode.
-//!
-//! The files of a formatted volume always switch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,14 +129,8 @@ async fn try_switch(
     let Some(old) = OldVersion::of_inode(mount, ino) else {
         return Ok(None);
     };
-    let new = if mount.is_volume {
-        // A cached version may be older than the one that is open.
-        mount.fs.forget(&[path.to_owned()]);
-        mount.fs.open_inode(path, ino).await?
-    } else {
-        mount.fs.open(path).await?
-    };
-    if !mount.is_volume && !old.is_continued_by(&new).await? {
+    let new = mount.fs.open(path).await?;
+    if !old.is_continued_by(&new).await? {
         return Ok(None);
     }
     let end = read_end(&new).await?;
@@ -200,7 +192,7 @@ pub(crate) fn resume_switch(mount: &Arc<MountState>, ino: u64, end: VersionEnd) 
 }
 
 /// Has the kernel drop the pages of `ino`: now, and again when it has learnt the new size.
-async fn drop_old_pages(mount: &Arc<MountState>, ino: u64) {
+pub(super) async fn drop_old_pages(mount: &Arc<MountState>, ino: u64) {
     // A read that has a page locked may wait long for its store. So this ends after a while; the
     // pages are dropped again below.
     let dropped = invalidation::drop_pages(mount, ino);

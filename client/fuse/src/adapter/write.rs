@@ -61,7 +61,7 @@ pub(super) fn write(
     if let Some(writer) = &open.writer
         && beyond_quota.is_none()
         && !clears_setid_bits
-        && !(appends && writer.size() != offset)
+        && !(appends && (writer.size() != offset || may_have_grown(writer)))
         && (writer.try_write(offset, data).is_some() || write_to_disk(mount, writer, offset, data))
     {
         mount.metrics.add_written_bytes(data.len());
@@ -148,6 +148,11 @@ fn acknowledge(
     });
 }
 
+/// Reports whether another host may have appended to the file in a volume since the last flush.
+fn may_have_grown(writer: &Writer) -> bool {
+    !writer.is_changed() && writer.inode().is_some()
+}
+
 /// Writes `data` to the staging directory on this thread, without a copy. Reports whether that was
 /// possible.
 fn write_to_disk(mount: &MountState, writer: &Writer, offset: u64, data: &[u8]) -> bool {
@@ -165,6 +170,14 @@ async fn write_to(
     appends: bool,
     clears_setid_bits: bool,
 ) -> Result<bool, ClientError> {
+    if appends
+        && may_have_grown(writer)
+        && let Some(file) = writer.file()
+        && let Ok(stored) = file.stat_current().await
+    {
+        // While the database is down, the bytes are staged behind the last known end.
+        let _ = writer.advance(stored).await;
+    }
     let at = match appends {
         true => writer.append(data).await?,
         false => {

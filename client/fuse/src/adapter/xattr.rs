@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::{Errno, INodeNo};
-use millpond_client::AttributeChange;
+use millpond_client::{AttributeChange, Attributes};
 use millpond_proto::Refusal;
 
 use super::attempt::Attempt;
-use super::{hard_links, read_only};
+use super::{hard_links, read_only, volume};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::{ReplyEmpty, ReplyXattr};
@@ -87,13 +87,24 @@ pub(super) fn listxattr(mount: &Arc<MountState>, ino: INodeNo, size: u32, reply:
 
 /// Returns the names of the attributes that the store keeps, each followed by a zero byte.
 async fn stored_names(mount: &MountState, ino: INodeNo) -> Result<Bytes, Errno> {
-    let path = mount.path(ino)?;
-    let attributes = mount.fs.attributes(&path).await;
-    let attributes = attributes.map_err(|error| log_failure("xattr", &error))?;
+    let attributes = stored_attributes(mount, ino, mount.path(ino).ok()).await?;
     let stored = attributes.xattrs.keys().map(String::as_str);
     let stored = stored.filter(|name| is_storable(name));
     let names: String = stored.flat_map(|name| [name, "\0"]).collect();
     Ok(names.into())
+}
+
+/// Returns the attributes that the store keeps for `ino`. Outside of volumes that needs its `path`.
+async fn stored_attributes(
+    mount: &MountState,
+    ino: INodeNo,
+    path: Option<String>,
+) -> Result<Attributes, Errno> {
+    let attributes = match volume::file_of(mount, ino.0) {
+        Some(file) => file.attributes().await,
+        None => mount.fs.attributes(&path.ok_or(Errno::ESTALE)?).await,
+    };
+    attributes.map_err(|error| log_failure("xattr", &error))
 }
 
 /// Reports whether a store can keep an attribute with that name.
@@ -132,14 +143,11 @@ async fn stored_value(
     ino: INodeNo,
     name: &str,
 ) -> Result<Option<Bytes>, Errno> {
-    let path = mount
-        .inodes
-        .lock()
-        .current_path(ino.0)
-        .ok_or(Errno::ESTALE)?;
-    let attributes = mount.fs.attributes(&path).await;
-    let mut attributes = attributes.map_err(|error| log_failure("xattr", &error))?;
-    Ok(attributes.xattrs.remove(name))
+    let path = mount.inodes.lock().current_path(ino.0);
+    Ok(stored_attributes(mount, ino, path)
+        .await?
+        .xattrs
+        .remove(name))
 }
 
 /// The condition for setting an attribute.
@@ -215,11 +223,15 @@ async fn store_change(
     mode: XattrMode,
 ) -> Result<(), Errno> {
     let failed = |error| log_failure("xattr", &error);
-    let path = mount
-        .inodes
-        .lock()
-        .current_path(ino.0)
-        .ok_or(Errno::ESTALE)?;
+    let file = volume::file_of(mount, ino.0);
+    let path = match &file {
+        Some(file) => file.path().to_owned(),
+        None => mount
+            .inodes
+            .lock()
+            .current_path(ino.0)
+            .ok_or(Errno::ESTALE)?,
+    };
     mount.fs.check_writable(&path).await.map_err(failed)?;
     let is_there = mode != XattrMode::Set && stored_value(mount, ino, &name).await?.is_some();
     match (mode, is_there) {
@@ -229,7 +241,10 @@ async fn store_change(
     }
     let mut change = AttributeChange::default();
     change.xattrs.insert(name, value);
-    let set = mount.fs.set_attributes(&path, &change).await;
+    let set = match &file {
+        Some(file) => file.set_attributes(&change).await.map(drop),
+        None => mount.fs.set_attributes(&path, &change).await.map(drop),
+    };
     set.map_err(|error| match error.refusal() {
         // setxattr(2) reports ENOSPC if the file system has no room for the attribute.
         Some(Refusal::TooLarge) => Errno::ENOSPC,
@@ -257,8 +272,10 @@ async fn location_json(mount: &MountState, ino: INodeNo) -> Result<Bytes, Errno>
 /// Returns the value of [`VERSION`] or [`SOURCE`]. `None` if the file has none, as a directory has
 /// no version.
 async fn own_value(mount: &MountState, ino: INodeNo, name: &str) -> Result<Option<Bytes>, Errno> {
-    let path = mount.path(ino)?;
-    let attr = mount.fs.stat(&path).await;
+    let attr = match volume::file_of(mount, ino.0) {
+        Some(file) => file.stat().await.map(|(attr, _)| attr),
+        None => mount.fs.stat(&mount.path(ino)?).await.map(Arc::new),
+    };
     let attr = attr.map_err(|error| log_failure("xattr", &error))?;
     let value = match name {
         VERSION => attr.version.as_ref().map(ToString::to_string),

@@ -18,7 +18,8 @@ pub(crate) struct AffectedPath {
     /// True if the inode is a directory.
     pub(crate) is_dir: bool,
     /// True if the kernel would show the old state under the name although it has dropped the
-    /// attributes: it does not ask for those of links, and gets old ones for files in use.
+    /// attributes: it does not ask for those of links, and gets old ones for files in use. The
+    /// inode of a volume has attributes whatever has happened to its name.
     pub(crate) needs_new_lookup: bool,
 }
 
@@ -103,7 +104,9 @@ impl InodeTable {
             entry: (ino != ROOT).then(|| (inode.parent, inode.name.clone())),
             ino: Some(ino),
             is_dir: inode.kind == FileType::Directory,
-            needs_new_lookup: inode.kind == FileType::Symlink || inode.is_in_use(),
+            needs_new_lookup: inode.kind == FileType::Symlink
+                || inode.is_in_use()
+                || self.is_numbered(ino),
         })
     }
 }

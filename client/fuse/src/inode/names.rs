@@ -9,7 +9,7 @@ use super::{InodeTable, ROOT};
 use crate::attr::CompactAttr;
 
 /// The inode number of a directory, and a name in it.
-pub(super) type DirAndName = (u64, Box<str>);
+pub(crate) type DirAndName = (u64, Box<str>);
 
 /// Further names of hard-linked inodes: those that were made through this mount, for as long as the
 /// kernel knows the inode.

@@ -155,7 +155,7 @@ impl InodeOpens {
                 // A draft that was not uploaded has no version yet, so its pages cannot be
                 // identified later.
                 self.version = draft.version();
-                self.old_pages_dropped &= self.version.is_some();
+                self.old_pages_dropped &= self.version.is_some() && !draft.take_foreign_changes();
                 self.attr = None;
                 self.group.set_draft(None);
             }

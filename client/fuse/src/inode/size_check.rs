@@ -44,6 +44,13 @@ impl InodeTable {
         are_of_other_version || (is_first && inode.unconfirmed_getattrs > 0)
     }
 
+    /// Reports whether `ino` is open and would not be invalidated now, so that no answer with its
+    /// attributes may be cached.
+    pub(crate) fn awaits_size(&self, ino: u64) -> bool {
+        let awaits = |inode: &super::Inode| inode.is_in_use() && inode.unconfirmed_getattrs > 0;
+        self.inodes.get(&ino).is_some_and(awaits)
+    }
+
     /// Counts a `getattr` of `ino`. Reports whether the kernel may cache the answer.
     pub(crate) fn count_getattr(&mut self, ino: u64) -> bool {
         self.inodes.get_mut_unnoted(ino).is_none_or(|inode| {

@@ -153,6 +153,7 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
     if let Some(locks) = &mount.locks {
         locks.restore(&saved.records)?;
     }
+    let kept_locks = saved.records.read_all(RecordKind::KeptLocks)?;
     let mut handles = Vec::new();
     for (id, handle) in saved
         .records
@@ -187,6 +188,7 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
             invalidation::expire_name(mount, ino);
         }
     }
+    adapter::resume_locks(mount, kept_locks);
     for inode in open_inodes {
         if let Some(end) = inode.next_end {
             adapter::resume_switch(mount, inode.ino, end);

@@ -70,7 +70,7 @@ impl SavedState {
             offer,
             resend: options.resend && offer.has_resend(),
             read_only: options.read_only,
-            kernel_opens: options.kernel_opens,
+            kernel_opens: mount.kernel_opens,
             passthrough: mount.passthrough.state() != Passthrough::Off,
             has_cluster_locks: options.locks.is_some(),
             allow_other: options.allow_other,

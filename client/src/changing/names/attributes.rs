@@ -38,6 +38,8 @@ impl ChangeService {
         if let Some(attr) = self.change_draft(&target, change).await? {
             return Ok(attr);
         }
+        // A later flush would set the time again.
+        self.flush_inode_at(path).await?;
         self.set_stored(&target, change).await
     }
 

@@ -65,7 +65,7 @@ impl ChangeService {
         mode: RenameMode,
     ) -> Result<Vec<LockedDrafts>, ClientError> {
         // An object store copies what it has. Bytes that were not sent would be missing at the new path.
-        if self.drafts.is_empty() {
+        if self.drafts.is_empty() && !self.drafts.has_inodes() {
             return Ok(Vec::new());
         }
         let mut paths = vec![from];
@@ -89,6 +89,7 @@ impl ChangeService {
         mode: RenameMode,
         held: Vec<LockedDrafts>,
     ) {
+        self.drafts.move_last_paths(from, to, mode);
         match mode {
             RenameMode::Exchange => {
                 self.drafts.rename(to, NOWHERE);

@@ -8,6 +8,7 @@
 //! | `reading`, `changing`, `local_write` | reads; changes; writes that do not wait for a store |
 //! | `size_limits` | the sizes that a file may have |
 //! | `sharing` | files that several clients write under locks |
+//! | `inode` | files of a volume: their patches, sizes and later versions |
 //! | `retained` | base versions that their store is about to lose |
 //! | `noting` | notes for the next client, if this one dies |
 //! | `saved`, `resume` | drafts in shared records; how the next process of the same mount continues them |
@@ -15,6 +16,7 @@
 mod changing;
 pub(super) mod content;
 mod ending;
+pub(super) mod inode;
 pub(super) mod life;
 mod local_write;
 mod log_timer;
@@ -38,7 +40,6 @@ use millpond_ufs::{Abilities, AttributeChange, Attributes};
 use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 
-use crate::ClusterLocks;
 use crate::attr::{Attr, FileKind};
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
@@ -49,17 +50,18 @@ use super::recovery::note::RecoveredNote;
 use super::staging::staged::{Staged, StagedFile};
 use super::upload::early_upload::UploadState;
 use content::ContentMap;
-
 use life::{Event, Life, Purpose};
 pub use resume::ResumedDraft;
 pub(crate) use saved::SendProgress;
 use saved::{DraftRecord, SavingLock, StateGuard};
+use sharing::HeldLock;
 
 /// A file that is being written in this client: the written bytes, over the version that the store has.
 ///
 /// - All handles of a client on one path share one draft, unless it is private. What is written through one is at once read through all.
 /// - Changes and flushes lock the draft. So the version that the store gets is the file as it was between two changes.
 /// - A draft without a name, since its path was removed or replaced, remains usable for its handles and is never sent.
+/// - In a volume, a draft belongs to the file's inode in place of its path, and is sent whatever names that has.
 // Programs append, seek, map and truncate through several handles at once, while object stores take whole objects. One
 // kind of state serves all of this; sequential writing is not a separate mode.
 pub struct Draft {
@@ -77,7 +79,8 @@ pub struct Draft {
 /// The state of a draft.
 #[derive(Debug)]
 pub(crate) struct DraftState {
-    /// The normalized path in the namespace; `None` if the file has no name any more.
+    /// The normalized path in the namespace; `None` if the file has no name any more. In a volume it
+    /// is the last one known, and `None` only if the draft was discarded.
     pub(crate) path: Option<Box<str>>,
     pub(crate) content: ContentMap,
     pub(crate) staged: Staged,
@@ -105,10 +108,10 @@ pub(crate) struct DraftState {
     record: Option<Box<DraftRecord>>,
     /// The attributes of the base version, or of a new file.
     shown: Attr,
-    /// True if a patch was laid over the changes of another client, and nobody has asked since.
-    pub(crate) has_foreign_changes: bool,
+    /// True if the base version has got changes of another client, and nobody has asked since.
+    has_foreign_changes: bool,
     /// The lease under which the file was last locked.
-    pub(crate) lock_lease: Option<Box<(ClusterLocks, u64)>>,
+    lock_lease: Option<HeldLock>,
 }
 
 /// The treatment of a version that another client has stored since the base version.
@@ -294,7 +297,8 @@ impl Draft {
             let replaces = state.base.is_some();
             (state.attributes.clone(), state.change.clone(), replaces)
         };
-        if target.abilities.attributes {
+        // A patch leaves the attributes as they are.
+        if target.abilities.attributes && self.inode().is_none() {
             if replaces {
                 attributes = match target.ufs.attributes(&target.below).await {
                     Ok(kept) => kept,
@@ -333,24 +337,13 @@ impl Draft {
         state.base.as_ref().map(|base| base.file_id())
     }
 
-    /// Returns the number of the file's inode, if a formatted volume has the file.
-    pub fn inode(&self) -> Option<u64> {
-        self.state.lock().shown.inode()
-    }
-
-    /// Reports whether a flush to a volume has brought in changes of other clients since the last
-    /// call. Bytes that were read before are then outdated.
-    pub fn take_foreign_changes(&self) -> bool {
-        let mut state = self.state.lock();
-        state.has_foreign_changes && std::mem::take(&mut state.has_foreign_changes)
-    }
-
     /// Returns the present length in bytes.
     pub fn size(&self) -> u64 {
         self.state.lock().content.size()
     }
 
-    /// Returns the path in the namespace; `None` if the file was removed or replaced.
+    /// Returns the path in the namespace; `None` if the file was removed or replaced. A file in a
+    /// volume keeps the last one that is known.
     pub fn path(&self) -> Option<String> {
         self.state.lock().path.as_deref().map(str::to_owned)
     }
@@ -449,7 +442,7 @@ impl Draft {
             let mut state = self.state.lock();
             state.path = path.map(String::into_boxed_str);
             if is_gone {
-                state.raise(Event::Removed);
+                state.note(Event::Removed);
             }
             if is_gone && !state.content.has_released() {
                 state.upload.abort();
@@ -542,7 +535,8 @@ impl DraftState {
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        if let Some(path) = self.path() {
+        let path = self.path().or_else(|| self.inode().map(|_| String::new()));
+        if let Some(path) = path {
             self.service.drafts.forget(&path, self);
         }
     }

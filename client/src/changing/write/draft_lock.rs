@@ -20,6 +20,7 @@ impl ChangeService {
     /// # Errors
     /// The errors of [`Draft::flush`].
     pub(crate) async fn lock_drafts(&self, path: &str) -> Result<LockedDrafts, ClientError> {
+        self.flush_inode_at(path).await?;
         let mut held = Vec::new();
         // Always in the order of their paths, so that two callers cannot block each other.
         for draft in self.drafts.at_and_below(path) {
@@ -28,6 +29,17 @@ impl ChangeService {
             held.push((draft, lock));
         }
         Ok(LockedDrafts(held))
+    }
+
+    /// Flushes the draft of the file that a volume has at `path`, if there is one.
+    pub(crate) async fn flush_inode_at(&self, path: &str) -> Result<(), ClientError> {
+        if self.drafts.has_inodes()
+            && let Ok(attr) = Box::pin(self.metadata.look_up(path)).await
+            && let Some(draft) = self.draft_of(&attr)
+        {
+            draft.flush().await?;
+        }
+        Ok(())
     }
 }
 

@@ -1,36 +1,111 @@
-//! The drafts of a client, by path.
+//! The drafts of a client: those of objects by path, those of a volume's files by inode.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use millpond_proto::change::is_below;
+use millpond_ufs::RenameMode;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
+use crate::attr::InodeId;
 use crate::error::ClientError;
 
 use super::draft::Draft;
 use super::draft::life::Event;
 use super::recovery::rescue;
 
-/// The files that are being written in this client, by their paths in the namespace.
+/// The mount and the number of an inode, and the address of one of its drafts.
+type InodeKey = (u64, u64, usize);
+
+/// The files that are being written in this client.
 ///
-/// - A draft is here while it has a handle and a name.
+/// - The draft of an object is here by its path, while it has a handle and a name.
 /// - A path has at most one draft. A draft that lost its path to another one remains usable without a name.
+/// - The draft of a file that a volume has is here by its inode, so no change of names concerns it.
 #[derive(Debug, Default)]
 pub(crate) struct Drafts {
     // The handles own a draft. A strong reference here would keep it and its staged bytes for ever.
     by_path: Mutex<BTreeMap<Box<str>, Weak<Draft>>>,
-    /// Number of drafts, readable without the lock.
+    /// Number of drafts by path, readable without the lock.
     count: AtomicUsize,
+    by_inode: Mutex<BTreeMap<InodeKey, Weak<Draft>>>,
+    /// False while `by_inode` is empty.
+    has_inodes: AtomicBool,
     /// True if the client is shutting down.
     ending: AtomicBool,
 }
 
 impl Drafts {
-    /// Reports whether there is no draft.
+    /// Returns all drafts.
+    pub(crate) fn all(&self) -> Vec<Arc<Draft>> {
+        let named = self.in_tree("/").into_iter().map(|(_, draft)| draft);
+        named.chain(self.of_inodes(..)).collect()
+    }
+
+    /// Reports whether any file of a volume has a draft.
+    pub(crate) fn has_inodes(&self) -> bool {
+        self.has_inodes.load(Ordering::Relaxed)
+    }
+
+    /// Returns a draft of the inode `id` that has changes which its volume does not have.
+    pub(crate) fn changed_inode(&self, id: InodeId) -> Option<Arc<Draft>> {
+        self.of_inodes(keys_of(id))
+            .into_iter()
+            .find(|draft| draft.is_changed() && draft.path().is_some())
+    }
+
+    /// Returns the draft that the handles of the inode `id` share. Inserts and returns `draft` if
+    /// there is none, or if that is private.
+    pub(crate) fn join_inode(&self, id: InodeId, draft: Draft) -> Arc<Draft> {
+        // As in `join_or_insert`, no draft is dropped under the lock.
+        let draft = draft.shared();
+        let mut by_inode = self.by_inode.lock();
+        let there: Vec<_> = by_inode
+            .range(keys_of(id))
+            .filter_map(|(_, it)| it.upgrade())
+            .collect();
+        let may_join = |there: &&Arc<Draft>| !there.is_private() && there.path().is_some();
+        let shared = there.iter().find(may_join).filter(|_| !draft.is_private());
+        if shared.is_none() {
+            by_inode.insert(key_of(id, &draft), Arc::downgrade(&draft));
+            self.has_inodes.store(true, Ordering::Relaxed);
+        }
+        drop(by_inode);
+        Arc::clone(shared.unwrap_or(&draft))
+    }
+
+    /// Records that `from` was renamed to `to`, in the drafts of a volume's files. They use their
+    /// last paths in messages, and to announce their flushes.
+    pub(crate) fn move_last_paths(&self, from: &str, to: &str, mode: RenameMode) {
+        for draft in self.of_inodes(..) {
+            let Some(path) = draft.path() else { continue };
+            let moved = |from: &str, to: &str| {
+                (path == from || is_below(&path, from))
+                    .then(|| format!("{to}{}", &path[from.len()..]))
+            };
+            let back = || moved(to, from).filter(|_| mode == RenameMode::Exchange);
+            if let Some(path) = moved(from, to).or_else(back) {
+                draft.set_last_path(path);
+            }
+        }
+    }
+
+    fn of_inodes(&self, keys: impl RangeBounds<InodeKey>) -> Vec<Arc<Draft>> {
+        if !self.has_inodes() {
+            return Vec::new();
+        }
+        let by_inode = self.by_inode.lock();
+        by_inode
+            .range(keys)
+            .filter_map(|(_, draft)| draft.upgrade())
+            .collect()
+    }
+
+    /// Reports whether there is no draft by path.
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Relaxed) == 0
     }
@@ -44,14 +119,13 @@ impl Drafts {
     /// the staging directory.
     pub(crate) async fn shut_down(&self, limit: Duration) {
         self.ending.store(true, Ordering::Relaxed);
-        let drafts = self.in_tree("/").into_iter();
-        let ends = drafts.map(|(path, draft)| async move {
+        let ends = self.all().into_iter().map(|draft| async move {
             if timeout(limit, draft.handle(Event::ShutDown)).await.is_ok() {
                 return;
             }
             let late = ClientError::Timeout {
                 action: "sending",
-                path: path.into(),
+                path: draft.path().unwrap_or_default(),
                 after: limit,
             };
             match draft.is_recoverable() {
@@ -125,15 +199,34 @@ impl Drafts {
         draft
     }
 
-    /// Makes `draft` the one of `path`, in place of any other.
+    /// Adds `draft`: by its inode if a volume has the file, and otherwise as the one of `path`, in
+    /// place of any other.
     pub(crate) fn insert(&self, path: &str, draft: &Arc<Draft>) {
+        if let Some(id) = draft.inode_id() {
+            let mut by_inode = self.by_inode.lock();
+            by_inode.insert(key_of(id, draft), Arc::downgrade(draft));
+            self.has_inodes.store(true, Ordering::Relaxed);
+            drop(by_inode);
+            return self.forget_path(path, draft);
+        }
         let mut by_path = self.by_path.lock();
         by_path.insert(path.into(), Arc::downgrade(draft));
         self.count.store(by_path.len(), Ordering::Relaxed);
     }
 
-    /// Removes the entry of `path`, if it is `draft`. Other drafts and the file stay as they are.
+    /// Removes `draft`, whose path is `path`. Other drafts and the file stay as they are.
     pub(crate) fn forget(&self, path: &str, draft: &Draft) {
+        if let Some(id) = draft.inode_id() {
+            let mut by_inode = self.by_inode.lock();
+            by_inode.remove(&key_of(id, draft));
+            self.has_inodes
+                .store(!by_inode.is_empty(), Ordering::Relaxed);
+        }
+        self.forget_path(path, draft);
+    }
+
+    /// Removes the entry of `path`, if it is `draft`.
+    fn forget_path(&self, path: &str, draft: &Draft) {
         let mut by_path = self.by_path.lock();
         let is_it = |at: &Weak<Draft>| std::ptr::eq(at.as_ptr(), draft);
         if by_path.get(path).is_some_and(is_it) {
@@ -202,6 +295,14 @@ impl Drafts {
             draft.set_path(None);
         }
     }
+}
+
+fn key_of((mount, number): InodeId, draft: &Draft) -> InodeKey {
+    (mount.0, number, std::ptr::from_ref(draft).addr())
+}
+
+const fn keys_of((mount, number): InodeId) -> RangeInclusive<InodeKey> {
+    (mount.0, number, 0)..=(mount.0, number, usize::MAX)
 }
 
 /// Returns the prefix of all paths below `dir`.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond_proto::Refusal;
+use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::Attributes;
 
 use crate::attr::{Attr, FileKind};
@@ -42,8 +42,8 @@ impl ChangeService {
         // Programs use such files as locks. A cached answer could be too old for that, so the store is asked.
         if exclusive {
             self.check_absent(&target).await?;
-        } else if let PathState::Present(attr) = self.metadata.find(&target.path).await?.known {
-            return self.open_existing(&target, attr, purpose);
+        } else if let Some(attr) = self.find_existing(&target.path).await? {
+            return self.open_existing(&target, attr, purpose).await;
         }
         let parent = self.parent_of(&target.path).await?;
         let attributes = inherit(&parent, &attributes, false);
@@ -83,7 +83,7 @@ impl ChangeService {
             Some(draft) => Writer::of(draft),
             None => {
                 let attr = self.reading.look_up_for_open(&target.path).await?;
-                self.open_existing(&target, attr, Purpose::Shared)?
+                self.open_existing(&target, attr, Purpose::Shared).await?
             }
         };
         if truncate {
@@ -92,7 +92,8 @@ impl ChangeService {
         Ok(writer)
     }
 
-    /// Cuts the file `path` to `size`, or extends it with zeros. Sends it, unless it is open for writing.
+    /// Cuts the file `path` to `size`, or extends it with zeros. Sends it, unless it is an object that
+    /// is open for writing.
     pub(crate) async fn truncate(
         self: &Arc<Self>,
         path: &str,
@@ -100,7 +101,7 @@ impl ChangeService {
     ) -> Result<(), ClientError> {
         let writer = self.open_for_writing(path, false).await?;
         writer.truncate(size).await?;
-        if writer.is_shared() {
+        if writer.is_shared() && writer.inode().is_none() {
             return Ok(());
         }
         writer.close().await
@@ -108,11 +109,37 @@ impl ChangeService {
 
     /// Returns the draft of `path`, if it has changes that the store does not have.
     pub(crate) fn draft(self: &Arc<Self>, path: &str) -> Option<Arc<Draft>> {
-        self.drafts.changed(namespace::normalize(path).ok()?)
+        let path = namespace::normalize(path).ok()?;
+        let by_path = self.drafts.changed(path);
+        if by_path.is_some() || !self.drafts.has_inodes() {
+            return by_path;
+        }
+        match self.metadata.cached(path).map(|cached| cached.known) {
+            Some(PathState::Present(attr)) => self.draft_of(&attr),
+            Some(PathState::Absent) => None,
+            // No store may be asked here.
+            None => (self.drafts.all().into_iter())
+                .find(|draft| draft.is_changed() && draft.path().as_deref() == Some(path)),
+        }
+    }
+
+    /// Returns the attributes of the normalized `path` for a call that makes the file if there is
+    /// none. In a volume, it must not miss a file that another host has made.
+    async fn find_existing(&self, path: &str) -> Result<Option<Arc<Attr>>, ClientError> {
+        if !self.reading.misses_changes(path) {
+            return Ok(match self.metadata.find(path).await?.known {
+                PathState::Present(attr) => Some(attr),
+                PathState::Absent => None,
+            });
+        }
+        match Box::pin(self.metadata.look_up_fresh(path)).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            found => found.map(Some),
+        }
     }
 
     /// Opens the existing file at `target`, whose attributes are `attr`.
-    pub(crate) fn open_existing(
+    pub(crate) async fn open_existing(
         self: &Arc<Self>,
         target: &Target,
         attr: Arc<Attr>,
@@ -134,17 +161,16 @@ impl ChangeService {
             }
         }
         let file = self.reading.file_at_target(target, &attr)?;
-        let (id, inode) = (file.id, file.version.inode());
-        // The draft of a file in a volume may have been flushed since the look-up.
-        let is_newer = |there: &Draft| {
-            let both = inode.zip(there.state().base_inode());
-            both.is_some_and(|(found, there)| found.0 == there.0 && found.1 < there.1)
-        };
-        let base = self.reading.handle(file, attr);
+        let id = file.id;
+        let base = self.reading.handle(file, Arc::clone(&attr));
         let draft = Draft::with_base(self, target, base).with_purpose(purpose);
+        if let Some(inode) = attr.inode_id() {
+            let writer = Writer::of(self.drafts.join_inode(inode, draft));
+            writer.advance(attr).await?;
+            return Ok(writer);
+        }
         let is_same = |there: &Draft| {
-            may_share(there, purpose)
-                && (there.is_changed() || there.version() == Some(id) || is_newer(there))
+            may_share(there, purpose) && (there.is_changed() || there.version() == Some(id))
         };
         let joined = self.drafts.join_or_insert(&target.path, draft, is_same);
         Ok(Writer::of(joined))

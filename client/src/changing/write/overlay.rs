@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::attr::{Attr, DirEntry};
 use crate::changing::ChangeService;
@@ -14,6 +13,8 @@ use crate::error::ClientError;
 use crate::metadata::cache::Directory;
 use crate::metadata::listing::{self, ListingPage, Pages};
 use crate::metadata::lookup::LookupAnswer;
+
+use super::draft::Draft;
 
 impl ChangeService {
     /// Returns the attributes of `path` as this client sees it: those of its draft, else those of the store.
@@ -30,7 +31,7 @@ impl ChangeService {
         let path = namespace::normalize(path)?;
         match self.draft_answer(path) {
             Some(drafted) => Ok(drafted),
-            None => Ok(self.metadata.find_for_reader(path).await?.into()),
+            None => Ok(self.with_inode_draft(self.metadata.find_for_reader(path).await?.into())),
         }
     }
 
@@ -38,7 +39,7 @@ impl ChangeService {
     pub(crate) fn look_up_cached(&self, path: &str) -> Option<LookupAnswer> {
         let path = namespace::normalize(path).ok()?;
         let drafted = self.draft_answer(path);
-        drafted.or_else(|| self.metadata.cached(path).map(LookupAnswer::from))
+        drafted.or_else(|| Some(self.with_inode_draft(self.metadata.cached(path)?.into())))
     }
 
     /// Returns the cached listing of the directory `path`; `None` if there is none, or a file is being written there.
@@ -46,19 +47,66 @@ impl ChangeService {
         let path = namespace::normalize(path).ok()?;
         let drafted = self.draft_entries(path);
         let listed = || self.metadata.cached_directory(path);
-        drafted.is_empty().then(listed).flatten()
+        let is_drafted = |entry: &DirEntry| self.draft_of(&entry.attr).is_some();
+        let listed = drafted.is_empty().then(listed).flatten();
+        listed.filter(|dir| !self.drafts.has_inodes() || !dir.entries().iter().any(is_drafted))
     }
 
     /// Lists the directory `path`, drafts included.
-    pub(crate) fn pages(&self, path: &str) -> Pages {
+    pub(crate) fn pages(self: &Arc<Self>, path: &str) -> Pages {
         match namespace::normalize(path) {
             Ok(path) => {
                 let drafted = self.draft_entries(path);
                 let pages = listing::list(Arc::clone(&self.metadata), path.to_owned());
-                add_drafts(pages, drafted)
+                add_drafts(self.with_inode_drafts(pages), drafted)
             }
             Err(error) => stream::iter([Err(error)]).boxed(),
         }
+    }
+
+    /// Returns the changed draft of the file in a volume that has the attributes `stored`.
+    pub(crate) fn draft_of(&self, stored: &Attr) -> Option<Arc<Draft>> {
+        self.drafts.changed_inode(stored.inode_id()?)
+    }
+
+    /// Returns the attributes of the changed draft of the file in a volume that has `stored`.
+    fn drafted_attr(&self, stored: &Attr) -> Option<Arc<Attr>> {
+        let draft = self.draft_of(stored)?;
+        draft.note_attributes(stored);
+        Some(Arc::new(draft.attr()))
+    }
+
+    /// Shows the changed draft of the inode that was `found`, if it has one.
+    fn with_inode_draft(&self, found: LookupAnswer) -> LookupAnswer {
+        match found
+            .attr
+            .as_deref()
+            .and_then(|attr| self.drafted_attr(attr))
+        {
+            None => found,
+            attr => LookupAnswer {
+                attr,
+                valid: Duration::ZERO,
+            },
+        }
+    }
+
+    /// Does the same for the entries of `pages`.
+    fn with_inode_drafts(self: &Arc<Self>, pages: Pages) -> Pages {
+        if !self.drafts.has_inodes() {
+            return pages;
+        }
+        let service = Arc::clone(self);
+        let replace = move |page: ListingPage| {
+            page.with_replacements(|entry| {
+                let attr = service.drafted_attr(&entry.attr)?;
+                Some(DirEntry {
+                    name: Arc::clone(&entry.name),
+                    attr,
+                })
+            })
+        };
+        pages.map_ok(replace).boxed()
     }
 
     /// Returns the answer to a look-up of the normalized `path`, if it has a changed draft. It must not be cached.
@@ -74,7 +122,7 @@ impl ChangeService {
     /// Returns the entries of the directory at the normalized `path` that have changed drafts, by name.
     fn draft_entries(&self, path: &str) -> BTreeMap<Box<str>, DirEntry> {
         let below = self.drafts.in_tree(path).into_iter();
-        let entry = |(at, draft): (Box<str>, Arc<super::draft::Draft>)| {
+        let entry = |(at, draft): (Box<str>, Arc<Draft>)| {
             let name = at.rsplit_once('/')?.1;
             let in_it = at.len() - name.len() == path.trim_end_matches('/').len() + 1;
             (in_it && draft.is_changed()).then(|| {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::ErrorKind;
+use millpond_ufs::inodes::inode_path;
 use tokio::sync::oneshot;
 
 use crate::attr::Attr;
@@ -206,7 +207,9 @@ impl ChangeService {
             return Ok(RecoveryOutcome::Elsewhere);
         };
         abort_uploads(&target, &recovered.uploads).await;
-        let now = self.stored_version(&target).await?;
+        let below = recovered.begun.below.as_ref();
+        let inode = below.and_then(|version| Some(version.inode()?.0));
+        let now = self.stored_version(&target, inode).await?;
         let is_same =
             now.as_ref().map(|now| &now.source().version) == recovered.begun.below.as_ref();
         let crash = Crash {
@@ -266,12 +269,15 @@ impl ChangeService {
         }
     }
 
-    /// Opens the version of the file that the store has now; `None` if there is no file.
+    /// Opens the version that the store has now at `target`, or of the file `inode` in a volume;
+    /// `None` if there is no file.
     async fn stored_version(
         self: &Arc<Self>,
         target: &Target,
+        inode: Option<u64>,
     ) -> Result<Option<FileHandle>, ClientError> {
-        let metadata = match target.ufs.stat(&target.below).await {
+        let at = inode.map_or_else(|| target.below.clone(), inode_path);
+        let metadata = match target.ufs.stat(&at).await {
             Ok(metadata) => metadata,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error.into()),
@@ -290,7 +296,7 @@ impl ChangeService {
         draft: &Draft,
         target: &Target,
     ) -> Result<bool, ClientError> {
-        let Some(stored) = self.stored_version(target).await? else {
+        let Some(stored) = self.stored_version(target, draft.inode()).await? else {
             return Ok(false);
         };
         let size = draft.size();

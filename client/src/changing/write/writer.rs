@@ -50,7 +50,7 @@ impl Writer {
     /// Records that the program will not close this handle, because its mount is stopped. When the last handle is
     /// dropped, the written bytes stay in the staging directory for the next mount, unless they were flushed or are a log.
     pub fn leave_open(&self) {
-        self.draft.state().raise(Event::LeftOpen);
+        self.draft.state().note(Event::LeftOpen);
     }
 
     /// Reports whether [`leave_open`](Self::leave_open) was called on a handle of this file.

@@ -19,6 +19,7 @@ use crate::changing::write::upload::{early_upload, patch};
 use crate::error::ClientError;
 
 use super::content::ByteSource;
+use super::inode::Edit;
 use super::life::Event;
 use super::{Draft, DraftState, usize_of};
 
@@ -211,7 +212,9 @@ impl Draft {
         Ok(!has_written())
     }
 
-    /// Cuts the file to `size`, or extends it with zeros.
+    /// Cuts the file to `size`, or extends it with zeros. For a [log](crate::Writer::make_log) in a
+    /// volume that is committed when this returns, as are [`extend`](Self::extend) and
+    /// [`punch`](Self::punch): a later flush would undo what other hosts have written meanwhile.
     ///
     /// # Errors
     /// The errors of [`write`](Self::write).
@@ -225,10 +228,18 @@ impl Draft {
     /// Does the same as [`truncate`](Self::truncate) for a caller that has locked the draft.
     async fn truncate_locked(&self, size: u64) -> Result<(), ClientError> {
         self.check_changeable()?;
+        if self.state().writes_back() {
+            self.checked_end("truncate", size, Some(size))?;
+            // Bytes that are cut off need not be sent.
+            if self.is_changed() && size < self.size() {
+                self.resize(size).await?;
+            }
+            return self.send_edit(Edit::Resize(size)).await;
+        }
         let resized = self.resize(size).await;
         match resized {
             Ok(()) if size == 0 => {
-                self.state().raise(Event::Emptied);
+                self.state().note(Event::Emptied);
             }
             Ok(()) => {}
             Err(_) => self.note_failed_resize(),
@@ -273,6 +284,10 @@ impl Draft {
 
     /// Does the same as [`extend`](Self::extend) for a caller that has locked the draft.
     pub(crate) async fn extend_locked(&self, end: u64) -> Result<(), ClientError> {
+        if self.state().writes_back() {
+            self.checked_end("extend", end, Some(end))?;
+            return self.send_edit(Edit::Extend(end)).await;
+        }
         let size = self.state.lock().content.size();
         match end > size {
             true => self.truncate_locked(end).await,
@@ -296,6 +311,10 @@ impl Draft {
     /// Does the same as [`punch`](Self::punch) for a caller that has locked the draft, but does not record a failure.
     async fn punch_locked(&self, range: Range<u64>) -> Result<(), ClientError> {
         self.check_changeable()?;
+        if self.state().writes_back() {
+            self.flush_locked().await?;
+            return self.send_edit(Edit::Punch(range)).await;
+        }
         let range = {
             let state = self.state.lock();
             range.start..range.end.min(state.content.size())
@@ -500,6 +519,6 @@ impl DraftState {
         self.change.mtime = None;
         // A flush that was cancelled has left its progress, which does not cover this change.
         self.progress.end();
-        self.raise(Event::Wrote);
+        self.note(Event::Wrote);
     }
 }

@@ -12,6 +12,7 @@ use crate::changing::write::upload::commit;
 use crate::changing::write::upload::early_upload::UploadState;
 use crate::error::ClientError;
 
+use super::inode::Edit;
 use super::life::{Action, Change, Event, Flaw, WRITER_KILLED};
 use super::{Draft, DraftState, log_timer};
 
@@ -20,13 +21,20 @@ const ABORT_TIME: Duration = Duration::from_secs(2);
 
 impl DraftState {
     /// Applies `event` to the life of the draft. The caller has to do what is returned.
-    pub(crate) fn raise(&mut self, event: Event) -> Action {
+    #[must_use]
+    fn raise(&mut self, event: Event) -> Action {
         let change = self.difference();
         let action = self.life.on(event, change);
         if !self.life.is_log() {
             self.log_timer = None;
         }
         action
+    }
+
+    /// Applies an `event` that causes no work.
+    pub(crate) fn note(&mut self, event: Event) {
+        let action = self.raise(event);
+        debug_assert_eq!(action, Action::Nothing, "{event:?}");
     }
 
     /// Returns how the draft differs from the base version.
@@ -45,18 +53,18 @@ impl DraftState {
 impl Draft {
     /// Records that a write has failed before it reached the draft. A replacement is then not sent.
     pub fn note_failed_write(&self) {
-        self.state().raise(Event::Failed(Flaw::FailedWrite));
+        self.state().note(Event::Failed(Flaw::FailedWrite));
     }
 
     /// Records that a change of the size has failed before it reached the draft. A replacement is then not
     /// sent before its next change.
     pub fn note_failed_resize(&self) {
-        self.state().raise(Event::Failed(Flaw::FailedResize));
+        self.state().note(Event::Failed(Flaw::FailedResize));
     }
 
     /// Records that a write was refused because its lock is lost. The draft is then not sent.
     pub fn note_lost_lock(&self) {
-        self.state().raise(Event::LockLost);
+        self.state().note(Event::LockLost);
     }
 
     /// Reports whether all bytes of the store's version were cut off, and that is not sent yet.
@@ -146,6 +154,24 @@ impl Draft {
             | Action::StartTimer => {}
         }
         Ok(())
+    }
+
+    /// Commits `edit` together with the changes, if they may be sent. The caller has locked the draft.
+    pub(super) async fn send_edit(&self, edit: Edit) -> Result<(), ClientError> {
+        let action = self.state().raise(Event::Sync);
+        match action {
+            Action::Send => commit::send_with(self, Some(edit)).await,
+            Action::Refuse(flaw) => Err(self.flaw_error(flaw)),
+            _ => Err(self.stale()),
+        }
+    }
+
+    /// Gives up a draft that had to be new, because another client has created the file.
+    pub(crate) fn note_name_taken(&self) {
+        let action = self.state().raise(Event::NameTaken);
+        if let Action::Discard(_) = action {
+            self.discard();
+        }
     }
 
     /// Takes the draft's name away, so that its path shows the store's version again.

@@ -169,7 +169,7 @@ impl Draft {
     pub(crate) fn add_writer(&self) {
         // Not earlier: the next process sends a changed draft without writers, and a new one counts as changed.
         let mut state = self.state();
-        state.raise(Event::Opened);
+        state.note(Event::Opened);
         if self.number.get().is_none()
             && let Some(records) = self.service.staging.records()
         {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileId, Refusal};
+use millpond_ufs::inodes::inode_path;
 
-use crate::ClusterLocks;
 use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::changing::write::staging::staged::Staged;
@@ -14,10 +14,18 @@ use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
+use crate::{ClusterLocks, LockLease};
 
 use super::content::ContentMap;
 use super::life::Purpose;
 use super::{Draft, DraftState, OnConflict};
+
+/// The lease under which a file was locked.
+#[derive(Debug)]
+pub(super) enum HeldLock {
+    Cluster(Box<ClusterLocks>, u64),
+    Volume(Arc<LockLease>),
+}
 
 impl ChangeService {
     /// Opens the file `path` as a draft for reading, also on read-only mounts.
@@ -32,7 +40,7 @@ impl ChangeService {
             .await?
             .ok_or_else(not_a_file)?;
         let attr = self.metadata.look_up(path).await?;
-        let writer = self.open_existing(&target, attr, Purpose::Shared)?;
+        let writer = self.open_existing(&target, attr, Purpose::Shared).await?;
         Ok(Arc::clone(writer.draft()))
     }
 }
@@ -41,7 +49,21 @@ impl Draft {
     /// Notes that the file is written under a lock with this `lease`. After its end, a volume takes the
     /// changes only if nobody else has written the file.
     pub fn note_lock(&self, locks: &ClusterLocks, lease: u64) {
-        self.state().lock_lease = Some(Box::new((locks.clone(), lease)));
+        self.state().lock_lease = Some(HeldLock::Cluster(Box::new(locks.clone()), lease));
+    }
+
+    /// Does the same as [`note_lock`](Self::note_lock) for a lock that the volume keeps.
+    pub fn note_lease(&self, lease: &Arc<LockLease>) {
+        self.state().lock_lease = Some(HeldLock::Volume(Arc::clone(lease)));
+    }
+
+    /// Reports whether the file was written under a lock that others may hold by now.
+    pub(crate) fn has_lost_lock(&self) -> bool {
+        match &self.state().lock_lease {
+            Some(HeldLock::Cluster(locks, lease)) => locks.is_over(*lease),
+            Some(HeldLock::Volume(lease)) => lease.is_over(),
+            None => false,
+        }
     }
 
     /// [Flushes](Self::flush) the file, and merges the changes of other clients from now on: bytes that were not
@@ -68,6 +90,9 @@ impl Draft {
     /// An error of the store.
     pub fn renew(&self) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
+            if let Some(file) = self.file() {
+                return self.advance(file.stat_fresh().await?).await;
+            }
             let _lock = self.lock().await;
             let Some(path) = self.path().filter(|_| !self.is_changed()) else {
                 return Ok(());
@@ -129,7 +154,10 @@ impl Draft {
     pub(crate) async fn merge(&self, target: &Target) -> Result<bool, ClientError> {
         // Clients that hold locks on different ranges write at the same time, while stores only take whole objects. So
         // each lays its own ranges over the version of the others.
-        let metadata = match target.ufs.stat(&target.below).await {
+        let at = self
+            .inode()
+            .map_or_else(|| target.below.clone(), inode_path);
+        let metadata = match target.ufs.stat(&at).await {
             Ok(metadata) => metadata,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
             Err(error) => return Err(error.into()),
@@ -159,13 +187,14 @@ impl Draft {
         state.shown = base.attr().clone();
         state.base = Some(Arc::new(base));
         state.on_conflict = OnConflict::Merge { has_merged: true };
+        state.has_foreign_changes = state.patches();
         state.upload.abort();
     }
 }
 
 impl DraftState {
     /// Makes `base` the base version of an unchanged draft.
-    pub(crate) fn replace_base(&mut self, base: Arc<FileHandle>) {
+    pub(super) fn replace_base(&mut self, base: Arc<FileHandle>) {
         self.shown = base.attr().clone();
         self.content = ContentMap::of_base(self.shown.size);
         self.staged = Staged::new();

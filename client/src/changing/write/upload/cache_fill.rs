@@ -83,10 +83,16 @@ pub(crate) async fn fill_cache(draft: &Draft, file: &Arc<OpenFile>) {
 /// Returns the indexes of the blocks that are not all zeros, in order. Readers get the others from the store.
 fn blocks_with_data(draft: &Draft, size: u64) -> impl Iterator<Item = u64> + use<> {
     let block = draft.service.data.layout.block_size().bytes();
-    let plan = draft.state().content.plan(0..size).into_iter();
-    let data = plan.filter(|stretch| stretch.from != ByteSource::Zeros);
+    let state = draft.state();
+    let data: Vec<_> = match state.patches() {
+        // The other blocks stay cached as they are, and may be holes of any length.
+        true => state.content.written().into_iter().collect(),
+        false => (state.content.plan(0..size).into_iter())
+            .filter_map(|Stretch { range, from }| (from != ByteSource::Zeros).then_some(range))
+            .collect(),
+    };
     let mut next = 0;
-    data.flat_map(move |Stretch { range, .. }| {
+    data.into_iter().flat_map(move |range| {
         let blocks = next.max(range.start / block)..range.end.div_ceil(block);
         next = next.max(blocks.end);
         blocks

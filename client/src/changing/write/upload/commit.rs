@@ -9,7 +9,7 @@ use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, Metadata, 
 
 use crate::attr::Attr;
 use crate::changing::names::entry_changes;
-use crate::changing::write::draft::life::Event;
+use crate::changing::write::draft::inode::Edit;
 use crate::changing::write::draft::{Draft, OnConflict, SendProgress};
 use crate::changing::write::recovery::note::NoteLine;
 use crate::changing::write::staging::staged::IN_MEMORY;
@@ -33,24 +33,34 @@ const UPLOADS: u32 = 4;
 
 /// Makes the draft the store's new version, if it has changes and a name. The caller must have locked it.
 pub(crate) async fn send_changes(draft: &Draft) -> Result<(), ClientError> {
+    match draft.is_changed() {
+        true => send_with(draft, None).await,
+        false => Ok(()),
+    }
+}
+
+/// Does the same as [`send_changes`], also without changes. In a volume, `edit` follows them.
+pub(crate) async fn send_with(draft: &Draft, edit: Option<Edit>) -> Result<(), ClientError> {
     let Some(path) = draft.path() else {
         return Ok(());
     };
-    if !draft.is_changed() {
-        return Ok(());
-    }
     let target = draft
         .service
         .cluster
         .writable_target("write", &path)
         .await?;
+    let inode = draft.inode_id();
+    // The same number means another file in another volume.
+    if inode.is_some_and(|(mount, _)| mount != target.mount) {
+        return Err(ClientError::Stale { path });
+    }
     let mut changes = entry_changes(&target);
     if draft.state().base.is_some() {
         changes.truncate(1);
     }
     let sending = async {
-        if draft.inode().is_some() {
-            return match Box::pin(patch::send(draft, &target)).await {
+        if inode.is_some() {
+            return match Box::pin(patch::send(draft, &target, edit)).await {
                 Err(error) => Err(handle_failure(draft, path, error).await),
                 sent => sent,
             };
@@ -66,6 +76,12 @@ pub(crate) async fn send_changes(draft: &Draft) -> Result<(), ClientError> {
     draft.state().progress.begin();
     let sent = metadata.change(&changes, Box::pin(sending)).await;
     draft.state().progress.end();
+    // A new file in a volume has got its inode.
+    if draft.inode_id() != inode
+        && let Some(shared) = draft.shared_ref()
+    {
+        draft.service.drafts.insert(&target.path, &shared);
+    }
     if let Some(attr) = sent? {
         metadata.cache_written(&target.path, attr, begun);
     }
@@ -120,8 +136,7 @@ async fn sent_by_earlier_attempt(
 async fn handle_failure(draft: &Draft, path: String, error: ClientError) -> ClientError {
     if was_created_by_other(draft, &error) {
         // The file may be a lock. It must not appear later, after the other client has removed its own.
-        draft.state().raise(Event::NameTaken);
-        draft.discard();
+        draft.note_name_taken();
         return error;
     }
     // The caller learns that the call failed. So the next client must not send the file.
@@ -224,7 +239,13 @@ pub(super) async fn finish_early_parts(
         (!matches!(state.upload, UploadState::Starting)).then_some(())
     })
     .await;
-    early_upload::send_last_parts(draft, &target.below, size);
+    let below = {
+        let state = draft.state();
+        // A patch goes to the inode, whichever path its upload began with.
+        let patch = state.upload.running().filter(|_| state.patches());
+        patch.map_or(&target.below, |patch| &patch.below).clone()
+    };
+    early_upload::send_last_parts(draft, &below, size);
     early_upload::wait_until(draft, |state| {
         let Some(sending) = state.upload.running() else {
             return Some(None);
@@ -232,7 +253,7 @@ pub(super) async fn finish_early_parts(
         if sending.has_parts_in_flight() {
             return None;
         }
-        if !sending.can_become(&target.below, size) {
+        if !sending.can_become(&below, size) {
             state.upload.abort();
             return Some(None);
         }

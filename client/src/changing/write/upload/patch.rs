@@ -6,76 +6,88 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_proto::{ErrorKind, Refusal};
-use millpond_ufs::inodes::{Patch, PatchUpload, Patched};
-use millpond_ufs::{Attributes, Condition};
+use millpond_proto::{ErrorKind, PathChange, Refusal};
+use millpond_ufs::inodes::{InodeStore, PatchUpload, Patched};
+use millpond_ufs::{Attributes, Condition, Metadata};
 use rangemap::RangeSet;
 use tokio::time::timeout;
 
 use crate::attr::Attr;
-use crate::changing::write::draft::{Draft, DraftState, OnConflict};
+use crate::changing::write::draft::Draft;
+use crate::changing::write::draft::inode::Edit;
 use crate::changing::write::recovery::note::NoteLine;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 
 use super::changed_parts::make_room;
 use super::commit;
-use super::early_upload::{PARALLEL_PARTS, PartState};
+use super::early_upload::PARALLEL_PARTS;
 use super::parts::FIRST;
 
 /// Longest wait for another draft whose room is wanted. A rename may have locked that one, and
 /// wait for the draft of the caller.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Makes the locked draft the next generation of its inode. Returns the new attributes if `target`
-/// is still a name of it.
-pub(super) async fn send(draft: &Draft, target: &Target) -> Result<Option<Arc<Attr>>, ClientError> {
+/// Makes the locked draft, with `edit`, the next generation of its inode. Returns the new attributes
+/// if `target` is still a name of it.
+pub(super) async fn send(
+    draft: &Draft,
+    target: &Target,
+    edit: Option<Edit>,
+) -> Result<Option<Arc<Attr>>, ClientError> {
+    let volume = target.ufs.inodes().ok_or_else(|| refusal(draft))?;
+    let (inode, generation) = draft.state().base_inode().ok_or_else(|| refusal(draft))?;
+    let edit = match edit {
+        // A patch extends the file to the end of its ranges.
+        Some(Edit::Punch(hole)) => {
+            let size = volume.stat_inode(inode).await?.size;
+            Some(Edit::Punch(hole.start..hole.end.min(size)))
+        }
+        other => other,
+    };
     draft.note_complete().await;
-    let Patched { metadata, path } = match apply(draft, target).await {
+    let Patched { metadata, path } = match apply(draft, target, volume, edit.as_ref()).await {
         Err(error) if commit::needs_new_upload(&error) => {
             draft.state().upload.abort();
-            apply(draft, target).await?
+            apply(draft, target, volume, edit.as_ref()).await?
         }
         patched => patched?,
     };
     if let Some(early) = draft.state().upload.running_mut() {
         early.mark_ended();
     }
-    let expected = draft
-        .state()
-        .base_inode()
-        .map(|(inode, generation)| (inode, generation + 1));
-    let attr = if metadata
+    let version = metadata
         .version
         .as_ref()
-        .and_then(|version| version.inode())
-        == expected
-    {
-        commit::adopt_version(draft, target, metadata).await?
-    } else {
-        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
-        adopt_merged(draft, target, Arc::new(attr)).await?
+        .and_then(|version| version.inode());
+    let is_foreign = version != Some((inode, generation + 1));
+    let attr = match is_foreign || edit.is_some() {
+        true => adopt_unstaged(draft, target, metadata, is_foreign).await?,
+        false => commit::adopt_version(draft, target, metadata).await?,
     };
-    // Another client may have removed or renamed the file.
-    match path {
-        Some(below) if below == target.below => return Ok(Some(attr)),
-        Some(below) => {
-            let (drafts, path) = (&draft.service.drafts, target.path_of(&below));
-            drafts.forget(&target.path, draft);
-            if let Some(shared) = draft.shared_ref() {
-                drafts.insert(&path, &shared);
-            }
-            draft.set_path(Some(path));
-        }
-        None => draft.discard(),
+    let Some(below) = path else { return Ok(None) };
+    if below == target.below {
+        return Ok(Some(attr));
     }
+    // The file was renamed, so other clients know it by another path.
+    let path = target.path_of(&below);
+    draft.set_last_path(path.clone());
+    let changes = [PathChange {
+        path,
+        recursive: false,
+    }];
+    Box::pin(draft.service.metadata.announce(&changes)).await;
     Ok(None)
 }
 
 /// Sends the written bytes that no early upload has sent, and commits all.
-async fn apply(draft: &Draft, target: &Target) -> Result<Patched, ClientError> {
+async fn apply(
+    draft: &Draft,
+    target: &Target,
+    volume: &dyn InodeStore,
+    edit: Option<&Edit>,
+) -> Result<Patched, ClientError> {
     let (size, mut condition) = commit::size_and_condition(draft);
-
     let upload = match commit::finish_early_parts(draft, target, size).await {
         Some(upload) => upload,
         None => target
@@ -84,9 +96,8 @@ async fn apply(draft: &Draft, target: &Target) -> Result<Patched, ClientError> {
             .await?
             .into(),
     };
-    let planned = draft.state().plan_patch();
-    let (Some(upload), Some((patch, unsent))) = (upload.as_patch(), planned) else {
-        return Err(draft.refusal_error("patch", Refusal::NotPermitted));
+    let (Some(upload), Some((patch, unsent))) = (upload.as_patch(), draft.plan_patch(edit)) else {
+        return Err(refusal(draft));
     };
     let _buffers = draft.service.staging.buffers.begin_upload();
     let sends = stream::iter(batches(unsent)).map(|ranges| send_batch(draft, upload, ranges));
@@ -94,9 +105,9 @@ async fn apply(draft: &Draft, target: &Target) -> Result<Patched, ClientError> {
         .buffer_unordered(PARALLEL_PARTS)
         .try_collect::<()>()
         .await?;
-    let Some(volume) = target.ufs.inodes().filter(|_| draft.state().is_shared()) else {
+    if !draft.state().is_shared() {
         return Ok(upload.apply(patch, &condition).await?);
-    };
+    }
     loop {
         let outdated = match upload.apply(patch.clone(), &condition).await {
             Err(error) if error.kind() == ErrorKind::Stale => error,
@@ -105,42 +116,12 @@ async fn apply(draft: &Draft, target: &Target) -> Result<Patched, ClientError> {
         // While the lock holds, others have written only other ranges. It is checked after the
         // version is read, so that a process which freezes here overwrites no later holder.
         let version = volume.stat_inode(patch.inode).await?.version;
-        let is_lost = draft
-            .state()
-            .lock_lease
-            .as_deref()
-            .is_some_and(|(locks, lease)| locks.is_over(*lease));
-        condition = Condition::Version(version.filter(|_| !is_lost).ok_or(outdated)?);
+        condition = Condition::Version(version.filter(|_| !draft.has_lost_lock()).ok_or(outdated)?);
     }
 }
 
-impl DraftState {
-    /// Returns the patch of this draft, and its ranges that are not sent yet.
-    fn plan_patch(&self) -> Option<(Patch, RangeSet<u64>)> {
-        let (base, content) = (self.base.as_ref()?.attr(), &self.content);
-        let mut unsent = content.written();
-        let patch = Patch {
-            inode: base.inode()?,
-            cut: Some(content.base()).filter(|kept| *kept < base.size),
-            written: unsent.iter().cloned().collect(),
-            // A length that was not changed here must not undo the cut of another client.
-            min_size: if content.size() > content.base() {
-                content.size()
-            } else {
-                0
-            },
-            modified: self.modified,
-            attributes: self.change.clone(),
-        };
-        if let Some(early) = self.upload.running() {
-            let sent = early
-                .parts
-                .iter()
-                .filter(|(_, state)| **state == PartState::Sent);
-            sent.for_each(|(number, _)| unsent.remove(early.cut.part(*number)));
-        }
-        Some((patch, unsent))
-    }
+fn refusal(draft: &Draft) -> ClientError {
+    draft.refusal_error("patch", Refusal::NotPermitted)
 }
 
 /// Groups `ranges` into batches of one part's length, so that scattered writes share their blocks.
@@ -181,25 +162,23 @@ async fn send_batch(
     Ok(upload.send(&ranges, data).await?)
 }
 
-/// Makes `attr` the base version. It also has changes of another client, so nothing stays staged.
-async fn adopt_merged(
+/// Makes the version `metadata` the base. It has more than the staged changes, so nothing stays
+/// staged.
+async fn adopt_unstaged(
     draft: &Draft,
     target: &Target,
-    attr: Arc<Attr>,
+    metadata: Metadata,
+    is_foreign: bool,
 ) -> Result<Arc<Attr>, ClientError> {
     let reading = &draft.service.reading;
+    let attr = Arc::new(Attr::from_metadata(
+        metadata,
+        target.mount,
+        &*target.ufs,
+        &target.below,
+    ));
     let version = reading.handle(reading.file_at_target(target, &attr)?, Arc::clone(&attr));
-    let staged = {
-        let mut state = draft.state();
-        let staged = state.staged.file().map(Arc::clone);
-        state.replace_base(Arc::new(version));
-        (state.change, state.has_foreign_changes) = (Default::default(), true);
-        if state.is_shared() {
-            state.on_conflict = OnConflict::Merge { has_merged: true };
-        }
-        staged
-    };
-    if let Some(file) = staged {
+    if let Some(file) = draft.finish_patch(version, is_foreign) {
         let noting = move || file.append_to_note(Some(NoteLine::Stored));
         draft.blocking("write the note of", noting).await?;
     }
@@ -221,9 +200,9 @@ pub(crate) async fn take_room_from_others(draft: &Draft) -> bool {
     if draft.inode().is_none() || droppable(draft) > 0 {
         return false;
     }
-    let others = draft.service.drafts.in_tree("/").into_iter();
+    let others = draft.service.drafts.all().into_iter();
     let fullest = others
-        .map(|(_, other)| (droppable(&other), other))
+        .map(|other| (droppable(&other), other))
         .max_by_key(|(len, _)| *len);
     let Some((1.., other)) = fullest else {
         return false;

@@ -1,0 +1,415 @@
+//! Lock requests for [kept locks](crate::kept_locks): those of volumes, and those of other files on
+//! a mount that has a volume and no cluster locks.
+//!
+//! Locks on a volume order writes. What was written is committed before others can get a lock, and
+//! whoever gets one sees the file as the database has it.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{Errno, FileHandle, INodeNo};
+use millpond_client::{LockLease, RecordId};
+use millpond_proto::backoff::Backoff;
+use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
+use tokio::time::{Instant, sleep};
+
+use super::lock_request::LockRequest;
+use super::setlk::CLOSE_GRACE;
+use super::{close, volume};
+use crate::inode::HandleGroup;
+use crate::kept_locks::{HeldLocks, SavedLocks};
+use crate::locks::{BOTH, FCNTL, FLOCK, LockFamilies};
+use crate::mount_state::{FuseFile, MountState, log_failure};
+use crate::reply::ReplyEmpty;
+use crate::{caller, invalidation};
+
+/// Most separate locks of one file.
+const MAX_LOCKS: usize = 4096;
+
+/// Shortest and longest pause before the database is asked again for a lock of another mount.
+const POLL_PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+
+/// A lease is renewed after this fraction of its rest.
+const RENEWAL_FRACTION: u32 = 4;
+
+/// Shortest pause between two renewals.
+const MIN_RENEWAL_PAUSE: Duration = Duration::from_millis(20);
+
+/// The mount ends a lease earlier than the database does, by this fraction of its length.
+const LEASE_MARGIN: u32 = 10;
+
+/// Reports whether the locks of `ino` are kept here, and not by the coordinators.
+pub(super) fn keeps(mount: &MountState, ino: INodeNo) -> bool {
+    mount.locks.is_none() || mount.inodes.lock().is_numbered(ino.0)
+}
+
+/// Returns a lock that conflicts with the wanted one, and whether a program on this mount holds it.
+pub(super) async fn conflicting_lock(
+    mount: &MountState,
+    wanted: LockRequest,
+) -> Result<Option<(Lock, bool)>, Errno> {
+    let kind = wanted.kind()?.ok_or(Errno::EINVAL)?;
+    // `flock` has no such query.
+    let lock = lock_of(wanted, LockFamily::Fcntl, kind)?;
+    let held = mount.kept_locks.held(wanted.ino.0);
+    if let Some(found) = held.conflict(&lock) {
+        return Ok(Some((found.clone(), true)));
+    }
+    Ok(test(mount, &held, &[lock])
+        .await?
+        .map(|found| (found, false)))
+}
+
+/// Commits what was written, takes or releases the lock, and brings the file up to date.
+pub(super) async fn change_lock(
+    mount: &Arc<MountState>,
+    wanted: LockRequest,
+    waits: bool,
+) -> Result<(), Errno> {
+    let (open, range) = (mount.file(wanted.fh)?, wanted.range()?);
+    check_not_lost(mount, wanted)?;
+    let unlock = |held: &mut HeldLocks| match range {
+        LockRange::WHOLE => held.remove_owners(|owner, _| owner == wanted.owner),
+        _ => {
+            note_fcntl(held, wanted.owner);
+            held.remove(wanted.owner, LockFamily::Fcntl, range);
+        }
+    };
+    let Some(kind) = wanted.kind()? else {
+        return commit_and_unlock(mount, &open, unlock).await;
+    };
+    commit(mount, &open).await?;
+    let families = families_of(mount, wanted, range).await.iter();
+    let locks: Vec<Lock> = families
+        .map(|it| lock_of(wanted, *it, kind))
+        .collect::<Result<_, _>>()?;
+    let taken = Box::pin(take(mount, &open, wanted, &locks, waits)).await;
+    mount.kept_locks.end_wait(wanted.owner);
+    taken?;
+    if let Err(errno) = Box::pin(show_stored_version(mount, &open)).await {
+        // The program is told that it has no lock, so it would not release this one.
+        commit_and_unlock(mount, &open, unlock).await?;
+        return Err(errno);
+    }
+    // The lease may have ended since the database answered, if this process was suspended.
+    check_not_lost(mount, wanted)
+}
+
+/// Handles the `close` of a descriptor by `owner`, who has locks on the file and loses them all.
+pub(super) fn flush(
+    mount: &Arc<MountState>,
+    fh: FileHandle,
+    owner: u64,
+    pid: u32,
+    reply: ReplyEmpty,
+) {
+    let task = Arc::clone(mount);
+    mount.run_to_end(async move {
+        if let Some(open) = task.files.get(fh.0) {
+            let unlock = |held: &mut HeldLocks| held.remove_owners(|known, _| known == owner);
+            if let Err(errno) = commit_and_unlock(&task, &open, unlock).await {
+                return reply.error(errno);
+            }
+        }
+        close::flush(&task, fh, pid, reply);
+    });
+}
+
+/// Releases the locks that were taken through the handle `fh`, and then the handle. Until it has the
+/// answer, the kernel keeps the inode, and with it the `lock_turn`.
+pub(super) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle, reply: ReplyEmpty) {
+    let is_its = move |_: u64, handle: u64| handle == fh.0;
+    let finish = move |mount: &Arc<MountState>, reply| {
+        mount.kept_locks.forget_handle(fh.0);
+        close::release(mount, fh, reply);
+    };
+    if !mount.kept_locks.has(ino.0, is_its) {
+        return finish(mount, reply);
+    }
+    let task = Arc::clone(mount);
+    mount.run_to_end(async move {
+        if let Some(open) = task.files.get(fh.0) {
+            // No program waits for the result, and a failure is logged.
+            let _ = commit_and_unlock(&task, &open, |held| held.remove_owners(is_its)).await;
+        }
+        finish(&task, reply);
+    });
+}
+
+/// Continues the locks that an earlier process has `saved`, once its handles are open again.
+pub(crate) fn resume_locks(mount: &Arc<MountState>, saved: Vec<(RecordId, SavedLocks)>) {
+    for (id, locks) in saved {
+        let (ino, handles) = (locks.0.ino, locks.0.handles.clone());
+        mount.kept_locks.resume(id, locks);
+        let lease = mount.kept_locks.lease(ino);
+        for (_, fh) in handles {
+            let Some(open) = mount.files.get(fh) else {
+                mount.kept_locks.forget_handle(fh);
+                continue;
+            };
+            if let Some(draft) = open.draft().filter(|draft| draft.inode().is_some()) {
+                draft.note_lease(&lease.as_ref().map_or_else(ended_lease, Arc::clone));
+            }
+            keep_renewing(mount, &open);
+        }
+    }
+}
+
+fn lock_of(wanted: LockRequest, family: LockFamily, kind: LockKind) -> Result<Lock, Errno> {
+    let (owner, pid, range) = (wanted.owner, wanted.pid, wanted.range()?);
+    Ok(Lock {
+        path: String::new(),
+        family,
+        owner,
+        pid,
+        kind,
+        range,
+    })
+}
+
+fn check_not_lost(mount: &MountState, wanted: LockRequest) -> Result<(), Errno> {
+    match mount.kept_locks.is_lost(wanted.ino.0, wanted.fh.0) {
+        true => Err(Errno::EIO),
+        false => Ok(()),
+    }
+}
+
+fn ended_lease() -> Arc<LockLease> {
+    Arc::new(LockLease::until(Duration::ZERO))
+}
+
+/// Returns the families in which a lock of `range` is taken.
+async fn families_of(mount: &MountState, wanted: LockRequest, range: LockRange) -> LockFamilies {
+    if range != LockRange::WHOLE {
+        return FCNTL;
+    }
+    match caller::lock_family(wanted.tid).await {
+        Some(LockFamily::Flock) => FLOCK,
+        Some(LockFamily::Fcntl) => FCNTL,
+        None => {
+            let held = mount.kept_locks.held(wanted.ino.0).locks;
+            let has = |family| {
+                held.iter()
+                    .any(|it| (it.owner, it.family) == (wanted.owner, family))
+            };
+            match (has(LockFamily::Flock), has(LockFamily::Fcntl)) {
+                (true, false) => FLOCK,
+                (false, true) => FCNTL,
+                _ => BOTH,
+            }
+        }
+    }
+}
+
+/// Removes the `flock` lock that `owner` has got while it was unknown that it uses `fcntl`.
+fn note_fcntl(held: &mut HeldLocks, owner: u64) {
+    let is_whole =
+        |it: &Lock| (it.owner, it.family, it.range) == (owner, LockFamily::Fcntl, LockRange::WHOLE);
+    if held.locks.iter().any(is_whole) {
+        held.remove(owner, LockFamily::Flock, LockRange::WHOLE);
+    }
+}
+
+/// Takes `locks`, which are one lock in each family. With `waits`, waits until they are free.
+async fn take(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+    wanted: LockRequest,
+    locks: &[Lock],
+    waits: bool,
+) -> Result<(), Errno> {
+    let kept = &mount.kept_locks;
+    let fcntl = locks.iter().find(|lock| lock.family == LockFamily::Fcntl);
+    let is_flock = locks.iter().any(|lock| lock.family == LockFamily::Flock);
+    let deadline = Instant::now()
+        + if is_flock {
+            CLOSE_GRACE
+        } else {
+            Duration::ZERO
+        };
+    let mut pauses = Backoff::new(POLL_PAUSES.0, POLL_PAUSES.1);
+    let mut interrupted = pin!(caller::wait_for_signal(wanted.tid));
+    let mut is_first = true;
+    loop {
+        let mut changed = pin!(kept.changed.notified());
+        changed.as_mut().enable();
+        if Box::pin(try_take(mount, open, wanted, locks, is_first)).await? {
+            keep_renewing(mount, open);
+            return Ok(());
+        }
+        if std::mem::take(&mut is_first) && fcntl.is_none() {
+            // As in Linux, a `flock` that is converted goes first, so that two cannot wait for each other.
+            unlock(mount, open, |held| {
+                held.remove(wanted.owner, LockFamily::Flock, LockRange::WHOLE)
+            })
+            .await?;
+        }
+        if !waits && Instant::now() >= deadline {
+            return Err(Errno::EAGAIN);
+        }
+        if waits && fcntl.is_some_and(|lock| !kept.begin_wait(open.ino, lock)) {
+            return Err(Errno::EDEADLK);
+        }
+        tokio::select! {
+            () = changed => {}
+            () = sleep(pauses.fail()) => {}
+            () = &mut interrupted, if waits => return Err(Errno::EINTR),
+            () = mount.ending.cancelled() => return Err(Errno::ENOLCK),
+        }
+    }
+}
+
+/// Takes `locks` if they are free, and reports whether they were. Unless `is_first`, they are
+/// probably not, which is found out without a commit.
+async fn try_take(
+    mount: &MountState,
+    open: &FuseFile,
+    wanted: LockRequest,
+    locks: &[Lock],
+    is_first: bool,
+) -> Result<bool, Errno> {
+    let _turn = open.group.lock_turn.lock().await;
+    let mut held = mount.kept_locks.held(open.ino);
+    check_not_lost(mount, wanted)?;
+    if locks.iter().any(|lock| held.conflict(lock).is_some())
+        || (!is_first && test(mount, &held, locks).await?.is_some())
+    {
+        return Ok(false);
+    }
+    let was_locked = !held.locks.is_empty();
+    for lock in locks {
+        if lock.range != LockRange::WHOLE {
+            note_fcntl(&mut held, lock.owner);
+        }
+        held.add(lock.clone(), wanted.fh.0);
+    }
+    if held.locks.len() > MAX_LOCKS {
+        return Err(Errno::ENOLCK);
+    }
+    let stored = store(mount, held, was_locked).await;
+    stored.inspect_err(|_| mount.kept_locks.lose(open.ino))
+}
+
+/// Commits what was written to `open`, if it is in a volume.
+async fn commit(mount: &Arc<MountState>, open: &FuseFile) -> Result<(), Errno> {
+    let Some(draft) = open.draft().filter(|draft| draft.inode().is_some()) else {
+        return Ok(());
+    };
+    let sharing = async { draft.share().await.map(drop) };
+    let shared = Box::pin(close::update_inode(mount, open.ino, &draft, sharing)).await;
+    shared.map_err(|error| log_failure("lock", &error))
+}
+
+/// Commits what was written, and removes locks by `remove` also if that fails.
+async fn commit_and_unlock(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+    remove: impl FnOnce(&mut HeldLocks) + Send,
+) -> Result<(), Errno> {
+    let committed = commit(mount, open).await;
+    if let (Err(_), Some(draft)) = (committed, open.draft()) {
+        // A later flush must not overwrite the next holder.
+        draft.note_lease(&ended_lease());
+    }
+    Box::pin(unlock(mount, open, remove)).await?;
+    committed
+}
+
+/// Removes locks by `remove`. If the volume does not hear of that, they end with their lease.
+async fn unlock(
+    mount: &MountState,
+    open: &FuseFile,
+    remove: impl FnOnce(&mut HeldLocks) + Send,
+) -> Result<(), Errno> {
+    let _turn = open.group.lock_turn.lock().await;
+    let before = mount.kept_locks.held(open.ino);
+    let mut held = before.clone();
+    remove(&mut held);
+    if held.locks.len() > MAX_LOCKS {
+        return Err(Errno::ENOLCK);
+    }
+    if held == before || store(mount, held.clone(), true).await == Ok(true) {
+        return Ok(());
+    }
+    // The owners that have nothing left lose nothing.
+    mount.kept_locks.replace(held, true, None);
+    mount.kept_locks.lose(open.ino);
+    Ok(())
+}
+
+/// Makes `held` the locks of their file, in its volume too. Returns `false` if another mount is in
+/// the way. The caller has the `lock_turn`.
+async fn store(mount: &MountState, held: HeldLocks, was_locked: bool) -> Result<bool, Errno> {
+    let mut end = None;
+    if let Some(file) = volume::file_of(mount, held.ino) {
+        let sent = LockLease::now();
+        match file.set_locks(held.client, &held.locks).await {
+            Ok(Ok(length)) => end = Some(sent + length - length / LEASE_MARGIN),
+            Ok(Err(_)) => return Ok(false),
+            Err(error) => return Err(no_locks(&error)),
+        }
+    }
+    match mount.kept_locks.replace(held, was_locked, end) {
+        true => Ok(true),
+        false => Err(Errno::ENOLCK),
+    }
+}
+
+/// Returns a lock of another mount that is in the way of `locks`.
+async fn test(mount: &MountState, held: &HeldLocks, locks: &[Lock]) -> Result<Option<Lock>, Errno> {
+    match volume::file_of(mount, held.ino) {
+        Some(file) => file
+            .test_locks(held.client, locks)
+            .await
+            .map_err(|error| no_locks(&error)),
+        None => Ok(None),
+    }
+}
+
+fn no_locks(error: &millpond_client::ClientError) -> Errno {
+    log_failure("lock", error);
+    Errno::ENOLCK
+}
+
+/// Lets all handles of the newly locked `open` read what the database has.
+async fn show_stored_version(mount: &Arc<MountState>, open: &FuseFile) -> Result<(), Errno> {
+    let Some(file) = volume::file_of(mount, open.ino) else {
+        return Ok(());
+    };
+    let failed = |error| log_failure("lock", &error);
+    let attr = file.stat_fresh().await.map_err(failed)?;
+    volume::catch_up(mount, open.ino, &attr)
+        .await
+        .map_err(failed)?;
+    invalidation::drop_attributes(mount, open.ino);
+    if let Some((draft, lease)) = open.draft().zip(mount.kept_locks.lease(open.ino)) {
+        draft.note_lease(&lease);
+    }
+    Ok(())
+}
+
+/// Renews the lease of the locks on `open` for as long as there are any, unless a task does so.
+fn keep_renewing(mount: &Arc<MountState>, open: &FuseFile) {
+    let (kept, ino) = (&mount.kept_locks, open.ino);
+    let Some((ended, lease)) = kept.begin_renewals(ino).zip(kept.lease(ino)) else {
+        return;
+    };
+    let (task, group): (_, Arc<HandleGroup>) = (Arc::clone(mount), Arc::clone(&open.group));
+    mount.spawn_service(async move {
+        loop {
+            let rest = lease.end().saturating_sub(LockLease::now());
+            // A call is never cancelled, because it could then overtake a later one.
+            tokio::select! {
+                () = sleep((rest / RENEWAL_FRACTION).max(MIN_RENEWAL_PAUSE)) => {}
+                () = ended.cancelled() => return,
+                () = task.ending.cancelled() => return,
+            }
+            let _turn = group.lock_turn.lock().await;
+            let held = task.kept_locks.held(ino);
+            if !ended.is_cancelled() && store(&task, held, true).await == Ok(false) {
+                task.kept_locks.lose(ino);
+            }
+        }
+    });
+}

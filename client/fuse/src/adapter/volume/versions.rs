@@ -1,0 +1,141 @@
+//! Moves the open files of a volume to the versions that other hosts make. All handles of a file
+//! then read its draft, whose base is that version.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use millpond_client::{Attr, ClientError};
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+
+use super::{file_of, is_in_cluster};
+use crate::adapter::getattr::open_attributes;
+use crate::adapter::version_switch::drop_old_pages;
+use crate::inode::VersionEnd;
+use crate::mount_state::MountState;
+
+/// Pause between two rounds over all open files.
+const ROUND_PAUSE: Duration = Duration::from_millis(500);
+
+/// Pause after each file. It limits the queries of a mount with many open files.
+const FILE_PAUSE: Duration = Duration::from_millis(5);
+
+/// Lets the open handles of `ino` read the version `stored` or a later one, and has the kernel drop
+/// older pages. The caller's request must not have locked any page of the file.
+pub(in crate::adapter) async fn catch_up(
+    mount: &Arc<MountState>,
+    ino: u64,
+    stored: &Arc<Attr>,
+) -> Result<(), ClientError> {
+    let group = {
+        let mut inodes = mount.inodes.lock();
+        if !inodes.is_in_use(ino) {
+            return Ok(());
+        }
+        inodes.handle_group(ino)
+    };
+    if group
+        .switch_lock
+        .try_lock()
+        .is_ok_and(|_switching| is_current(mount, ino, stored))
+    {
+        return Ok(());
+    }
+    let (task, stored, (done, ended)) = (Arc::clone(mount), Arc::clone(stored), oneshot::channel());
+    // In a separate task, because the steps must not stop half way if the caller is killed.
+    mount.spawn_to_end(async move {
+        let _switching = group.switch_lock.lock().await;
+        let _ = done.send(Box::pin(switch(&task, ino, stored)).await);
+    });
+    ended.await.unwrap_or(Err(ClientError::ShutDown))
+}
+
+/// Reports whether the handles of `ino` and the kernel's pages are at least as new as `stored`.
+fn is_current(mount: &MountState, ino: u64, stored: &Attr) -> bool {
+    let inodes = mount.inodes.lock();
+    match inodes.draft(ino) {
+        Some(draft) => draft.note_attributes(stored) && !draft.has_foreign_changes(),
+        None => inodes
+            .pinned_version(ino)
+            .is_none_or(|open| stored.file_id == Some(open)),
+    }
+}
+
+async fn switch(mount: &Arc<MountState>, ino: u64, stored: Arc<Attr>) -> Result<(), ClientError> {
+    let Some(file) = file_of(mount, ino).filter(|_| !is_current(mount, ino, &stored)) else {
+        return Ok(());
+    };
+    let (shown, _) = open_attributes(mount, ino);
+    let (open, pinned) = {
+        let inodes = mount.inodes.lock();
+        (inodes.draft(ino), inodes.pinned_version(ino))
+    };
+    let (draft, left) = match open {
+        Some(draft) => (Arc::clone(&draft), draft.below()),
+        None => {
+            // `stored` may be older than the version that is open.
+            let fresh = file.stat_fresh().await?;
+            if fresh.file_id == pinned {
+                return Ok(());
+            }
+            (file.follow(fresh).await?, pinned)
+        }
+    };
+    let Some((left, shown)) = left.zip(shown) else {
+        return Ok(());
+    };
+    let has_other_pages = draft.below() != Some(left);
+    {
+        // The kernel fills the last page with zeros, and has to drop it before it learns a new size.
+        let mut inodes = mount.inodes.lock();
+        inodes.begin_switch(ino, &draft, left, shown);
+        inodes.expect_end(ino, VersionEnd::new(left, &[]));
+    }
+    let advanced = draft.advance(stored).await;
+    if draft.take_foreign_changes() || has_other_pages {
+        drop_old_pages(mount, ino).await;
+    }
+    mount.inodes.lock().finish_switch(ino);
+    advanced
+}
+
+/// Keeps all open files of volumes up to date, until the mount has `ended`. The kernel reads cached
+/// pages without asking whether their file has changed.
+pub(crate) async fn follow_open_files(mount: Arc<MountState>, mut ended: watch::Receiver<bool>) {
+    let rounds = async {
+        let mut valid_until = HashMap::new();
+        loop {
+            sleep(ROUND_PAUSE).await;
+            if mount.volumes.is_used() {
+                Box::pin(check_open_files(&mount, &mut valid_until)).await;
+            }
+        }
+    };
+    tokio::select! {
+        _ = ended.wait_for(|ended| *ended) => {}
+        () = mount.ending.cancelled() => {}
+        () = rounds => {}
+    }
+}
+
+/// Catches up with each open file whose last answer has expired, according to `valid_until`.
+async fn check_open_files(mount: &Arc<MountState>, valid_until: &mut HashMap<u64, Instant>) {
+    let open: HashSet<u64> = mount.files.all().iter().map(|file| file.ino).collect();
+    valid_until.retain(|ino, until| open.contains(ino) && *until > Instant::now());
+    for ino in open {
+        let Some(file) = file_of(mount, ino).filter(|_| !valid_until.contains_key(&ino)) else {
+            continue;
+        };
+        // A program hears of a failure at its next call that needs the volume.
+        if let Ok((attr, valid)) = file.stat().await
+            && catch_up(mount, ino, &attr).await.is_ok()
+            // The cache of a cluster answers for free, and may hear of a change before that.
+            && !is_in_cluster(mount)
+            && let Some(until) = Instant::now().checked_add(valid / 2)
+        {
+            valid_until.insert(ino, until);
+        }
+        sleep(FILE_PAUSE).await;
+    }
+}
