@@ -29,20 +29,27 @@ const LATENCY: Duration = Duration::from_millis(30);
 
 type Compare = fn(&Fixture<'_>, &str) -> Result<Comparison>;
 
-const COMPARISONS: [(&str, Figure, Compare); 6] = [
+const COMPARISONS: [(&str, Figure, Compare); 8] = [
     ("save/direct", Figure::Throughput, save_beside_direct),
     ("save/files", Figure::Throughput, save_beside_files),
     ("save/juicefs", Figure::Throughput, save_beside_juicefs),
     ("small/direct", FILES, small_beside_direct),
     ("small/backlog", FILES, small_behind_backlog),
+    ("many/save", FILES, |fixture, case| {
+        many_beside_direct(fixture, case, false)
+    }),
+    ("many/ship", FILES, |fixture, case| {
+        many_beside_direct(fixture, case, true)
+    }),
     ("ship", Figure::Throughput, ship),
 ];
 
 /// Save checkpoints with write-back on three nodes, in turn with a mount without it.
 ///
 /// save: 1 GiB, with a store of 50 MB/s. small: files of 64 KiB from one writer, with a store that
-/// is 30 ms away. ship: the upload after `close`. rename: the bytes that the store gets of a file
-/// that is saved under a temporary name.
+/// is 30 ms away. many: 2,000 files of 16 KiB from 32 writers with that store, until they are saved
+/// and until the store has them. ship: the upload after `close`. rename: the bytes that the store
+/// gets of a file that is saved under a temporary name.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   All cases, with `juicefs` in PATH:
@@ -178,6 +185,22 @@ fn small_beside_direct(fixture: &Fixture<'_>, case: &str) -> Result<Comparison> 
     fixture.context.compare(
         (case, |round| save(BACK, round)),
         ("a mount without write-back", |round| save(DIRECT, round)),
+    )
+}
+
+fn many_beside_direct(
+    fixture: &Fixture<'_>,
+    case: &str,
+    until_shipped: bool,
+) -> Result<Comparison> {
+    fixture.store.s3.faults().set_latency(LATENCY);
+    fixture.context.compare(
+        (case, |round| {
+            fixture.save_many(&format!("{BACK}/{round}"), until_shipped)
+        }),
+        ("a mount without write-back", |round| {
+            fixture.save_many(&format!("{DIRECT}/{round}"), false)
+        }),
     )
 }
 

@@ -447,7 +447,8 @@ impl AgentHost for NodeHost {
                     &options,
                     context.with_write_back(|store| store),
                 );
-                let findings = try_out_opened(&trial.ufs, opening).await;
+                let mut findings = try_out_opened(&trial.ufs, opening).await;
+                findings.extend(millpond_write_back::owner_finding(&trial.ufs, &options));
                 report.send(findings).await;
             };
             end.run_until_cancelled(attempt).await;

@@ -102,6 +102,12 @@ impl ClusterService {
         })
     }
 
+    /// Reports whether `mount` has the option `write_back`.
+    pub(crate) fn writes_back(&self, mount: MountId) -> bool {
+        let snapshot = self.snapshot();
+        snapshot.store(mount).is_some_and(|it| it.log.is_some())
+    }
+
     /// Returns the current view with its ring and stores.
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()

@@ -9,8 +9,8 @@
 //! | [`shape`] | the latency and bandwidth of another store |
 //!
 //! A decorator implements [`UfsLayer`], which has one function for calls, one for listings and one
-//! for reads. Every [`UfsLayer`] is a [`Ufs`] that passes each of its calls through one of them, so
-//! a new call of the trait cannot be forgotten in a decorator.
+//! for reads. Every [`UfsLayer`] is a [`Ufs`] that passes each of its calls through one of them.
+//! A lint keeps a new call of the trait from being forgotten.
 
 mod deadline;
 mod limited;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use millpond_proto::{FileVersion, SpecialFile};
+use millpond_proto::{FileId, FileVersion, SpecialFile};
 
 pub(crate) use deadline::{Deadline, last_send_time};
 pub(crate) use limited::{Limited, Rates, RequestLimiter, SlotPool};
@@ -35,6 +35,7 @@ pub(crate) use read_only::ReadOnly;
 pub(crate) use shape::{Shaped, StoreShape};
 
 use crate::error::{UfsError, UfsOp};
+use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs};
@@ -118,8 +119,18 @@ impl<'a> CallInfo<'a> {
     }
 }
 
+// A call that is missing here would get the trait's default, and not reach the store.
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl<L: UfsLayer> Ufs for L {
+    fn inodes(&self) -> Option<&dyn InodeStore> {
+        self.inner().inodes()
+    }
+
+    fn file_id(&self, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
+        self.inner().file_id(object_uri, version, size)
+    }
+
     fn uri(&self) -> &str {
         self.inner().uri()
     }
@@ -261,6 +272,12 @@ impl<L: UfsLayer> Ufs for L {
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
         let info = CallInfo::new(UfsOp::Remove, path, CallCost::Light);
         self.wrap_call(info, self.inner().remove_member(path)).await
+    }
+
+    async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
+        let info = CallInfo::new(UfsOp::Remove, path, CallCost::Light);
+        self.wrap_call(info, self.inner().remove_old_name(path))
+            .await
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, FileVersion};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{UfsError, UfsOp};
@@ -199,6 +199,9 @@ pub enum ObjectCall {
     ListKeys(KeyQuery),
     /// Is refused as `NotEmpty` if a key in or below a directory that listings hide has data.
     CheckHidden,
+    /// Asks for the version that the file in this version had before write-back shipped it:
+    /// [`ObjectAnswer::FormerVersion`]. `NotFound` if it had no other.
+    FormerVersion(FileVersion),
 }
 
 /// The result of an [`ObjectCall`].
@@ -218,15 +221,19 @@ pub enum ObjectAnswer {
     Count(u64),
     /// A page of keys.
     Keys(KeyBatch),
+    /// An earlier version with the same bytes.
+    FormerVersion(FileVersion),
 }
 
 impl ObjectCall {
     /// Returns the operation under which the call is counted and limited.
     pub const fn op(&self) -> UfsOp {
         match self {
-            Self::Describe(_) | Self::Tags(_) | Self::DescribeMarker | Self::Versioning => {
-                UfsOp::GetAttributes
-            }
+            Self::Describe(_)
+            | Self::Tags(_)
+            | Self::DescribeMarker
+            | Self::Versioning
+            | Self::FormerVersion(_) => UfsOp::GetAttributes,
             Self::SetTags(..) => UfsOp::SetAttributes,
             Self::PutMarker(_) => UfsOp::CreateDir,
             Self::ListVersions(_) | Self::ListKeys(_) | Self::CheckHidden => UfsOp::List,

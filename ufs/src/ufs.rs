@@ -60,12 +60,7 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     /// Returns the id under which `version` of the file with this [URI](Self::object_uri) is
     /// cached. A volume leaves the path out, so that a renamed file stays cached.
     fn file_id(&self, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
-        let uri = if version.inode().is_some() {
-            self.uri()
-        } else {
-            object_uri
-        };
-        FileId::derive(uri, version, size)
+        file_id_in(self.uri(), object_uri, version, size)
     }
 
     /// Returns the attributes of what is at `path`. A symbolic link is described, not followed.
@@ -136,11 +131,7 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         version: &FileVersion,
         choose: RangeChooser<'_>,
     ) -> Result<Option<(Range<u64>, ByteStream)>, UfsError> {
-        let Some(range) = choose() else {
-            return Ok(None);
-        };
-        let stream = self.read(path, version, range.clone()).await?;
-        Ok(Some((range, stream)))
+        choose_and_read(self, path, version, choose).await
     }
 
     /// Opens the file at `path` for reading, if it is on this machine. The open file can be read
@@ -436,6 +427,29 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
         answer_for_plain_files(self, path, call).await
     }
+}
+
+/// Implements [`Ufs::file_id`] for the store at `root`.
+pub(crate) fn file_id_in(root: &str, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
+    let uri = version.inode().map_or(object_uri, |_| root);
+    FileId::derive(uri, version, size)
+}
+
+/// Implements [`Ufs::read_chosen`] for a store whose reads wait for no slot.
+///
+/// # Errors
+/// The errors of [`Ufs::read`].
+pub async fn choose_and_read<U: Ufs + ?Sized>(
+    ufs: &U,
+    path: &str,
+    version: &FileVersion,
+    choose: RangeChooser<'_>,
+) -> Result<Option<(Range<u64>, ByteStream)>, UfsError> {
+    let Some(range) = choose() else {
+        return Ok(None);
+    };
+    let stream = ufs.read(path, version, range.clone()).await?;
+    Ok(Some((range, stream)))
 }
 
 /// Returns the error of a change for stores that can only be read.

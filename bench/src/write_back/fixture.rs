@@ -22,6 +22,10 @@ const STORE_RATE: u64 = 50_000_000;
 /// Length of a small file.
 const SMALL: u64 = 64 << 10;
 
+/// Length of each of many files, and the number of their writers.
+const TINY: u64 = 16 << 10;
+const MANY_WRITERS: usize = 32;
+
 /// The processes of one case.
 pub(super) struct Fixture<'a> {
     pub(super) context: &'a Context,
@@ -110,6 +114,24 @@ impl<'a> Fixture<'a> {
         self.flush()?;
         self.store
             .verify_and_remove_all(dir, count, SMALL)
+            .map(|()| sample)
+    }
+
+    /// Measures the saving of many tiny files from many writers in the new directory `dir`, and
+    /// with `until_shipped` their way to the store, too. Verifies them there afterwards.
+    pub(super) fn save_many(&self, dir: &str, until_shipped: bool) -> Result<Sample> {
+        let (path, count) = (self.path(dir), self.context.pick(2000, 400));
+        fs::create_dir(&path)?;
+        let sample = writing::measure(&[], count * TINY, count, || {
+            files::write_files(&path, &self.store.data, count, TINY, MANY_WRITERS)?;
+            if until_shipped {
+                self.flush()?;
+            }
+            Ok(())
+        })?;
+        self.flush()?;
+        self.store
+            .verify_and_remove_all(dir, count, TINY)
             .map(|()| sample)
     }
 

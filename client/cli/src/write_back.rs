@@ -8,7 +8,7 @@ use millpond_process::UsageError;
 use millpond_proto::MountId;
 use millpond_write_back::export::{self, Unshipped};
 use millpond_write_back::{LogCopy, log_of};
-use millpond_write_log::{LogCall, LogOp, LogStatus};
+use millpond_write_log::{Change, LogCall, LogOp, LogStatus};
 
 use crate::connect::{ClusterArgs, normalize_path};
 use crate::output::{self, PrintArgs};
@@ -215,7 +215,7 @@ fn problems(log: &LogStatus) -> impl Iterator<Item = String> {
             log.unreadable,
         ),
         counted(
-            "conflicts with other writers of the store (see .millpond-conflicts)",
+            "conflicts with other writers of the store, and changes that it has refused (see .millpond-conflicts)",
             log.conflicts,
         ),
     ]
@@ -250,7 +250,7 @@ async fn flush(cluster: &ClusterArgs, path: &str, limit: Option<Duration>) -> an
     shipped?;
     if missed() > before {
         output::notice(
-            "some changes were discarded, or met those of another program: see .millpond-conflicts",
+            "some changes were discarded or refused, or met those of another program: see .millpond-conflicts",
         );
     }
     Ok(output::line(format!(
@@ -272,6 +272,8 @@ async fn discard(cluster: &ClusterArgs, path: &str, is_confirmed: bool) -> anyho
     for record in &records {
         let action = if record.change.is_removal() {
             "remove"
+        } else if record.change == Change::SetAttributes {
+            "change"
         } else {
             "write "
         };

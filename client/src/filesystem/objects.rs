@@ -52,6 +52,34 @@ impl FileSystem {
         Box::pin(self.services.changing.object_call(path, call))
     }
 
+    /// Returns the attributes that the file with `attr` had at `path` until write-back shipped it,
+    /// as far as they tell its version. Returns `None` if it had no others, or the store fails.
+    pub fn former_attr<'a>(&'a self, path: &'a str, attr: &'a Attr) -> BoxFuture<'a, Option<Attr>> {
+        Box::pin(async move {
+            let cluster = &self.services.cluster;
+            attr.mount.filter(|mount| cluster.writes_back(*mount))?;
+            let path = namespace::normalize(path).ok()?;
+            let target = cluster.find_target(path).await.ok()??;
+            let (ufs, call) = (
+                &*target.ufs,
+                ObjectCall::FormerVersion(attr.version.clone()?),
+            );
+            let Ok(ObjectAnswer::FormerVersion(version)) =
+                ufs.object_call(&target.below, &call).await
+            else {
+                return None;
+            };
+            let mut former = attr.to_metadata();
+            former.version = Some(version);
+            Some(Attr::from_metadata(
+                former,
+                target.mount,
+                ufs,
+                &target.below,
+            ))
+        })
+    }
+
     /// Does the same as [`open`](Self::open) for a caller that may not read the file. The files after it are not fetched ahead.
     ///
     /// # Errors

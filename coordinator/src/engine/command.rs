@@ -14,7 +14,7 @@ use super::jobs::JobOp;
 use super::write_back::LogChange;
 
 /// Latest format of commands and snapshots that this release reads and writes.
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 
 /// First format with the logs of write-back mounts.
 pub const WRITE_BACK_FORMAT: u32 = 5;
@@ -269,7 +269,10 @@ impl ClusterOp {
             // The upgrade test takes this command for one that the next release adds.
             Self::UpdateMount(_) if simulates_next_release() => FORMAT + 1,
             Self::Restore { .. } => 5,
-            Self::WriteBack { .. } => WRITE_BACK_FORMAT,
+            Self::WriteBack { changes, .. } => {
+                let formats = changes.iter().map(LogChange::first_format);
+                formats.max().unwrap_or(WRITE_BACK_FORMAT)
+            }
             Self::NewHistory { .. } | Self::SkipMountNumbers { .. } => 4,
             Self::Job(_) => 3,
             Self::DiskSecret(_) => 2,

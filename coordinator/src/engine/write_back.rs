@@ -6,6 +6,7 @@ use millpond_proto::{Mount, MountId};
 use millpond_write_log::{Layout, LogOp, LogPosition, LogRefusal, WriteLog};
 use serde::{Deserialize, Serialize};
 
+use super::command::WRITE_BACK_FORMAT;
 use super::{ClusterState, CommandAnswer, CommandRefused, Effect};
 
 /// The log of each mount that has ever used write-back.
@@ -20,6 +21,16 @@ pub struct LogChange {
     pub known: LogPosition,
     /// `None` only gives the log an identity, if it needs one.
     pub op: Option<LogOp>,
+}
+
+impl LogChange {
+    /// Returns the first format of the Raft log that has this change.
+    pub fn first_format(&self) -> u32 {
+        match &self.op {
+            Some(op) if op.needs_format_6() => 6,
+            _ => WRITE_BACK_FORMAT,
+        }
+    }
 }
 
 /// Reports whether `mount` has write-back turned on.
@@ -57,11 +68,14 @@ impl ClusterState {
             log.renew_identity(now_ms);
         }
         let is_foreign = ![0, log.header().position.log].contains(&change.known.log);
+        let is_commit = |op: &LogOp| matches!(op, LogOp::Commit(_) | LogOp::Append(_));
         match &change.op {
             None => Ok(()),
-            Some(LogOp::Commit(_)) if !is_open => Err(LogRefusal::Closed),
+            // Without write-back no record answers for a path, so a note has nothing to correct.
+            Some(LogOp::Note(_) | LogOp::MarkStore(_)) if !is_open => Ok(()),
+            Some(op) if is_commit(op) && !is_open => Err(LogRefusal::Closed),
             // Numbers and terms mean something else in another log. A commit names its log itself.
-            Some(op) if is_foreign && !matches!(op, LogOp::Commit(_)) => Err(LogRefusal::Outdated),
+            Some(op) if is_foreign && !is_commit(op) => Err(LogRefusal::Outdated),
             Some(op) => log.apply(op, now_ms),
         }
     }

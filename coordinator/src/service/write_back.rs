@@ -6,11 +6,13 @@ mod queue;
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use millpond_proto::wire::pb::Document;
 use millpond_proto::{ErrorKind, MountId};
 use millpond_write_log::{
-    LogAnswer, LogCall, LogDelta, LogOp, LogPosition, LogRefusal, LogStatus, WriteLog,
+    BatchAnswer, LogAnswer, LogCall, LogOp, LogPosition, LogRefusal, LogStatus, WriteLog,
 };
+use serde::Serialize;
 use tokio::time::timeout;
 use tonic::Request;
 
@@ -35,10 +37,17 @@ impl ControlService {
         request: &Request<Document>,
         call: &LogCall,
     ) -> Result<(), CallFailure> {
-        let LogCall::Sync { mount, op, .. } = call else {
-            return self.authorize(request, Right::SeeBacklog).map(drop);
+        let (mount, ops) = match call {
+            LogCall::Sync { mount, op, .. } => (mount, op.as_slice()),
+            LogCall::Batch { mount, ops, .. } => (mount, ops.as_slice()),
+            LogCall::Status => return self.authorize(request, Right::SeeBacklog).map(drop),
         };
-        self.authorize(request, op.as_ref().map_or(Right::WriteBack, right_for))?;
+        let mut rights: Vec<_> = ops.iter().map(right_for).collect();
+        rights.extend(ops.is_empty().then_some(Right::WriteBack));
+        rights.dedup();
+        for right in rights {
+            self.authorize(request, right)?;
+        }
         let view = self.view()?;
         let path = view.mounts.by_id(*mount).map(|it| it.path.as_str());
         if CallerLimits::for_request(request).may_use(path.unwrap_or("/")) {
@@ -61,33 +70,63 @@ impl ControlService {
         request: &Request<Document>,
         call: LogCall,
     ) -> Result<Document, CallFailure> {
-        let LogCall::Sync {
-            mount,
-            known,
-            op,
-            wait_ms,
-        } = call
-        else {
-            self.context.consensus.catch_up().await?;
-            return Ok(Document::of(&self.context.backlogs()));
-        };
-        let refusal = self
-            .change_log(request, LogChange { mount, known, op })
-            .await?;
-        let delta = self
-            .await_delta(mount, known, Duration::from_millis(wait_ms))
-            .await;
-        let answer = LogAnswer {
-            refusal,
-            delta,
-            now_ms: now_ms(),
-        };
-        if !answer.delta.is_whole() {
-            return Ok(Document::of(&answer));
+        match call {
+            LogCall::Status => {
+                self.context.consensus.catch_up().await?;
+                Ok(Document::of(&self.context.backlogs()))
+            }
+            LogCall::Sync {
+                mount,
+                known,
+                op,
+                wait_ms,
+            } => {
+                let change = LogChange { mount, known, op };
+                let refusal = self.change_log(request, change).await?;
+                let wait = Duration::from_millis(wait_ms);
+                let answer = LogAnswer {
+                    refusal,
+                    ..self.await_news(mount, known, wait).await
+                };
+                encode(answer.delta.is_whole(), answer).await
+            }
+            LogCall::Batch { mount, known, ops } => {
+                let changes = ops.into_iter().map(|op| LogChange {
+                    mount,
+                    known,
+                    op: Some(op),
+                });
+                let refusals = self.change_log_often(request, changes.collect()).await?;
+                let answer = self.await_news(mount, known, Duration::ZERO).await;
+                encode(answer.delta.is_whole(), BatchAnswer::new(refusals, answer)).await
+            }
         }
-        // A whole log can have megabytes, and heartbeats need this thread.
-        let encoded = tokio::task::spawn_blocking(move || Document::of(&answer)).await;
-        encoded.map_err(|error| CallFailure::internal(error.to_string()))
+    }
+
+    /// Makes `changes`, and returns the refusal of each.
+    async fn change_log_often(
+        &self,
+        request: &Request<Document>,
+        changes: Vec<LogChange>,
+    ) -> Result<Vec<Option<LogRefusal>>, CallFailure> {
+        let is_discard = |change: &LogChange| matches!(change.op, Some(LogOp::Discard(_)));
+        if changes.is_empty() || changes.iter().any(is_discard) {
+            return Err(CallFailure::invalid(
+                "a batch must have changes, and none that discards records",
+            ));
+        }
+        changes.iter().try_for_each(|it| self.check_change(it))?;
+        let bytes = request.get_ref().json.len() / changes.len();
+        let queue = |change| self.context.queue_log_change(change, bytes);
+        try_join_all(changes.into_iter().map(queue)).await
+    }
+
+    /// Refuses a change that is malformed, or would fail the Raft entry that it shares with others.
+    fn check_change(&self, change: &LogChange) -> Result<(), CallFailure> {
+        if let Some(op) = &change.op {
+            op.validate().map_err(CallFailure::invalid)?;
+        }
+        Ok(self.context.check_understood(change.first_format())?)
     }
 
     /// Makes `change`. Afterwards the published log has all that was acknowledged before the call.
@@ -97,8 +136,8 @@ impl ControlService {
         change: LogChange,
     ) -> Result<Option<LogRefusal>, CallFailure> {
         let context = &self.context;
-        if let Some(op) = &change.op {
-            op.validate().map_err(CallFailure::invalid)?;
+        if change.op.is_some() {
+            self.check_change(&change)?;
         } else {
             context.consensus.catch_up().await?;
             if !self.needs_identity(&change)? {
@@ -141,7 +180,7 @@ impl ControlService {
     }
 
     /// Returns the changes of a log since `known`, once there are any or `wait` is over.
-    async fn await_delta(&self, mount: MountId, known: LogPosition, wait: Duration) -> LogDelta {
+    async fn await_news(&self, mount: MountId, known: LogPosition, wait: Duration) -> LogAnswer {
         let mut logs = self.context.consensus.write_logs();
         let none = WriteLog::default();
         if !wait.is_zero() {
@@ -150,7 +189,11 @@ impl ControlService {
             let news = timeout(wait.min(MAX_WAIT), async { news.await.is_ok() });
             self.context.stop.run_until_cancelled(news).await;
         }
-        logs.borrow().get(&mount).unwrap_or(&none).delta(known)
+        LogAnswer {
+            refusal: None,
+            delta: logs.borrow().get(&mount).unwrap_or(&none).delta(known),
+            now_ms: now_ms(),
+        }
     }
 }
 
@@ -187,6 +230,18 @@ impl CoordinatorContext {
     }
 }
 
+/// Encodes `answer`. A whole log can have megabytes, and heartbeats need this thread.
+async fn encode(
+    is_whole: bool,
+    answer: impl Serialize + Send + 'static,
+) -> Result<Document, CallFailure> {
+    if !is_whole {
+        return Ok(Document::of(&answer));
+    }
+    let encoded = tokio::task::spawn_blocking(move || Document::of(&answer)).await;
+    encoded.map_err(|error| CallFailure::internal(error.to_string()))
+}
+
 /// Returns the Raft entry that makes `changes` now.
 fn log_entry(changes: Vec<LogChange>) -> ClusterOp {
     ClusterOp::WriteBack {
@@ -197,10 +252,17 @@ fn log_entry(changes: Vec<LogChange>) -> ClusterOp {
 
 const fn right_for(op: &LogOp) -> Right {
     match op {
-        LogOp::Commit(_) | LogOp::Amend { .. } | LogOp::Hurry(_) | LogOp::Tidy { .. } => {
-            Right::WriteBack
-        }
-        LogOp::Claim { node, .. } | LogOp::Shipped { node, .. } => Right::ActAsNode(*node),
+        LogOp::Commit(_)
+        | LogOp::Append(_)
+        | LogOp::Note(_)
+        | LogOp::MarkStore(_)
+        | LogOp::Amend { .. }
+        | LogOp::Hurry(_)
+        | LogOp::Tidy { .. } => Right::WriteBack,
+        LogOp::Claim { node, .. }
+        | LogOp::Shipped { node, .. }
+        | LogOp::GiveUp { node, .. }
+        | LogOp::Adopt { node, .. } => Right::ActAsNode(*node),
         LogOp::Failed { .. } | LogOp::Moved { .. } => Right::Ship,
         LogOp::Discard(_) => Right::Change,
     }

@@ -9,8 +9,8 @@ use millpond_net::control::{ControlClient, MountChecks, MountResult, TokenReques
 use millpond_net::tls::{KeyRequest, TlsIdentity};
 use millpond_proto::{ErrorKind, MountId, MountPath, NodeId, NodeStats};
 use millpond_write_log::{
-    Change, Commit, Content, Expected, LogAnswer, LogCall, LogOp, LogPosition, LogRefusal,
-    LogStatus, MAX_BACKLOG, NewRecord, Shards, Source, WriteId, WriteLog,
+    BatchAnswer, Change, Commit, Content, Expected, LogAnswer, LogCall, LogOp, LogPosition,
+    LogRefusal, LogStatus, MAX_BACKLOG, NewRecord, Shards, Source, WriteId, WriteLog,
 };
 
 use super::common::{connect, heartbeat};
@@ -253,6 +253,33 @@ async fn concurrent_writers_get_their_own_answers_and_wake_a_reader() {
         Err(ErrorKind::Invalid)
     );
     assert_eq!(reader.status().await[0].bytes, 500);
+    cluster.coordinator.shutdown().await;
+}
+
+#[tokio::test]
+async fn each_change_of_a_batch_is_made_or_refused_by_itself() {
+    let (cluster, mut writer) = start().await;
+    writer.save(1).await;
+    let give_up = |number| LogOp::GiveUp {
+        number,
+        revision: 0,
+        node: NodeId(1),
+        cause: Some("denied".to_owned()),
+    };
+    let batch = |ops| LogCall::Batch {
+        mount: writer.mount,
+        known: writer.log.header().position,
+        ops,
+    };
+    for ops in [vec![], vec![give_up(1), LogOp::Discard(vec![1])]] {
+        let refused = writer.client.write_back::<BatchAnswer>(&batch(ops)).await;
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::Invalid);
+    }
+    let call = batch(vec![give_up(7), give_up(1)]);
+    let made: BatchAnswer = writer.client.write_back(&call).await.unwrap();
+    assert_eq!(made.refusals, [Some(LogRefusal::Outdated), None]);
+    assert!(writer.log.follow(made.answer.delta));
+    assert_eq!(writer.log.header().failures, 1);
     cluster.coordinator.shutdown().await;
 }
 

@@ -1,5 +1,7 @@
 //! The documents of the coordinators' call `WriteBack`, and the status of a log.
 
+use std::collections::BTreeMap;
+
 use millpond_proto::{Mount, MountId, NodeId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -23,6 +25,33 @@ pub enum LogCall {
     },
     /// Answered with the [`LogStatus`] of each write-back mount.
     Status,
+    /// Makes several changes, each by itself, and reads the log once. Answered with a
+    /// [`BatchAnswer`]. It cannot discard.
+    Batch {
+        /// The log's mount.
+        mount: MountId,
+        /// The state of the caller's copy.
+        known: LogPosition,
+        /// The changes.
+        ops: Vec<LogOp>,
+    },
+}
+
+/// The answer to [`LogCall::Batch`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BatchAnswer {
+    /// The refusal of each operation.
+    pub refusals: Vec<Option<LogRefusal>>,
+    /// The log after all of them.
+    pub answer: LogAnswer,
+}
+
+impl BatchAnswer {
+    /// Returns the answer with these fields.
+    pub const fn new(refusals: Vec<Option<LogRefusal>>, answer: LogAnswer) -> Self {
+        Self { refusals, answer }
+    }
 }
 
 /// The answer to [`LogCall::Sync`].
@@ -98,6 +127,9 @@ impl WriteLog {
             degraded += u64::from(lost > 0);
             unreadable += u64::from(lost > shards.layout.parity());
         }
+        // A renamed file may wait under both names.
+        let contents = self.pending().filter_map(|it| it.content());
+        let sizes: BTreeMap<_, _> = contents.map(|it| (it.id, it.size)).collect();
         LogStatus {
             mount: mount.path.to_string(),
             layout: mount
@@ -109,11 +141,7 @@ impl WriteLog {
             high_water: self.high_water(),
             head: self.header.head,
             records: self.backlog() as u64,
-            bytes: self
-                .pending()
-                .filter_map(|it| it.content())
-                .map(|it| it.size)
-                .fold(0, u64::saturating_add),
+            bytes: sizes.into_values().fold(0, u64::saturating_add),
             degraded,
             unreadable,
             is_full: self.is_full(),

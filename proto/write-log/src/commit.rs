@@ -1,6 +1,5 @@
-//! The rules for new records: conditions, order, and the records that they make needless.
+//! The rules for new records: conditions, room, and notes of changes in the store itself.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -32,6 +31,30 @@ pub struct Commit {
     pub records: Vec<NewRecord>,
 }
 
+/// A commit with the knowledge that lets its records be shipped beside others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Append {
+    /// The commit.
+    pub commit: Commit,
+    /// The head when the writer began the change. It cannot have relied on later records.
+    pub began: u64,
+    /// The lengths of runs of its records that may be shipped together. Further records go singly.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<usize>,
+}
+
+impl Append {
+    /// Returns the operation with these fields.
+    pub const fn new(commit: Commit, began: u64, steps: Vec<usize>) -> Self {
+        Self {
+            commit,
+            began,
+            steps,
+        }
+    }
+}
+
 /// The fields of a [`Record`] that its writer gives.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewRecord {
@@ -52,43 +75,92 @@ impl WriteLog {
         self.header.head - self.high_water() >= MAX_BACKLOG || self.weight() >= MAX_WEIGHT
     }
 
-    pub(crate) fn commit(&mut self, commit: &Commit, now_ms: u64) -> Result<(), LogRefusal> {
-        let Some(first) = commit.records.first() else {
-            return Ok(());
-        };
-        let is_repeated = self
-            .history(&first.path)
-            .take_while(|it| it.number > commit.absent_until)
-            .any(|it| it.commit == commit.id);
-        if is_repeated {
+    /// Reports whether a commit of `records` is let in. A full log takes one for every two that are
+    /// shipped, so a writer need not wait until the surplus of a large rename is gone.
+    pub fn has_room_for(&self, records: usize) -> bool {
+        !self.is_full() || self.header.credit >= 2 * records as u64
+    }
+
+    pub(crate) fn commit(
+        &mut self,
+        commit: &Commit,
+        began: u64,
+        steps: &[usize],
+        now_ms: u64,
+    ) -> Result<(), LogRefusal> {
+        if self.is_done(commit) {
             return Ok(());
         }
         self.check(commit)?;
-        let needless = self.needless_records(commit);
-        // A file that is written again and again must not wait for ever.
-        let replaced = needless.last().and_then(|number| self.record(*number));
-        let replaced = replaced.filter(|it| !commit.is_rename && !it.is_upload_part());
-        let since_ms = replaced.map_or(now_ms, |record| record.since_ms);
-        for &number in &needless {
-            self.finish(number, RecordState::Skipped, now_ms);
-        }
-        let mut after = commit.seen.max(self.header.barrier);
-        for new in &commit.records {
-            self.append(new, commit.id, after, since_ms);
-            after = self.header.head;
-            if self
-                .record(after)
-                .is_some_and(|it| self.removes_nothing(it))
-            {
-                self.finish(after, RecordState::Skipped, now_ms);
-            }
-        }
-        // A writer that has seen a skipped record must follow its replacement, and nobody may
-        // change the source of a copy before it is made.
-        if !needless.is_empty() || commit.records.iter().any(|new| source_path(new).is_some()) {
-            self.header.barrier = self.header.head;
+        self.header.credit = match self.is_full() {
+            true => (self.header.credit).saturating_sub(2 * commit.records.len() as u64),
+            false => 0,
+        };
+        match self.header.is_format_6 {
+            true => self.add(commit, began, steps, now_ms),
+            false => self.add_in_format_5(commit, now_ms),
         }
         Ok(())
+    }
+
+    /// Notes changes that were made in the store itself, and the state in which each left its path.
+    pub(crate) fn note(&mut self, commit: &Commit, now_ms: u64) -> Result<(), LogRefusal> {
+        if self.is_done(commit) {
+            return Ok(());
+        }
+        // A later record may have been shipped since the writer has looked at the store.
+        let is_outdated = |new: &NewRecord| {
+            let last = self.history(&new.path).next();
+            last.is_some_and(|it| it.number > commit.seen)
+        };
+        if commit.log != self.header.position.log
+            || commit.seen < self.header.low_water
+            || commit.records.iter().any(is_outdated)
+        {
+            return Err(LogRefusal::Outdated);
+        }
+        for new in &commit.records {
+            match self.history(&new.path).filter(|it| it.is_pending()).last() {
+                None => self.add_direct(new, commit.id, now_ms),
+                // It was committed during the change, and so replaces its result.
+                Some(next) if next.claim().is_none() && *new != NewRecord::unknown(&new.path) => {
+                    self.edit(next.number, |next| next.replaces = new.replaces.clone());
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes that the store has kept at `path` what no record describes.
+    pub(crate) fn note_conflict(&mut self, path: &str, now_ms: u64) {
+        let pending = self.history(path).filter(|it| it.is_pending());
+        let pending: Vec<_> = pending.map(|record| record.number).collect();
+        if pending.is_empty() {
+            self.add_direct(&NewRecord::unknown(path), 0, now_ms);
+        }
+        for number in pending {
+            self.edit(number, |record| record.is_contested = true);
+        }
+    }
+
+    fn add_direct(&mut self, new: &NewRecord, commit: u64, now_ms: u64) {
+        let record = Record {
+            state: RecordState::Shipped(new.replaces.clone()),
+            is_direct: true,
+            ..self.next_record(new, commit, now_ms)
+        };
+        self.header.head += 1;
+        self.insert(Arc::new(record));
+    }
+
+    /// Reports whether `commit` is empty, or an earlier attempt has succeeded.
+    fn is_done(&self, commit: &Commit) -> bool {
+        commit.records.first().is_none_or(|first| {
+            self.history(&first.path)
+                .take_while(|it| it.number > commit.absent_until)
+                .any(|it| it.commit == commit.id)
+        })
     }
 
     fn check(&self, commit: &Commit) -> Result<(), LogRefusal> {
@@ -124,7 +196,7 @@ impl WriteLog {
         let frees = commit.records.iter().all(|new| new.change.is_removal())
             && header.head - self.high_water() < 2 * MAX_BACKLOG
             && self.weight() < MAX_WEIGHT + MAX_WEIGHT / 2;
-        if self.is_full() && !frees {
+        if !self.has_room_for(commit.records.len()) && !frees {
             return Err(LogRefusal::Full);
         }
         Ok(())
@@ -139,78 +211,55 @@ impl WriteLog {
                 || self.paths_below(path).any(is_later))
     }
 
-    /// Returns the records that need not be shipped after `commit`, the latest first.
-    ///
-    /// These are the old names of a rename. A removed or replaced file is needless only if no
-    /// record has followed it: that one may say that the file is complete.
-    fn needless_records(&self, commit: &Commit) -> Vec<u64> {
-        let mut replaced: Vec<&Arc<Record>> = Vec::new();
-        for new in &commit.records {
-            let is_old_name = commit.is_rename && new.change.is_removal();
-            let is_needless = |record: &&Arc<Record>| {
-                let is_last = !commit.is_rename && record.number == self.header.head;
-                record.is_pending()
-                    && !record.change.is_removal()
-                    && (is_old_name || is_last || record.is_upload_part())
-            };
-            let history = self
-                .history(&new.path)
-                .filter(|it| it.state != RecordState::Skipped);
-            replaced.extend(history.take_while(is_needless));
+    /// Skips the `needless` records, the latest first. Returns the time since which `commit` waits.
+    pub(crate) fn skip(&mut self, commit: &Commit, needless: &[u64], now_ms: u64) -> u64 {
+        // A file that is written again and again must not wait for ever.
+        let replaced = needless.last().and_then(|number| self.record(*number));
+        let replaced = replaced.filter(|it| !commit.is_rename && !it.is_upload_part());
+        let since_ms = replaced.map_or(now_ms, |record| record.since_ms);
+        for &number in needless {
+            self.finish(number, RecordState::Skipped, now_ms);
         }
-        replaced.sort_by_key(|record| Reverse(record.number));
-        // Once a member of a directory may appear under its old name, all earlier ones must. A
-        // copy within the store has to be made while its source is there.
-        let must_stay = replaced
-            .iter()
-            .position(|it| it.state != RecordState::Waiting || it.change.source().is_some());
-        replaced.truncate(must_stay.unwrap_or(replaced.len()));
-        replaced.truncate(self.count_skippable(&replaced));
-        replaced.iter().map(|record| record.number).collect()
+        since_ms
     }
 
-    /// Returns how many of `needless`, the latest first, can be skipped without leaving an older
-    /// version of a file in the store beside a later record, which would vouch for it.
-    fn count_skippable(&self, needless: &[&Arc<Record>]) -> usize {
-        let stays = |record: &Record| {
-            needless
-                .binary_search_by_key(&Reverse(record.number), |it| Reverse(it.number))
-                .is_err()
-        };
-        let replaces_file = |record: &Record| match self.expected(record) {
-            Expected::Version(_) => true,
-            Expected::Earlier => self
-                .predecessor(record)
-                .is_some_and(|it| stays(it) && it.content().is_some()),
-            _ => false,
-        };
-        let Some(follower) = self.pending().rfind(|it| !it.is_upload_part() && stays(it)) else {
-            return needless.len();
-        };
-        let unfollowed = needless.partition_point(|it| it.number > follower.number);
-        if needless[unfollowed..].iter().any(|it| replaces_file(it)) {
-            unfollowed
-        } else {
-            needless.len()
-        }
-    }
-
-    fn append(&mut self, new: &NewRecord, commit: u64, after: u64, since_ms: u64) {
-        self.header.head += 1;
-        let mut record = Record {
-            number: self.header.head,
+    /// Returns `new` as the record after the head, which follows all others.
+    pub(crate) fn next_record(&self, new: &NewRecord, commit: u64, now_ms: u64) -> Record {
+        Record {
+            number: self.header.head + 1,
             revision: self.header.position.revision + 1,
             commit,
-            after,
-            since_ms,
+            after: self.header.head,
+            since_ms: now_ms,
             path: new.path.clone(),
             change: new.change.clone(),
             details: new.details.clone(),
             replaces: new.replaces.clone(),
             state: RecordState::Waiting,
-        };
+            concurrent: 0..0,
+            stands_for: None,
+            written_ms: self.header.is_format_6.then_some(now_ms),
+            is_direct: false,
+            is_contested: false,
+        }
+    }
+
+    /// Adds the [next record](Self::next_record).
+    pub(crate) fn append(&mut self, mut record: Record, now_ms: u64) {
+        self.header.head += 1;
         self.complete_copy(&mut record);
+        self.renew_source(&mut record);
+        // Releases with format 5 do not see changes of attributes, which give a new version.
+        match self.amendments(&record.path, record.number).next() {
+            Some(last) if last.is_pending() => record.replaces = Expected::Earlier,
+            Some(_) => record.replaces = self.expected(&record),
+            None => {}
+        }
+        let removes_nothing = self.removes_nothing(&record);
         self.insert(Arc::new(record));
+        if removes_nothing {
+            self.finish(self.header.head, RecordState::Skipped, now_ms);
+        }
     }
 
     /// Reports whether `record` removes a file that never reaches the store.
@@ -228,9 +277,29 @@ impl WriteLog {
     }
 
     /// Returns the last record before `record` that reaches its path.
-    fn predecessor(&self, record: &Record) -> Option<&Arc<Record>> {
+    pub(crate) fn predecessor(&self, record: &Record) -> Option<&Arc<Record>> {
         self.history(&record.path)
             .find(|it| it.number < record.number && it.state != RecordState::Skipped)
+    }
+
+    /// Gives a copy the present version of its source, if new attributes have changed that since
+    /// the writer has looked.
+    fn renew_source(&self, copy: &mut Record) {
+        let Change::Put(Content {
+            source: Some(source),
+            ..
+        }) = &mut copy.change
+        else {
+            return;
+        };
+        let amendments: Vec<_> = self.amendments(&source.path, copy.number).collect();
+        for amendment in amendments.into_iter().rev() {
+            if let RecordState::Shipped(left) = &amendment.state
+                && self.expected(amendment) == source.version
+            {
+                source.version = left.clone();
+            }
+        }
     }
 
     /// Gives the copy of a logged file the shards, details and stored version of the original.
@@ -248,7 +317,10 @@ impl WriteLog {
             return;
         };
         content.shards = original.shards().cloned();
-        copy.details.clone_from(&original.details);
+        // A writer that has seen changes of attributes brings the details itself.
+        if copy.details.is_empty() || !self.header.is_format_6 {
+            copy.details.clone_from(&original.details);
+        }
         match &original.state {
             RecordState::Shipped(version) => source.version = version.clone(),
             RecordState::Skipped if original.change.source().is_none() => content.source = None,
@@ -257,6 +329,19 @@ impl WriteLog {
     }
 }
 
-fn source_path(new: &NewRecord) -> Option<&str> {
+impl NewRecord {
+    /// Returns the note that the store has changed at `path` in a way that is not known.
+    pub fn unknown(path: &str) -> Self {
+        // Releases with format 5 cannot read a directory without details, and so ask the store.
+        Self {
+            path: path.to_owned(),
+            change: Change::MakeDir,
+            details: String::new(),
+            replaces: Expected::OlderThan(0),
+        }
+    }
+}
+
+pub(crate) fn source_path(new: &NewRecord) -> Option<&str> {
     Some(&new.change.source()?.path)
 }

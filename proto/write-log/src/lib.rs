@@ -17,22 +17,26 @@
 //! | `record` | one change of one path |
 //! | `log` | the records with their marks, and questions about them |
 //! | `commit` | the rules for new records |
+//! | `order` | their place in the order, and the records that they make needless |
+//! | `format_5` | the same for entries of the Raft log's format 5 |
 //! | `rules` | the rules for shipping, repair and release |
 //! | `call` | the calls to the coordinators, and the status |
 //! | `validation` | the checks of an operation before it is proposed |
 
 mod call;
 mod commit;
+mod format_5;
 mod layout;
 mod log;
+mod order;
 mod record;
 mod rules;
 #[cfg(test)]
 mod tests;
 mod validation;
 
-pub use call::{LogAnswer, LogCall, LogStatus, OldestRecord};
-pub use commit::{Commit, MAX_BACKLOG, NewRecord};
+pub use call::{BatchAnswer, LogAnswer, LogCall, LogStatus, OldestRecord};
+pub use commit::{Append, Commit, MAX_BACKLOG, NewRecord};
 pub use layout::{Layout, WRITE_BACK_OPTION};
 pub use log::{LogDelta, LogHeader, LogPosition, WriteLog, ancestors};
 pub use record::{Change, Claim, Content, Expected, Record, RecordState, Shards, Source, WriteId};

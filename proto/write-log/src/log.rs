@@ -1,18 +1,22 @@
 //! The records of one mount with their marks, and questions about them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, Not};
 use std::sync::Arc;
 
+use millpond_proto::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{Expected, Record, RecordState, WriteId};
+use crate::{Change, Expected, Record, RecordState, WriteId};
 
 /// Time for which a record waits, so that a temporary file is shipped under its last name.
 const SHIP_DELAY_MS: u64 = 2_000;
 
 /// The same for the parts of gateways' unfinished uploads.
 const UPLOAD_PART_DELAY_MS: u64 = 600_000;
+
+/// Number of pending records from which they are shipped without delay.
+const CROWD: usize = 128;
 
 /// The log of one mount, or a copy of it.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +42,7 @@ pub struct LogHeader {
     pub head: u64,
     /// Records up to this number are dropped, and their shards may be.
     pub low_water: u64,
-    /// Every new record follows those up to this number.
+    /// Every new record follows those up to this number. Only format 5 moves it.
     pub barrier: u64,
     /// Somebody waits for the records up to this number, so they are shipped without delay.
     pub hurried: u64,
@@ -48,12 +52,30 @@ pub struct LogHeader {
     pub term_since_ms: u64,
     /// A pending record that could not be shipped, and the cause.
     pub blocked: Option<(u64, String)>,
-    /// Failed attempts since the log began. Shipping moves on to other nodes as this grows.
+    /// Failed attempts to ship the first record, since the log began.
     pub failures: u64,
     /// Records that met the change of another program.
     pub conflicts: u64,
     /// Records that an operator has discarded.
     pub discarded: u64,
+    /// True from the first operation of format 6. Until then the rules are those of format 5.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_format_6: bool,
+    /// Records up to this number came in a crowd, so they are shipped without delay.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub crowded: u64,
+    /// Records that were shipped while the log was full, and for which no writer has been let in.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub credit: u64,
+    /// The latest time at which a file was shipped whose record is released.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub released_ms: u64,
+    /// The time of the last failure of each node that could not ship.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing: BTreeMap<NodeId, u64>,
+    /// The mark that a writer has left on the store, if that is a shared directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_mark: Option<u64>,
 }
 
 /// One state of one log.
@@ -72,6 +94,9 @@ pub struct LogDelta {
     since: Option<LogPosition>,
     header: LogHeader,
     records: Vec<Arc<Record>>,
+    /// The changes of attributes. They are apart, because releases with format 5 cannot read them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    amendments: Vec<Arc<Record>>,
 }
 
 impl WriteLog {
@@ -104,6 +129,11 @@ impl WriteLog {
         self.queues.iter().map(BTreeSet::len).sum()
     }
 
+    /// Reports whether so many records wait that the order between them decides the pace.
+    pub fn is_crowded(&self) -> bool {
+        self.queues[0].len() >= CROWD
+    }
+
     /// Returns the record with this number, unless it is released.
     pub fn record(&self, number: u64) -> Option<&Arc<Record>> {
         self.records.get(&number)
@@ -112,6 +142,11 @@ impl WriteLog {
     /// Returns all records in their order.
     pub fn records(&self) -> impl ExactSizeIterator<Item = &Arc<Record>> {
         self.records.values()
+    }
+
+    /// Returns the records after `number` in their order.
+    pub fn records_after(&self, number: u64) -> impl Iterator<Item = &Arc<Record>> {
+        self.records.range(number + 1..).map(|(_, record)| record)
     }
 
     /// Returns the pending records: the ordinary ones in their order, then the parts of uploads.
@@ -139,10 +174,29 @@ impl WriteLog {
             .map(|number| &self.records[number])
     }
 
-    /// Returns the record that says what is at `path`.
+    /// Returns the record that says what is at `path`, apart from later changes of attributes.
     pub fn latest(&self, path: &str) -> Option<&Arc<Record>> {
         self.history(path)
-            .find(|record| record.state != RecordState::Skipped)
+            .find(|it| it.state != RecordState::Skipped && it.change != Change::SetAttributes)
+    }
+
+    /// Returns the changes of attributes of the entry that was at `path` before the record
+    /// `number`, the latest first.
+    pub fn amendments(
+        &self,
+        path: &str,
+        number: u64,
+    ) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
+        self.history(path)
+            .filter(move |it| it.number < number && it.state != RecordState::Skipped)
+            .take_while(|it| it.change == Change::SetAttributes)
+    }
+
+    /// Returns the time of the file of `record` in Unix microseconds, for stores that keep only the
+    /// time of its upload. Released files show that time, so those in the log are never earlier.
+    pub fn time_us(&self, record: &Record) -> Option<u64> {
+        let rank = record.number.saturating_sub(self.header.low_water);
+        Some((record.written_ms? * 1000).max(self.header.released_ms * 1000 + rank))
     }
 
     /// Returns the paths below the directory `dir` that have records, at any depth.
@@ -188,10 +242,23 @@ impl WriteLog {
     /// Reports whether the store has all records that `record` must follow.
     pub fn is_turn_of(&self, record: &Record) -> bool {
         let queues = &self.queues[..=usize::from(record.is_upload_part())];
-        queues
-            .iter()
-            .filter_map(BTreeSet::first)
-            .all(|first| *first > record.after)
+        let is_clear = |queue: &BTreeSet<u64>| {
+            let first = match queue.first() {
+                Some(first) if record.concurrent.contains(first) => {
+                    queue.range(record.concurrent.end..).next()
+                }
+                first => first,
+            };
+            first.is_none_or(|first| *first > record.after)
+        };
+        queues.iter().all(is_clear)
+    }
+
+    /// Reports whether `record` is shipped without delay, because somebody or something waits.
+    pub fn is_urgent(&self, record: &Record) -> bool {
+        record.number <= self.header.hurried
+            || record.number <= self.header.crowded && !record.is_upload_part()
+            || self.is_full()
     }
 
     /// Reports whether `record` has waited long enough to be shipped.
@@ -202,9 +269,7 @@ impl WriteLog {
             SHIP_DELAY_MS
         };
         // A time far ahead is from a leader whose clock was wrong.
-        record.number <= self.header.hurried
-            || self.is_full()
-            || now_ms.abs_diff(record.since_ms) >= delay
+        self.is_urgent(record) || now_ms.abs_diff(record.since_ms) >= delay
     }
 
     /// Returns the changes that bring a copy at `known` up to date.
@@ -212,11 +277,7 @@ impl WriteLog {
         let own = self.header.position;
         let since = Some(known).filter(|it| it.log == own.log && it.revision <= own.revision);
         let records = self.changed_since(since.map_or(0, |since| since.revision));
-        LogDelta {
-            since,
-            header: self.header.clone(),
-            records: records.cloned().collect(),
-        }
+        LogDelta::new(since, self.header.clone(), records.cloned())
     }
 
     /// Applies `delta` to a copy, unless that is further already. Reports whether it has changed.
@@ -231,7 +292,7 @@ impl WriteLog {
             Some(_) => return false,
         }
         self.header = delta.header;
-        for record in delta.records {
+        for record in delta.records.into_iter().chain(delta.amendments) {
             self.insert(record);
         }
         while let Some((&first, _)) = self.records.first_key_value()
@@ -240,6 +301,11 @@ impl WriteLog {
             self.remove(first);
         }
         true
+    }
+
+    /// Returns the pending records in their order, without the parts of uploads.
+    pub(crate) fn ordinary(&self) -> impl DoubleEndedIterator<Item = &Arc<Record>> {
+        self.queues[0].iter().map(|number| &self.records[number])
     }
 
     pub(crate) const fn weight(&self) -> usize {
@@ -301,6 +367,20 @@ impl WriteLog {
 }
 
 impl LogDelta {
+    fn new(
+        since: Option<LogPosition>,
+        header: LogHeader,
+        records: impl Iterator<Item = Arc<Record>>,
+    ) -> Self {
+        let (amendments, records) = records.partition(|it| it.change == Change::SetAttributes);
+        Self {
+            since,
+            header,
+            records,
+            amendments,
+        }
+    }
+
     /// Reports whether this is the whole log, which replaces a copy.
     pub const fn is_whole(&self) -> bool {
         self.since.is_none()
@@ -317,15 +397,15 @@ impl From<LogDelta> for WriteLog {
 
 impl From<WriteLog> for LogDelta {
     fn from(log: WriteLog) -> Self {
-        Self {
-            since: None,
-            header: log.header,
-            records: log.records.into_values().collect(),
-        }
+        Self::new(None, log.header, log.records.into_values())
     }
 }
 
 /// Returns the directories above `path`, the outermost first, without the root.
 pub fn ancestors(path: &str) -> impl DoubleEndedIterator<Item = &str> {
     path.match_indices('/').map(|(end, _)| &path[..end])
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::num::ParseIntError;
+use std::ops::{Not, Range};
 use std::str::FromStr;
 
 use millpond_proto::{FileVersion, NodeId};
@@ -32,6 +33,21 @@ pub struct Record {
     pub replaces: Expected,
     /// The progress of shipping.
     pub state: RecordState,
+    /// The exceptions from `after`: records of other writers that it need not follow.
+    #[serde(default, skip_serializing_if = "Range::is_empty")]
+    pub concurrent: Range<u64>,
+    /// The first record that its commit made needless. Whoever follows that one follows this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stands_for: Option<u64>,
+    /// The time of its commit; `None` in format 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub written_ms: Option<u64>,
+    /// True if it was never pending: it notes a change that was made in the store itself.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_direct: bool,
+    /// True if an earlier record of its path has met the change of another program.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_contested: bool,
 }
 
 /// The effect of a record on its path.
@@ -48,6 +64,8 @@ pub enum Change {
     MakeDir,
     /// Removes an empty directory.
     RemoveDir,
+    /// Changes attributes or tags, as the details say.
+    SetAttributes,
 }
 
 /// The bytes of a file, and the places that have them.
@@ -133,6 +151,11 @@ impl Record {
         matches!(self.state, RecordState::Waiting | RecordState::Claimed(_))
     }
 
+    /// Reports whether the record says only that the store has changed, and not how.
+    pub const fn is_unknown(&self) -> bool {
+        self.is_direct && matches!(self.state, RecordState::Shipped(Expected::OlderThan(_)))
+    }
+
     /// Returns the content, if the record puts a file.
     pub const fn content(&self) -> Option<&Content> {
         self.change.content()
@@ -182,7 +205,7 @@ impl Change {
 
     /// Reports whether nothing is at the path afterwards.
     pub const fn is_removal(&self) -> bool {
-        !matches!(self, Self::Put(_) | Self::MakeDir)
+        matches!(self, Self::Remove | Self::RemoveMember | Self::RemoveDir)
     }
 }
 

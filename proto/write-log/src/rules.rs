@@ -1,10 +1,14 @@
 //! The operations on a log, and the rules for shipping, repair and release.
 
+use std::sync::Arc;
+
 use millpond_proto::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::commit::MAX_WEIGHT;
-use crate::{Change, Claim, Commit, Expected, MAX_BACKLOG, Record, RecordState, WriteId, WriteLog};
+use crate::{
+    Append, Change, Claim, Commit, Expected, MAX_BACKLOG, Record, RecordState, WriteId, WriteLog,
+};
 
 /// Length of a shipper's lease on a record.
 pub const LEASE_MS: u64 = 10_000;
@@ -17,6 +21,9 @@ const KEEP_MS: u64 = 600_000;
 
 /// The same while room is short. A commit in flight can then still be checked.
 const KEEP_BRIEFLY_MS: u64 = 1_000;
+
+/// Time for which a node that could not ship is passed over, as long as another one can.
+const FAILING_MS: u64 = 300_000;
 
 /// A change of a log. Each can be repeated after a lost answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +87,47 @@ pub enum LogOp {
     },
     /// Gives up these pending records for good.
     Discard(Vec<u64>),
+    /// Adds records, like `Commit`. This and all further operations are new in format 6.
+    Append(Append),
+    /// Adds records that are born shipped, for changes that were made in the store itself. The
+    /// field `replaces` of each has the state that the change has left.
+    Note(Commit),
+    /// Ends a node's attempt to ship a record, so that another can begin at once.
+    GiveUp {
+        /// The record.
+        number: u64,
+        /// Its revision as the shipper has seen it. A later claim stays.
+        revision: u64,
+        /// The shipper.
+        node: NodeId,
+        /// The error, for operators; `None` if the node has not failed.
+        cause: Option<String>,
+    },
+    /// Names the node that has a shard now, because it has got the disk of another.
+    Adopt {
+        /// The content.
+        id: WriteId,
+        /// The shard's index.
+        place: usize,
+        /// The node.
+        node: NodeId,
+    },
+    /// Names the mark by which nodes recognise the store, unless it has one.
+    MarkStore(u64),
+}
+
+impl LogOp {
+    /// Reports whether coordinators need format 6 of the Raft log to read the operation.
+    pub const fn needs_format_6(&self) -> bool {
+        matches!(
+            self,
+            Self::Append(_)
+                | Self::Note(_)
+                | Self::GiveUp { .. }
+                | Self::Adopt { .. }
+                | Self::MarkStore(_)
+        )
+    }
 }
 
 /// The reason for which an operation has changed nothing.
@@ -106,8 +154,17 @@ impl WriteLog {
     /// # Errors
     /// The reason for which the log stays as it is.
     pub fn apply(&mut self, op: &LogOp, now_ms: u64) -> Result<(), LogRefusal> {
+        let was_format_6 = self.header.is_format_6;
+        self.header.is_format_6 |= op.needs_format_6();
+        self.carry_out(op, now_ms)
+            .inspect_err(|_| self.header.is_format_6 = was_format_6)
+    }
+
+    fn carry_out(&mut self, op: &LogOp, now_ms: u64) -> Result<(), LogRefusal> {
         match op {
-            LogOp::Commit(commit) => self.commit(commit, now_ms)?,
+            LogOp::Commit(commit) => self.commit(commit, commit.seen, &[], now_ms)?,
+            LogOp::Append(it) => self.commit(&it.commit, it.began, &it.steps, now_ms)?,
+            LogOp::Note(commit) => self.note(commit, now_ms)?,
             LogOp::Amend {
                 number,
                 revision,
@@ -122,10 +179,11 @@ impl WriteLog {
                 node,
                 upload,
             } => {
-                require(
-                    self.record(*number)
-                        .is_some_and(|it| can_claim(it, *revision, *node, now_ms)),
-                )?;
+                let record = self.record(*number).ok_or(LogRefusal::Outdated)?;
+                // Releases with format 5 do not see the change, and would expect another version.
+                let amendment = self.amendments(&record.path, *number).next();
+                let is_amended = amendment.is_some_and(|it| it.is_pending());
+                require(!is_amended && can_claim(record, *revision, *node, now_ms))?;
                 let claim = Claim {
                     node: *node,
                     until_ms: now_ms + LEASE_MS,
@@ -144,6 +202,17 @@ impl WriteLog {
                 self.header.blocked = Some((*number, cause.clone()));
                 self.header.failures += 1;
             }
+            LogOp::GiveUp {
+                number,
+                revision,
+                node,
+                cause,
+            } => self.give_up(*number, *revision, *node, cause.as_deref(), now_ms)?,
+            LogOp::Adopt { id, place, node } => {
+                require(self.with_content(*id).any(|it| it.shards().is_some()))?;
+                self.set_holder(*id, *place, *node);
+            }
+            LogOp::MarkStore(mark) => _ = self.header.store_mark.get_or_insert(*mark),
             LogOp::Moved {
                 id,
                 place,
@@ -154,6 +223,8 @@ impl WriteLog {
                 while self.can_release(*is_short, now_ms) {
                     self.release_first();
                 }
+                // A later time is from a leader whose clock was wrong.
+                self.header.released_ms = self.header.released_ms.min(now_ms);
                 if now_ms.abs_diff(self.header.term_since_ms) >= TERM_MS {
                     self.header.term += 1;
                     self.header.term_since_ms = now_ms;
@@ -169,6 +240,12 @@ impl WriteLog {
     /// grow, so a node may delete such shards however long their writer has stalled.
     pub const fn has_expired(&self, term: u64) -> bool {
         term.saturating_add(1) < self.header.term
+    }
+
+    /// Returns the time at which `node` failed to ship, if that is the last that is known of it.
+    pub fn failed_at(&self, node: NodeId, now_ms: u64) -> Option<u64> {
+        let at = self.header.failing.get(&node).copied();
+        at.filter(|at| now_ms.abs_diff(*at) < FAILING_MS)
     }
 
     /// Reports whether [`LogOp::Tidy`] would move the low-water mark.
@@ -190,20 +267,30 @@ impl WriteLog {
         while self.header.low_water < self.high_water() {
             self.release_first();
         }
+        self.header.store_mark = None;
         self.header.position.revision += 1;
     }
 
     fn release_first(&mut self) {
         self.header.low_water += 1;
-        let first = self.header.low_water;
+        self.settle_successor(self.header.low_water);
+        if let Some(first) = self.remove(self.header.low_water)
+            && first.written_ms.is_some()
+            && matches!(first.state, RecordState::Shipped(Expected::Version(_)))
+        {
+            self.header.released_ms = self.header.released_ms.max(first.since_ms);
+        }
+    }
+
+    /// Writes the state that the finished record `number` leaves into the next one of its path.
+    fn settle_successor(&mut self, number: u64) {
         let next = self
-            .record(first)
-            .and_then(|first| self.record(self.successor(first)?));
+            .record(number)
+            .and_then(|record| self.record(self.successor(record)?));
         if let Some(next) = next.filter(|next| next.replaces == Expected::Earlier) {
             let (number, expected) = (next.number, self.expected(next));
             self.edit(number, |next| next.replaces = expected);
         }
-        self.remove(first);
     }
 
     fn amend(&mut self, number: u64, revision: u64, details: &str) -> Result<(), LogRefusal> {
@@ -229,11 +316,77 @@ impl WriteLog {
     ) -> Result<(), LogRefusal> {
         let record = self.record(number).ok_or(LogRefusal::Outdated)?;
         require(record.claim().is_some_and(|claim| claim.node == node) && self.is_turn_of(record))?;
+        let record = Arc::clone(record);
+        if let (Change::SetAttributes, Some(left)) = (&record.change, left) {
+            self.follow_new_version(&record, left);
+        }
         self.header.conflicts += u64::from(left.is_none());
+        self.header.credit += u64::from(self.header.is_format_6 && self.is_full());
+        // A node that has failed is chosen only when all have, so the cause lay in the store.
+        if self.header.failing.contains_key(&node) {
+            self.header.failing.clear();
+        }
         let state = left
             .cloned()
             .map_or(RecordState::Skipped, RecordState::Shipped);
         self.finish(number, state, now_ms);
+        if left.is_none() && self.header.is_format_6 {
+            self.note_conflict(&record.path, now_ms);
+        }
+        Ok(())
+    }
+
+    /// Tells the records that name an object the version `left` that `amendment` has given it.
+    fn follow_new_version(&mut self, amendment: &Record, left: &Expected) {
+        let old = self.expected(amendment);
+        if old == *left {
+            return;
+        }
+        let state = RecordState::Shipped(left.clone());
+        let is_object = |it: &&Arc<Record>| {
+            it.content().is_some() && matches!(&it.state, RecordState::Shipped(was) if *was == old)
+        };
+        let put = self.history(&amendment.path).find(is_object);
+        if let Some(number) = put.map(|it| it.number) {
+            self.edit(number, |put| put.state = state.clone());
+        }
+        let copies = self.pending().filter(|copy| {
+            let source = copy.change.source();
+            source.is_some_and(|it| it.path == amendment.path && it.version == old)
+        });
+        for copy in copies.map(|copy| copy.number).collect::<Vec<_>>() {
+            self.edit(copy, |copy| follow_original(copy, &state));
+        }
+    }
+
+    fn give_up(
+        &mut self,
+        number: u64,
+        revision: u64,
+        node: NodeId,
+        cause: Option<&str>,
+        now_ms: u64,
+    ) -> Result<(), LogRefusal> {
+        let record = self.record(number).ok_or(LogRefusal::Outdated)?;
+        require(record.is_pending())?;
+        // It stays claimed, because the store may have it.
+        if record.revision == revision && record.claim().is_some_and(|it| it.node == node) {
+            self.edit(number, |record| {
+                if let RecordState::Claimed(claim) = &mut record.state {
+                    claim.until_ms = 0;
+                }
+            });
+        }
+        let Some(cause) = cause else {
+            return Ok(());
+        };
+        let failing = &mut self.header.failing;
+        failing.retain(|_, at| now_ms.abs_diff(*at) < FAILING_MS);
+        failing.insert(node, now_ms);
+        if self.pending().next().is_some_and(|it| it.number == number) {
+            self.header.blocked = Some((number, cause.to_owned()));
+            self.header.failures += 1;
+        }
         Ok(())
     }
 
@@ -252,6 +405,11 @@ impl WriteLog {
             shards
                 .is_some_and(|shards| place < shards.nodes.len() && !shards.nodes.contains(&node)),
         )?;
+        self.set_holder(id, place, node);
+        Ok(())
+    }
+
+    fn set_holder(&mut self, id: WriteId, place: usize, node: NodeId) {
         for number in self.numbers_of(id) {
             self.edit(number, |record| {
                 if let Change::Put(content) = &mut record.change
@@ -264,7 +422,6 @@ impl WriteLog {
                 }
             });
         }
-        Ok(())
     }
 
     /// Skips the pending records among `numbers`. The source of a discarded rename keeps its old
@@ -300,6 +457,11 @@ impl WriteLog {
             let Some(record) = self.record(number) else {
                 continue;
             };
+            if record.change == Change::SetAttributes {
+                // Releases with format 5 do not see this record.
+                self.settle_successor(number);
+                continue;
+            }
             let copies = self.copies_of(record);
             let is_only_stored = record
                 .content()

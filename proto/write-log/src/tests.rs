@@ -1,5 +1,7 @@
-//! Tests of single rules. `model` tests them together.
+//! Tests of single rules, with commits of format 5. `format_6` has the later rules, and `model`
+//! tests all together.
 
+mod format_6;
 mod model;
 
 use millpond_proto::{FileVersion, NodeId};

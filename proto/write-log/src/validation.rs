@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use millpond_proto::FileVersion;
 
-use crate::{Content, Expected, LogOp, MAX_BACKLOG, NewRecord};
+use crate::{Change, Commit, Content, Expected, LogOp, MAX_BACKLOG, NewRecord};
 
 /// Most records of one commit: both names of 2,000 renamed members, and some directories.
 const MAX_RECORDS: usize = 4_100;
@@ -19,9 +19,26 @@ impl LogOp {
     /// A sentence with the rule that it breaks.
     pub fn validate(&self) -> Result<(), String> {
         match self {
-            Self::Commit(commit) => {
-                check_count(commit.records.len(), MAX_RECORDS)?;
-                commit.records.iter().try_for_each(check_record)
+            Self::Commit(commit) | Self::Note(commit)
+                if commit
+                    .records
+                    .iter()
+                    .any(|it| it.change == Change::SetAttributes) =>
+            {
+                Err("a change of attributes must be appended".to_owned())
+            }
+            Self::Note(commit)
+                if commit
+                    .records
+                    .iter()
+                    .any(|it| it.replaces == Expected::Earlier) =>
+            {
+                Err("a note must name the state of the store".to_owned())
+            }
+            Self::Commit(commit) | Self::Note(commit) => check_commit(commit),
+            Self::Append(append) => {
+                check_count(append.steps.len(), MAX_RECORDS)?;
+                check_commit(&append.commit)
             }
             Self::Amend { details, .. } => check_text("the attributes of a file", details),
             Self::Claim {
@@ -35,11 +52,19 @@ impl LogOp {
             Self::Shipped {
                 left: Some(left), ..
             } => check_version(left),
-            Self::Failed { cause, .. } => check_text("the cause of a failure", cause),
+            Self::Failed { cause, .. }
+            | Self::GiveUp {
+                cause: Some(cause), ..
+            } => check_text("the cause of a failure", cause),
             Self::Discard(numbers) => check_count(numbers.len(), 3 * MAX_BACKLOG as usize),
             _ => Ok(()),
         }
     }
+}
+
+fn check_commit(commit: &Commit) -> Result<(), String> {
+    check_count(commit.records.len(), MAX_RECORDS)?;
+    commit.records.iter().try_for_each(check_record)
 }
 
 fn check_record(record: &NewRecord) -> Result<(), String> {

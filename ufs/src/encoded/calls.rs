@@ -1,25 +1,43 @@
 //! The calls of [`Ufs`] on an encoded store.
 
+use std::fs::File;
 use std::ops::Range;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
+use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile};
 
 use super::frames::{FRAME, MOST_FRAMES};
 use super::{EncodedUfs, etag};
 use crate::error::{UfsError, UfsOp};
+use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
-use crate::ufs::{ByteStream, EntryStream, Ufs};
+use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream,
     UnfinishedUpload, Upload,
 };
 
+// A call that is missing here would get the trait's default, and not reach the store.
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl Ufs for EncodedUfs {
+    fn inodes(&self) -> Option<&dyn InodeStore> {
+        // Those calls would bypass the encoding. A volume lies above this layer.
+        None
+    }
+
+    fn file_id(&self, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
+        self.inner.file_id(object_uri, version, size)
+    }
+
+    fn lists_cheaply(&self) -> bool {
+        // The size of a listed file may take a request.
+        false
+    }
+
     fn uri(&self) -> &str {
         self.inner.uri()
     }
@@ -60,6 +78,20 @@ impl Ufs for EncodedUfs {
             true => Ok(stream::empty().boxed()),
             false => self.read_decoded(path, version, range).await,
         }
+    }
+
+    async fn read_chosen(
+        &self,
+        path: &str,
+        version: &FileVersion,
+        choose: RangeChooser<'_>,
+    ) -> Result<Option<(Range<u64>, ByteStream)>, UfsError> {
+        choose_and_read(self, path, version, choose).await
+    }
+
+    async fn open_local(&self, _: &str, _: &FileVersion) -> Result<Option<File>, UfsError> {
+        // The local file has the encoded bytes.
+        Ok(None)
     }
 
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {
@@ -242,6 +274,9 @@ impl Ufs for EncodedUfs {
             }
             ObjectCall::ListKeys(query) => &ObjectCall::ListKeys(self.stored_query(query)),
             ObjectCall::PutMarker(headers) => &ObjectCall::PutMarker(self.stored_headers(headers)),
+            ObjectCall::FormerVersion(version) => {
+                &ObjectCall::FormerVersion(etag::stored_version(version))
+            }
             call => call,
         };
         let answer = self
@@ -263,6 +298,9 @@ impl Ufs for EncodedUfs {
             (_, ObjectAnswer::Keys(batch)) => ObjectAnswer::Keys(self.shown_keys(batch)),
             (_, ObjectAnswer::Versions(page)) => {
                 ObjectAnswer::Versions(self.shown_versions(path, page).await?)
+            }
+            (_, ObjectAnswer::FormerVersion(version)) => {
+                ObjectAnswer::FormerVersion(etag::shown_version(&version))
             }
             (_, answer) => answer,
         })
@@ -293,6 +331,12 @@ impl Ufs for EncodedUfs {
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
         self.inner
             .remove_member(&self.stored_path(UfsOp::Remove, path)?)
+            .await
+    }
+
+    async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
+        self.inner
+            .remove_old_name(&self.stored_path(UfsOp::Remove, path)?)
             .await
     }
 

@@ -10,15 +10,17 @@ use crate::write::Condition;
 
 /// Returns the metadata of a file of `size` bytes whose object has the metadata `stored`.
 pub(super) fn shown_metadata(stored: Metadata, size: u64) -> Metadata {
-    let version = stored
-        .version
-        .as_ref()
-        .map(|version| replace_end(version, "\"", "-1\""));
+    let version = stored.version.as_ref().map(shown_version);
     Metadata {
         size,
         version,
         ..stored
     }
+}
+
+/// Returns the version of a file whose object has `version`.
+pub(super) fn shown_version(version: &FileVersion) -> FileVersion {
+    replace_end(version, "\"", "-1\"")
 }
 
 /// Returns the version of the object behind a file in `version`.

@@ -65,6 +65,9 @@ impl<B: ObjectBackend> ObjectTree<B> {
                 return self.copy_hidden(path, to).await.map(ObjectAnswer::Count);
             }
             ObjectCall::RemoveHidden => self.remove_hidden(path).await?,
+            ObjectCall::FormerVersion(_) => {
+                return Err(not_kept(op, self.object_uri(path), "former versions"));
+            }
             ObjectCall::CheckHidden => self.check_hidden(path).await?,
             ObjectCall::PutMarker(headers) => self.put_marker_with(op, path, headers).await?,
             ObjectCall::RemoveMarker => self.writer().delete(op, &(key()? + "/")).await?,

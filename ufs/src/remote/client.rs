@@ -3,6 +3,7 @@
 mod volume;
 
 use std::fmt;
+use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use millpond_proto::{ErrorKind, FileVersion, SpecialFile};
+use millpond_proto::{ErrorKind, FileId, FileVersion, SpecialFile};
 
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
 use super::{CallCarrier, MAX_DATA};
@@ -19,7 +20,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::inodes::{InodeStore, PatchUpload, VOLUME_PREFIX};
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
-use crate::ufs::{ByteStream, EntryStream, Ufs};
+use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read, file_id_in};
 use crate::uri::encode_path;
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
@@ -171,8 +172,35 @@ impl CarrierLink {
     }
 }
 
+// A call that is missing here would get the trait's default, and not reach the store.
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl Ufs for RemoteUfs {
+    fn file_id(&self, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
+        file_id_in(self.uri(), object_uri, version, size)
+    }
+
+    // `RemoteCall` has none of the next five. They do what the trait does by default.
+    fn lists_cheaply(&self) -> bool {
+        false
+    }
+
+    fn caveat(&self) -> Option<String> {
+        None
+    }
+
+    async fn find_conditions(&self) -> Result<(), UfsError> {
+        Ok(())
+    }
+
+    async fn sync(&self, _: &str) -> Result<(), UfsError> {
+        Ok(())
+    }
+
+    async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
+        self.remove(path).await
+    }
+
     fn inodes(&self) -> Option<&dyn InodeStore> {
         self.uri().starts_with(VOLUME_PREFIX).then_some(self as _)
     }
@@ -251,6 +279,20 @@ impl Ufs for RemoteUfs {
         let others = stream::iter(others).map(piece).buffered(PARALLEL_REQUESTS);
         let first = stream::iter([Ok(first)]);
         Ok(first.chain(others).boxed())
+    }
+
+    async fn read_chosen(
+        &self,
+        path: &str,
+        version: &FileVersion,
+        choose: RangeChooser<'_>,
+    ) -> Result<Option<(Range<u64>, ByteStream)>, UfsError> {
+        choose_and_read(self, path, version, choose).await
+    }
+
+    async fn open_local(&self, _: &str, _: &FileVersion) -> Result<Option<File>, UfsError> {
+        // The files are on another machine.
+        Ok(None)
     }
 
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {

@@ -4,6 +4,7 @@
 mod azurite;
 mod encoded_stores;
 mod erasure_stores;
+mod store;
 mod stores;
 mod suite;
 mod volume_store;

@@ -29,6 +29,9 @@ use crate::{LogCopy, WriteBackNode};
 /// much sooner, by its silence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Time for which a node that could not store a shard is chosen last.
+const AVOID_TIME: Duration = Duration::from_secs(30);
+
 /// The coordinators and nodes of a cluster, as write-back uses them.
 #[derive(Debug)]
 pub struct Cluster {
@@ -38,6 +41,8 @@ pub struct Cluster {
     logs: Mutex<HashMap<MountId, Arc<LogCopy>>>,
     /// The node of this process, which is called without the network.
     pub(crate) own_node: OnceLock<(NodeId, Weak<WriteBackNode>)>,
+    /// The time at which each node last refused a shard, as when it is full.
+    refusals: Mutex<HashMap<NodeId, Instant>>,
     tasks: TaskTracker,
 }
 
@@ -57,7 +62,7 @@ pub(crate) enum NodeCall {
     /// Answered with the entries of a directory in its last listing, or only with the named one:
     /// `Option<Vec<UfsEntry>>`, which is `None` if the directory does not exist.
     LastListing(String, Option<String>),
-    /// Tells the new state of a path that was changed without a record.
+    /// Tells the new state of a path that release 0.4.0 has changed without a record.
     Changed(String, Option<Metadata>),
 }
 
@@ -70,6 +75,7 @@ impl Cluster {
             views: watch.subscribe(),
             logs: Mutex::default(),
             own_node: OnceLock::new(),
+            refusals: Mutex::default(),
             tasks: TaskTracker::new(),
         })
     }
@@ -151,7 +157,21 @@ impl Cluster {
             .serving()
             .partition(|it| holders.contains(&it.id));
         free.shuffle(&mut rand::rng());
-        spread(taken, free, count, |node| self.nodes.is_down(node))
+        let mut refusals = self.refusals.lock();
+        refusals.retain(|_, at| at.elapsed() < AVOID_TIME);
+        spread(taken, free, count, |node| {
+            refusals.contains_key(&node) || self.nodes.is_down(node)
+        })
+    }
+
+    /// Has `node` chosen last for a while.
+    pub(crate) fn avoid(&self, node: NodeId) {
+        self.refusals.lock().insert(node, Instant::now());
+    }
+
+    /// Reports whether `node` is running, and its last call has not failed.
+    pub(crate) fn answers(&self, node: NodeId) -> bool {
+        self.is_running(node) && !self.nodes.is_down(node)
     }
 
     /// Sends `call` to `node`, with `data` if there is any, and returns the answer.

@@ -6,9 +6,10 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use millpond_proto::wire::query::{decode, encode};
 use millpond_proto::{ErrorKind, FileVersion};
-use millpond_ufs::object_call::{ObjectCall, ObjectHeaders, ObjectInfo, WRITE_ID};
-use millpond_ufs::{Abilities, Attributes, EntryKind, Metadata, Ufs};
-use millpond_write_log::{Expected, Record, WriteId};
+use millpond_ufs::object_call::{ObjectCall, ObjectHeaders, ObjectInfo, ObjectTags, WRITE_ID};
+use millpond_ufs::{Abilities, AttributeChange, Attributes, EntryKind, Metadata, Ufs};
+use millpond_write_log::{Expected, Record, RecordState, WriteId};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Result};
@@ -50,10 +51,22 @@ impl Details {
             ..Self::of_stored(metadata)
         };
         if abilities.attributes {
-            details.set_attributes(Attributes {
+            let attributes = Attributes {
                 mtime: attributes.mtime.or(now),
                 ..attributes.clone()
-            });
+            };
+            details.metadata = Metadata {
+                mode: attributes
+                    .mode
+                    .or_else(|| (kind == EntryKind::Symlink).then_some(0o777)),
+                uid: attributes.uid,
+                gid: attributes.gid,
+                mtime: attributes.mtime,
+                atime: attributes.atime,
+                ctime: now,
+                ..details.metadata
+            };
+            details.attributes = Some(attributes);
         }
         details
     }
@@ -72,37 +85,23 @@ impl Details {
         }
     }
 
-    pub(crate) fn set_attributes(&mut self, attributes: Attributes) {
-        let Attributes {
-            mode,
-            uid,
-            gid,
-            mtime,
-            atime,
-            ..
-        } = attributes;
-        self.metadata = Metadata {
-            mode,
-            uid,
-            gid,
-            mtime,
-            atime,
-            ctime: Some(SystemTime::now()),
-            ..self.metadata.clone()
-        };
-        self.attributes = Some(attributes);
+    pub(crate) fn amend(&mut self, amendment: &Amendment) {
+        amendment.apply(&mut self.metadata);
+        if let Some(attributes) = &mut self.attributes {
+            attributes.apply(&amendment.change);
+        }
+        if let Some(tags) = &amendment.tags {
+            self.headers.get_or_insert_default().tags.clone_from(tags);
+        }
     }
 
     pub(crate) fn of(record: &Record) -> Result<Self> {
-        let bytes = BASE64_STANDARD.decode(&record.details);
-        Ok(decode(&bytes.map_err(|error| {
-            Failure::new(ErrorKind::Corrupt, error.to_string())
-        })?)?)
+        from_text(&record.details)
     }
 
     /// Returns the text for a record; `None` if it would be too long.
     pub(crate) fn to_text(&self) -> Option<String> {
-        Some(BASE64_STANDARD.encode(encode(self).ok()?)).filter(|text| text.len() <= MAX_DETAILS)
+        to_text(self)
     }
 
     /// Returns the result of `stat` for a file or link with this content.
@@ -125,9 +124,68 @@ impl Details {
     }
 }
 
-/// Returns what `record` leaves at its path.
+/// The details of a record that changes attributes. They are stored like [`Details`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Amendment {
+    pub(crate) change: AttributeChange,
+    /// The tags that replace all old ones.
+    pub(crate) tags: Option<ObjectTags>,
+    at: SystemTime,
+}
+
+impl Amendment {
+    pub(crate) fn new(change: AttributeChange, tags: Option<ObjectTags>) -> Self {
+        let at = SystemTime::now();
+        Self { change, tags, at }
+    }
+
+    pub(crate) fn of(record: &Record) -> Result<Self> {
+        from_text(&record.details)
+    }
+
+    /// Returns the text for a record; `None` if it would be too long.
+    pub(crate) fn to_text(&self) -> Option<String> {
+        to_text(self)
+    }
+
+    pub(crate) fn apply(&self, metadata: &mut Metadata) {
+        let change = &self.change;
+        metadata.mode = change.mode.or(metadata.mode);
+        metadata.uid = change.uid.or(metadata.uid);
+        metadata.gid = change.gid.or(metadata.gid);
+        metadata.mtime = change.mtime.or(metadata.mtime);
+        metadata.atime = change.atime.or(metadata.atime);
+        if !change.is_empty() {
+            metadata.ctime = Some(self.at);
+        }
+    }
+}
+
+fn from_text<T: DeserializeOwned>(text: &str) -> Result<T> {
+    let bytes = BASE64_STANDARD.decode(text);
+    let bytes = bytes.map_err(|error| Failure::new(ErrorKind::Corrupt, error.to_string()))?;
+    Ok(decode(&bytes)?)
+}
+
+fn to_text<T: Serialize>(value: &T) -> Option<String> {
+    Some(BASE64_STANDARD.encode(encode(value).ok()?)).filter(|text| text.len() <= MAX_DETAILS)
+}
+
+/// Returns the version that the store has given to the file of `record`.
+pub(crate) const fn stored_version(record: &Record) -> Option<&FileVersion> {
+    match &record.state {
+        RecordState::Shipped(Expected::Version(version)) => Some(version),
+        _ => None,
+    }
+}
+
+/// Returns what `record` leaves at its path. It must not be a change of attributes.
 pub(crate) fn metadata_of(record: &Record) -> Result<Option<Metadata>> {
     Ok(match record.content() {
+        Some(_) if record.is_direct => Some(Metadata {
+            version: stored_version(record).cloned(),
+            ..Details::of(record)?.metadata
+        }),
         Some(content) => Some(Details::of(record)?.describe(content.id, content.size)),
         None if record.change.is_removal() => None,
         None => Some(Details::of(record)?.metadata),
@@ -164,18 +222,33 @@ pub(crate) async fn version_with_id(
     path: &str,
     id: WriteId,
 ) -> Result<Option<FileVersion>> {
+    let found = write_id_at(store, path).await?;
+    Ok(found.filter(|(own, _)| *own == id).map(|(_, it)| it))
+}
+
+/// Returns the write id that the object at `path` carries, and its version.
+pub(crate) async fn write_id_at(
+    store: &dyn Ufs,
+    path: &str,
+) -> Result<Option<(WriteId, FileVersion)>> {
     if store.abilities().local_files {
         let metadata = store.stat(path).await?;
         let found = store.attributes(path).await?.xattrs.remove(WRITE_ID_XATTR);
-        return Ok(metadata
-            .version
-            .filter(|_| found == Some(stamp(id, metadata.mtime))));
+        let id = found.and_then(|found| {
+            let id = std::str::from_utf8(&found).ok()?.split(' ').next()?;
+            id.parse()
+                .ok()
+                .filter(|id| found == stamp(*id, metadata.mtime))
+        });
+        return Ok(id.zip(metadata.version));
     }
     let info = ObjectInfo::try_from(store.object_call(path, &ObjectCall::Describe(None)).await?)?;
-    Ok(info
-        .metadata
-        .version
-        .filter(|_| info.headers.user.get(WRITE_ID) == Some(&id.to_string())))
+    let id = info
+        .headers
+        .user
+        .get(WRITE_ID)
+        .and_then(|id| id.parse().ok());
+    Ok(id.zip(info.metadata.version))
 }
 
 // A local file keeps its extended attributes when another program writes into it, but not its time.

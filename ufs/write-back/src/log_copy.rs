@@ -1,14 +1,18 @@
 //! A process's copy of the log of one mount, and waits for shipping.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use millpond_net::control::ControlClient;
 use millpond_proto::{ErrorKind, FileVersion, MountId};
-use millpond_write_log::{Expected, LogAnswer, LogCall, LogOp, RecordState, WriteId, WriteLog};
+use millpond_write_log::{
+    BatchAnswer, Expected, LogAnswer, LogCall, LogOp, LogRefusal, RecordState, WriteId, WriteLog,
+};
 use moka::sync::Cache;
 use parking_lot::Mutex;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use serde::de::DeserializeOwned;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::failure::{Failure, Result};
 
@@ -33,6 +37,12 @@ const LONG_FILE: u64 = 1 << 20;
 /// Number of shipped files whose version in the store is remembered.
 const MAX_SHIPPED: u64 = 20_000;
 
+/// Least time that a change takes beside others while shipping is behind: less than a request to a
+/// distant store.
+const GATHER_TIME: Duration = Duration::from_millis(20);
+
+type QueuedOp = (LogOp, oneshot::Sender<Option<LogRefusal>>);
+
 /// A copy of a log. It follows the leader's with every call.
 #[derive(Debug)]
 pub struct LogCopy {
@@ -45,6 +55,36 @@ pub struct LogCopy {
     refreshed: tokio::sync::Mutex<Option<Instant>>,
     /// The store's versions of shipped files, for those that stay open after their release.
     pub(crate) shipped: Cache<(WriteId, String), FileVersion>,
+    /// The operations for the next call, and the lock of the one in flight.
+    queued: Mutex<Vec<QueuedOp>>,
+    sending: tokio::sync::Mutex<()>,
+    /// The number of changes that this process has [begun](Self::begin).
+    writers: AtomicUsize,
+}
+
+/// A change between its beginning and its commit.
+#[derive(Debug)]
+pub(crate) struct Begun<'a> {
+    log: &'a LogCopy,
+    /// The change follows the records up to this number.
+    pub(crate) head: u64,
+    at: Instant,
+}
+
+impl Begun<'_> {
+    /// Lets other writers begin, if shipping is behind. Only changes that overlap are shipped
+    /// together, so very fast commits would form long chains.
+    pub(crate) async fn gather(&self) {
+        if self.log.writers.load(Ordering::Relaxed) > 1 && self.log.read(WriteLog::is_crowded) {
+            sleep_until(self.at + GATHER_TIME).await;
+        }
+    }
+}
+
+impl Drop for Begun<'_> {
+    fn drop(&mut self) {
+        self.log.writers.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl LogCopy {
@@ -57,6 +97,9 @@ impl LogCopy {
             clock: Mutex::new((0, Instant::now())),
             refreshed: tokio::sync::Mutex::default(),
             shipped: Cache::new(MAX_SHIPPED),
+            queued: Mutex::default(),
+            sending: tokio::sync::Mutex::default(),
+            writers: AtomicUsize::new(0),
         }
     }
 
@@ -96,6 +139,17 @@ impl LogCopy {
         Ok(self.read(|log| log.header().head))
     }
 
+    /// Refreshes the copy for a change that follows all which were acknowledged before the call.
+    pub(crate) async fn begin(&self) -> Result<Begun<'_>> {
+        let head = self.refresh().await?;
+        self.writers.fetch_add(1, Ordering::Relaxed);
+        Ok(Begun {
+            log: self,
+            head,
+            at: Instant::now(),
+        })
+    }
+
     /// Waits a moment for the next change.
     pub(crate) async fn poll(&self) -> Result<()> {
         self.sync(None, POLL_MS, Instant::now()).await
@@ -106,7 +160,56 @@ impl LogCopy {
     /// # Errors
     /// The log refuses `op`; or no coordinator leads, and it may have taken place.
     pub async fn change(&self, op: LogOp) -> Result<()> {
-        self.sync(Some(op), 0, Instant::now()).await
+        let asked = Instant::now();
+        if is_frequent(&op)
+            && let Some(refusal) = self.change_in_batch(op.clone(), asked).await
+        {
+            return refusal.map_or(Ok(()), |refusal| Err(refusal.into()));
+        }
+        match self.sync(Some(op.clone()), 0, asked).await {
+            Err(error) if self.lacks_format_6(&error) => match in_format_5(op) {
+                Some(op) => self.sync(Some(op), 0, asked).await,
+                None => Err(error),
+            },
+            changed => changed,
+        }
+    }
+
+    /// Reports whether `error` may mean that a coordinator runs a release with format 5.
+    pub(crate) fn lacks_format_6(&self, error: &Failure) -> bool {
+        matches!(
+            error,
+            Failure::Other(ErrorKind::Invalid | ErrorKind::Unsupported, _)
+        ) && !self.read(|log| log.header().is_format_6)
+    }
+
+    /// Sends `op` with all that arrive during one call, so that they share an answer with the log's
+    /// changes. Returns its refusal; `None` if the call has failed, or its sender has given up.
+    async fn change_in_batch(&self, op: LogOp, asked: Instant) -> Option<Option<LogRefusal>> {
+        let (reply, mut answer) = oneshot::channel();
+        self.queued.lock().push((op, reply));
+        let _sending = tokio::select! {
+            biased;
+            refusal = &mut answer => return refusal.ok(),
+            sending = self.sending.lock() => sending,
+        };
+        let queued = std::mem::take(&mut *self.queued.lock());
+        let wanted = queued.into_iter().filter(|(_, reply)| !reply.is_closed());
+        let (ops, replies): (Vec<_>, Vec<_>) = wanted.unzip();
+        if !ops.is_empty() {
+            let call = LogCall::Batch {
+                mount: self.mount,
+                known: self.read(|log| log.header().position),
+                ops,
+            };
+            let batch: BatchAnswer = self.call(&call, asked).await.ok()?;
+            self.follow(batch.answer).ok()?;
+            for (reply, refusal) in replies.into_iter().zip(batch.refusals) {
+                // The caller may have given up.
+                let _ = reply.send(refusal);
+            }
+        }
+        answer.await.ok()
     }
 
     /// Waits until the store has every change that was acknowledged before the call.
@@ -142,8 +245,12 @@ impl LogCopy {
                 first.content().filter(|it| it.size >= LONG_FILE)?;
                 first.claim().cloned()
             });
-            let is_at_work =
-                now.1 == failures && claim.is_some_and(|claim| claim.holds(self.now_ms()));
+            let is_at_work = claim.is_some_and(|claim| {
+                let is_sound = |log: &WriteLog| {
+                    log.header().is_format_6 && log.failed_at(claim.node, self.now_ms()).is_none()
+                };
+                claim.holds(self.now_ms()) && (now.1 == failures || self.read(is_sound))
+            });
             if now.0 != first {
                 ((first, failures), since) = (now, Instant::now());
             } else if is_at_work {
@@ -170,11 +277,20 @@ impl LogCopy {
             op,
             wait_ms,
         };
+        self.follow(self.call(&call, asked).await?)
+    }
+
+    /// Repeats `call` while no coordinator leads.
+    async fn call<T: DeserializeOwned + Send + 'static>(
+        &self,
+        call: &LogCall,
+        asked: Instant,
+    ) -> Result<T> {
         let mut cause = "no coordinator leads".to_owned();
         while asked.elapsed() < LEADER_TIMEOUT {
-            match self.control.write_back::<LogAnswer>(&call).await {
+            match self.control.write_back(call).await {
                 Err(error) if error.kind().is_transient() => cause = error.to_string(),
-                answer => return self.follow(answer?),
+                answer => return Ok(answer?),
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -203,5 +319,23 @@ impl LogCopy {
             true
         });
         answer.refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+}
+
+/// Reports whether `op` is short, and one of those that each file takes.
+fn is_frequent(op: &LogOp) -> bool {
+    match op {
+        LogOp::Append(append) => append.commit.records.len() <= 2,
+        LogOp::Claim { .. } | LogOp::Shipped { .. } => true,
+        _ => false,
+    }
+}
+
+/// Returns the operation of format 5 that comes closest to `op`.
+fn in_format_5(op: LogOp) -> Option<LogOp> {
+    match op {
+        LogOp::Append(append) => Some(LogOp::Commit(append.commit)),
+        LogOp::GiveUp { number, cause, .. } => cause.map(|cause| LogOp::Failed { number, cause }),
+        _ => None,
     }
 }

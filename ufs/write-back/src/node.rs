@@ -6,11 +6,15 @@
 //! | `lease` | a shipper's claim on one record |
 //! | `shipment` | the way of one record into the store, and conflicts with other programs |
 //! | `sending` | the upload of a file from its shards |
-//! | `upkeep` | repair and release of shards |
+//! | `refusals` | the test of whether the store refuses one change for good |
+//! | `repair` | shards that are lost, damaged, or under another node's name |
+//! | `upkeep` | the release of shards |
 //! | `listings` | the last listings of directories, for outages of the store |
 
 mod lease;
 mod listings;
+mod refusals;
+mod repair;
 mod schedule;
 mod sending;
 mod shipment;
@@ -18,7 +22,7 @@ mod upkeep;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -28,18 +32,24 @@ use millpond_proto::metadata::MetadataOptions;
 use millpond_proto::wire::query::{decode, encode};
 use millpond_proto::{ErrorKind, Mount, MountId, NodeId};
 use millpond_ufs::{Ufs, UfsContext};
-use millpond_write_log::LogOp;
+use millpond_write_log::Record;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::listings::Listings;
+use self::refusals::Refusals;
+use self::schedule::give_up;
 use crate::cluster::NodeCall;
 use crate::failure::{Failure, Result, blocking};
+use crate::shards::ShardId;
 use crate::{Cluster, LogCopy, ShardStore, log_of};
 
 /// Interval of a node's routine checks, and the pause after a failure.
 const TICK: Duration = Duration::from_secs(1);
+
+/// Time that a piece waits while shipped shards make room for it.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The services of a cache node that write-back needs.
 pub trait NodeHooks: Debug + Send + Sync + 'static {
@@ -57,8 +67,8 @@ pub struct WriteBackNode {
     cluster: Arc<Cluster>,
     shards: Arc<ShardStore>,
     listings: Mutex<HashMap<MountId, Listings>>,
-    /// One permit for each MiB that shipping may hold in memory, and their number.
-    memory: (Semaphore, u32),
+    /// KiB that shipping may hold in memory, and the number of mounts that have a share of them.
+    memory: (u32, AtomicU32),
     /// The last time at which a piece found no room.
     was_full: Mutex<Option<Instant>>,
 }
@@ -72,18 +82,23 @@ struct Shipper {
     store: Arc<dyn Ufs>,
     /// True once the store was tested for checking the conditions of writes.
     knows_conditions: AtomicBool,
+    /// The mount's share of the memory. It is its own, so that a hanging store stops no other.
+    memory: Semaphore,
+    refusals: Refusals,
 }
 
 impl WriteBackNode {
     /// Returns the node `me` of `cluster`, whose shipping takes at most `memory` bytes.
     pub fn new(me: NodeId, cluster: Arc<Cluster>, shards: ShardStore, memory: u64) -> Arc<Self> {
-        let permits = (memory >> 20).clamp(1, 1024) as u32;
         let node = Arc::new(Self {
             me,
             cluster,
             shards: Arc::new(shards),
             listings: Mutex::default(),
-            memory: (Semaphore::new(permits as usize), permits),
+            memory: (
+                (memory >> 10).clamp(1 << 10, 1 << 20) as u32,
+                AtomicU32::new(1),
+            ),
             was_full: Mutex::default(),
         });
         node.cluster
@@ -124,14 +139,7 @@ impl WriteBackNode {
             NodeCall::Write(id, slot) => {
                 let piece =
                     data.ok_or_else(|| Failure::new(ErrorKind::Invalid, "the piece is empty"))?;
-                let written = blocking(move || shards.write(mount, id, slot, &piece)).await;
-                if written
-                    .as_ref()
-                    .is_err_and(|error| error.kind() == ErrorKind::Busy)
-                {
-                    *self.was_full.lock() = Some(Instant::now());
-                }
-                written?;
+                self.write_piece(mount, id, slot, Arc::new(piece)).await?;
             }
             NodeCall::Seal(..) if !self.cluster.may_keep_shards(self.me) => {
                 return Err(Failure::new(
@@ -159,6 +167,27 @@ impl WriteBackNode {
         Ok(Bytes::new())
     }
 
+    /// Stores a piece. Without room it fails at once, unless shipped shards can make some.
+    async fn write_piece(
+        &self,
+        mount: MountId,
+        id: ShardId,
+        slot: u64,
+        piece: Arc<VerifiedData>,
+    ) -> Result<()> {
+        let (began, mut may_get_room) = (Instant::now(), true);
+        loop {
+            let (shards, piece) = (Arc::clone(&self.shards), Arc::clone(&piece));
+            match blocking(move || shards.write(mount, id, slot, &piece)).await {
+                Err(error) if error.kind() == ErrorKind::Busy && may_get_room => {
+                    may_get_room =
+                        Box::pin(self.make_room()).await && began.elapsed() < ROOM_TIMEOUT;
+                }
+                written => return written,
+            }
+        }
+    }
+
     /// Works for each mount that uses write-back or still has shards here. Never returns.
     pub async fn run(self: Arc<Self>, hooks: Arc<dyn NodeHooks>) {
         let (mut views, mut workers) = (self.cluster.views.clone(), BTreeMap::new());
@@ -184,6 +213,8 @@ impl WriteBackNode {
                     );
                 }
             }
+            let shipped = wanted.values().flatten().count().max(1);
+            self.memory.1.store(shipped as u32, Ordering::Relaxed);
             self.listings
                 .lock()
                 .retain(|id, _| matches!(wanted.get(id), Some(Some(_))));
@@ -215,12 +246,14 @@ impl WriteBackNode {
         };
         let ship = async {
             let Some(mount) = &mount else { return };
-            let store = open_store(mount, &*hooks, &log).await;
+            let store = open_store(mount, &*hooks, &log, self.me).await;
             let shipper = Arc::new(Shipper {
                 node: Arc::clone(&self),
                 log: Arc::clone(&log),
                 store,
                 knows_conditions: AtomicBool::new(false),
+                memory: Semaphore::new(self.memory.0 as usize),
+                refusals: Refusals::default(),
             });
             tokio::join!(
                 shipper.ship_records(),
@@ -233,13 +266,19 @@ impl WriteBackNode {
             follow,
             Box::pin(ship),
             self.release_shards(&log),
-            Box::pin(self.repair_shards(&log))
+            Box::pin(self.repair_shards(&log)),
+            Box::pin(self.scrub_shards(&log))
         );
     }
 }
 
 /// Opens the store of `mount` as write-back sees it, and tries until that succeeds.
-async fn open_store(mount: &Mount, hooks: &dyn NodeHooks, log: &LogCopy) -> Arc<dyn Ufs> {
+async fn open_store(
+    mount: &Mount,
+    hooks: &dyn NodeHooks,
+    log: &LogCopy,
+    me: NodeId,
+) -> Arc<dyn Ufs> {
     loop {
         let below = Arc::new(OnceLock::new());
         let slot = Arc::clone(&below);
@@ -251,22 +290,15 @@ async fn open_store(mount: &Mount, hooks: &dyn NodeHooks, log: &LogCopy) -> Arc<
         if let Some(store) = below.get() {
             return Arc::clone(store);
         }
-        let first = log.read(|log| {
-            Some(
-                log.pending()
-                    .next()
-                    .filter(|first| first.claim().is_none())?
-                    .number,
-            )
+        // Records pass this node over from then on.
+        let first = log.read(|now| {
+            let is_news = |first: &&Arc<Record>| {
+                first.claim().is_none() || now.failed_at(me, log.now_ms()).is_none()
+            };
+            now.pending().next().filter(is_news).cloned()
         });
-        if let (Err(error), Some(number)) = (opened, first) {
-            tracing::warn!(mount = %mount.path, %error, "cannot ship");
-            let _ = log
-                .change(LogOp::Failed {
-                    number,
-                    cause: error.to_string(),
-                })
-                .await;
+        if let (Err(error), Some(first)) = (opened, first) {
+            give_up(log, &first, me, Some(&Failure::from(error))).await;
         }
         sleep(5 * TICK).await;
     }

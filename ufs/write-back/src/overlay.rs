@@ -7,15 +7,19 @@
 //! |---|---|
 //! | `calls` | the calls of [`Ufs`] |
 //! | `lookup` | look-ups and listings |
+//! | `logged` | what the log adds to the store's answer about one path |
 //! | `outage` | answers while the store is down |
 //! | `reading` | the bytes of a file, before and after it is shipped |
-//! | `changes` | commits; changes of one name; changes without a record |
+//! | `changes` | commits, and changes of one name |
+//! | `direct` | changes in the store itself, and their notes in the log |
 //! | `rename` | renames and copies |
 //! | `upload` | files on their way to the nodes |
 //! | `properties` | attributes, headers and tags |
 
 mod calls;
 mod changes;
+mod direct;
+mod logged;
 mod lookup;
 mod outage;
 mod properties;

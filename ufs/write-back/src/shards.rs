@@ -7,6 +7,7 @@
 pub(crate) mod file;
 pub(crate) mod reader;
 pub(crate) mod store;
+pub(crate) mod target;
 pub(crate) mod writer;
 
 use std::ops::Range;

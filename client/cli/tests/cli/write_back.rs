@@ -1,11 +1,14 @@
 //! Mounts with the option `write_back`, in clusters of real processes.
 
 mod commands;
+mod conformance;
 mod files;
 mod fixture;
 mod front_ends;
 mod kills;
 mod losses;
+mod model;
+mod shared_dir;
 mod store;
 
 /// Returns the number in the variable `MILLPOND_TEST_<name>`, or `default`.

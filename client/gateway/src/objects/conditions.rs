@@ -2,7 +2,7 @@
 
 use hyper::HeaderMap;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
-use millpond_client::{ClientError, Condition, FileSystem};
+use millpond_client::{Attr, ClientError, Condition, FileSystem};
 use millpond_proto::{ErrorKind, Refusal};
 use s3s::dto::{ETagCondition, Timestamp};
 use s3s::{S3Error, S3ErrorCode, S3Result};
@@ -82,6 +82,17 @@ impl ReadConditions {
     }
 }
 
+/// Returns the ETag that the file with `attr` had before write-back shipped it, if `list` has that.
+pub(crate) async fn former_etag(
+    fs: &FileSystem,
+    path: &str,
+    attr: &Attr,
+    list: &str,
+) -> Option<String> {
+    let former = ObjectFacts::of_file(&fs.former_attr(path, attr).await?);
+    Some(former.etag_text()).filter(|etag| lists(list, etag))
+}
+
 /// Reports whether `etag` is among the ETags in `list`, weak or strong.
 // The S3 library takes a list for one ETag, and removes only its outer quotes.
 fn lists(list: &str, etag: &str) -> bool {
@@ -148,7 +159,8 @@ impl WriteCondition {
             || lists(
                 etag,
                 &ObjectFacts::of_file(&attr).with_info(&info).etag_text(),
-            );
+            )
+            || former_etag(fs, path, &attr, etag).await.is_some();
         attr.version
             .filter(|_| is_same == must_match)
             .map(Condition::Version)

@@ -16,7 +16,7 @@ use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result, dto};
 use crate::access::rights::{NEEDS_KEY, denied};
 use crate::error::{no_such_key, other_error, read_error, with_header};
 use crate::objects::body::ObjectBody;
-use crate::objects::conditions::{ReadConditions, precondition_failed};
+use crate::objects::conditions::{ReadConditions, former_etag, precondition_failed};
 use crate::objects::facts::ObjectFacts;
 use crate::objects::key_path::KeyPath;
 use crate::objects::{checksums, headers, lookup};
@@ -92,6 +92,14 @@ impl ObjectRead {
             let needs_info = !self.conditions.is_empty() || self.part.is_some();
             if let (true, None, Some(file)) = (needs_info, &found.info, &found.file) {
                 found.set_info(Box::pin(describe(fs, path, file)).await);
+            }
+            // A download in ranges goes on when write-back gives the object the store's ETag.
+            if let (Some(dto::ETagCondition::ETag(wanted)), Some(file)) =
+                (&self.conditions.if_match, &found.file)
+                && self.conditions.check(&found.facts).is_err()
+                && let Some(etag) = former_etag(fs, path, file.attr(), wanted.value()).await
+            {
+                found.facts = found.facts.clone().with_etag(&etag);
             }
             if !found.is_replaced {
                 found.selection = self.select(&found)?;

@@ -20,62 +20,9 @@ use super::super::support::text_map;
 use super::azurite::Azurite;
 pub(super) use super::encoded_stores::{compressed, encrypted, sealed_local, sealed_s3};
 pub(super) use super::erasure_stores::erasure;
+pub(super) use super::store::{ROOT, Store};
 pub(super) use super::volume_store::{postgres_volume, volume};
 use super::web::Web;
-
-/// Prefix of the keys that the mounts of the suite show.
-pub(crate) const ROOT: &str = "root of it";
-
-/// A store under test. Keys are relative to the root that [`Store::ufs`] shows.
-#[async_trait]
-pub(crate) trait Store: Send + Sync {
-    fn put(&self, key: &str, data: &[u8]);
-    fn delete(&self, key: &str);
-    fn uri(&self) -> String;
-    fn options(&self) -> BTreeMap<String, String>;
-
-    /// Reports whether directories can be listed.
-    fn lists(&self) -> bool {
-        true
-    }
-
-    /// Waits until listings show the version of the last change too.
-    async fn settle(&self) {}
-
-    /// Reports whether a name can have a backslash.
-    fn keeps_backslashes(&self) -> bool {
-        true
-    }
-
-    /// Reports whether names are encrypted. They are shorter then, and errors name the stored object.
-    fn encrypts_names(&self) -> bool {
-        self.options().contains_key("encrypt_names")
-    }
-
-    /// Reports whether unfinished uploads are listed. In other stores they disappear by themselves.
-    fn finds_uploads(&self) -> bool {
-        true
-    }
-
-    async fn ufs(&self) -> Arc<dyn Ufs> {
-        self.ufs_with(&[]).await
-    }
-
-    async fn ufs_with(&self, extra: &[(&str, &str)]) -> Arc<dyn Ufs> {
-        let mut options = self.options();
-        options.extend(text_map(extra));
-        millpond_volume::open(&self.uri(), &options, UfsContext::detached())
-            .await
-            .unwrap()
-    }
-
-    async fn ufs_below(&self, path: &str) -> Arc<dyn Ufs> {
-        let uri = format!("{}/{path}", self.uri());
-        open(&uri, &self.options(), UfsContext::detached())
-            .await
-            .unwrap()
-    }
-}
 
 /// The stores of one kind that a rule is tested on. There are none if their server is not installed.
 pub(crate) struct Stores(pub(crate) Vec<Box<dyn Store>>);

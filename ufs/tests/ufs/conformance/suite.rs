@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use millpond_proto::{ErrorKind, FileVersion};
 use millpond_ufs::{EntryKind, Ufs, UfsEntry, UfsError, probe, read_to_bytes};
 
-use super::stores::{ROOT, Store};
+use super::store::{ROOT, Store};
 
 /// A read returns exactly the requested bytes, whatever the size of the file. An empty range needs
 /// no request.

@@ -11,12 +11,11 @@ use millpond_ufs::{
     UnfinishedUpload, read_to_bytes,
 };
 
-use super::super::support::text_map;
-use super::stores::Store;
+use super::store::Store;
 use super::suite::pattern;
 
 /// A write returns the same attributes as a later stat, and its version can be read. The replaced
-/// version is stale, except in a volume.
+/// version is stale, unless the store keeps it.
 pub(crate) async fn a_written_file_is_read_back_and_replaces_the_old_one(store: &dyn Store) {
     let ufs = store.ufs().await;
     for size in [0, 1, 70_000] {
@@ -29,7 +28,7 @@ pub(crate) async fn a_written_file_is_read_back_and_replaces_the_old_one(store: 
         assert!(read(&*ufs, "f").await == vec![2; size + 1]);
         let end = first.0.max(1);
         let stale = read_to_bytes(&*ufs, "f", &first.1, 0..end).await;
-        match ufs.inodes().is_some() && size > 0 {
+        match (ufs.inodes().is_some() || store.keeps_replaced()) && size > 0 {
             true => assert!(stale.unwrap() == vec![1; size]),
             false => assert_eq!(stale.unwrap_err().kind(), ErrorKind::Stale),
         }
@@ -450,6 +449,8 @@ pub(crate) async fn attributes_and_links_are_kept(store: &dyn Store) {
 /// The headers and user metadata of a file stay with it and its copies, until others are given.
 pub(crate) async fn headers_are_kept_by_puts_uploads_and_copies(store: &dyn Store) {
     let ufs = store.ufs().await;
+    let text_map =
+        |pairs: &[(&str, &str)]| pairs.iter().map(|it| (it.0.into(), it.1.into())).collect();
     let headers = ObjectHeaders {
         standard: text_map(&[
             ("content-type", "text/x-own"),

@@ -9,13 +9,14 @@ use std::time::Duration;
 use futures::TryStreamExt as _;
 use millpond_proto::MountId;
 use millpond_ufs::{Metadata, UfsEntry};
-use millpond_write_log::{Change, Expected, RecordState, WriteLog, ancestors};
+use millpond_write_log::{Change, Record, RecordState, WriteLog, ancestors};
 use tokio::time::{Instant, sleep};
 
 use super::{Shipper, TICK, WriteBackNode};
-use crate::details::metadata_of;
+use crate::details::{Amendment, metadata_of, stored_version};
 use crate::failure::{Result, if_found};
 use crate::overlay::{below, split};
+use crate::shared_dir::check_mark;
 
 /// Directories that are listed at the start, the outermost first.
 const FIRST_DIRS: usize = 16;
@@ -103,34 +104,53 @@ impl Listings {
             // Records were released unseen.
             self.used.extend(std::mem::take(&mut self.dirs).into_keys());
         }
-        for record in log
-            .changed_since(self.revision)
-            .filter(|record| !record.is_upload_part())
-        {
-            self.used
-                .extend(ancestors(&record.path).chain([""]).map(str::to_owned));
-            // A shipped record changes again when a copy of it is shipped.
-            let last_shipped = log
-                .history(&record.path)
-                .find(|it| matches!(it.state, RecordState::Shipped(_)));
-            let Some(record) = last_shipped.filter(|last| last.number == record.number) else {
-                continue;
-            };
-            match (metadata_of(record), &record.state) {
-                (Ok(Some(metadata)), _) if record.change == Change::MakeDir => {
-                    self.make_dir(&record.path, metadata)
+        let changed = log.changed_since(self.revision);
+        for record in changed.filter(|record| !record.is_upload_part()) {
+            for dir in ancestors(&record.path).chain([""]) {
+                if !self.used.contains(dir) {
+                    self.used.insert(dir.to_owned());
                 }
-                (Ok(Some(metadata)), RecordState::Shipped(Expected::Version(version))) => self.set(
-                    &record.path,
-                    Some(Metadata {
-                        version: Some(version.clone()),
-                        ..metadata
-                    }),
-                ),
-                (metadata, _) => self.set(&record.path, metadata.ok().flatten()),
+            }
+            // A shipped record changes again when a copy of it is shipped, or it gets a new version.
+            let is_shipped = |it: &Record| matches!(it.state, RecordState::Shipped(_));
+            let later = log
+                .history(&record.path)
+                .take_while(|it| it.number > record.number);
+            let later: Vec<_> = later.filter(|it| is_shipped(it)).collect();
+            if is_shipped(record) && later.iter().all(|it| it.change == Change::SetAttributes) {
+                self.apply(record);
+                later.into_iter().rev().for_each(|it| self.apply(it));
             }
         }
         (self.revision, self.high_water) = (log.header().position.revision, log.high_water());
+    }
+
+    /// Notes the effect of a shipped `record`.
+    fn apply(&mut self, record: &Record) {
+        let (dir, name) = split(&record.path);
+        let version = stored_version(record).cloned();
+        if record.change == Change::SetAttributes {
+            if let Some((_, Some(entries))) = self.dirs.get_mut(dir)
+                && let (Some(metadata), Ok(amendment)) =
+                    (entries.get_mut(name), Amendment::of(record))
+            {
+                amendment.apply(metadata);
+                metadata.version = version;
+            }
+            return;
+        }
+        match metadata_of(record) {
+            Ok(Some(metadata)) if record.change == Change::MakeDir && !record.is_direct => {
+                self.make_dir(&record.path, metadata);
+            }
+            Ok(metadata) => self.set(&record.path, metadata.map(|it| Metadata { version, ..it })),
+            // Only the store knows what is there, so its directory has to be listed again.
+            Err(_) => {
+                self.set(&record.path, Some(Metadata::directory()));
+                self.dirs.remove(dir);
+                self.used.insert(dir.to_owned());
+            }
+        }
     }
 
     /// Returns the next directory that has got a record, and has no recent listing.
@@ -220,6 +240,7 @@ impl Shipper {
     /// Lists `dir` in the store, and returns its subdirectories.
     async fn list(&self, dir: &str) -> Result<Vec<String>> {
         self.log.refresh().await?;
+        check_mark(&*self.store, &self.log).await?;
         let revision = self.log.read(|log| log.header().position.revision);
         let (mut pages, mut entries) = (self.store.list(dir), Entries::new());
         while entries.len() <= MAX_ENTRIES {

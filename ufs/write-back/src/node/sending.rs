@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -10,7 +11,7 @@ use millpond_ufs::{Attributes, Condition, Metadata, Upload, read_to_bytes};
 use millpond_write_log::Content;
 use tokio::sync::SemaphorePermit;
 
-use super::shipment::Shipment;
+use super::shipment::{Shipment, is_of_parent};
 use crate::details::{Details, add_write_id, version_with_id};
 use crate::failure::{Failure, Result, if_found};
 use crate::overlay::split;
@@ -61,7 +62,7 @@ impl Shipment<'_> {
         };
         let metadata = self
             .lease
-            .within(upload.complete(content.size, condition))
+            .within(self.with_parents(path, || upload.complete(content.size, condition)))
             .await?;
         *self.upload.lock() = None;
         Ok(metadata)
@@ -74,9 +75,13 @@ impl Shipment<'_> {
         content: &Content,
     ) -> Result<Arc<dyn Upload>> {
         let attributes = self.attributes(path, content).await?;
-        let upload = match if_found(self.store.upload(path, &attributes).await)? {
+        let upload = match self.store.upload(path, &attributes).await {
+            Err(error) if self.store.abilities().local_files && is_of_parent(&error) => None,
+            begun => Some(begun?),
+        };
+        let upload = match upload {
             Some(upload) => upload,
-            // Unlike an upload, new directories are visible.
+            // Unlike an upload, changes of its directories are visible.
             None => {
                 self.lease
                     .within(self.with_parents(path, || self.store.upload(path, &attributes)))
@@ -152,11 +157,9 @@ impl Shipment<'_> {
         if len == 0 {
             return Ok((Bytes::new(), None));
         }
-        let (memory, limit) = &node.memory;
-        let permit = memory
-            .acquire_many(len.div_ceil(1 << 20).min((*limit).into()) as u32)
-            .await
-            .ok();
+        let (limit, mounts) = (node.memory.0, node.memory.1.load(Ordering::Relaxed));
+        let weight = (len.div_ceil(1 << 10) * u64::from(mounts)).min(limit.into());
+        let permit = self.shipper.memory.acquire_many(weight as u32).await.ok();
         let reader = log
             .read(|now| ShardReader::of(&node.cluster, log.mount, now.record(self.record.number)?));
         let reader =

@@ -7,20 +7,28 @@ use std::time::SystemTime;
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
-use millpond_ufs::{Attributes, Condition, Metadata, RenameMode, Ufs, UfsError, Upload};
-use millpond_write_log::{Change, Content, Expected, LogOp, Record, Source, ancestors};
+use millpond_ufs::{
+    AttributeChange, Attributes, Condition, Metadata, RenameMode, Ufs, UfsError, Upload,
+};
+use millpond_write_log::{
+    Change, Content, Expected, LogOp, LogRefusal, Record, Source, WriteLog, ancestors,
+};
 use parking_lot::Mutex;
-use rustix::process::{geteuid, getgroups};
+use rustix::process::geteuid;
 
 use super::Shipper;
 use super::lease::Lease;
 use super::sending::part_len;
-use crate::details::{Details, is_same_content, state_of};
+use crate::details::{Amendment, Details, is_same_content, state_of};
 use crate::failure::{Failure, Result, if_found};
 use crate::overlay::split;
+use crate::shared_dir::{check_mark, drop_foreign_owner};
 
 /// The directory for files whose path another program has written meanwhile.
 const CONFLICTS_DIR: &str = ".millpond-conflicts";
+
+/// Records among which a removal looks for others that were shipped beside it.
+const MAX_NEIGHBOURS: usize = 1024;
 
 /// One attempt to ship a record.
 #[derive(Debug)]
@@ -58,6 +66,7 @@ impl Shipment<'_> {
     /// Returns the new state of the path; `None` after a conflict.
     async fn run(&self) -> Result<Option<Expected>> {
         let (record, log) = (self.record, &self.shipper.log);
+        check_mark(self.store, log).await?;
         // A predecessor whose turn it was may have finished, which is checked before any upload.
         let may_be_done = record.claim().is_some() && log.read(|log| log.is_turn_of(record));
         let long = record
@@ -79,8 +88,16 @@ impl Shipment<'_> {
             if let Some((content, upload)) = long.zip(own) {
                 self.send_parts(&*upload, content).await?;
             }
-            let _ = log.subscribe().wait_for(|log| log.is_turn_of(record)).await;
-            Box::pin(self.publish()).await
+            // Behind a record that fails, only an upload is worth a claim.
+            let is_over = |log: &WriteLog| {
+                log.is_turn_of(record) || long.is_none() && log.header().blocked.is_some()
+            };
+            let _ = log.subscribe().wait_for(is_over).await;
+            if !log.read(|log| log.is_turn_of(record)) {
+                return Err(LogRefusal::Outdated.into());
+            }
+            let left = Box::pin(self.publish()).await?;
+            check_mark(self.store, log).await.map(|()| left)
         };
         tokio::select! {
             left = work => left,
@@ -95,13 +112,25 @@ impl Shipment<'_> {
             .log
             .read(|log| log.expected(log.record(record.number).map_or(record, |now| &**now)));
         let left = match &record.change {
-            Change::Put(content) => Box::pin(self.put(content, &expected)).await?,
-            Change::Remove | Change::RemoveMember => self.remove(&expected).await?,
-            Change::MakeDir => self.make_dir().await?,
-            Change::RemoveDir => self.remove_dir().await?,
+            Change::Put(content) => Box::pin(self.put(content, &expected)).await,
+            Change::Remove | Change::RemoveMember => self.remove(&expected).await,
+            Change::MakeDir => self.make_dir().await,
+            Change::RemoveDir => self.remove_dir().await,
+            Change::SetAttributes => Box::pin(self.set_attributes(&expected)).await,
         };
+        // Nothing is lost without such a change, so it need not hold up later ones.
+        let is_dispensable = record.change.is_removal() || record.change == Change::SetAttributes;
+        if let Err(error) = &left
+            && is_dispensable
+            && self.shipper.refusals.is_final(self.store, error).await
+        {
+            tracing::warn!(path, %error, "the store refuses a change for good: it counts as a conflict");
+            return Ok(None);
+        }
+        let left = left?;
         match &left {
             Some(Expected::Version(_)) => self.sync(path).await?,
+            Some(Expected::Absent) => self.keep_parent().await?,
             Some(_) => self.sync(split(path).0).await?,
             None => tracing::warn!(
                 path,
@@ -109,6 +138,72 @@ impl Shipment<'_> {
             ),
         }
         Ok(left)
+    }
+
+    /// Makes the directory of a removed entry last. In an object store, removals that are shipped
+    /// together each count on the other's key for that.
+    async fn keep_parent(&self) -> Result<()> {
+        let (record, dir) = (self.record, split(&self.record.path).0);
+        let is_beside = |other: &Arc<Record>| {
+            other.change.is_removal()
+                && other.commit != record.commit
+                && (other.after < record.number || other.concurrent.contains(&record.number))
+                && split(&other.path).0 == dir
+        };
+        let followed = match record.concurrent.is_empty() {
+            true => record.after,
+            false => record.concurrent.start - 1,
+        };
+        let is_at_risk = !self.store.abilities().local_files
+            && record.change != Change::RemoveMember
+            && !dir.is_empty()
+            && self.shipper.log.read(|log| {
+                log.records_after(followed)
+                    .take(MAX_NEIGHBOURS)
+                    .any(is_beside)
+            });
+        if !is_at_risk {
+            return self.sync(dir).await;
+        }
+        let none = Attributes::default();
+        match self.lease.within(self.store.create_dir(dir, &none)).await {
+            Err(error) if error.kind().is_transient() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    async fn set_attributes(&self, expected: &Expected) -> Result<Option<Expected>> {
+        let (store, path) = (self.store, &*self.record.path);
+        // An earlier attempt may have given the file another version.
+        let is_meant = |there: &Metadata| {
+            there.is_directory() || self.record.claim().is_some() || is_expected(expected, there)
+        };
+        if if_found(store.stat(path).await)?.filter(is_meant).is_none() {
+            return Ok(None);
+        }
+        let Amendment {
+            mut change, tags, ..
+        } = Amendment::of(self.record)?;
+        drop_foreign_owner(store, &mut change.uid, &mut change.gid);
+        if change.xattrs.values().any(Option::is_none) {
+            let present = store.attributes(path).await?.xattrs;
+            change
+                .xattrs
+                .retain(|name, value| value.is_some() || present.contains_key(name));
+        }
+        if let Some(tags) = tags {
+            let call = ObjectCall::SetTags(None, tags);
+            self.lease.within(store.object_call(path, &call)).await?;
+        }
+        let now = match change.is_empty() {
+            true => store.stat(path).await?,
+            false => {
+                self.lease
+                    .within(store.set_attributes(path, &change))
+                    .await?
+            }
+        };
+        Ok(Some(state_of(Some(&now))))
     }
 
     async fn put(&self, content: &Content, expected: &Expected) -> Result<Option<Expected>> {
@@ -134,7 +229,7 @@ impl Shipment<'_> {
         let there = if_found(self.store.stat(path).await)?;
         let condition = match &there {
             None => Condition::Absent,
-            Some(there) if is_expected(expected, there) => there
+            Some(there) if is_expected(expected, there) || self.is_saved_after(there) => there
                 .version
                 .clone()
                 .map_or(Condition::Any, Condition::Version),
@@ -149,6 +244,17 @@ impl Shipment<'_> {
             }
             written => Ok(written?.map(|it| state_of(Some(&it)))),
         }
+    }
+
+    /// Reports whether the file `there` has caused a conflict before this record was committed. The
+    /// record then replaces it, as it would on a plain mount.
+    fn is_saved_after(&self, there: &Metadata) -> bool {
+        let written_ms = self.shipper.log.read(|log| {
+            log.record(self.record.number)
+                .filter(|it| it.is_contested)?
+                .written_ms
+        });
+        written_ms.is_some_and(|at| is_expected(&Expected::OlderThan(at), there))
     }
 
     /// Saves a file whose path belongs to another program now.
@@ -248,11 +354,33 @@ impl Shipment<'_> {
             .within(self.with_parents(path, || self.store.create_dir(path, &attributes)))
             .await
         {
-            Err(error) if is_in_the_way(&error) => Ok(if_found(self.store.stat(path).await)?
-                .filter(Metadata::is_directory)
-                .map(|_| Expected::Unversioned)),
-            made => made.map(|()| Some(Expected::Unversioned)),
+            Err(error) if is_in_the_way(&error) => {}
+            made => return made.map(|()| Some(Expected::Unversioned)),
         }
+        if !if_found(self.store.stat(path).await)?.is_some_and(|it| it.is_directory()) {
+            return Ok(None);
+        }
+        // An earlier attempt, or a file below it, has made the directory without its attributes.
+        if attributes.mode.is_some() {
+            let xattrs = attributes.xattrs.into_iter();
+            let change = AttributeChange {
+                mode: attributes.mode,
+                uid: attributes.uid,
+                gid: attributes.gid,
+                xattrs: xattrs.map(|(name, value)| (name, Some(value))).collect(),
+                ..AttributeChange::default()
+            };
+            match self
+                .lease
+                .within(self.store.set_attributes(path, &change))
+                .await
+            {
+                Err(error) if error.kind().is_transient() => return Err(error),
+                Err(error) => tracing::warn!(path, %error, "a directory keeps its old attributes"),
+                Ok(_) => {}
+            }
+        }
+        Ok(Some(Expected::Unversioned))
     }
 
     async fn remove_dir(&self) -> Result<Option<Expected>> {
@@ -280,25 +408,31 @@ impl Shipment<'_> {
     /// the refusal would block the log.
     pub(super) fn plain_attributes(&self) -> Result<Attributes> {
         let mut attributes = Details::of(self.record)?.to_attributes();
-        if self.store.abilities().local_files && !geteuid().is_root() {
-            let groups = getgroups().unwrap_or_default();
-            attributes.uid = None;
-            attributes
-                .gid
-                .take_if(|gid| groups.iter().all(|own| own.as_raw() != *gid));
-        }
+        drop_foreign_owner(self.store, &mut attributes.uid, &mut attributes.gid);
         Ok(attributes)
     }
 
-    /// Runs `make`, and again after creating the parents of `path` if a local directory lacks them.
+    /// Runs `make`, and again if a local directory lacks the parents of `path` or protects it.
     pub(super) async fn with_parents<T, F>(&self, path: &str, make: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T, UfsError>>,
     {
-        match make().await {
-            Err(error)
-                if error.kind() == ErrorKind::NotFound && self.store.abilities().local_files => {}
+        let error = match make().await {
+            Err(error) if self.store.abilities().local_files && is_of_parent(&error) => error,
             made => return Ok(made?),
+        };
+        if error.kind() == ErrorKind::Denied {
+            // The mount has allowed the file: root wrote it, or it was open during a `chmod`.
+            let dir = split(path).0;
+            let Metadata { mode, uid, .. } = self.store.stat(dir).await?;
+            let is_own = uid == Some(geteuid().as_raw());
+            let mode = mode
+                .filter(|mode| is_own && mode & 0o200 == 0)
+                .ok_or(error)?;
+            self.set_mode(dir, mode | 0o200).await?;
+            let made = make().await;
+            self.set_mode(dir, mode).await?;
+            return Ok(made?);
         }
         for dir in ancestors(path).collect::<Vec<_>>() {
             match self.store.create_dir(dir, &Attributes::default()).await {
@@ -309,12 +443,25 @@ impl Shipment<'_> {
         Ok(make().await?)
     }
 
+    async fn set_mode(&self, path: &str, mode: u32) -> Result<()> {
+        let change = AttributeChange {
+            mode: Some(mode),
+            ..AttributeChange::default()
+        };
+        self.store.set_attributes(path, &change).await?;
+        Ok(())
+    }
+
     /// Makes a change of a local directory survive a power failure, since its shards will go.
     async fn sync(&self, path: &str) -> Result<()> {
-        if self.store.abilities().local_files {
-            if_found(self.store.sync(path).await)?;
+        if !self.store.abilities().local_files {
+            return Ok(());
         }
-        Ok(())
+        match self.store.sync(path).await {
+            // It is gone, or its mode forbids even its owner to open it.
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => Ok(()),
+            synced => Ok(synced?),
+        }
     }
 }
 
@@ -334,6 +481,11 @@ fn is_expected(expected: &Expected, there: &Metadata) -> bool {
         }
         _ => false,
     }
+}
+
+/// Reports whether a new entry in a local directory may have failed because of its parent.
+pub(super) fn is_of_parent(error: &UfsError) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied)
 }
 
 /// Reports whether a change has failed because of what is at its path.

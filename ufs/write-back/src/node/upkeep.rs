@@ -1,24 +1,18 @@
-//! Rebuilds lost shards, moves those of leaving nodes, and deletes those that the log has released.
+//! Deletes the shards that the log has released.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::NodeId;
-use millpond_write_log::{LogOp, Record, TERM_MS, WriteLog};
-use tokio::time::sleep;
+use millpond_write_log::{LogOp, TERM_MS, WriteLog};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{TICK, WriteBackNode};
 use crate::LogCopy;
-use crate::cluster::NodeCall;
-use crate::failure::{Result, blocking};
-use crate::shards::reader::ShardReader;
+use crate::failure::blocking;
+use crate::shards::ShardId;
 use crate::shards::store::Seal;
-use crate::shards::writer::{MAX_SPARES, rebuild};
-use crate::shards::{Label, ShardId};
-
-/// Age of a record at which its lost shards are rebuilt. A healthy store has most files by then.
-const REPAIR_AFTER_MS: u64 = 10_000;
 
 /// Time in which a living writer commits the shards that it has sealed.
 const COMMIT_TIME: Duration = Duration::from_secs(5);
@@ -26,9 +20,11 @@ const COMMIT_TIME: Duration = Duration::from_secs(5);
 /// The log's verdict on a sealed shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// A record names it.
+    /// A record of its file waits, or cannot be released yet.
     Needed,
-    /// None does, but one may still come.
+    /// It only serves reads, and goes when room is short.
+    Shipped,
+    /// No record names it, but one may still come.
     Loose,
     /// It belongs to a log that the coordinators have lost, and is kept for an export.
     Orphaned,
@@ -73,14 +69,32 @@ impl WriteBackNode {
         }
     }
 
-    /// Deletes released shards. Returns fate and age of those that stay without a record.
+    /// Has shipped shards released. Returns `false` if there are none left.
+    pub(super) async fn make_room(&self) -> bool {
+        *self.was_full.lock() = Some(Instant::now());
+        let mut has_shipped = false;
+        for mount in BTreeSet::from_iter(self.shards.mounts()) {
+            let log = self.cluster.log(mount);
+            let _ = timeout(TICK, log.refresh()).await;
+            let kept = self.sweep(&log).await;
+            has_shipped |= kept.iter().any(|(fate, _)| *fate == Fate::Shipped);
+        }
+        if has_shipped {
+            sleep(TICK / 4).await;
+        }
+        has_shipped
+    }
+
+    /// Deletes released shards. Returns fate and age of those that stay, and that no record needs.
     async fn sweep(&self, log: &Arc<LogCopy>) -> Vec<(Fate, Duration)> {
         let (shards, log, me) = (Arc::clone(&self.shards), Arc::clone(log), self.me);
         let sweep = move || {
             let mut kept = Vec::new();
             shards.retain(log.mount, |id, seal, age| {
                 let fate = log.read(|log| judge(log, me, id, seal));
-                kept.extend(matches!(fate, Fate::Loose | Fate::Orphaned).then_some((fate, age)));
+                kept.extend(
+                    (!matches!(fate, Fate::Needed | Fate::Released)).then_some((fate, age)),
+                );
                 fate != Fate::Released
             });
             Ok(kept)
@@ -88,11 +102,14 @@ impl WriteBackNode {
         blocking(sweep).await.unwrap_or_default()
     }
 
-    /// Waits until every unshipped file has all its shards on other nodes.
+    /// Waits until every file that is unshipped or being written has all its shards on other nodes.
     pub async fn wait_until_unneeded(&self) {
         for mount in self.shards.mounts().into_iter().collect::<BTreeSet<_>>() {
             let log = self.cluster.log(mount);
             for round in 0_u64.. {
+                let shards = Arc::clone(&self.shards);
+                let has_writer = blocking(move || Ok(shards.has_writer(mount))).await;
+                let has_writer = has_writer.unwrap_or(true);
                 let is_fresh = log.refresh().await.is_ok();
                 let awaits_commit = self
                     .sweep(&log)
@@ -105,7 +122,7 @@ impl WriteBackNode {
                         .filter(|it| it.nodes.contains(&self.me))
                         .count()
                 });
-                if is_fresh && !awaits_commit && files == 0 {
+                if is_fresh && !has_writer && !awaits_commit && files == 0 {
                     break;
                 }
                 if round % 30 == 0 {
@@ -118,108 +135,22 @@ impl WriteBackNode {
             }
         }
     }
-
-    pub(super) async fn repair_shards(&self, log: &LogCopy) {
-        loop {
-            sleep(TICK).await;
-            let now_ms = log.now_ms();
-            let numbers: Vec<u64> = log.read(|now| {
-                let old = now
-                    .pending()
-                    .filter(|record| now_ms.abs_diff(record.since_ms) >= REPAIR_AFTER_MS);
-                old.filter(|record| self.lost_place(log, record).is_some())
-                    .map(|record| record.number)
-                    .collect()
-            });
-            let mut failure = None;
-            for number in numbers {
-                failure = self.repair(log, number).await.err().or(failure);
-            }
-            if let Some(error) = failure {
-                tracing::warn!(%error, "an unshipped file has fewer shards than it should, and cannot be repaired yet");
-                sleep(5 * TICK).await;
-            }
-        }
-    }
-
-    /// Returns the shard of `record` that this node has to rebuild: its own if that is gone, and as
-    /// the first running holder, those of nodes that are dead or leaving.
-    fn lost_place(&self, log: &LogCopy, record: &Record) -> Option<usize> {
-        let (nodes, content) = (&record.shards()?.nodes, record.content()?.id);
-        let place = nodes.iter().position(|node| *node == self.me)?;
-        if !self.shards.has(log.mount, ShardId { content, place })
-            && self.cluster.may_keep_shards(self.me)
-        {
-            return Some(place);
-        }
-        let is_first = nodes[..place]
-            .iter()
-            .all(|node| !self.cluster.is_running(*node));
-        nodes
-            .iter()
-            .position(|node| is_first && !self.cluster.may_keep_shards(*node))
-    }
-
-    async fn repair(&self, log: &LogCopy, number: u64) -> Result<()> {
-        let Some(record) = log.read(|log| log.record(number).filter(|it| it.is_pending()).cloned())
-        else {
-            return Ok(());
-        };
-        let (Some(place), Some(shards), Some(reader)) = (
-            self.lost_place(log, &record),
-            record.shards(),
-            ShardReader::of(&self.cluster, log.mount, &record),
-        ) else {
-            return Ok(());
-        };
-        let old = shards.nodes[place];
-        let mut spares = self.cluster.choose_nodes(&shards.nodes, MAX_SPARES);
-        if self.cluster.may_keep_shards(old) {
-            spares.insert(0, old);
-        }
-        let label = Label {
-            written_ms: record.since_ms,
-            ..Label::new(log, &record.path, shards.layout, shards.parts.clone())
-        };
-        let node = rebuild(&self.cluster, log.mount, &reader, &label, place, spares).await?;
-        if node != old {
-            // A long shard takes more than a term. Sealing it again only renews that.
-            let label = Label::new(log, &record.path, shards.layout, label.parts);
-            let (id, term) = (
-                ShardId {
-                    content: reader.content,
-                    place,
-                },
-                label.term,
-            );
-            self.cluster
-                .call(node, log.mount, NodeCall::Seal(id, label, 0), None)
-                .await?;
-            log.change(LogOp::Moved {
-                id: reader.content,
-                place,
-                node,
-                term,
-            })
-            .await?;
-        }
-        tracing::info!(path = record.path, from = %old, to = %node, "rebuilt a shard");
-        Ok(())
-    }
 }
 
 /// Decides about the shard `id` of the node `me`, and notes in `seal` which record needs it.
 fn judge(log: &WriteLog, me: NodeId, id: ShardId, seal: &mut Seal) -> Fate {
     let header = log.header();
     let latest = log.with_content(id.content).next();
+    // Under another node's name it may still be the only one, as when its disk has moved here.
+    let waits = log.with_content(id.content).any(|it| it.is_pending());
+    let holder = latest.and_then(|record| record.shards()?.nodes.get(id.place));
     match latest {
-        Some(record)
-            if record
-                .shards()
-                .is_some_and(|shards| shards.nodes.get(id.place) == Some(&me)) =>
-        {
+        Some(record) if waits || holder == Some(&me) => {
             (seal.log, seal.record) = (header.position.log, Some(record.number));
-            Fate::Needed
+            match record.number <= log.high_water() {
+                true => Fate::Shipped,
+                false => Fate::Needed,
+            }
         }
         _ if seal.log != header.position.log => Fate::Orphaned,
         None if seal.record.is_some_and(|number| number <= header.low_water) => Fate::Released,

@@ -5,9 +5,10 @@ use std::ops::Range;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use millpond_proto::{FileVersion, Refusal, SpecialFile};
+use millpond_proto::{FileId, FileVersion, Refusal, SpecialFile};
+use millpond_ufs::inodes::InodeStore;
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
-use millpond_ufs::ufs::{ByteStream, EntryStream, RangeChooser};
+use millpond_ufs::ufs::{ByteStream, EntryStream, RangeChooser, choose_and_read};
 use millpond_ufs::write::UnfinishedStream;
 use millpond_ufs::{
     Abilities, AttributeChange, Attributes, Condition, Metadata, NamePage, RenameMode, Space, Ufs,
@@ -16,7 +17,7 @@ use millpond_ufs::{
 use millpond_write_log::{Change, WriteId};
 
 use super::WriteBackUfs;
-use super::changes::CommitKind;
+use super::changes::{CommitKind, check_form};
 use super::upload::UPLOAD_PREFIX;
 use crate::failure::{Failure, Result, if_found};
 
@@ -33,13 +34,29 @@ impl WriteBackUfs {
         path: &str,
         call: impl Future<Output = Result<T>>,
     ) -> Result<T, UfsError> {
+        check_form(path).map_err(self.error_of(op, path))?;
         self.log.refresh().await.map_err(self.error_of(op, path))?;
         Box::pin(call).await.map_err(self.error_of(op, path))
     }
 }
 
+// A call that is missing here would get the trait's default, and reach neither log nor store.
+#[deny(clippy::missing_trait_methods)]
 #[async_trait]
 impl Ufs for WriteBackUfs {
+    fn inodes(&self) -> Option<&dyn InodeStore> {
+        // Those calls would bypass the log. Volumes have no write-back.
+        None
+    }
+
+    fn file_id(&self, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
+        self.store.file_id(object_uri, version, size)
+    }
+
+    fn lists_cheaply(&self) -> bool {
+        self.store.lists_cheaply()
+    }
+
     fn uri(&self) -> &str {
         self.store.uri()
     }
@@ -62,7 +79,7 @@ impl Ufs for WriteBackUfs {
     fn list(&self, dir: &str) -> EntryStream {
         let (ufs, dir) = (self.clone(), dir.to_owned());
         stream::once(async move {
-            ufs.with_fresh_log(UfsOp::List, &dir, ufs.entries(&dir))
+            ufs.with_fresh_log(UfsOp::List, &dir, ufs.shown_entries(&dir))
                 .await
         })
         .try_flatten()
@@ -113,13 +130,7 @@ impl Ufs for WriteBackUfs {
         if self.content_of(path, version).is_none() {
             return self.store.read_chosen(path, version, choose).await;
         }
-        let Some(range) = choose() else {
-            return Ok(None);
-        };
-        Ok(Some((
-            range.clone(),
-            self.read(path, version, range).await?,
-        )))
+        choose_and_read(self, path, version, choose).await
     }
 
     async fn open_local(

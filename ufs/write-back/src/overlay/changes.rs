@@ -1,24 +1,25 @@
-//! Commits, the changes of one name, and changes that go to the store without a record.
+//! Commits, and the changes of one name.
 
 use futures::TryStreamExt as _;
-use futures::future::{BoxFuture, join_all, ready};
+use futures::future::{BoxFuture, ready};
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::name::{NameFault, find_fault, is_well_formed};
 use millpond_ufs::object_call::ObjectCall;
-use millpond_ufs::{Attributes, Condition, EntryKind, UfsError};
-use millpond_write_log::{Change, Commit, Content, LogOp, LogRefusal, NewRecord, WriteId};
+use millpond_ufs::{Attributes, Condition, EntryKind};
+use millpond_write_log::{Append, Change, Commit, Content, LogOp, LogRefusal, NewRecord, WriteId};
 
 use super::WriteBackUfs;
 use super::lookup::{Found, covers};
 use super::outage::Answer;
 use super::reading::replaced;
-use crate::cluster::NodeCall;
 use crate::details::Details;
 use crate::failure::{Failure, Result, if_found};
+use crate::log_copy::Begun;
 use crate::shards::Label;
+use crate::shared_dir;
 
 /// Most times that a change is planned again because others were faster.
-pub(super) const MAX_RACES: usize = 1000;
+const MAX_RACES: usize = 1000;
 
 /// Length of a key that every store takes.
 const MAX_KEY: usize = 1024;
@@ -34,6 +35,25 @@ pub(super) enum CommitKind<'a> {
     Rename,
     /// It brings the new shards with this label.
     Shards(&'a Label),
+    /// The store has its changes already.
+    Note,
+}
+
+/// The records of a commit.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) records: Vec<NewRecord>,
+    /// The lengths of the runs that may be shipped together; empty if each follows the last.
+    pub(super) steps: Vec<usize>,
+}
+
+impl From<Vec<NewRecord>> for Plan {
+    fn from(records: Vec<NewRecord>) -> Self {
+        Self {
+            records,
+            steps: Vec::new(),
+        }
+    }
 }
 
 impl Found {
@@ -61,19 +81,33 @@ impl WriteBackUfs {
     pub(super) async fn commit<'a>(
         &self,
         kind: CommitKind<'_>,
-        plan: impl Fn() -> BoxFuture<'a, Result<Vec<NewRecord>>>,
+        plan: impl Fn() -> BoxFuture<'a, Result<Plan>>,
     ) -> Result<()> {
         self.check_writable()?;
+        self.commit_begun(&self.log.begin().await?, kind, plan)
+            .await
+    }
+
+    /// Does the same for a change that has `begun` earlier.
+    pub(super) async fn commit_begun<'a>(
+        &self,
+        begun: &Begun<'_>,
+        kind: CommitKind<'_>,
+        plan: impl Fn() -> BoxFuture<'a, Result<Plan>>,
+    ) -> Result<()> {
         let (id, mut absent_until) = (rand::random(), None);
-        // The writer of shards has refreshed the copy while it sent them.
-        if !(matches!(kind, CommitKind::Shards(_)) && self.log.is_recent()) {
+        if let Err(error) = Box::pin(shared_dir::mark(&*self.store, &self.log)).await {
+            tracing::debug!(%error, "the store has no mark by which nodes recognise it");
+        }
+        if !self.log.is_recent() {
             self.log.refresh().await?;
         }
         for _ in 0..MAX_RACES {
             let (mut log, seen) = self
                 .log
                 .read(|log| (log.header().position.log, log.header().head));
-            let records = plan().await?;
+            let Plan { records, steps } = plan().await?;
+            let count = records.len();
             let Some(first) = records.first().map(|first| first.path.clone()) else {
                 return Ok(());
             };
@@ -91,7 +125,12 @@ impl WriteBackUfs {
                 is_rename,
                 records,
             };
-            let refusal = match self.log.change(LogOp::Commit(commit)).await {
+            let op = match kind {
+                CommitKind::Note => LogOp::Note(commit),
+                _ => LogOp::Append(Append::new(commit, begun.head, steps)),
+            };
+            begun.gather().await;
+            let refusal = match self.log.change(op).await {
                 Err(Failure::Log(refusal @ (LogRefusal::Outdated | LogRefusal::Full))) => refusal,
                 result => return result,
             };
@@ -107,16 +146,16 @@ impl WriteBackUfs {
             }
             absent_until = Some(head);
             if refusal == LogRefusal::Full {
-                self.wait_for_room().await?;
+                self.wait_for_room(count).await?;
             }
         }
         Err(LogRefusal::Outdated.into())
     }
 
-    /// Slows a writer to the pace of shipping while the log is full.
-    pub(super) async fn wait_for_room(&self) -> Result<()> {
+    /// Slows the writer of `records` to the pace of shipping while the log is full.
+    pub(super) async fn wait_for_room(&self, records: usize) -> Result<()> {
         self.log
-            .ship_until(|log| !log.is_full())
+            .ship_until(|log| log.has_room_for(records))
             .await
             .map_err(|error| match error.kind() {
                 ErrorKind::Timeout => Failure::refused(
@@ -139,11 +178,11 @@ impl WriteBackUfs {
                 Refusal::NameTooLong,
                 "a name is longer than 255 bytes",
             )),
-            _ if path.is_empty() || !is_well_formed(path) => Err(Failure::new(
-                ErrorKind::Invalid,
-                "the path has empty, . or .. components",
-            )),
-            _ => Ok(()),
+            Some(NameFault::Reserved) => {
+                Err(Failure::new(ErrorKind::Invalid, "the name is reserved"))
+            }
+            _ if path.is_empty() => Err(is_a_directory()),
+            _ => check_form(path),
         }
     }
 
@@ -154,36 +193,6 @@ impl WriteBackUfs {
                 Refusal::ReadOnly,
                 "this store is read-only",
             )),
-        }
-    }
-
-    /// Makes a change of `paths` in the store itself, after all that were acknowledged before.
-    pub(super) async fn write_through<T>(
-        &self,
-        paths: &[&str],
-        change: impl Future<Output = Result<T, UfsError>>,
-    ) -> Result<T> {
-        self.log.flush().await?;
-        let result = change.await?;
-        self.tell_nodes(paths).await;
-        Ok(result)
-    }
-
-    /// Updates the nodes' last listings after a change without a record, as far as that is possible.
-    pub(super) async fn tell_nodes(&self, paths: &[&str]) {
-        for &path in paths {
-            let Ok(metadata) = if_found(self.store.stat(path).await) else {
-                continue;
-            };
-            let tell = |node| {
-                self.cluster.call(
-                    node,
-                    self.log.mount,
-                    NodeCall::Changed(path.to_owned(), metadata.clone()),
-                    None,
-                )
-            };
-            join_all(self.cluster.running_nodes().into_iter().map(tell)).await;
         }
     }
 
@@ -213,7 +222,7 @@ impl WriteBackUfs {
                     .map(|content| content.id);
                 let is_same = version == wanted
                     || logged.is_some() && logged == self.content_of(path, wanted)
-                    || logged.is_none()
+                    || WriteId::of_version(version).is_none()
                         && self.stored_condition(path, condition).await?
                             == Condition::Version(version.clone());
                 if !is_same {
@@ -253,9 +262,9 @@ impl WriteBackUfs {
             Box::pin(async {
                 let found = self.find(path).await?;
                 match &found.metadata {
-                    None if change == Change::RemoveMember => Ok(Vec::new()),
+                    None if change == Change::RemoveMember => Ok(Plan::default()),
                     _ if found.existing()?.is_directory() => Err(is_a_directory()),
-                    _ => Ok(vec![found.then(path, change.clone(), String::new())]),
+                    _ => Ok(vec![found.then(path, change.clone(), String::new())].into()),
                 }
             })
         })
@@ -273,7 +282,7 @@ impl WriteBackUfs {
             Box::pin(async {
                 let found = self.find(path).await?;
                 self.check_empty_directory(path, &found).await?;
-                Ok(vec![found.then(path, Change::RemoveDir, String::new())])
+                Ok(vec![found.then(path, Change::RemoveDir, String::new())].into())
             })
         })
         .await
@@ -345,10 +354,20 @@ impl WriteBackUfs {
             Box::pin(async {
                 let found = self.find_replaceable(path, &Condition::Absent).await?;
                 self.check_new_name(path).await?;
-                Ok(vec![found.then(path, change.clone(), details.clone())])
+                Ok(vec![found.then(path, change.clone(), details.clone())].into())
             })
         })
         .await
+    }
+}
+
+pub(super) fn check_form(path: &str) -> Result<()> {
+    match is_well_formed(path) {
+        true => Ok(()),
+        false => Err(Failure::new(
+            ErrorKind::Invalid,
+            "the path has empty, . or .. components",
+        )),
     }
 }
 

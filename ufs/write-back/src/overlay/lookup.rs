@@ -1,6 +1,6 @@
 //! Look-ups and listings. They use the copy of the log as it is: their callers refresh it.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::future::ready;
@@ -8,12 +8,14 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_proto::ErrorKind;
 use millpond_ufs::ufs::EntryStream;
 use millpond_ufs::{Metadata, NamePage, UfsEntry, UfsError};
-use millpond_write_log::{Change, Expected, Record, RecordState, WriteLog, ancestors};
+use millpond_write_log::{Change, Expected, Record, WriteLog, ancestors};
 
+use super::logged::{Logged, last_known};
 use super::outage::Answer;
 use super::{WriteBackUfs, below, split};
 use crate::details::{metadata_of, state_of};
 use crate::failure::{Failure, Result, if_found};
+use crate::shared_dir::MARK_FILE;
 
 /// Entries of a page that comes from the log alone.
 const PAGE_LEN: usize = 1000;
@@ -27,34 +29,57 @@ pub(super) struct Found {
     pub(super) record: Option<Arc<Record>>,
     /// The state that a new record at the path replaces in the store.
     pub(super) replaces: Expected,
+    /// The records of the path.
+    pub(super) logged: Logged,
 }
 
 impl Found {
-    pub(super) const fn nothing(replaces: Expected) -> Self {
+    pub(super) fn nothing(replaces: Expected) -> Self {
         Self {
             metadata: None,
             record: None,
             replaces,
+            logged: Logged::default(),
         }
     }
 
-    pub(super) fn of_record(record: Arc<Record>) -> Result<Self> {
+    /// Returns the state that `record` and the shipped changes of attributes in `logged` leave.
+    fn of_record(record: &Arc<Record>, logged: &Logged) -> Result<Self> {
+        let mut metadata = metadata_of(record)?;
+        if let Some(metadata) = &mut metadata {
+            for amendment in logged.amendments(true) {
+                amendment.apply(metadata);
+            }
+        }
         Ok(Self {
-            metadata: metadata_of(&record)?,
-            record: Some(record),
-            replaces: Expected::Earlier,
+            metadata,
+            record: Some(Arc::clone(record)),
+            ..Self::nothing(Expected::Earlier)
         })
     }
 
-    /// Returns the state that the store reports for a path whose latest record is `latest`.
-    pub(super) fn of_stored(metadata: Option<Metadata>, latest: Option<Arc<Record>>) -> Self {
-        let replaces = state_of(metadata.as_ref());
-        let is_current = |record: &Arc<Record>| matches!((&record.state, &replaces), (RecordState::Shipped(left), Expected::Version(_)) if *left == replaces);
+    /// Returns the state that the store reports for a path with the records `logged`.
+    pub(super) fn of_stored(metadata: Option<Metadata>, logged: &Logged) -> Self {
         Self {
+            record: metadata
+                .as_ref()
+                .and_then(|it| logged.record_of(it))
+                .cloned(),
+            replaces: state_of(metadata.as_ref()),
             metadata,
-            record: latest.filter(is_current),
-            replaces,
+            logged: Logged::default(),
         }
+    }
+
+    /// Adds what only the log knows.
+    pub(super) fn with(mut self, logged: Logged) -> Self {
+        if let Some(metadata) = &mut self.metadata {
+            logged.show(metadata);
+        }
+        if logged.is_amended() {
+            self.replaces = Expected::Earlier;
+        }
+        Self { logged, ..self }
     }
 
     pub(super) fn is_directory(&self) -> bool {
@@ -77,35 +102,38 @@ enum Pending {
 
 impl WriteBackUfs {
     pub(super) async fn find(&self, path: &str) -> Result<Found> {
-        let (latest, has_members, is_covered) = self.log.read(|log| {
-            let has_members =
-                pending_below(log, path).any(|(_, record)| !record.change.is_removal());
+        let keeps_attributes = self.store.abilities().attributes;
+        let (logged, known, has_members, is_covered) = self.log.read(|log| {
             (
-                log.latest(path).cloned(),
-                has_members,
+                Logged::of(log, path, keeps_attributes),
+                last_known(log, path).cloned(),
+                pending_below(log, path).any(|(_, record)| !record.change.is_removal()),
                 covers(log, split(path).0),
             )
         });
-        let mut found = match latest {
-            Some(record) if record.is_pending() => Found::of_record(record)?,
+        let mut found = match &known {
+            Some(record) if record.is_pending() => Found::of_record(record, &logged)?,
             _ if is_covered => Found::nothing(Expected::Absent),
             // The store could add nothing to that.
-            _ if has_members && !self.store.abilities().attributes => {
-                Found::nothing(Expected::Unversioned)
-            }
-            latest => self.find_stored(path, latest).await?,
+            _ if has_members && !keeps_attributes => Found::nothing(Expected::Unversioned),
+            known => self.find_stored(path, known.as_ref(), &logged).await?,
         };
         if has_members && !found.is_directory() {
             (found.metadata, found.record) = (Some(Metadata::directory()), None);
         }
-        Ok(found)
+        Ok(found.with(logged))
     }
 
-    async fn find_stored(&self, path: &str, latest: Option<Arc<Record>>) -> Result<Found> {
+    async fn find_stored(
+        &self,
+        path: &str,
+        known: Option<&Arc<Record>>,
+        logged: &Logged,
+    ) -> Result<Found> {
         let (dir, name) = split(path);
         let last_known = async {
-            if let Some(record) = &latest {
-                return Found::of_record(Arc::clone(record)).ok();
+            if let Some(record) = known {
+                return Found::of_record(record, logged).ok();
             }
             let metadata = match path {
                 "" => Some(Metadata::directory()),
@@ -115,18 +143,50 @@ impl WriteBackUfs {
                     .and_then(|mut found| Some(found.pop()?.metadata)),
             };
             Some(Found {
-                metadata,
-                ..Found::nothing(Expected::OlderThan(self.log.now_ms()))
+                replaces: Expected::OlderThan(self.log.now_ms()),
+                ..Found::of_stored(metadata, logged)
             })
         };
         let answer = self.ask(self.store.stat(path), last_known).await;
         match answer {
-            Answer::Store(stat) => Ok(Found::of_stored(if_found(stat)?, latest)),
+            Answer::Store(stat) => Ok(Found::of_stored(if_found(stat)?, logged)),
             Answer::LastKnown(found) => Ok(found),
         }
     }
 
-    /// Lists `dir`. Returns when the first page is there.
+    /// Lists `dir` as programs see it.
+    pub(super) async fn shown_entries(&self, dir: &str) -> Result<EntryStream> {
+        let logged = self.logged_below(dir, |name| !name.contains('/'));
+        let has_mark = dir.is_empty() && self.store.abilities().local_files;
+        let show = move |mut page: Vec<UfsEntry>| {
+            page.retain(|entry| !(has_mark && entry.name.starts_with(MARK_FILE)));
+            for entry in &mut page {
+                if let Some(logged) = logged.get(&entry.name) {
+                    logged.show(&mut entry.metadata);
+                }
+            }
+            page
+        };
+        Ok(self.entries(dir).await?.map_ok(show).boxed())
+    }
+
+    /// Returns the records of the `wanted` paths below `dir`, by their paths from there.
+    pub(super) fn logged_below(
+        &self,
+        dir: &str,
+        wanted: impl Fn(&str) -> bool,
+    ) -> HashMap<String, Logged> {
+        let keeps_times = self.store.abilities().attributes;
+        self.log.read(|log| {
+            let of = |path| {
+                let name = below(dir, path).filter(|name| wanted(name))?;
+                Some((name.to_owned(), Logged::of(log, path, keeps_times)))
+            };
+            log.paths_below(dir).filter_map(of).collect()
+        })
+    }
+
+    /// Lists `dir`, with the versions that the store has given. Returns with the first page.
     pub(super) async fn entries(&self, dir: &str) -> Result<EntryStream> {
         let (pending, is_covered, is_made) = self.log.read(|log| {
             let is_made = log

@@ -1,11 +1,12 @@
-//! Answers while the store is down, from the last listings that the nodes keep.
+//! Answers while the store is down or refuses everything, from the last listings that the nodes keep.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millpond_proto::ErrorKind;
 use millpond_proto::wire::query::decode;
-use millpond_ufs::{UfsEntry, UfsError, probe};
+use millpond_ufs::{Ufs, UfsEntry, UfsError, probe};
 use tokio::time::{sleep, timeout};
 
 use super::WriteBackUfs;
@@ -27,15 +28,23 @@ pub(super) enum Answer<T, K> {
 
 impl WriteBackUfs {
     /// Returns the result of `question`; or, if the store is down, that of `last_known` if it has one.
-    pub(super) async fn ask<T, K>(
+    pub(super) async fn ask<T: Send, K>(
         &self,
         question: impl Future<Output = Result<T, UfsError>>,
         last_known: impl Future<Output = Option<K>>,
     ) -> Answer<T, K> {
         let (mut question, mut failure) = (pin!(question), None);
         if !self.is_store_down() {
-            match timeout(ANSWER_TIMEOUT, &mut question).await {
+            let answer = timeout(ANSWER_TIMEOUT, &mut question).await;
+            match answer {
                 Ok(Err(error)) if error.kind().is_transient() => failure = Some(error),
+                // The refusal of one path is an answer.
+                Ok(Err(error)) if error.kind() == ErrorKind::Denied => {
+                    if timeout(ANSWER_TIMEOUT, is_down(&*self.store)).await == Ok(false) {
+                        return Answer::Store(Err(error));
+                    }
+                    failure = Some(error);
+                }
                 Ok(answer) => return Answer::Store(answer),
                 Err(_) => {}
             }
@@ -67,10 +76,7 @@ impl WriteBackUfs {
             "the store does not answer: write-back goes on with its last listings"
         );
         *running = Some(self.cluster.spawn(async move {
-            while probe(&*store)
-                .await
-                .is_err_and(|error| error.kind().is_transient())
-            {
+            while is_down(&*store).await {
                 sleep(PROBE_PAUSE).await;
             }
             tracing::info!(store = store.uri(), "the store answers again");
@@ -96,4 +102,10 @@ impl WriteBackUfs {
         }
         None
     }
+}
+
+/// Reports whether `store` fails or refuses even a listing of its root.
+async fn is_down(store: &dyn Ufs) -> bool {
+    let listed = probe(store).await;
+    listed.is_err_and(|error| error.kind().is_transient() || error.kind() == ErrorKind::Denied)
 }

@@ -3,18 +3,24 @@
 use std::future::ready;
 use std::sync::Arc;
 
-use millpond_proto::ErrorKind;
-use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo, TAG_COUNT, WRITE_ID};
+use millpond_proto::{ErrorKind, FileVersion};
+use millpond_ufs::digest::DIGEST;
+use millpond_ufs::object_call::{
+    KeyQuery, KeyState, ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo, ObjectTags, TAG_COUNT,
+    WRITE_ID,
+};
 use millpond_ufs::{AttributeChange, Attributes, Metadata};
-use millpond_write_log::{Change, LogOp, LogRefusal, Record, RecordState};
+use millpond_write_log::{Change, LogOp, LogRefusal, Record, RecordState, WriteId};
 
-use super::changes::MAX_RACES;
+use super::changes::CommitKind;
+use super::logged::{Logged, last_known};
 use super::lookup::{covers, pending_below};
 use super::outage::Answer;
 use super::reading::replaced;
 use super::{WriteBackUfs, split};
-use crate::details::{Details, WRITE_ID_XATTR, metadata_of};
+use crate::details::{Amendment, Details, WRITE_ID_XATTR, metadata_of, write_id_at};
 use crate::failure::{Failure, Result, if_found};
+use crate::shared_dir::MARK_XATTR;
 
 /// The place that has the properties of a path.
 enum Origin {
@@ -24,11 +30,30 @@ enum Origin {
 }
 
 impl WriteBackUfs {
-    /// Returns the record that answers for `path`: a pending one, or any while the store is down.
+    /// Returns the record that answers for `path`: a pending one, or a shipped one while the store
+    /// is down.
     fn answering_record(&self, path: &str) -> Option<Arc<Record>> {
         self.log
-            .read(|log| log.latest(path).cloned())
-            .filter(|record| record.is_pending() || self.is_store_down())
+            .read(|log| last_known(log, path).cloned())
+            .filter(|record| record.is_pending() || !record.is_direct && self.is_store_down())
+    }
+
+    /// Returns the changes of attributes that `origin` lacks, for a path with the records `logged`.
+    fn amendments(&self, logged: &Logged, origin: &Origin) -> Vec<Amendment> {
+        let mut all = Vec::new();
+        if let (Origin::Store(source), Some(copy)) = (origin, &logged.latest)
+            && *source != copy.path
+        {
+            self.log.read(|log| {
+                let pending = log
+                    .amendments(source, copy.number)
+                    .filter(|it| it.is_pending());
+                all.extend(pending.filter_map(|it| Amendment::of(it).ok()));
+            });
+            all.reverse();
+        }
+        all.extend(logged.amendments(matches!(origin, Origin::Log(_))));
+        all
     }
 
     async fn origin(&self, path: &str, record: Option<&Record>) -> Result<Origin> {
@@ -59,6 +84,10 @@ impl WriteBackUfs {
             .origin(path, self.answering_record(path).as_deref())
             .await?
         {
+            Origin::Log(_) if !self.store.abilities().symlinks => Err(Failure::new(
+                ErrorKind::Unsupported,
+                "this mount has no symbolic links: see the option posix_attributes",
+            )),
             Origin::Log(details) => details
                 .target
                 .ok_or_else(|| Failure::new(ErrorKind::Invalid, "it is not a symbolic link")),
@@ -67,10 +96,10 @@ impl WriteBackUfs {
     }
 
     pub(super) async fn attributes_of(&self, path: &str) -> Result<Attributes> {
-        let attributes = match if_found(
-            self.origin(path, self.answering_record(path).as_deref())
-                .await,
-        )? {
+        let (logged, record) = (self.logged(path), self.answering_record(path));
+        let origin = if_found(self.origin(path, record.as_deref()).await)?;
+        let amendments = origin.as_ref().map(|it| self.amendments(&logged, it));
+        let attributes = match origin {
             Some(Origin::Log(details)) => details.attributes,
             Some(Origin::Store(path)) => match self
                 .ask(self.store.attributes(&path), ready(Some(())))
@@ -97,7 +126,11 @@ impl WriteBackUfs {
                 ..Attributes::default()
             });
         };
-        attributes.xattrs.remove(WRITE_ID_XATTR);
+        for amendment in amendments.iter().flatten() {
+            attributes.apply(&amendment.change);
+        }
+        let xattrs = &mut attributes.xattrs;
+        xattrs.retain(|name, _| name != WRITE_ID_XATTR && !name.starts_with(MARK_XATTR));
         Ok(attributes)
     }
 
@@ -124,74 +157,97 @@ impl WriteBackUfs {
         path: &str,
         change: &AttributeChange,
     ) -> Result<Metadata> {
-        let apply = |details: &mut Details| {
-            let mut attributes = details.attributes.take().unwrap_or_default();
-            attributes.apply(change);
-            details.set_attributes(attributes);
+        let times = AttributeChange {
+            mtime: change.mtime,
+            atime: change.atime,
+            ..AttributeChange::default()
         };
-        if self.store.abilities().attributes && self.amend(path, apply).await? {
+        // The first is refused. Programs that copy a tree do the second, and nobody relies on it.
+        if !self.store.abilities().attributes || path.is_empty() && *change == times {
+            return Ok(self.store.set_attributes(path, change).await?);
+        }
+        if self
+            .amend(path, Amendment::new(change.clone(), None))
+            .await?
+        {
             return self.find(path).await?.existing().cloned();
         }
-        let metadata = match if_found(self.store.set_attributes(path, change).await)? {
-            Some(metadata) => metadata,
-            None => {
-                // A directory that exists only because of pending files.
-                self.find(path).await?.existing()?;
-                self.log.flush().await?;
-                self.store.set_attributes(path, change).await?
-            }
-        };
-        self.tell_nodes(&[path]).await;
-        Ok(metadata)
+        self.write_through(&[path], self.store.set_attributes(path, change))
+            .await
     }
 
-    /// Changes the details in the record of `path`. If it is too late for that, waits until the
-    /// store has the record and all copies of the file, and returns `false`.
-    async fn amend(&self, path: &str, edit: impl Fn(&mut Details)) -> Result<bool> {
-        for _ in 0..MAX_RACES {
-            let Some(record) = self
-                .log
-                .read(|log| log.latest(path).filter(|it| it.is_pending()).cloned())
-            else {
-                break;
-            };
-            if record.change.is_removal() {
-                return Err(Failure::not_found());
-            }
-            let mut details = Details::of(&record)?;
-            edit(&mut details);
-            self.check_new_attributes(path, &details.to_attributes())
-                .await?;
-            // The store makes a copy with the attributes of its source.
-            let is_open = record.state == RecordState::Waiting
-                && record.content().is_none_or(|it| it.source.is_none());
-            let Some(details) = details.to_text().filter(|_| is_open) else {
-                break;
-            };
-            match self
-                .log
-                .change(LogOp::Amend {
-                    number: record.number,
-                    revision: record.revision,
-                    details,
-                })
-                .await
-            {
-                Err(Failure::Log(LogRefusal::Outdated)) => {}
-                result => return result.map(|()| true),
-            }
-        }
-        let concerns = |record: &Arc<Record>| {
-            record.path == path
-                || record
-                    .content()
-                    .and_then(|it| it.source.as_ref())
-                    .is_some_and(|it| it.path == path)
+    /// Puts a change of attributes into the log. Returns `false` if the store has to make it: no
+    /// record can hold it, or the log has nothing to do with it.
+    async fn amend(&self, path: &str, amendment: Amendment) -> Result<bool> {
+        let (is_idle, last) = self.log.read(|log| {
+            let is_idle = log.backlog() == 0 && log.latest(path).is_none_or(|it| it.is_direct);
+            (
+                is_idle,
+                log.pending().rfind(|it| !it.is_upload_part()).cloned(),
+            )
+        });
+        let is_direct = path.is_empty() || is_idle && !self.is_store_down();
+        let Some(text) = amendment.to_text().filter(|_| !is_direct) else {
+            return Ok(false);
         };
-        self.log
-            .ship_until(|log| !log.pending().any(concerns))
-            .await?;
-        Ok(false)
+        Box::pin(self.check_amendment(path, &amendment)).await?;
+        if let Some(last) = last.filter(|last| last.path == path)
+            && self.amend_record(&last, &amendment).await?
+        {
+            return Ok(true);
+        }
+        let committed = self.commit(CommitKind::Plain, || {
+            Box::pin(async {
+                let found = self.find(path).await?;
+                found.existing()?;
+                Ok(vec![found.then(path, Change::SetAttributes, text.clone())].into())
+            })
+        });
+        match committed.await {
+            Err(error) if self.log.lacks_format_6(&error) => Ok(false),
+            committed => committed.map(|()| true),
+        }
+    }
+
+    /// Refuses now what the store would refuse after the acknowledgement.
+    async fn check_amendment(&self, path: &str, amendment: &Amendment) -> Result<()> {
+        if amendment.change.xattrs.is_empty() && amendment.tags.is_none() {
+            return Ok(());
+        }
+        let mut attributes = self.attributes_of(path).await?;
+        attributes.apply(&amendment.change);
+        attributes.headers = amendment.tags.clone().map(|tags| {
+            Box::new(ObjectHeaders {
+                tags,
+                ..ObjectHeaders::default()
+            })
+        });
+        self.check_new_attributes(path, &attributes).await
+    }
+
+    /// Changes the details of the log's `last` record, which saves a request to the store. Returns
+    /// `false` if it is too late for that.
+    async fn amend_record(&self, last: &Record, amendment: &Amendment) -> Result<bool> {
+        // The store makes a copy with the attributes of its source.
+        let is_new =
+            last.change == Change::MakeDir || last.content().is_some_and(|it| it.source.is_none());
+        if !is_new || last.state != RecordState::Waiting {
+            return Ok(false);
+        }
+        let mut details = Details::of(last)?;
+        details.amend(amendment);
+        let Some(details) = details.to_text() else {
+            return Ok(false);
+        };
+        let op = LogOp::Amend {
+            number: last.number,
+            revision: last.revision,
+            details,
+        };
+        match self.log.change(op).await {
+            Err(Failure::Log(LogRefusal::Outdated)) => Ok(false),
+            amended => amended.map(|()| true),
+        }
     }
 
     pub(super) async fn call_object(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer> {
@@ -200,35 +256,14 @@ impl WriteBackUfs {
                 return self.describe(path, call).await;
             }
             ObjectCall::SetTags(None, tags) => {
-                let set_tags = |details: &mut Details| {
-                    details
-                        .headers
-                        .get_or_insert_default()
-                        .tags
-                        .clone_from(tags);
-                };
-                if self.amend(path, set_tags).await? {
+                let amendment = Amendment::new(AttributeChange::default(), Some(tags.clone()));
+                if self.amend(path, amendment).await? {
                     return Ok(ObjectAnswer::Done);
                 }
+                self.log.flush().await?;
             }
-            ObjectCall::ListKeys(query) if query.token.is_none() => {
-                let is_logged = self.log.read(|log| {
-                    covers(log, path)
-                        || pending_below(log, path).any(|(key, _)| key.starts_with(&query.prefix))
-                });
-                if !is_logged
-                    && let Answer::Store(keys) = self
-                        .ask(self.store.object_call(path, call), ready(Some(())))
-                        .await
-                {
-                    return Ok(keys?);
-                }
-                // The caller then lists directory by directory, which includes the log.
-                return Err(Failure::new(
-                    ErrorKind::Unsupported,
-                    "the store cannot list all keys at the moment",
-                ));
-            }
+            ObjectCall::ListKeys(query) => return self.list_keys(path, query).await,
+            ObjectCall::FormerVersion(version) => return self.former_version(path, version).await,
             ObjectCall::Versioning => {
                 return match self
                     .ask(self.store.object_call(path, call), ready(Some(())))
@@ -240,7 +275,14 @@ impl WriteBackUfs {
                     }
                 };
             }
-            ObjectCall::PutMarker(_) | ObjectCall::RemoveMarker | ObjectCall::RemoveVersion(_) => {
+            // The version that comes to light keeps its time, which a record would not.
+            ObjectCall::RemoveVersion(_) => {
+                let answer = self
+                    .write_through(&[], self.store.object_call(path, call))
+                    .await?;
+                return self.note_unknown(&[path]).await.map(|()| answer);
+            }
+            ObjectCall::PutMarker(_) | ObjectCall::RemoveMarker => {
                 return self
                     .write_through(&[path], self.store.object_call(path, call))
                     .await;
@@ -250,8 +292,56 @@ impl WriteBackUfs {
         Ok(without_write_id(self.store.object_call(path, call).await?))
     }
 
+    async fn list_keys(&self, dir: &str, query: &KeyQuery) -> Result<ObjectAnswer> {
+        // The caller then lists directory by directory, which includes the log.
+        let unsupported = || {
+            let cause = "the store cannot list all keys at the moment";
+            Err(Failure::new(ErrorKind::Unsupported, cause))
+        };
+        let is_wanted = |key: &str| key.starts_with(&query.prefix);
+        let is_first = query.token.is_none();
+        if is_first
+            && self.log.read(|log| {
+                covers(log, dir) || pending_below(log, dir).any(|(key, _)| is_wanted(key))
+            })
+        {
+            return unsupported();
+        }
+        let (logged, call) = (
+            self.logged_below(dir, is_wanted),
+            ObjectCall::ListKeys(query.clone()),
+        );
+        let listed = self.ask(
+            self.store.object_call(dir, &call),
+            ready(is_first.then_some(())),
+        );
+        let Answer::Store(answer) = listed.await else {
+            return unsupported();
+        };
+        let mut answer = answer?;
+        if let ObjectAnswer::Keys(batch) = &mut answer {
+            for (key, state) in &mut batch.keys {
+                if let (Some(logged), KeyState::Described(info)) = (logged.get(key), state) {
+                    show_listed(logged, info);
+                }
+            }
+        }
+        Ok(answer)
+    }
+
+    /// Answers [`ObjectCall::FormerVersion`] from the write id on the object.
+    async fn former_version(&self, path: &str, version: &FileVersion) -> Result<ObjectAnswer> {
+        if WriteId::of_version(version).is_none()
+            && let Some((id, stored)) = write_id_at(&*self.store, path).await?
+            && stored == *version
+        {
+            return Ok(ObjectAnswer::FormerVersion(id.version()));
+        }
+        Err(Failure::not_found())
+    }
+
     async fn describe(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer> {
-        let record = self.answering_record(path);
+        let (logged, record) = (self.logged(path), self.answering_record(path));
         let wants_marker = *call == ObjectCall::DescribeMarker;
         if record
             .as_ref()
@@ -259,7 +349,9 @@ impl WriteBackUfs {
         {
             return Err(Failure::not_found());
         }
-        let mut answer = match self.origin(path, record.as_deref()).await? {
+        let origin = self.origin(path, record.as_deref()).await?;
+        let amendments = self.amendments(&logged, &origin);
+        let mut answer = match origin {
             Origin::Store(path) => {
                 // An outage leaves only this to be known: that there is no such object.
                 let is_absent = async {
@@ -276,24 +368,57 @@ impl WriteBackUfs {
             Origin::Log(details) => {
                 let mut headers = *details.headers.unwrap_or_default();
                 let tags = std::mem::take(&mut headers.tags);
-                if *call == ObjectCall::Tags(None) {
-                    return Ok(ObjectAnswer::Tags(tags));
-                }
-                headers.standard.extend(
-                    (!tags.is_empty()).then(|| (TAG_COUNT.to_owned(), tags.len().to_string())),
-                );
-                ObjectAnswer::Info(Box::new(ObjectInfo {
-                    metadata: details.metadata,
-                    headers,
-                    version_id: None,
-                }))
+                let mut answer = match call {
+                    ObjectCall::Tags(_) => ObjectAnswer::Tags(ObjectTags::new()),
+                    _ => ObjectAnswer::Info(Box::new(ObjectInfo {
+                        metadata: details.metadata,
+                        headers,
+                        version_id: None,
+                    })),
+                };
+                set_tags(&mut answer, tags);
+                answer
             }
         };
-        if let (ObjectAnswer::Info(info), Some(record)) = (&mut answer, record) {
-            (info.metadata, info.version_id) = (metadata_of(&record)?.ok_or_else(replaced)?, None);
+        if let ObjectAnswer::Info(info) = &mut answer {
+            if let Some(record) = record {
+                info.metadata = metadata_of(&record)?.ok_or_else(replaced)?;
+                info.version_id = None;
+            }
+            logged.show(&mut info.metadata);
+        }
+        if let Some(tags) = amendments.into_iter().rev().find_map(|it| it.tags) {
+            set_tags(&mut answer, tags);
         }
         Ok(answer)
     }
+}
+
+/// Makes `answer` tell of `tags`.
+fn set_tags(answer: &mut ObjectAnswer, tags: ObjectTags) {
+    match answer {
+        ObjectAnswer::Tags(old) => *old = tags,
+        ObjectAnswer::Info(info) => {
+            let standard = &mut info.headers.standard;
+            match tags.len() {
+                0 => standard.remove(TAG_COUNT),
+                count => standard.insert(TAG_COUNT.to_owned(), count.to_string()),
+            };
+        }
+        _ => {}
+    }
+}
+
+/// Turns the description of a listed key into what programs see.
+fn show_listed(logged: &Logged, info: &mut ObjectInfo) {
+    // The store's version was the ETag that a gateway has announced. Now the digest has to give it.
+    let details = logged
+        .record_of(&info.metadata)
+        .and_then(|it| Details::of(it).ok());
+    if let Some(digest) = details.and_then(|it| it.headers?.user.remove(DIGEST)) {
+        info.headers.user.insert(DIGEST.to_owned(), digest);
+    }
+    logged.show(&mut info.metadata);
 }
 
 /// Hides the write id, so that no copy with other content inherits it.

@@ -71,13 +71,14 @@ impl WriteBackUfs {
             }
             let mut attempt = 0;
             while is_known() {
-                let error = match self.open_logged(id, range.clone()).await {
+                let error = match self.open_logged(path, id, range.clone()).await {
                     Ok(pieces) => return Ok(pieces),
                     Err(error) => error,
                 };
                 tokio::time::sleep(RETRY_PAUSE * attempt).await;
                 attempt += 1;
                 if attempt == ATTEMPTS
+                    || error.kind() == ErrorKind::Invalid
                     || matches!(&error, Failure::Store(it) if it.kind().is_transient())
                 {
                     return Err(error);
@@ -96,17 +97,18 @@ impl WriteBackUfs {
     }
 
     /// Reads from the shards, or else from an object that the records name.
-    async fn open_logged(&self, id: WriteId, range: Range<u64>) -> Result<Pieces> {
+    async fn open_logged(&self, path: &str, id: WriteId, range: Range<u64>) -> Result<Pieces> {
         let records: Vec<_> = self.log.read(|log| log.with_content(id).cloned().collect());
         let latest = records.first().ok_or_else(replaced)?;
         if latest
             .content()
             .is_some_and(|content| range.end > content.size)
         {
-            return Err(Failure::new(
-                ErrorKind::Invalid,
-                "the range ends beyond the file",
-            ));
+            let now = self.log.read(|log| Some(log.latest(path)?.content()?.id));
+            return Err(match now == Some(id) {
+                true => Failure::new(ErrorKind::Invalid, "the range ends beyond the file"),
+                false => replaced(),
+            });
         }
         let mut failure = replaced();
         if let Some(reader) = ShardReader::of(&self.cluster, self.log.mount, latest) {
@@ -173,12 +175,20 @@ impl WriteBackUfs {
                     .boxed(),
             )
         };
+        let is_logged = || {
+            self.log.read(|log| {
+                log.latest(path)
+                    .is_some_and(|it| it.is_pending() && it.content().is_some())
+            })
+        };
         match read().await {
             // New attributes give the object another version, and leave its write id.
             Err(Failure::Store(error)) if error.kind() == ErrorKind::Stale => {
                 self.log.shipped.invalidate(&(id, path.to_owned()));
                 read().await
             }
+            // The file that has replaced it may not be in the store yet.
+            Err(error) if error.kind() == ErrorKind::NotFound && is_logged() => Err(replaced()),
             pieces => pieces,
         }
     }

@@ -1,14 +1,15 @@
 //! Renames and copies. They put the same content under another name, and move no data.
 
 use std::cmp::Reverse;
+use std::time::SystemTime;
 
 use futures::TryStreamExt as _;
 use millpond_proto::ErrorKind;
 use millpond_ufs::{Attributes, Condition, EntryKind, Metadata, RenameMode};
-use millpond_write_log::{Change, Content, Expected, NewRecord, Source, WriteId};
+use millpond_write_log::{Change, Content, Expected, NewRecord, Record, Source, WriteId};
 use parking_lot::Mutex;
 
-use super::changes::{CommitKind, exists, is_a_directory};
+use super::changes::{CommitKind, Plan, exists, is_a_directory};
 use super::lookup::Found;
 use super::{WriteBackUfs, below};
 use crate::details::{Details, state_of};
@@ -43,11 +44,12 @@ impl WriteBackUfs {
                         None => metadata,
                     },
                 );
-                Ok(if from == to { Vec::new() } else { vec![copy] })
+                Ok(Vec::from_iter((from != to).then_some(copy)).into())
             })
         })
         .await?;
-        copied.into_inner().ok_or_else(Failure::not_found)
+        let copied = copied.into_inner().ok_or_else(Failure::not_found)?;
+        Ok(self.shown(to, copied))
     }
 
     pub(super) async fn move_entry(&self, from: &str, to: &str, mode: RenameMode) -> Result<()> {
@@ -73,13 +75,13 @@ impl WriteBackUfs {
             .await
     }
 
-    async fn plan_rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<Vec<NewRecord>> {
+    async fn plan_rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<Plan> {
         let (source, target) = futures::try_join!(self.find(from), self.find(to))?;
         source.existing()?;
         self.check_new_name(to).await?;
         match (source.is_directory(), &target.metadata) {
             (_, Some(_)) if mode == RenameMode::NoReplace => Err(exists()),
-            _ if from == to => Ok(Vec::new()),
+            _ if from == to => Ok(Plan::default()),
             _ if below(from, to).is_some() => Err(Failure::new(
                 ErrorKind::Invalid,
                 "it would lie below itself",
@@ -88,7 +90,8 @@ impl WriteBackUfs {
             (false, _) => Ok(vec![
                 copy_record(from, &source, to, &target, true)?,
                 source.then(from, Change::Remove, String::new()),
-            ]),
+            ]
+            .into()),
             (true, there) => {
                 if there.is_some() {
                     self.check_empty_directory(to, &target).await?;
@@ -100,9 +103,10 @@ impl WriteBackUfs {
 
     /// Plans the rename of a directory. Its files appear in the order in which they were written,
     /// and their old names go in the opposite one, so that a `DONE` file is never alone.
-    async fn plan_tree(&self, from: &str, top: Found, to: &str) -> Result<Vec<NewRecord>> {
+    async fn plan_tree(&self, from: &str, top: Found, to: &str) -> Result<Plan> {
         let mut members = self.tree(from, top).await?;
-        // The sort is stable, so directories stay before their members. Stores keep whole seconds, and markers are small.
+        // The sort is stable, so directories stay before their members. Stores keep whole seconds,
+        // and markers are small.
         members.sort_by_key(|(_, found)| {
             let file = found.metadata.as_ref().filter(|it| !it.is_directory())?;
             Some((
@@ -111,6 +115,8 @@ impl WriteBackUfs {
                 Reverse(file.size),
             ))
         });
+        let mut steps = steps_of(&members);
+        steps.extend(steps.clone().into_iter().rev());
         let (mut records, mut removals) = (Vec::new(), Vec::new());
         for (old, source) in members {
             let new = format!("{to}{}", &old[from.len()..]);
@@ -129,6 +135,14 @@ impl WriteBackUfs {
                 continue;
             }
             let abilities = self.store.abilities();
+            // A node may be unable to take files out of it. The store can rename it as it is.
+            let mode = source.existing()?.mode.filter(|_| abilities.local_files);
+            if mode.is_some_and(|mode| mode & 0o300 != 0o300) {
+                return Err(Failure::new(
+                    ErrorKind::Unsupported,
+                    "it is write-protected",
+                ));
+            }
             let attributes = if abilities.attributes {
                 self.attributes_of(&old).await?
             } else {
@@ -156,7 +170,7 @@ impl WriteBackUfs {
         {
             return Err(too_large());
         }
-        Ok(records)
+        Ok(Plan { records, steps })
     }
 
     /// Returns the directory `path` and everything below it, each directory before its members.
@@ -170,11 +184,11 @@ impl WriteBackUfs {
                 }
                 for entry in page {
                     let path = format!("{dir}/{}", entry.name);
-                    let latest = self.log.read(|log| log.latest(&path).cloned());
+                    let logged = self.logged(&path);
                     // Only a version of the store spares the look-up.
                     let found = match &entry.metadata.version {
                         Some(version) if WriteId::of_version(version).is_none() => {
-                            Found::of_stored(Some(entry.metadata), latest)
+                            Found::of_stored(Some(entry.metadata), &logged).with(logged)
                         }
                         _ => self.find(&path).await?,
                     };
@@ -185,6 +199,38 @@ impl WriteBackUfs {
         }
         Ok(members)
     }
+}
+
+/// Returns the lengths of the runs of sorted `members` in which none can vouch for another.
+fn steps_of(members: &[(String, Found)]) -> Vec<usize> {
+    let depth = |path: &str| path.matches('/').count();
+    let written = |found: &Found| {
+        let file = found.metadata.as_ref().filter(|it| !it.is_directory())?;
+        let since = file.mtime?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        found.record.is_none().then_some((since, file.size))
+    };
+    let is_same_second = |one: &Found, other: &Found| {
+        let both = written(one).zip(written(other));
+        both.is_some_and(|(one, other)| one.0.as_secs() == other.0.as_secs())
+    };
+    let (mut steps, mut rest) = (Vec::new(), members);
+    while let [(path, first), others @ ..] = rest {
+        let joins = |(other_path, other): &&(String, Found)| match (&first.record, &other.record) {
+            _ if first.is_directory() => other.is_directory() && depth(path) == depth(other_path),
+            (Some(first), Some(other)) => other.after < first.number,
+            _ => is_same_second(first, other),
+        };
+        let mut len = 1 + others.iter().take_while(joins).count();
+        // Of the stored files of one second, the last ones may be markers.
+        if let Some(last) = written(&rest[len - 1].1) {
+            let mut run = rest[..len].iter();
+            let before = run.rposition(|(_, found)| written(found) != Some(last));
+            len = before.map_or(len, |before| before + 1);
+        }
+        steps.push(len);
+        rest = &rest[len..];
+    }
+    steps
 }
 
 /// Returns the record that puts the file `source` at `to`, in place of `target`.
@@ -199,9 +245,21 @@ fn copy_record(
     if metadata.is_directory() {
         return Err(is_a_directory());
     }
-    let (id, version, details) = match source.record.as_ref().and_then(|record| record.content()) {
+    let amendments = source.logged.amendments(true);
+    let record = source.record.as_deref();
+    let (id, version, details) = match record.zip(record.and_then(Record::content)) {
         // The log adds the shards and details of the original.
-        Some(content) => (content.id, Expected::Earlier, String::new()),
+        Some((_, content)) if amendments.is_empty() => {
+            (content.id, Expected::Earlier, String::new())
+        }
+        Some((record, content)) => {
+            let mut details = Details::of(record)?;
+            for amendment in &amendments {
+                details.amend(amendment);
+            }
+            let details = details.to_text().ok_or_else(too_large)?;
+            (content.id, Expected::Earlier, details)
+        }
         None => (
             WriteId(rand::random()),
             state_of(Some(metadata)),
@@ -232,4 +290,29 @@ fn too_large() -> Failure {
         ErrorKind::Unsupported,
         "the directory is too large to be renamed in one step",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn stored_files_of_one_second_move_together_and_before_the_smallest() {
+        let found = |metadata| Found {
+            metadata: Some(metadata),
+            ..Found::nothing(Expected::Absent)
+        };
+        let dirs = ["d", "d/a", "d/b"].map(|path| (path.to_owned(), found(Metadata::directory())));
+        let files =
+            [(1, 90), (1, 70), (1, 0), (1, 0), (2, 5), (3, 5), (3, 5)].map(|(second, size)| {
+                let mtime = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
+                (
+                    "d/f".to_owned(),
+                    found(Metadata::file(size, None, Some(mtime))),
+                )
+            });
+        assert_eq!(steps_of(&[&dirs[..], &files].concat()), [1, 2, 2, 2, 1, 2]);
+    }
 }

@@ -21,6 +21,7 @@ use super::changes::CommitKind;
 use super::lookup::Found;
 use crate::details::Details;
 use crate::failure::{Failure, Result, if_found};
+use crate::log_copy::Begun;
 use crate::shards::PIECE;
 use crate::shards::writer::{SentPart, ShardWriter};
 
@@ -59,13 +60,15 @@ impl WriteBackUfs {
         } else {
             self.layout
         }) {
-            _ if size == 0 => file.commit(None, 0, condition).await?,
+            _ if size == 0 => {
+                let begun = self.log.begin().await?;
+                file.commit(&begun, None, 0, condition).await?
+            }
             Ok(writer) => {
-                let (sent, head) =
-                    futures::join!(writer.send_part(0, 0, &data), self.log.refresh());
-                head?;
+                let (begun, sent) = futures::join!(self.log.begin(), writer.send_part(0, 0, &data));
+                let begun = begun?;
                 let attempt = match sent {
-                    Ok(()) => file.commit(Some(&writer), size, condition).await,
+                    Ok(()) => file.commit(&begun, Some(&writer), size, condition).await,
                     Err(reason) => Ok(Attempt::Bypass(reason)),
                 };
                 if !matches!(attempt, Ok(Attempt::Committed(_))) {
@@ -129,9 +132,10 @@ impl NewFile {
         ShardWriter::new(&self.ufs.cluster, self.ufs.log.mount, layout)
     }
 
-    /// Seals the shards of `writer`, and commits the file. The copy of the log must be fresh.
+    /// Seals the shards of `writer`, and commits the file.
     async fn commit(
         &self,
+        begun: &Begun<'_>,
         writer: Option<&ShardWriter>,
         size: u64,
         condition: &Condition,
@@ -144,7 +148,7 @@ impl NewFile {
                 "its attributes are too long for a record",
             )));
         };
-        ufs.wait_for_room().await?;
+        ufs.wait_for_room(1).await?;
         let (id, shards, label) = match writer {
             None => (WriteId(rand::random()), None, None),
             Some(writer) => match Box::pin(writer.seal(&ufs.log, path, size)).await {
@@ -160,18 +164,17 @@ impl NewFile {
         });
         let kind = label.as_ref().map_or(CommitKind::Plain, CommitKind::Shards);
         let committed = ufs
-            .commit(kind, || {
+            .commit_begun(begun, kind, || {
                 Box::pin(async {
-                    Ok(vec![self.replaced(condition).await?.then(
-                        path,
-                        change.clone(),
-                        text.clone(),
-                    )])
+                    let found = self.replaced(condition).await?;
+                    Ok(vec![found.then(path, change.clone(), text.clone())].into())
                 })
             })
             .await;
         match committed {
-            Ok(()) => Ok(Attempt::Committed(details.describe(id, size))),
+            Ok(()) => Ok(Attempt::Committed(
+                ufs.shown(path, details.describe(id, size)),
+            )),
             Err(reason @ Failure::Log(LogRefusal::Expired | LogRefusal::Closed)) => {
                 Ok(Attempt::Bypass(reason))
             }
@@ -213,16 +216,18 @@ impl NewFile {
     {
         let (ufs, path) = (&self.ufs, &*self.path);
         tracing::warn!(path, %reason, "a file is written to the store without write-back");
-        ufs.log.flush().await?;
-        if *condition != Condition::Any {
-            ufs.store.find_conditions().await?;
-        }
-        let metadata = write(ufs.stored_condition(path, condition).await?).await?;
-        if ufs.store.abilities().local_files {
-            if_found(ufs.store.sync(path).await)?;
-        }
-        ufs.tell_nodes(&[path]).await;
-        Ok(metadata)
+        let publish = async {
+            if *condition != Condition::Any {
+                ufs.store.find_conditions().await?;
+            }
+            let metadata = write(ufs.stored_condition(path, condition).await?).await?;
+            if ufs.store.abilities().local_files {
+                if_found(ufs.store.sync(path).await)?;
+            }
+            Ok::<_, Failure>(metadata)
+        };
+        let metadata = Box::pin(ufs.write_through(&[path], publish)).await?;
+        Ok(ufs.shown(path, metadata))
     }
 }
 
@@ -280,7 +285,7 @@ impl WriteBackUpload {
         let reason = match (&self.writer, self.bypass.get()) {
             (_, Some(reason)) => reason.clone(),
             (writer, None) => {
-                self.file.ufs.log.refresh().await?;
+                let begun = self.file.ufs.log.begin().await?;
                 // Sealed shards never change, and are committed at most once.
                 let _ = self.bypass.set(Failure::new(
                     ErrorKind::Unavailable,
@@ -288,7 +293,12 @@ impl WriteBackUpload {
                 ));
                 match self
                     .file
-                    .commit(writer.as_deref().filter(|_| size > 0), size, condition)
+                    .commit(
+                        &begun,
+                        writer.as_deref().filter(|_| size > 0),
+                        size,
+                        condition,
+                    )
                     .await?
                 {
                     Attempt::Committed(metadata) => return Ok(metadata),

@@ -12,7 +12,7 @@ use millpond_proto::{ErrorKind, MountId, NodeId};
 use millpond_write_log::{Layout, Record, WriteId};
 
 use super::file::ShardFile;
-use super::{ShardId, Stripe, decode};
+use super::{ShardId, Stripe, decode, with_parity};
 use crate::cluster::{Cluster, NodeCall};
 use crate::failure::{Failure, Result, blocking};
 
@@ -92,12 +92,14 @@ impl ShardReader {
         Ok(places.zip(pieces).map(wanted).collect())
     }
 
+    /// Computes the piece of a stripe that the shard `place` should have.
+    pub(crate) async fn rebuild_piece(&self, stripe: &Stripe, place: usize) -> Result<Bytes> {
+        let data = self.data_pieces(stripe, 0..self.layout.data()).await?;
+        Ok(with_parity(self.layout, data).swap_remove(place))
+    }
+
     /// Returns the data pieces `wanted` of a stripe. Others are fetched only if one of them fails.
-    pub(crate) async fn data_pieces(
-        &self,
-        stripe: &Stripe,
-        wanted: Range<usize>,
-    ) -> Result<Vec<Bytes>> {
+    async fn data_pieces(&self, stripe: &Stripe, wanted: Range<usize>) -> Result<Vec<Bytes>> {
         let (needed, all) = (self.layout.data(), self.layout.shards());
         let first = if needed == 1 {
             self.nearest_copy(stripe)

@@ -14,6 +14,7 @@ use aws_lc_rs::aead::LessSafeKey;
 use bytes::Bytes;
 use millpond_disk::{LockableFile, wait_for_room};
 use millpond_net::block_client::VerifiedData;
+use millpond_proto::checksum::page_checksums;
 use millpond_proto::wire::query::encode;
 use millpond_proto::{ErrorKind, MountId};
 use parking_lot::Mutex;
@@ -59,13 +60,14 @@ struct Shard {
     bytes: u64,
     /// The time of the writer's last call.
     touched: Instant,
+    /// True if an earlier process has begun it, so its file has pieces without a digest.
+    is_inherited: bool,
     stage: Stage,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// With the digest of each written slot. They are only in memory, so a shard that a restart may
-    /// have torn cannot be sealed.
+    /// With the digest of each slot that this process has written.
     Open(HashMap<u64, u64>),
     Sealed(Seal),
     Deleted,
@@ -92,7 +94,7 @@ impl Stage {
 }
 
 impl ShardStore {
-    /// Finds the sealed shards in the directory, and deletes the unsealed ones.
+    /// Finds the shards in the directory. The writers of unsealed ones may have no other copy.
     ///
     /// # Errors
     /// The directory cannot be read, or another node uses it.
@@ -124,29 +126,35 @@ impl ShardStore {
 
     fn load(&self, entry: &fs::DirEntry) -> io::Result<()> {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.strip_suffix(UNSEALED).and_then(parse_name).is_some() {
-            return fs::remove_file(entry.path());
-        }
-        let Some((mount, id)) = parse_name(&name) else {
+        let unsealed = name.strip_suffix(UNSEALED);
+        let Some((mount, id)) = parse_name(unsealed.unwrap_or(&name)) else {
             return Ok(());
         };
-        match self.shard_file(File::open(entry.path())?, id).label() {
-            Ok(label) => {
-                let bytes = entry.metadata()?.blocks() * 512;
-                self.used.fetch_add(bytes, Ordering::Relaxed);
-                let shard = Shard {
-                    bytes,
-                    touched: Instant::now(),
-                    stage: Stage::sealed(&label),
-                };
-                self.shards
-                    .lock()
-                    .insert((mount, id), Arc::new(Mutex::new(shard)));
-            }
-            Err(error) => {
-                tracing::warn!(path = %entry.path().display(), %error, "an unreadable shard is left alone")
-            }
+        let stage = match unsealed {
+            Some(_) if self.has(mount, id) => return fs::remove_file(entry.path()),
+            Some(_) => Stage::Open(HashMap::new()),
+            None => match self.shard_file(File::open(entry.path())?, id).label() {
+                Ok(label) => Stage::sealed(&label),
+                Err(error) => {
+                    let path = entry.path();
+                    tracing::warn!(path = %path.display(), %error, "an unreadable shard is left alone");
+                    return Ok(());
+                }
+            },
+        };
+        // Of two files of one shard, the sealed one counts.
+        if let Ok(other) = self.get(mount, id) {
+            self.delete(mount, id, &mut other.lock());
         }
+        let shard = Shard {
+            bytes: entry.metadata()?.blocks() * 512,
+            touched: Instant::now(),
+            is_inherited: true,
+            stage,
+        };
+        self.used.fetch_add(shard.bytes, Ordering::Relaxed);
+        let shard = Arc::new(Mutex::new(shard));
+        self.shards.lock().insert((mount, id), shard);
         Ok(())
     }
 
@@ -180,8 +188,18 @@ impl ShardStore {
         self.used.load(Ordering::Relaxed) > self.limit / 2
     }
 
+    /// Reports whether the shard is here, and sealed.
     pub(crate) fn has(&self, mount: MountId, id: ShardId) -> bool {
-        self.shards.lock().contains_key(&(mount, id))
+        let shard = self.shards.lock().get(&(mount, id)).cloned();
+        shard.is_some_and(|shard| matches!(shard.lock().stage, Stage::Sealed(_)))
+    }
+
+    /// Reports whether a living writer has an unsealed shard of `mount` here.
+    pub(crate) fn has_writer(&self, mount: MountId) -> bool {
+        self.of_mount(mount).iter().any(|(_, shard)| {
+            let shard = shard.lock();
+            matches!(shard.stage, Stage::Open(_)) && shard.touched.elapsed() < WRITER_LEASE / 3
+        })
     }
 
     pub(crate) fn mounts(&self) -> Vec<MountId> {
@@ -202,6 +220,7 @@ impl ShardStore {
             Arc::new(Mutex::new(Shard {
                 bytes: 0,
                 touched: Instant::now(),
+                is_inherited: false,
                 stage: Stage::Open(HashMap::new()),
             }))
         };
@@ -254,12 +273,21 @@ impl ShardStore {
         digest: u64,
     ) -> Result<()> {
         let shard = self.get(mount, id)?;
-        let mut shard = shard.lock();
+        let shard = &mut *shard.lock();
         match &mut shard.stage {
             Stage::Open(digests) => {
+                let path = self.path(mount, id, UNSEALED);
+                let file = OpenOptions::new().read(true).write(true).open(&path)?;
+                let file = self.shard_file(file, id);
+                // A piece that a power failure has torn does not match its checksum.
+                let is_inherited = std::mem::take(&mut shard.is_inherited);
+                let read = |slot| {
+                    let piece = is_inherited.then(|| file.read(slot).ok())??;
+                    Some(piece_digest(slot, &page_checksums(&piece)))
+                };
                 let mut stripes = Stripe::within(label.layout, &label.parts, 0..u64::MAX);
-                let sum = stripes.try_fold(0_u64, |sum, stripe| {
-                    Some(sum.wrapping_add(*digests.get(&stripe.slot)?))
+                let sum = stripes.try_fold(0_u64, |sum, Stripe { slot, .. }| {
+                    Some(sum.wrapping_add(digests.get(&slot).copied().or_else(|| read(slot))?))
                 });
                 if sum != Some(digest) {
                     return Err(Failure::new(
@@ -269,8 +297,6 @@ impl ShardStore {
                 }
                 // After a failed sync, another one may succeed without the data.
                 digests.clear();
-                let path = self.path(mount, id, UNSEALED);
-                let file = self.shard_file(OpenOptions::new().write(true).open(&path)?, id);
                 file.write(0, &encode(label)?)?;
                 file.file.sync_data()?;
                 fs::rename(path, self.path(mount, id, ""))?;
@@ -307,6 +333,16 @@ impl ShardStore {
         )
     }
 
+    /// Replaces a damaged piece of a sealed shard. Its other pieces may be the last good ones.
+    pub(crate) fn mend(&self, mount: MountId, id: ShardId, slot: u64, piece: &[u8]) -> Result<()> {
+        let file = OpenOptions::new()
+            .write(true)
+            .open(self.path(mount, id, ""))?;
+        let file = self.shard_file(file, id);
+        file.write(slot, piece)?;
+        Ok(file.file.sync_data()?)
+    }
+
     pub(crate) fn touch(&self, mount: MountId, id: ShardId) -> Result<()> {
         self.get(mount, id)?.lock().touched = Instant::now();
         Ok(())
@@ -329,14 +365,7 @@ impl ShardStore {
         mount: MountId,
         mut keep: impl FnMut(ShardId, &mut Seal, Duration) -> bool,
     ) {
-        let shards: Vec<_> = self
-            .shards
-            .lock()
-            .iter()
-            .filter(|((of, _), _)| *of == mount)
-            .map(|((_, id), shard)| (*id, Arc::clone(shard)))
-            .collect();
-        for (id, shard) in shards {
+        for (id, shard) in self.of_mount(mount) {
             let mut shard = shard.lock();
             let idle = shard.touched.elapsed();
             let is_kept = match &mut shard.stage {
@@ -347,6 +376,13 @@ impl ShardStore {
                 self.delete(mount, id, &mut shard);
             }
         }
+    }
+
+    fn of_mount(&self, mount: MountId) -> Vec<(ShardId, SharedShard)> {
+        let shards = self.shards.lock();
+        let own = shards.iter().filter(|((of, _), _)| *of == mount);
+        own.map(|((_, id), shard)| (*id, Arc::clone(shard)))
+            .collect()
     }
 
     fn delete(&self, mount: MountId, id: ShardId, shard: &mut Shard) {
@@ -407,7 +443,7 @@ mod tests {
     use millpond_write_log::WriteId;
 
     use super::*;
-    use crate::shards::writer::with_checksums;
+    use crate::shards::target::with_checksums;
 
     const MOUNT: MountId = MountId(1);
     const ID: ShardId = ShardId {
@@ -477,8 +513,23 @@ mod tests {
         let store = open(dir.path(), false).unwrap();
         let (new, old) = (write(&store, "second"), write(&store, "first!"));
         assert!(seal(&store, new).is_err());
+        let path = store.path(MOUNT, ID, UNSEALED);
         drop(store);
+        let mut bytes = fs::read(&path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(path, bytes).unwrap();
         assert!(seal(&open(dir.path(), false).unwrap(), old).is_err());
+    }
+
+    #[test]
+    fn an_unsealed_shard_outlasts_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let digest = write(&open(dir.path(), true).unwrap(), "secret");
+        let store = open(dir.path(), true).unwrap();
+        assert!(store.has_writer(MOUNT) && !store.has(MOUNT, ID));
+        assert_eq!(store.read(MOUNT, ID, 1).unwrap(), "secret");
+        seal(&store, digest).unwrap();
+        assert!(store.has(MOUNT, ID));
     }
 
     #[test]

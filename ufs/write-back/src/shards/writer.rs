@@ -1,36 +1,35 @@
-//! Sends a file's shards to their nodes, and rebuilds those that are lost.
+//! Sends a file's shards to their nodes.
+//!
+//! The caller drops a part once it is sent. So a node that fails or leaves is replaced at once, and
+//! the pieces that a shard lacks are rebuilt while the file is still being written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use millpond_net::block_client::VerifiedData;
-use millpond_proto::checksum::page_checksums;
+use futures::stream::{self, StreamExt as _};
 use millpond_proto::{ErrorKind, MountId, NodeId};
 use millpond_write_log::{Layout, Shards, WriteId};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::reader::{Holders, ShardReader, join_pieces};
 use super::store::WRITER_LEASE;
+use super::target::{MAX_SPARES, PARALLEL_STRIPES, RebuildFailure, Target, with_checksums};
 use super::{Label, ShardId, Stripe, piece_digest, with_parity};
 use crate::LogCopy;
 use crate::cluster::{Cluster, NodeCall};
 use crate::failure::{Failure, Result};
 
-/// Time that a full node gets to release shipped shards, and the pause between two attempts.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(4);
-const ROOM_PAUSE: Duration = Duration::from_millis(250);
+/// Interval at which failed nodes are tried again, and missing pieces are rebuilt.
+const MEND_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Stripes that are in flight for one part, and for one rebuilt shard.
-const PARALLEL_STRIPES: usize = 2;
-
-/// Nodes that are tried in place of a failed one.
-pub(crate) const MAX_SPARES: usize = 3;
+/// Time for which the read of a part waits for a node that may be restarting.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Most changes of length between the parts of a file, which its record lists.
 const MAX_RUNS: usize = 256;
@@ -42,10 +41,22 @@ pub(crate) struct ShardWriter {
     mount: MountId,
     pub(crate) content: WriteId,
     layout: Layout,
-    nodes: Vec<NodeId>,
-    /// The failure after which a shard is no longer written, by place.
-    failures: Mutex<Vec<Option<Failure>>>,
+    placement: Mutex<Placement>,
     parts: Mutex<BTreeMap<u32, SentPart>>,
+    /// Locked while pieces of a part are rebuilt, so that they cannot overwrite a later version.
+    mending: tokio::sync::Mutex<()>,
+    is_sealing: AtomicBool,
+}
+
+/// The nodes of a file's shards.
+#[derive(Debug, Default)]
+struct Placement {
+    /// The node that is to have each shard.
+    nodes: Vec<NodeId>,
+    /// Nodes that get nothing for the moment, and the reason.
+    failures: BTreeMap<NodeId, Failure>,
+    /// Shards and nodes that were replaced. They serve their pieces until those are rebuilt.
+    former: BTreeSet<(usize, NodeId)>,
 }
 
 /// A part that at least k nodes have.
@@ -53,8 +64,10 @@ pub(crate) struct ShardWriter {
 pub(crate) struct SentPart {
     pub(crate) number: u32,
     pub(crate) range: Range<u64>,
-    /// The digest of its pieces by place; `None` where one is missing.
-    digests: Vec<Option<u64>>,
+    /// The digest of its pieces in each shard.
+    digests: Vec<u64>,
+    /// The node that has these pieces.
+    holders: Vec<Option<NodeId>>,
 }
 
 impl ShardWriter {
@@ -74,111 +87,263 @@ impl ShardWriter {
             mount,
             content: WriteId(rand::random()),
             layout,
-            nodes,
-            failures: Mutex::new(vec![None; layout.shards()]),
+            placement: Mutex::new(Placement {
+                nodes,
+                ..Placement::default()
+            }),
             parts: Mutex::default(),
+            mending: tokio::sync::Mutex::default(),
+            is_sealing: AtomicBool::new(false),
         })
     }
 
-    /// Sends a part, or replaces it. Succeeds as long as the failed shards can be rebuilt.
+    /// Sends a part, or replaces it. Without a spare for a failed node, it succeeds as long as the
+    /// missing pieces can be rebuilt when that returns.
     pub(crate) async fn send_part(&self, number: u32, offset: u64, data: &Bytes) -> Result<()> {
-        self.forget_part(number);
-        let range = offset..offset + data.len() as u64;
-        let send = |stripe: Stripe| {
-            let bytes = data.slice(
-                (stripe.range.start - offset) as usize..(stripe.range.end - offset) as usize,
-            );
-            self.send_stripe(stripe, bytes)
+        if self.parts.lock().contains_key(&number) {
+            let _mending = self.mending.lock().await;
+            self.forget_part(number);
+        }
+        let mut part = SentPart {
+            number,
+            range: offset..offset + data.len() as u64,
+            digests: Vec::new(),
+            holders: vec![None; self.layout.shards()],
         };
-        let stripes = Stripe::of_part(self.layout, number, range.clone());
+        let missing = |part: &SentPart| part.holders.iter().filter(|it| it.is_none()).count();
+        let mut may_retry = true;
+        for _ in 0..=MAX_SPARES + 1 {
+            self.replace_failed();
+            let targets = self.targets_of(&part);
+            if targets.iter().any(Option::is_some) {
+                self.send_pieces(&mut part, data, &targets).await;
+            } else if missing(&part) > self.layout.parity() && std::mem::take(&mut may_retry) {
+                // A node that has failed during an earlier part may be back.
+                self.placement.lock().failures.clear();
+            } else {
+                break;
+            }
+        }
+        if missing(&part) > 0 {
+            // A full node has waited for room already, and will not be back soon.
+            let failure = self.failure();
+            if missing(&part) > self.layout.parity() || failure.kind() == ErrorKind::Busy {
+                return Err(failure);
+            }
+        }
+        self.parts.lock().insert(number, part);
+        Ok(())
+    }
+
+    /// Sends the pieces of `part` to the nodes in `targets`, and notes those that have got all.
+    async fn send_pieces(&self, part: &mut SentPart, data: &Bytes, targets: &[Option<NodeId>]) {
+        let offset = part.range.start;
+        let send = |stripe: Stripe| {
+            let Range { start, end } = stripe.range;
+            let bytes = data.slice((start - offset) as usize..(end - offset) as usize);
+            self.send_stripe(stripe, bytes, targets)
+        };
+        let stripes = Stripe::of_part(self.layout, part.number, part.range.clone());
         let mut sent = stream::iter(stripes)
             .map(send)
             .buffer_unordered(PARALLEL_STRIPES)
             .boxed();
-        let mut digests = vec![Some(0_u64); self.nodes.len()];
+        let mut receivers = targets.to_vec();
+        part.digests = vec![0; targets.len()];
         while let Some(pieces) = sent.next().await {
-            self.check_failures()?;
-            for (sum, piece) in digests.iter_mut().zip(pieces) {
-                *sum = sum.zip(piece).map(|(sum, piece)| sum.wrapping_add(piece));
+            for (place, (digest, has_arrived)) in pieces.into_iter().enumerate() {
+                part.digests[place] = part.digests[place].wrapping_add(digest);
+                receivers[place].take_if(|_| !has_arrived);
             }
         }
-        self.parts.lock().insert(
-            number,
-            SentPart {
-                number,
-                range,
-                digests,
-            },
-        );
-        Ok(())
+        for (holder, receiver) in part.holders.iter_mut().zip(receivers) {
+            *holder = receiver.or(*holder);
+        }
     }
 
-    /// Returns the digest of each piece that has arrived.
-    async fn send_stripe(&self, stripe: Stripe, bytes: Bytes) -> Vec<Option<u64>> {
+    /// Returns the digest of each piece, and whether it has arrived.
+    async fn send_stripe(
+        &self,
+        stripe: Stripe,
+        bytes: Bytes,
+        targets: &[Option<NodeId>],
+    ) -> Vec<(u64, bool)> {
         let (pieces, slot) = (
             with_parity(self.layout, stripe.cut(self.layout, bytes)),
             stripe.slot,
         );
         let send = |(place, piece): (usize, Bytes)| async move {
-            if self.failures.lock()[place].is_some() {
-                return None;
-            }
-            let sent = self.target(place).write(slot, piece).await;
-            sent.map_err(|error| self.failures.lock()[place] = Some(error))
-                .ok()
+            let piece = with_checksums(piece);
+            let digest = piece_digest(slot, &piece.checksums);
+            let Some(node) = targets[place].filter(|node| !self.has_failed(*node)) else {
+                return (digest, false);
+            };
+            let sent = self.target(place, node).write(slot, &piece).await;
+            (digest, sent.map_err(|error| self.fail(node, error)).is_ok())
         };
         join_all(pieces.into_iter().enumerate().map(send)).await
     }
 
-    fn check_failures(&self) -> Result<()> {
-        self.failures
-            .lock()
+    /// Returns, for each shard, the node that lacks the pieces of `part` and can take them.
+    fn targets_of(&self, part: &SentPart) -> Vec<Option<NodeId>> {
+        let placement = self.placement.lock();
+        let lacks = |(node, holder): (&NodeId, &Option<NodeId>)| {
+            (*holder != Some(*node) && !placement.failures.contains_key(node)).then_some(*node)
+        };
+        placement
+            .nodes
             .iter()
-            .flatten()
-            .nth(self.layout.parity())
-            .cloned()
-            .map_or(Ok(()), Err)
+            .zip(&part.holders)
+            .map(lacks)
+            .collect()
     }
 
-    /// Has every shard synced, on another node where its own has failed. Returns them with their label.
+    /// Gives the shards of nodes that have failed or are leaving to others, if there are any.
+    fn replace_failed(&self) {
+        let placement = &mut *self.placement.lock();
+        for place in 0..placement.nodes.len() {
+            let (node, failures) = (placement.nodes[place], &placement.failures);
+            if !failures.contains_key(&node) && self.cluster.may_keep_shards(node) {
+                continue;
+            }
+            let spares = self
+                .cluster
+                .choose_nodes(&placement.nodes, failures.len() + 1);
+            if let Some(spare) = spares.into_iter().find(|it| !failures.contains_key(it)) {
+                placement.nodes[place] = spare;
+                placement.former.remove(&(place, spare));
+                placement.former.insert((place, node));
+            }
+        }
+    }
+
+    fn fail(&self, node: NodeId, failure: Failure) {
+        self.placement.lock().failures.insert(node, failure);
+    }
+
+    fn has_failed(&self, node: NodeId) -> bool {
+        self.placement.lock().failures.contains_key(&node)
+    }
+
+    /// Returns the reason for which a shard has no working node.
+    fn failure(&self) -> Failure {
+        let placement = self.placement.lock();
+        let mut failures = placement
+            .nodes
+            .iter()
+            .filter_map(|it| placement.failures.get(it));
+        failures.next().cloned().unwrap_or_else(|| {
+            let cause = "a cache node has failed, and there is no other for its shard";
+            Failure::new(ErrorKind::Unavailable, cause)
+        })
+    }
+
+    /// Notes that `node` has lost its pieces of the parts `numbers` in the shard `place`.
+    fn forget_pieces(&self, place: usize, node: NodeId, numbers: &[u32]) {
+        let mut parts = self.parts.lock();
+        for number in numbers {
+            if let Some(part) = parts.get_mut(number) {
+                part.holders[place].take_if(|holder| *holder == node);
+            }
+        }
+    }
+
+    /// Rebuilds the pieces that the nodes of the shards lack. Fails if a part cannot be read.
+    async fn mend(&self) -> Result<()> {
+        self.replace_failed();
+        for number in self.part_numbers() {
+            let _mending = self.mending.lock().await;
+            let Some(part) = self.parts.lock().get(&number).cloned() else {
+                continue;
+            };
+            for (place, node) in self.targets_of(&part).into_iter().enumerate() {
+                let Some(node) = node else { continue };
+                let (reader, stripes) = self.reader(&part);
+                match self.target(place, node).rebuild(&reader, stripes).await {
+                    Ok(digest) if digest == part.digests[place] => {
+                        if let Some(part) = self.parts.lock().get_mut(&number) {
+                            part.holders[place] = Some(node);
+                        }
+                    }
+                    Ok(_) => {
+                        let cause = "a cache node has another piece than was sent";
+                        return Err(Failure::new(ErrorKind::Corrupt, cause));
+                    }
+                    Err(RebuildFailure::Source(error)) => return Err(error),
+                    Err(RebuildFailure::Target(error)) => self.fail(node, error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Has every shard synced, on another node where its own fails. Returns them with their label.
     pub(crate) async fn seal(
         &self,
         log: &LogCopy,
         path: &str,
         size: u64,
     ) -> Result<(Shards, Label)> {
-        let parts = &self.sent_parts();
-        let label = &Label::new(log, path, self.layout, lengths(parts, size)?);
-        let seal = |place: usize| async move {
-            let digest = parts.iter().try_fold(0_u64, |sum, part| {
-                Some(sum.wrapping_add(part.digests[place]?))
-            })?;
-            let sealed = self.target(place).seal(label, digest).await;
-            sealed
-                .map_err(|error| self.failures.lock()[place] = Some(error))
-                .ok()?;
-            Some(self.nodes[place])
-        };
-        let mut nodes = join_all((0..self.nodes.len()).map(seal)).await;
-        self.check_failures()?;
-        while let Some(place) = nodes.iter().position(Option::is_none) {
-            let holders: Vec<_> = nodes.iter().flatten().copied().collect();
-            let mut spares = self.cluster.choose_nodes(&holders, MAX_SPARES);
-            spares.sort_by_key(|spare| self.nodes.contains(spare));
-            let reader = self.reader(nodes.clone());
-            nodes[place] =
-                Some(rebuild(&self.cluster, self.mount, &reader, label, place, spares).await?);
+        let lengths = lengths(&self.sent_parts(), size)?;
+        self.is_sealing.store(true, Ordering::Relaxed);
+        self.retry_failed();
+        for _ in 0..=MAX_SPARES {
+            self.mend().await?;
+            let (nodes, parts) = (self.placement.lock().nodes.clone(), &self.sent_parts());
+            let label = Label::new(log, path, self.layout, lengths.clone());
+            let seal = |place: usize| self.seal_shard(place, nodes[place], parts, &label);
+            let sealed = join_all((0..nodes.len()).map(seal)).await;
+            if !sealed.contains(&false) {
+                self.drop_former().await;
+                let shards = Shards {
+                    layout: self.layout,
+                    nodes,
+                    parts: lengths,
+                };
+                return Ok((shards, label));
+            }
         }
-        let shards = Shards {
-            layout: self.layout,
-            nodes: nodes.into_iter().flatten().collect(),
-            parts: label.parts.clone(),
+        Err(self.failure())
+    }
+
+    /// Reports whether `node` has all of the shard `place`, and has synced it.
+    async fn seal_shard(
+        &self,
+        place: usize,
+        node: NodeId,
+        parts: &[SentPart],
+        label: &Label,
+    ) -> bool {
+        let digest = parts.iter().try_fold(0_u64, |sum, part| {
+            (part.holders[place] == Some(node)).then(|| sum.wrapping_add(part.digests[place]))
+        });
+        let Some(digest) = digest.filter(|_| !self.has_failed(node)) else {
+            return false;
         };
-        Ok((shards, label.clone()))
+        let Err(error) = self.target(place, node).seal(label, digest).await else {
+            return true;
+        };
+        match error.kind() {
+            ErrorKind::Corrupt | ErrorKind::NotFound => {
+                self.forget_pieces(place, node, &self.part_numbers());
+            }
+            _ => self.fail(node, error),
+        }
+        false
+    }
+
+    /// Gives failed nodes another chance, where no spare takes their place.
+    fn retry_failed(&self) {
+        self.replace_failed();
+        self.placement.lock().failures.clear();
     }
 
     pub(crate) fn sent_parts(&self) -> Vec<SentPart> {
         self.parts.lock().values().cloned().collect()
+    }
+
+    fn part_numbers(&self) -> Vec<u32> {
+        self.parts.lock().keys().copied().collect()
     }
 
     pub(crate) fn forget_part(&self, number: u32) {
@@ -187,47 +352,98 @@ impl ShardWriter {
 
     /// Reads a part back from the nodes that have it.
     pub(crate) async fn read_part(&self, part: &SentPart) -> Result<Bytes> {
-        let nodes = self
-            .nodes
-            .iter()
-            .zip(&part.digests)
-            .map(|(node, digest)| digest.map(|_| *node))
-            .collect();
-        let stripes = Stripe::of_part(self.layout, part.number, part.range.clone()).collect();
-        let pieces = Arc::new(self.reader(nodes)).stream_stripes(stripes, part.range.clone());
-        join_pieces(pieces, part.range.end - part.range.start).await
+        let began = Instant::now();
+        loop {
+            let (reader, stripes) = self.reader(part);
+            let pieces = Arc::new(reader).stream_stripes(stripes, part.range.clone());
+            let read = join_pieces(pieces, part.range.end - part.range.start).await;
+            let is_away = part
+                .holders
+                .iter()
+                .flatten()
+                .any(|it| !self.cluster.answers(*it));
+            if read.is_ok() || !is_away || began.elapsed() > RESTART_TIMEOUT {
+                return read;
+            }
+            sleep(MEND_INTERVAL).await;
+        }
     }
 
-    /// Keeps the nodes from deleting the unsealed shards, for as long as it runs.
+    /// Keeps the unsealed shards whole, and the nodes from deleting them, for as long as it runs.
     pub(crate) async fn keep_alive(self: Arc<Self>) {
-        loop {
-            sleep(WRITER_LEASE / 6).await;
-            self.tell_all(NodeCall::Touch).await;
-        }
+        let touch = async {
+            loop {
+                sleep(WRITER_LEASE / 6).await;
+                // A later part may have arrived after the node has answered.
+                let numbers = &self.part_numbers();
+                let touch = |(place, node): (usize, NodeId)| {
+                    let writer = &*self;
+                    async move {
+                        let touched = writer.target(place, node).tell(NodeCall::Touch).await;
+                        if touched.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                            writer.forget_pieces(place, node, numbers);
+                        }
+                    }
+                };
+                join_all(self.shards().into_iter().map(touch)).await;
+            }
+        };
+        let mend = async {
+            loop {
+                sleep(MEND_INTERVAL).await;
+                if self.is_sealing.load(Ordering::Relaxed) {
+                    return;
+                }
+                self.retry_failed();
+                match self.mend().await {
+                    Ok(()) => self.drop_former().await,
+                    Err(error) => tracing::debug!(%error, "a shard cannot be rebuilt yet"),
+                }
+            }
+        };
+        tokio::join!(touch, mend);
     }
 
     /// Deletes the unsealed shards. Nodes that miss this do so after the writer's lease.
     pub(crate) async fn abort(&self) {
-        self.tell_all(NodeCall::Abort).await;
+        self.parts.lock().clear();
+        self.delete(self.shards()).await;
     }
 
-    async fn tell_all(&self, call: fn(ShardId) -> NodeCall) {
-        let tell = |place| {
-            self.cluster.call(
-                self.nodes[place],
-                self.mount,
-                call(self.target(place).id),
-                None,
-            )
-        };
-        join_all((0..self.nodes.len()).map(tell)).await;
+    /// Deletes the shards of replaced nodes that no part needs any more.
+    async fn drop_former(&self) {
+        let mut unneeded = Vec::new();
+        self.placement.lock().former.retain(|&(place, node)| {
+            let is_needed = self
+                .parts
+                .lock()
+                .values()
+                .any(|it| it.holders[place] == Some(node));
+            unneeded.extend((!is_needed).then_some((place, node)));
+            is_needed
+        });
+        self.delete(unneeded).await;
     }
 
-    fn target(&self, place: usize) -> Target<'_> {
+    async fn delete(&self, mut shards: Vec<(usize, NodeId)>) {
+        shards.retain(|(_, node)| self.cluster.answers(*node));
+        let delete = |(place, node)| self.target(place, node).tell(NodeCall::Abort);
+        let deleted = join_all(shards.into_iter().map(delete));
+        let _ = timeout(2 * MEND_INTERVAL, deleted).await;
+    }
+
+    /// Returns each shard and node that may have pieces.
+    fn shards(&self) -> Vec<(usize, NodeId)> {
+        let placement = self.placement.lock();
+        let present = placement.nodes.iter().copied().enumerate();
+        present.chain(placement.former.iter().copied()).collect()
+    }
+
+    fn target(&self, place: usize, node: NodeId) -> Target<'_> {
         Target {
             cluster: &self.cluster,
             mount: self.mount,
-            node: self.nodes[place],
+            node,
             id: ShardId {
                 content: self.content,
                 place,
@@ -235,14 +451,16 @@ impl ShardWriter {
         }
     }
 
-    fn reader(&self, nodes: Vec<Option<NodeId>>) -> ShardReader {
-        let holders = Holders::Nodes(Arc::clone(&self.cluster), self.mount, nodes);
-        ShardReader {
+    /// Returns the reader of `part`, and its stripes.
+    fn reader(&self, part: &SentPart) -> (ShardReader, Vec<Stripe>) {
+        let reader = ShardReader {
             content: self.content,
             layout: self.layout,
             parts: Vec::new(),
-            holders,
-        }
+            holders: Holders::Nodes(Arc::clone(&self.cluster), self.mount, part.holders.clone()),
+        };
+        let stripes = Stripe::of_part(self.layout, part.number, part.range.clone());
+        (reader, stripes.collect())
     }
 }
 
@@ -259,107 +477,6 @@ impl Label {
             parts,
         }
     }
-}
-
-/// One shard on its node.
-struct Target<'a> {
-    cluster: &'a Cluster,
-    mount: MountId,
-    node: NodeId,
-    id: ShardId,
-}
-
-impl Target<'_> {
-    /// Sends a piece, and returns its digest.
-    async fn write(&self, slot: u64, piece: Bytes) -> Result<u64> {
-        let piece = with_checksums(piece);
-        self.call(NodeCall::Write(self.id, slot), Some(&piece))
-            .await?;
-        Ok(piece_digest(slot, &piece.checksums))
-    }
-
-    async fn seal(&self, label: &Label, digest: u64) -> Result<()> {
-        self.call(NodeCall::Seal(self.id, label.clone(), digest), None)
-            .await
-    }
-
-    async fn call(&self, call: NodeCall, data: Option<&VerifiedData>) -> Result<()> {
-        let (started, mut has_failed) = (Instant::now(), false);
-        loop {
-            match self
-                .cluster
-                .call(self.node, self.mount, call.clone(), data)
-                .await
-            {
-                Err(error)
-                    if error.kind() == ErrorKind::Busy && started.elapsed() < ROOM_TIMEOUT =>
-                {
-                    sleep(ROOM_PAUSE).await
-                }
-                // The node may have restarted since the last call.
-                Err(error) if error.kind().is_transient() && !has_failed => {
-                    has_failed = true;
-                    self.cluster.nodes.end_pause(self.node);
-                }
-                answer => return answer.map(drop),
-            }
-        }
-    }
-}
-
-/// Computes the shard `place` from the others, and seals it on the first of `spares` that takes it.
-pub(crate) async fn rebuild(
-    cluster: &Cluster,
-    mount: MountId,
-    reader: &ShardReader,
-    label: &Label,
-    place: usize,
-    spares: Vec<NodeId>,
-) -> Result<NodeId> {
-    let mut failure = Failure::new(
-        ErrorKind::Unavailable,
-        "a cache node has failed, and there is no other for its shard",
-    );
-    let (layout, id) = (
-        label.layout,
-        ShardId {
-            content: reader.content,
-            place,
-        },
-    );
-    for node in spares {
-        let target = &Target {
-            cluster,
-            mount,
-            node,
-            id,
-        };
-        let send = |stripe: Stripe| async move {
-            let data = reader.data_pieces(&stripe, 0..layout.data()).await?;
-            target
-                .write(stripe.slot, with_parity(layout, data).swap_remove(place))
-                .await
-        };
-        let stripes: Vec<_> = Stripe::within(layout, &label.parts, 0..u64::MAX).collect();
-        let sent = stream::iter(stripes)
-            .map(send)
-            .buffer_unordered(PARALLEL_STRIPES)
-            .boxed();
-        let sealed = match sent.try_collect::<Vec<u64>>().await {
-            Ok(digests) => {
-                target
-                    .seal(label, digests.into_iter().fold(0, u64::wrapping_add))
-                    .await
-            }
-            Err(error) => Err(error),
-        };
-        match sealed {
-            Ok(()) => return Ok(node),
-            Err(error) => failure = error,
-        }
-        let _ = cluster.call(node, mount, NodeCall::Abort(id), None).await;
-    }
-    Err(failure)
 }
 
 /// Returns the lengths of `parts` in runs, if they make up a file of `size` bytes.
@@ -385,11 +502,4 @@ fn lengths(parts: &[SentPart], size: u64) -> Result<Vec<(u64, u32)>> {
         ));
     }
     Ok(runs)
-}
-
-pub(crate) fn with_checksums(bytes: Bytes) -> VerifiedData {
-    VerifiedData {
-        checksums: page_checksums(&bytes),
-        bytes,
-    }
 }

@@ -15,6 +15,7 @@ use super::fixture::{
     Fixture, MIB, NODES, Tree, assert_same, content, errno, read_tree, save, tree_of,
 };
 use super::setting;
+use crate::cli::support::mount_fixture::wait_for;
 
 #[test]
 fn another_host_sees_changes_at_once_and_the_bucket_gets_them_in_order() {
@@ -108,6 +109,88 @@ fn open_files_links_and_modes_outlast_shipping() {
     assert_eq!(fs::read(plain.join("log")).unwrap(), b"one two");
 }
 
+#[test]
+fn changes_of_attributes_keep_their_place_and_do_not_wait_for_the_store() {
+    let Some(pond) = Fixture::without_write_back(1, 2, &[]) else {
+        return;
+    };
+    pond.set_option("posix_attributes=full");
+    pond.store.put("lake", "old/stored", "x");
+    let mut pond = pond.with_layout("2");
+    let reader = pond.mount("reader");
+    pond.block_shipping();
+    fs::create_dir(pond.at("step")).unwrap();
+    save(pond.at("step/model"), b"weights").unwrap();
+    let modes = [
+        ("step", 0o555),
+        ("step/model", 0o440),
+        ("old", 0o750),
+        ("old/stored", 0o600),
+    ];
+    for (path, mode) in modes {
+        fs::set_permissions(pond.at(path), Permissions::from_mode(mode)).unwrap();
+    }
+    fs::rename(pond.at("old/stored"), pond.at("old/moved")).unwrap();
+    let check = |root: &Path| {
+        for (path, mode) in modes {
+            let found = fs::metadata(root.join(path.replace("stored", "moved"))).unwrap();
+            assert_eq!(found.mode() & 0o777, mode, "{path}");
+        }
+    };
+    check(&reader);
+    pond.assert_ships(&read_tree(&reader));
+    let keys = pond.take_history().into_iter().map(|(key, _)| key);
+    assert_eq!(
+        keys.collect::<Vec<_>>().join(" "),
+        "step/ step/model step/ step/model old/ old/stored old/moved old/stored"
+    );
+    pond.set_option("write_back=off");
+    check(&pond.mount("plain"));
+}
+
+#[test]
+fn a_followed_file_keeps_its_time_and_inode_when_it_is_shipped() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    let path = pond.mount("reader").join("log");
+    pond.block_shipping();
+    save(pond.at("log"), b"first line").unwrap();
+    let mut followed = File::open(&path).unwrap();
+    followed.read_to_end(&mut Vec::new()).unwrap();
+    let before = followed.metadata().unwrap();
+    pond.flush();
+    let fresh = fs::metadata(pond.mount("fresh").join("log")).unwrap();
+    assert_eq!(fresh.modified().unwrap(), before.modified().unwrap());
+
+    pond.release_records("2");
+    wait_for("the time of the store", || {
+        pond.run(&["fs", "refresh", "/data"]);
+        fs::metadata(&path).unwrap().modified().unwrap() != before.modified().unwrap()
+    });
+    assert_eq!(fs::metadata(&path).unwrap().ino(), before.ino());
+}
+
+#[test]
+fn versions_that_nothing_has_followed_are_not_shipped() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.block_shipping();
+    fs::create_dir(pond.at("earlier")).unwrap();
+    for _ in 0..20 {
+        let mut log = File::options()
+            .create(true)
+            .append(true)
+            .open(pond.at("log"))
+            .unwrap();
+        log.write_all(b"line").unwrap();
+        close(log).unwrap();
+    }
+    assert_eq!(pond.log()["records"], 2);
+    pond.assert_ships(&tree_of(&[("earlier/", b""), ("log", &b"line".repeat(20))]));
+}
+
 /// Saves a file and a directory under temporary names, and checks that each byte is sent once.
 fn save_and_rename(pond: &Fixture) -> Tree {
     let (long, short) = (content("long", 9 * MIB), content("short", 300_000));
@@ -192,7 +275,7 @@ fn nodes_with_encrypted_disks_encrypt_shards_and_read_them_after_a_restart() {
 
 /// One change of a tree, by paths below its root.
 #[derive(Debug)]
-enum Operation {
+pub(super) enum Operation {
     Save(String, usize),
     Patch(String, u64),
     Truncate(String, u64),
@@ -204,7 +287,7 @@ enum Operation {
 
 impl Operation {
     /// Chooses among few names, so that operations meet each other's results, and some fail.
-    fn choose(rng: &mut StdRng, tree: &Tree) -> Self {
+    pub(super) fn choose(rng: &mut StdRng, tree: &Tree) -> Self {
         let paths: Vec<_> = tree.keys().map(String::as_str).collect();
         let dirs: Vec<_> = paths
             .iter()
@@ -233,7 +316,7 @@ impl Operation {
         }
     }
 
-    fn apply(&self, root: &Path, step: u64) -> io::Result<()> {
+    pub(super) fn apply(&self, root: &Path, step: u64) -> io::Result<()> {
         let bytes = |len| content(&step.to_string(), len);
         let change = |path: &str, change: &dyn Fn(&File) -> io::Result<()>| {
             let file = File::options().write(true).open(root.join(path))?;
@@ -275,8 +358,7 @@ fn compare_with_local_directory(mut pond: Fixture, stored: impl Fn(&Fixture) -> 
         }
         // This empties the log, so that later steps meet files which only the store knows.
         if step % 80 == 0 {
-            pond.set_option("write_back=off");
-            pond.set_option("write_back=3");
+            pond.release_records("3");
         }
     }
     assert_eq!(pond.log()["conflicts"], 0);

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use millpond_s3_fixture::{BucketChange, ListRequest, Object, S3Op, pattern};
 use nix::errno::Errno;
@@ -58,12 +59,12 @@ impl Fixture {
     }
 
     pub(super) fn start_node(&mut self, name: &'static str) {
-        let flags = [
-            &["--listen=127.0.0.1:0", "--disk-capacity=64MiB"],
-            self.node_flags,
-        ]
-        .concat();
-        self.node_by(name, 0, isolated_millpond(), &flags);
+        self.start_node_by(name, isolated_millpond(), self.node_flags);
+    }
+
+    pub(super) fn start_node_by(&mut self, name: &'static str, command: Command, flags: &[&str]) {
+        let usual = ["--listen=127.0.0.1:0", "--disk-capacity=64MiB"];
+        self.node_by(name, 0, command, &[&usual, flags].concat());
     }
 
     /// Starts a mount, and returns its directory.
@@ -106,6 +107,12 @@ impl Fixture {
         self.run(&["write-back", "flush", "/data", "--timeout=2m"]);
     }
 
+    /// Empties the log, whose records must be shipped, as time would. `layout` applies afterwards.
+    pub(super) fn release_records(&self, layout: &str) {
+        self.set_option("write_back=off");
+        self.set_option(&format!("write_back={layout}"));
+    }
+
     /// Checks that the bucket is `expected` after a flush, and that no conflict was seen.
     #[track_caller]
     pub(super) fn assert_ships(&self, expected: &Tree) {
@@ -126,6 +133,14 @@ impl Fixture {
     pub(super) fn wait_for_log(&self, field: &str, value: u64) {
         wait_for(&format!("{field} of the log to be {value}"), || {
             self.log()[field] == value
+        });
+    }
+
+    pub(super) fn wait_for_service(&self, nodes: usize) {
+        wait_for("the nodes in service", || {
+            let all = self.json(&["node", "ls"]);
+            let all = all.as_array().unwrap().iter();
+            all.filter(|node| node["state"] == "active").count() == nodes
         });
     }
 

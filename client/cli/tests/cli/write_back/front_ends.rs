@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 
 use super::fixture::{Fixture, MIB, assert_same, content, read_tree, save, tree_of};
 use crate::cli::support::kubelet::Kubelet;
-use crate::cli::support::mount_fixture::ready_line;
+use crate::cli::support::mount_fixture::{ready_line, wait_for};
 use crate::cli::support::process::{Process, isolated_millpond};
 
 /// A gateway with the bucket `data`.
@@ -113,6 +113,40 @@ fn a_gateway_puts_copies_lists_and_deletes_before_the_store_has_anything() {
     check();
     pond.assert_ships(&tree_of(&[("copies/", b""), ("copies/b", b"second")]));
     check();
+}
+
+#[test]
+fn a_download_in_ranges_goes_on_when_its_file_is_shipped() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    let gateway = Gateway::start(&pond);
+    pond.block_shipping();
+    save(pond.at("model"), b"weights").unwrap();
+    let put = gateway.expect(200, "PUT config", &[], b"{}");
+    let head = gateway.expect(200, "HEAD model", &[], b"");
+    let etags = [&put, &head].map(|reply| reply.header("etag").unwrap());
+    let rest = [("if-match", etags[1]), ("range", "bytes=3-")];
+    pond.flush();
+    pond.run(&["fs", "refresh", "/data"]);
+    let listed = gateway
+        .expect(200, "GET ?list-type=2", &[], b"")
+        .text()
+        .to_owned();
+    assert!(
+        etags.iter().all(|it| listed.contains(it.trim_matches('"'))),
+        "{listed}"
+    );
+    assert_eq!(gateway.expect(206, "GET model", &rest, b"").text(), "ghts");
+
+    pond.release_records("2");
+    wait_for("the ETag of the store", || {
+        pond.run(&["fs", "refresh", "/data"]);
+        gateway.expect(200, "HEAD model", &[], b"").header("etag") != Some(etags[1])
+    });
+    assert_eq!(gateway.expect(206, "GET model", &rest, b"").text(), "ghts");
+    gateway.expect(200, "PUT model", &rest[..1], b"replace");
+    gateway.expect(412, "GET model", &rest, b"");
 }
 
 #[test]

@@ -2,16 +2,20 @@
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use millpond_s3_fixture::S3Op;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::fixture::{Fixture, MIB, NODES, assert_same, content, errno, read_tree, save, tree_of};
+use super::fixture::{
+    Fixture, MIB, NODES, Tree, assert_same, content, errno, read_tree, save, tree_of,
+};
 use crate::cli::support::mount_fixture::wait_for;
+use crate::cli::support::process::isolated_millpond;
 
 fn signal(child: &Child, signal: Signal) {
     kill(Pid::from_raw(child.id() as i32), signal).unwrap();
@@ -112,6 +116,105 @@ fn damaged_shards_are_neither_read_nor_shipped() {
     }
     assert_same(&read_tree(&pond.mount("reader")), &saved);
     pond.assert_ships(&saved);
+}
+
+#[test]
+#[ignore = "long"]
+fn damaged_shards_are_mended() {
+    let Some(pond) = Fixture::start(3, "2+1") else {
+        return;
+    };
+    pond.block_shipping();
+    save(pond.at("model"), &content("model", 5 * MIB)).unwrap();
+    let whole = NODES
+        .map(|node| pond.shard_dir(node))
+        .map(|dir| dir.exists().then(|| read_tree(&dir)));
+    // Each shard is damaged in another stripe, so none may be deleted for its repair.
+    for (stripe, (node, shards)) in NODES.iter().zip(whole.iter().flatten()).enumerate() {
+        let (name, shard) = shards.first_key_value().unwrap();
+        let file = File::options()
+            .write(true)
+            .open(pond.shard_dir(node).join(name));
+        let at = (stripe + 1) * (MIB + 4096) + 5000;
+        file.unwrap()
+            .write_all_at(&[!shard[at]], at as u64)
+            .unwrap();
+    }
+    for (node, shards) in NODES.iter().zip(whole.iter().flatten()) {
+        wait_for("the repair", || read_tree(&pond.shard_dir(node)) == *shards);
+    }
+}
+
+#[test]
+fn shards_that_return_under_new_nodes_are_shipped() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.block_shipping();
+    let saved = pond.save_checkpoint("step");
+    for (old, new) in [(NODES[0], NODES[2]), (NODES[1], NODES[3])] {
+        pond.kill_node(old);
+        let shards = format!("--shard-dir={}", pond.shard_dir(old).display());
+        pond.start_node_by(new, isolated_millpond(), &[&shards]);
+    }
+    pond.assert_ships(&saved);
+}
+
+#[test]
+fn a_full_node_is_passed_over() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.start_node_by(NODES[2], isolated_millpond(), &["--shard-size=4KiB"]);
+    pond.block_shipping();
+    let (began, mut saved) = (Instant::now(), Tree::new());
+    for name in (0..40).map(|number| number.to_string()) {
+        save(pond.at(&name), b"{}").unwrap();
+        saved.insert(name, b"{}".into());
+    }
+    // Waiting for room would take 100 s.
+    assert!(began.elapsed() < Duration::from_secs(50));
+    pond.assert_ships(&saved);
+}
+
+/// Restarts each of `nodes` while a file is written that the mount cannot keep.
+fn restart_during_a_long_save(nodes: usize) {
+    let Some(mut pond) = Fixture::start(nodes, "2+1") else {
+        return;
+    };
+    pond.mount_by("small", isolated_millpond(), &["--staging-size=32MiB"]);
+    pond.block_shipping();
+    let bytes = content("model", (nodes + 2) * 24 * MIB);
+    // Another process has the file open: children of this one would close it.
+    let mut writer = Command::new("dd");
+    writer.args([
+        "bs=1M",
+        "status=none",
+        &format!("of={}", pond.path("small/model").display()),
+    ]);
+    let mut writer = writer.stdin(Stdio::piped()).spawn().unwrap();
+    let (first, rest) = bytes.split_at(48 * MIB);
+    writer.stdin.as_mut().unwrap().write_all(first).unwrap();
+    for (node, more) in NODES.iter().zip(rest.chunks(24 * MIB)) {
+        pond.kill_node(node);
+        writer.stdin.as_mut().unwrap().write_all(more).unwrap();
+        pond.start_node(node);
+    }
+    pond.store.faults().clear();
+    assert!(writer.wait().unwrap().success());
+    pond.assert_ships(&tree_of(&[("model", &bytes)]));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_rolling_restart_does_not_fail_a_long_save() {
+    restart_during_a_long_save(4);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_rolling_restart_without_a_spare_node_does_not_fail_a_long_save() {
+    restart_during_a_long_save(3);
 }
 
 /// Replaces the stored file `model` and saves `DONE`, and then loses two of the three shards.

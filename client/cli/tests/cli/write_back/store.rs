@@ -1,12 +1,14 @@
 //! A store that is down, slow or shared with other programs, and the limit of the backlog.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use millpond_s3_fixture::{CUT, FailurePoint, S3Op};
 use nix::errno::Errno;
 
-use super::fixture::{Fixture, MIB, Tree, assert_same, content, errno, read_tree, save, tree_of};
+use super::fixture::{
+    Fixture, MIB, NODES, Tree, assert_same, content, errno, read_tree, save, tree_of,
+};
 use crate::cli::support::mount_fixture::wait_for;
 
 #[test]
@@ -36,6 +38,72 @@ fn checkpoints_are_saved_renamed_and_restored_while_the_store_is_down() {
         assert!(fs::read(reader.join(path)).unwrap() == *bytes, "{path}");
     }
     pond.assert_ships(&saved);
+}
+
+#[test]
+fn a_save_that_has_bypassed_the_nodes_is_not_forgotten_when_the_store_refuses() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    save(pond.at("last"), b"older").unwrap();
+    pond.flush();
+    pond.run(&["node", "cordon", NODES[1]]);
+    wait_for("a save that goes to the store itself", || {
+        save(pond.at("last"), b"the newer").unwrap();
+        pond.bucket()["last"] == b"the newer"
+    });
+    pond.run(&["node", "uncordon", NODES[1]]);
+    pond.wait_for_service(2);
+    let reader = pond.mount("reader");
+    pond.store.faults().fail_all(403);
+    assert_eq!(fs::metadata(reader.join("last")).unwrap().len(), 9);
+
+    save(reader.join("last"), b"the newest").unwrap();
+    pond.assert_ships(&tree_of(&[("last", b"the newest")]));
+}
+
+#[test]
+fn saving_goes_on_while_the_store_refuses_everything() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    let mut saved = pond.save_checkpoint("first");
+    pond.flush();
+    pond.store.faults().fail_all(403);
+    saved.extend(pond.save_checkpoint("second"));
+    pond.assert_ships(&saved);
+}
+
+#[test]
+fn a_save_after_the_write_of_another_program_replaces_it() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.block_shipping();
+    save(pond.at("latest"), b"first").unwrap();
+    save(pond.at("between"), b"").unwrap();
+    pond.store.put("lake", "latest", "theirs");
+    // The store keeps whole seconds.
+    let second = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let then = second();
+    wait_for("the next second", || second() > then);
+    save(pond.at("latest"), b"second").unwrap();
+    pond.flush();
+    assert_eq!(pond.bucket()["latest"], b"second");
+    assert_eq!(pond.log()["conflicts"], 1);
+}
+
+#[test]
+fn the_members_of_a_moved_directory_are_copied_together() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.put_files("run", 40, 1);
+    pond.store.put("lake", "archive/", "");
+    let held = pond.store.faults().hold(Some(S3Op::Write));
+    fs::rename(pond.at("run"), pond.at("archive")).unwrap();
+    wait_for("many copies at a time", || held.waiting() >= 10);
+    pond.assert_ships(&read_tree(&pond.at("")));
 }
 
 #[test]

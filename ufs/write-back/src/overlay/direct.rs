@@ -1,0 +1,92 @@
+//! Changes that go to the store itself. The log gets a note of each, so that no older record
+//! answers for its path while the store is down.
+
+use futures::future::{join_all, ready};
+use millpond_write_log::{Change, Content, NewRecord, WriteId};
+
+use super::WriteBackUfs;
+use super::changes::CommitKind;
+use super::outage::Answer;
+use crate::details::{Details, state_of};
+use crate::failure::{Failure, Result, if_found};
+
+impl WriteBackUfs {
+    /// Makes a change of `paths` in the store itself, after all that were acknowledged before.
+    pub(super) async fn write_through<T, E: Into<Failure>>(
+        &self,
+        paths: &[&str],
+        change: impl Future<Output = Result<T, E>>,
+    ) -> Result<T> {
+        self.check_writable()?;
+        self.log.flush().await?;
+        let changed: Result<T> = change.await.map_err(Into::into);
+        match &changed {
+            Ok(_) => Box::pin(self.note(paths)).await?,
+            // It may have taken place.
+            Err(error) if error.kind().is_transient() => {
+                let _ = Box::pin(self.note_unknown(paths)).await;
+            }
+            Err(_) => {}
+        }
+        changed
+    }
+
+    /// Notes the state that `paths` have in the store now.
+    async fn note(&self, paths: &[&str]) -> Result<()> {
+        let noted = self.commit(CommitKind::Note, || {
+            let mut notes = Vec::new();
+            for path in paths.iter().filter(|path| !path.is_empty()) {
+                notes.push(self.stored_state(path));
+            }
+            Box::pin(async { Ok(join_all(notes).await.into()) })
+        });
+        self.unless_format_5(noted.await)
+    }
+
+    /// Notes that only the store knows what is at `paths`.
+    pub(super) async fn note_unknown(&self, paths: &[&str]) -> Result<()> {
+        let mut notes = Vec::new();
+        for path in paths.iter().filter(|path| !path.is_empty()) {
+            notes.push(NewRecord::unknown(path));
+        }
+        let noted = self.commit(CommitKind::Note, || {
+            Box::pin(ready(Ok(notes.clone().into())))
+        });
+        self.unless_format_5(noted.await)
+    }
+
+    /// Forgives the failure of a note with coordinators that know none.
+    fn unless_format_5(&self, noted: Result<()>) -> Result<()> {
+        match noted {
+            Err(error) if self.log.lacks_format_6(&error) => Ok(()),
+            noted => noted,
+        }
+    }
+
+    async fn stored_state(&self, path: &str) -> NewRecord {
+        let Answer::Store(stat) = self.ask(self.store.stat(path), ready(Some(()))).await else {
+            return NewRecord::unknown(path);
+        };
+        let Ok(metadata) = if_found(stat) else {
+            return NewRecord::unknown(path);
+        };
+        let change = match &metadata {
+            None => Change::Remove,
+            Some(found) if found.is_directory() => Change::MakeDir,
+            Some(found) => Change::Put(Content {
+                id: WriteId(rand::random()),
+                size: found.size,
+                shards: None,
+                source: None,
+            }),
+        };
+        let replaces = state_of(metadata.as_ref());
+        let details = metadata.and_then(|found| Details::of_stored(found).to_text());
+        NewRecord {
+            path: path.to_owned(),
+            change,
+            details: details.unwrap_or_default(),
+            replaces,
+        }
+    }
+}

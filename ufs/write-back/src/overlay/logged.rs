@@ -1,0 +1,95 @@
+//! What the log adds to the store's answer about one path.
+//!
+//! A shipped file keeps its version and time for as long as the log has its record, so programs
+//! do not see it being shipped.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use millpond_ufs::Metadata;
+use millpond_write_log::{Record, WriteLog, ancestors};
+
+use super::WriteBackUfs;
+use crate::details::{Amendment, is_same_content, stored_version};
+
+/// The records of one path. They are read before the store is asked.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Logged {
+    /// The record that says what is there.
+    pub(super) latest: Option<Arc<Record>>,
+    /// The time of its file, if the store keeps only that of the upload.
+    time: Option<SystemTime>,
+    /// The later changes of attributes, the latest first.
+    amendments: Vec<Arc<Record>>,
+}
+
+impl WriteBackUfs {
+    pub(super) fn logged(&self, path: &str) -> Logged {
+        let keeps_times = self.store.abilities().attributes;
+        self.log.read(|log| Logged::of(log, path, keeps_times))
+    }
+
+    /// Returns `metadata` of a file that was just written to `path` as `stat` would.
+    pub(super) fn shown(&self, path: &str, mut metadata: Metadata) -> Metadata {
+        self.logged(path).show(&mut metadata);
+        metadata
+    }
+}
+
+impl Logged {
+    pub(super) fn of(log: &WriteLog, path: &str, keeps_times: bool) -> Self {
+        let latest = log.latest(path);
+        let time = latest
+            .filter(|_| !keeps_times)
+            .and_then(|it| log.time_us(it));
+        Self {
+            latest: latest.cloned(),
+            time: time.map(|us| SystemTime::UNIX_EPOCH + Duration::from_micros(us)),
+            amendments: log.amendments(path, u64::MAX).cloned().collect(),
+        }
+    }
+
+    /// Returns the record of the file with `metadata`, unless another program has written that.
+    pub(super) fn record_of(&self, metadata: &Metadata) -> Option<&Arc<Record>> {
+        let (record, version) = (self.latest.as_ref()?, metadata.version.as_ref()?);
+        let content = record.content().filter(|it| it.size == metadata.size)?;
+        let is_stored = stored_version(record).is_some_and(|it| is_same_content(it, version));
+        (is_stored || *version == content.id.version()).then_some(record)
+    }
+
+    /// Reports whether the store has yet to get a change of attributes.
+    pub(super) fn is_amended(&self) -> bool {
+        self.amendments.first().is_some_and(|it| it.is_pending())
+    }
+
+    /// Returns the changes of attributes in their order: all, or those that the store lacks.
+    pub(super) fn amendments(&self, with_shipped: bool) -> Vec<Amendment> {
+        let records = self.amendments.iter().rev();
+        let wanted = records.filter(|it| with_shipped || it.is_pending());
+        wanted.filter_map(|it| Amendment::of(it).ok()).collect()
+    }
+
+    /// Turns `metadata` from the store, or from a pending record, into what programs see.
+    pub(super) fn show(&self, metadata: &mut Metadata) {
+        if let Some(record) = self.record_of(metadata) {
+            metadata.mtime = self.time.or(metadata.mtime);
+            if !record.is_direct {
+                metadata.version = record.content().map(|content| content.id.version());
+            }
+        }
+        for amendment in self.amendments(false) {
+            amendment.apply(metadata);
+        }
+    }
+}
+
+/// Returns the record that answers for `path` while the store is down. None does after a change in
+/// the store itself that the log cannot describe, such as the rename of a directory above.
+pub(super) fn last_known<'a>(log: &'a WriteLog, path: &str) -> Option<&'a Arc<Record>> {
+    let record = log.latest(path).filter(|it| !it.is_unknown())?;
+    let is_superseded = |dir: &str| {
+        let mut later = log.history(dir).take_while(|it| it.number > record.number);
+        later.any(|it| it.is_direct)
+    };
+    (record.is_pending() || !ancestors(path).any(is_superseded)).then_some(record)
+}
