@@ -57,13 +57,17 @@ impl Drop for Entered<'_> {
 }
 
 impl Filesystem for DeviceRequests {
-    /// Negotiates capabilities when the kernel connects. Fails if lock requests are needed and the
-    /// kernel cannot send them.
+    /// Negotiates capabilities when the kernel connects. Fails if cluster locks are wanted and the
+    /// kernel cannot send lock requests.
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         session::negotiate(config);
         let mount = &self.0.mount;
-        if mount.gets_locks {
-            session::negotiate_locks(config)?;
+        match mount.gets_locks.then(|| session::negotiate_locks(config)) {
+            Some(Err(error)) if mount.locks.is_some() => return Err(error),
+            Some(Err(_)) => tracing::warn!(
+                "this kernel cannot send lock requests, so locks on volumes hold on this host only"
+            ),
+            Some(Ok(())) | None => {}
         }
         let offer = KernelOffer::new(config);
         mount

@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use fuser::{INodeNo, Notifier};
 use millpond_client::{Changes, Directory};
 use millpond_proto::PathChange;
@@ -248,6 +249,31 @@ pub(crate) fn drop_range(
         }
     };
     mount.spawn_blocking(notify)
+}
+
+/// Has the kernel drop the pages of `ino`, and extend the file to end with `last`: a position and
+/// its byte. The returned handle ends when it has.
+pub(crate) fn drop_pages_and_extend(
+    mount: &Arc<MountState>,
+    ino: u64,
+    last: Option<(u64, Bytes)>,
+) -> JoinHandle<()> {
+    let (task, ino) = (Arc::clone(mount), INodeNo(ino));
+    let send = move |to: &Notifier| {
+        to.inval_inode(ino, 0, 0)?;
+        let Some((offset, byte)) = &last else {
+            return Ok(());
+        };
+        // Unlike the answer to a `getattr`, this is not discarded after an invalidation.
+        to.store(ino, *offset, byte)?;
+        // A reader may have filled the former last page with zeros meanwhile.
+        to.inval_inode(ino, 0, 0)
+    };
+    mount.spawn_blocking(move || {
+        if let Some(Err(error)) = task.notifier.get().map(|notifier| notifier.send(send)) {
+            tracing::debug!(%error, "the kernel did not drop pages");
+        }
+    })
 }
 
 /// Has the kernel drop the attributes of `ino`, but not its pages. Does not wait for other

@@ -23,6 +23,7 @@ pub(crate) mod journal;
 mod make;
 pub(crate) mod markers;
 mod move_tree;
+pub(crate) mod new_parents;
 mod objects;
 mod remove;
 mod remove_all;
@@ -36,6 +37,7 @@ use millpond_proto::PathChange;
 use millpond_ufs::UfsError;
 pub(crate) use remove_all::HiddenData;
 pub use remove_all::Removal;
+pub(super) use rename::rename_changes;
 
 use crate::attr::Attr;
 use crate::changing::ChangeService;
@@ -43,7 +45,7 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 
 impl ChangeService {
-    /// Makes `changes` by `call`, within the client's deadline.
+    /// Makes `changes` by `call`, within the client's deadline, and caches what a volume returns.
     async fn make_change<T>(
         self: &Arc<Self>,
         action: &'static str,
@@ -51,14 +53,10 @@ impl ChangeService {
         changes: &[PathChange],
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
-        let limited = async {
-            match tokio::time::timeout(self.cluster.config.deadline, call).await {
-                Ok(result) => result.map_err(ClientError::from),
-                Err(_) => Err(self.cluster.timeout_error(action, &target.path)),
-            }
-        };
         let (seq, begun) = (self.metadata.cache.seq(), Instant::now());
-        let done = self.make_long_change(changes, limited).await?;
+        let done = self
+            .make_timed_change(action, target, changes, call)
+            .await?;
         // The commit of a volume returns the changed inodes, for which the kernel asks next.
         for PathChange { path, .. } in changes {
             if let Some(volume) = target.ufs.inodes()
@@ -70,6 +68,27 @@ impl ChangeService {
             }
         }
         Ok(done)
+    }
+
+    /// Makes `changes` by `call`, within the client's deadline.
+    pub(super) async fn make_timed_change<T>(
+        self: &Arc<Self>,
+        action: &'static str,
+        target: &Target,
+        changes: &[PathChange],
+        call: impl Future<Output = Result<T, UfsError>>,
+    ) -> Result<T, ClientError> {
+        let limited = async {
+            // Such a call may wait for shipping, and fails by itself when that makes no progress.
+            if self.cluster.writes_back(target.mount) {
+                return Ok(call.await?);
+            }
+            match tokio::time::timeout(self.cluster.config.deadline, call).await {
+                Ok(result) => result.map_err(ClientError::from),
+                Err(_) => Err(self.cluster.timeout_error(action, &target.path)),
+            }
+        };
+        self.make_long_change(changes, limited).await
     }
 
     /// Makes `changes` by `call`, in which the store moves data. That takes as long as the store needs.

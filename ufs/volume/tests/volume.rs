@@ -25,6 +25,7 @@ mod volume {
     mod bad_input;
     mod content;
     mod hosts;
+    mod inodes;
     mod released;
     mod server;
     mod setups;

@@ -2,7 +2,9 @@
 
 mod deployed;
 mod hosts;
+mod locks;
 mod outage;
+mod same_names;
 
 use std::fs::{self, File};
 use std::io;
@@ -12,12 +14,13 @@ use std::process::{Child, Command};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use millpond_s3_fixture::{DATABASE_PASSWORD, S3Fixture, pattern};
+use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture, S3Fixture, pattern};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
+use super::support::cluster::Cluster;
 use super::support::mount_fixture::{MILLPOND, MountFixture, millpond, succeeds, wait_for};
 use super::support::supervised::SupervisedMount;
 
@@ -29,12 +32,36 @@ struct TestVolume {
     s3: Option<(S3Fixture, Runtime)>,
 }
 
+/// A mount without a cluster. Its process is killed when this is dropped.
+struct Host {
+    fixture: MountFixture,
+    process: Child,
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
 impl TestVolume {
     fn format(in_s3: bool) -> Option<Self> {
         Self::with_database(in_s3, None)
     }
 
     fn with_database(in_s3: bool, url: Option<String>) -> Option<Self> {
+        // So the workers are busy, and are killed too.
+        Self::with_settings(in_s3, url, &["--lease=2s", "--retention=0s"])
+    }
+
+    /// Returns a volume for many hosts, with these `settings` of `format`.
+    fn shared(settings: &[&str]) -> Option<Self> {
+        let url = PostgresFixture::shared()?.new_database().unwrap();
+        Self::with_settings(false, Some(url), settings)
+    }
+
+    fn with_settings(in_s3: bool, url: Option<String>, settings: &[&str]) -> Option<Self> {
         let fixture = MountFixture::new()?;
         let (mut uri, mut flags) = (format!("volume+{}/vol", fixture.uri()), Vec::new());
         let s3 = in_s3.then(|| {
@@ -57,14 +84,7 @@ impl TestVolume {
             flags,
             s3,
         };
-        // So the workers are busy, and are killed too.
-        volume.run(&[
-            "format",
-            "--database",
-            &database,
-            "--lease=2s",
-            "--retention=0s",
-        ]);
+        volume.run(&[&["format", "--database", &database], settings].concat());
         Some(volume)
     }
 
@@ -81,6 +101,28 @@ impl TestVolume {
         let flags = [&self.flags[..], &["--log-level=warn".to_owned()]].concat();
         self.fixture
             .foreground(Command::new(MILLPOND), &self.uri, &flags)
+    }
+
+    /// Mounts the volume on another host, with further `flags`.
+    fn host(&self, flags: &[&str]) -> Host {
+        let fixture = MountFixture::new().unwrap();
+        let own = flags
+            .iter()
+            .chain(&["--log-level=warn"])
+            .map(ToString::to_string);
+        let flags: Vec<_> = self.flags.iter().cloned().chain(own).collect();
+        let process = fixture.foreground(Command::new(MILLPOND), &self.uri, &flags);
+        Host { fixture, process }
+    }
+
+    /// Starts a cluster with one node, which has the volume at /data with this `option`.
+    fn cluster(&self, option: &str) -> Cluster {
+        let mut cluster = Cluster::start(1, 10);
+        cluster.node("node", 0);
+        let mut add = vec!["mounts", "add", "/data", &self.uri, "--option", option];
+        add.extend(self.flags.iter().map(String::as_str));
+        succeeds(&cluster.command(&add));
+        cluster
     }
 
     fn unmount(&self, mut mount: Child) {

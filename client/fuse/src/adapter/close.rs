@@ -7,7 +7,7 @@ use fuser::{Errno, FileHandle};
 use millpond_client::{ClientError, Draft};
 
 use super::changes::run_change;
-use super::{hard_links, version_switch};
+use super::{hard_links, volume};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{FuseFile, MountState};
 use crate::reply::ReplyEmpty;
@@ -74,7 +74,7 @@ pub(super) async fn update_inode(
     let had_changes = draft.is_changed() || draft.is_log();
     let result = call.await;
     if draft.take_foreign_changes() {
-        version_switch::drop_old_pages(mount, ino).await;
+        volume::show_version(mount, ino, draft, 0).await;
     }
     if !detach_if_given_up(mount, ino, draft).await && had_changes && result.is_ok() {
         // An upload replaces the file under one name only.

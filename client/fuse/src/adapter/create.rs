@@ -99,9 +99,7 @@ async fn create_file(
     } = creation;
     if let Some(dir) = volume::parent_of(mount, parent.0, &name) {
         let (new, how) = ((parent.0, &dir, &*name), (flags, clears_setid_bits));
-        let (entry, valid, opened) =
-            Box::pin(volume::create(mount, new, attributes, how, attempt)).await?;
-        return Ok((entry, valid.min(CHECK_TIME), opened));
+        return Box::pin(volume::create(mount, new, attributes, how, attempt)).await;
     }
     let path = mount.inodes.lock().child_path(parent.0, &name);
     let path = path.ok_or(Errno::ESTALE)?;

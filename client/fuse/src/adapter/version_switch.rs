@@ -23,7 +23,7 @@ use crate::mount_state::MountState;
 const MAX_FIRST_READ: u64 = 1 << 20;
 
 /// The longest wait for the kernel to drop pages.
-const PAGES_WAIT: Duration = Duration::from_secs(5);
+pub(super) const PAGES_WAIT: Duration = Duration::from_secs(5);
 
 /// Time within which the kernel handles an answer that contains the new size.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
@@ -58,7 +58,10 @@ pub(super) async fn open_continuation(
     let old = OldVersion::of_inode(mount, ino)?;
     let open = || async {
         let later = mount.fs.open(path).await?;
-        Ok(old.is_continued_by(&later).await?.then_some(later))
+        Ok(old
+            .is_continued_by(mount, path, &later)
+            .await?
+            .then_some(later))
     };
     until_decided(open).await.ok().flatten()
 }
@@ -130,7 +133,7 @@ async fn try_switch(
         return Ok(None);
     };
     let new = mount.fs.open(path).await?;
-    if !old.is_continued_by(&new).await? {
+    if !old.is_continued_by(mount, path, &new).await? {
         return Ok(None);
     }
     let end = read_end(&new).await?;
@@ -192,7 +195,7 @@ pub(crate) fn resume_switch(mount: &Arc<MountState>, ino: u64, end: VersionEnd) 
 }
 
 /// Has the kernel drop the pages of `ino`: now, and again when it has learnt the new size.
-pub(super) async fn drop_old_pages(mount: &Arc<MountState>, ino: u64) {
+async fn drop_old_pages(mount: &Arc<MountState>, ino: u64) {
     // A read that has a page locked may wait long for its store. So this ends after a while; the
     // pages are dropped again below.
     let dropped = invalidation::drop_pages(mount, ino);
@@ -264,8 +267,13 @@ impl OldVersion {
         Some(open(file.file_id(), file.attr()))
     }
 
-    /// Reports whether `new` begins with all of this version. Also reads what follows.
-    async fn is_continued_by(&self, new: &FileHandle) -> Result<bool, ClientError> {
+    /// Reports whether `new` at `path` begins with all of this version. Also reads what follows.
+    async fn is_continued_by(
+        &self,
+        mount: &MountState,
+        path: &str,
+        new: &FileHandle,
+    ) -> Result<bool, ClientError> {
         let (old_size, size) = (self.attr.size, new.attr().size);
         let is_same_inode =
             self.local_inode.is_some() && self.local_inode == local_inode(new.attr());
@@ -274,6 +282,13 @@ impl OldVersion {
         }
         if size == old_size && is_same_inode && Some(self.attr.mtime) == new.attr().mtime {
             // Only its mode or owner has changed.
+            return Ok(true);
+        }
+        if size == old_size
+            && let Some(former) = mount.fs.former_attr(path, new.attr()).await
+            && former.file_id == Some(self.version)
+        {
+            // Write-back has shipped the same file.
             return Ok(true);
         }
         if size < old_size || (size == old_size && !is_same_inode) {

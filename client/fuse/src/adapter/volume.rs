@@ -25,8 +25,8 @@ pub(super) use attributes::{entry_validity, get_attributes, set_attributes};
 pub(super) use lookup::{look_up_inode, lookup};
 pub(super) use names::{link, make, remove, rename};
 pub(super) use open::{create, open};
-pub(super) use versions::catch_up;
 pub(crate) use versions::follow_open_files;
+pub(super) use versions::{catch_up, show_version};
 
 /// Returns the file `ino`, if it is bound to an inode of a volume.
 pub(super) fn file_of(mount: &MountState, ino: u64) -> Option<FileRef> {

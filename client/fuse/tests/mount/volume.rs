@@ -3,15 +3,18 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{DirEntryExt as _, FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{
+    DirEntryExt as _, FileExt as _, MetadataExt as _, PermissionsExt as _, symlink,
+};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_client::ClientConfig;
+use millpond_client::{Attributes, ClientConfig};
 use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture};
 use millpond_ufs::UfsContext;
 use millpond_volume::{FormatOptions, StoreOptions, Volume};
+use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -84,6 +87,12 @@ impl TestVolume {
         Rig::with_client(self.volume.uri(), self.options.clone(), adjust, |mount| {
             mount.read_only = false
         })
+    }
+
+    /// Returns two mounts whose kernels trust names and attributes for longer than a test takes.
+    fn two_trusting_hosts(&self) -> Option<[Rig; 2]> {
+        let mount = || self.mount_with(|client| client.metadata_ttl = Duration::from_secs(3600));
+        Some([mount()?, mount()?])
     }
 
     fn stored_bytes(&self) -> usize {
@@ -211,6 +220,158 @@ fn an_open_sees_what_another_host_has_closed_also_in_a_directory_that_it_moved()
     fs::write(hosts[1].path("moved/new"), "x").unwrap();
     let new = format!("/proc/self/fd/{}/new", dir.as_raw_fd());
     wait_for("the new file", || fs::read(&new).is_ok());
+}
+
+fn replace(rig: &Rig, name: &str, content: &str) {
+    fs::write(rig.path("new"), content).unwrap();
+    fs::rename(rig.path("new"), rig.path(name)).unwrap();
+}
+
+#[test]
+fn an_open_goes_by_the_present_names_although_the_kernel_trusts_others() {
+    let Some(volume) = TestVolume::on_postgres() else {
+        return;
+    };
+    let Some([here, there]) = volume.two_trusting_hosts() else {
+        return;
+    };
+    let rename = |from, to| fs::rename(there.path(from), there.path(to)).unwrap();
+    assert!(!here.path("f").exists());
+    replace(&there, "f", "first");
+    let first = File::open(here.path("f")).unwrap();
+    replace(&there, "f", "second");
+    let again = fs::read_to_string(format!("/proc/self/fd/{}", first.as_raw_fd()));
+    assert_eq!((&*again.unwrap(), &*text(&here, "f")), ("first", "second"));
+
+    // The kernel knows the file under both names.
+    rename("f", "g");
+    assert!(here.path("g").exists());
+    fs::write(here.path("f"), "third").unwrap();
+    assert_eq!([text(&there, "f"), text(&there, "g")], ["third", "second"]);
+
+    fs::write(here.path("h"), "").unwrap();
+    replace(&there, "h", "replaced");
+    fs::set_permissions(here.path("h"), fs::Permissions::from_mode(0o600)).unwrap();
+    let stored = volume.mount().unwrap().path("h").metadata().unwrap();
+    assert_eq!(stored.mode() & 0o777, 0o600);
+
+    for target in ["f", "g"] {
+        symlink(target, there.path("new")).unwrap();
+        rename("new", "link");
+        assert_eq!(text(&here, "link"), text(&there, target));
+    }
+    fs::create_dir(here.path("run")).unwrap();
+    fs::write(here.path("run/out"), "old").unwrap();
+    for (aside, name) in [("run-1", "run/out"), ("run-2", "run/other")] {
+        rename("run", aside);
+        fs::create_dir(there.path("run")).unwrap();
+        fs::write(there.path(name), aside).unwrap();
+        assert_eq!(text(&here, name), aside);
+    }
+}
+
+#[test]
+fn a_file_that_another_host_keeps_replacing_can_always_be_opened() {
+    let volume = TestVolume::format(false);
+    let Some([here, there]) = volume.two_trusting_hosts() else {
+        return;
+    };
+    replace(&there, "f", "0");
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (1..100).for_each(|n| replace(&there, "f", &n.to_string())));
+        let mut last = 0;
+        while !writer.is_finished() {
+            let read = fs::read_to_string(here.path("f")).unwrap().parse().unwrap();
+            assert!(std::mem::replace(&mut last, read) <= read);
+        }
+    });
+    assert_eq!(text(&here, "f"), "99");
+}
+
+#[test]
+fn a_reader_that_only_reads_gets_what_another_host_has_written() {
+    let volume = TestVolume::format(false);
+    let Some(here) = volume.mount() else { return };
+    let there = volume.mount().unwrap();
+    fs::write(there.path("f"), "old and the rest").unwrap();
+    let (reader, mut start) = (File::open(here.path("f")).unwrap(), [0; 3]);
+    reader.read_exact_at(&mut start, 0).unwrap();
+    open(&there, "f").write_all(b"new").unwrap();
+    wait_for("the new bytes", || {
+        reader.read_exact_at(&mut start, 0).unwrap();
+        start == *b"new"
+    });
+}
+
+#[test]
+fn one_read_returns_all_that_another_host_has_appended() {
+    let volume = TestVolume::format(false);
+    let Some(here) = volume.mount_with(|client| client.metadata_ttl = Duration::ZERO) else {
+        return;
+    };
+    let (there, content) = (volume.mount().unwrap(), pattern(3, 60_000));
+    let (mut writer, reader) = (open(&there, "log"), File::open(here.path("log")).unwrap());
+    let (mut read, mut len) = (vec![0; content.len() + 1], 0);
+    for record in content.chunks(1000) {
+        writer.write_all(record).unwrap();
+        writer.sync_all().unwrap();
+        len += record.len();
+        assert_eq!(reader.read_at(&mut read, 0).unwrap(), len);
+        assert!(read[..len] == content[..len]);
+    }
+}
+
+#[test]
+fn a_hole_of_a_terabyte_is_made_and_found_at_once() {
+    const END: u64 = 1 << 40;
+    for volume in TestVolume::all() {
+        let Some(rig) = volume.mount() else { return };
+        let file = open(&rig, "f");
+        for at in [0, END / 2, END] {
+            file.write_all_at(&[7; 8192], at).unwrap();
+        }
+        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        fallocate(&file, punch, 4096, END).unwrap();
+        assert_eq!(seek(&file, SeekFrom::Hole(0)), Ok(4096));
+        assert_eq!(seek(&file, SeekFrom::Data(4096)), Ok(END + 4096));
+        assert_eq!(seek(&file, SeekFrom::Hole(END + 4096)), Ok(END + 8192));
+        fallocate(&file, punch, END, 2 * END).unwrap();
+        assert_eq!(
+            seek(&file, SeekFrom::Data(4096)),
+            Err(rustix::io::Errno::NXIO)
+        );
+        let mut edge = [1; 2];
+        file.read_exact_at(&mut edge, 4095).unwrap();
+        assert_eq!((edge, file.metadata().unwrap().len()), ([7, 0], END + 8192));
+    }
+}
+
+#[test]
+fn a_writer_by_path_stays_with_its_file_when_another_host_moves_it() {
+    let volume = TestVolume::format(false);
+    let Some([here, there]) = volume.two_trusting_hosts() else {
+        return;
+    };
+    let create = |path| {
+        here.runtime
+            .block_on(here.fs.create(path, Attributes::default(), false))
+            .unwrap()
+    };
+    let first = create("/f");
+    here.runtime.block_on(async {
+        first.append("one ".into()).await.unwrap();
+        first.flush().await.unwrap();
+        first.append("two".into()).await.unwrap();
+        assert_eq!(here.fs.stat("/f").await.unwrap().size, 7);
+    });
+    fs::rename(there.path("f"), there.path("g")).unwrap();
+    let second = create("/f");
+    here.runtime.block_on(async {
+        second.append("other".into()).await.unwrap();
+        second.close().await.unwrap();
+        first.close().await.unwrap();
+    });
+    assert_eq!([text(&there, "f"), text(&there, "g")], ["other", "one two"]);
 }
 
 #[test]

@@ -34,7 +34,9 @@ impl ChangeService {
                 .copy(&source.below, &target.below, &Condition::Any)
                 .await?)
         };
-        let metadata = self.make_long_change(&entry_changes(&target), copy).await?;
+        let changes = entry_changes(&target);
+        let copy = Box::pin(self.make_long_change(&changes, copy));
+        let metadata = self.with_new_parents(&target, copy).await?;
         drop(held);
         let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
         self.metadata

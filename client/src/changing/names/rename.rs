@@ -54,11 +54,7 @@ impl ChangeService {
             };
         }
         let held = self.lock_for_rename(from, to, mode).await?;
-        let is_logged = self
-            .cluster
-            .snapshot()
-            .store(source.mount)
-            .is_some_and(|store| store.log.is_some());
+        let is_logged = self.cluster.writes_back(source.mount);
         match source.abilities.atomic_rename {
             _ if is_logged => Box::pin(self.rename_in_log(&source, &target, mode)).await,
             true => self.rename_at_once(&source, &target, mode).await,
@@ -312,7 +308,7 @@ fn is_gone(stat: &Result<Metadata, UfsError>) -> bool {
 }
 
 /// Returns the changes to announce for a rename; `recursive` if everything below the paths moves too.
-fn rename_changes(source: &Target, target: &Target, recursive: bool) -> Vec<PathChange> {
+pub(crate) fn rename_changes(source: &Target, target: &Target, recursive: bool) -> Vec<PathChange> {
     let mut changes: Vec<PathChange> = [source, target]
         .map(|at| PathChange {
             path: at.path.clone(),

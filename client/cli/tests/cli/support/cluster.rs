@@ -158,20 +158,30 @@ impl Cluster {
     }
 
     /// Mounts /data by the command `millpond`, which may start the program through another one.
-    pub(crate) fn mount_by(&mut self, name: &'static str, mut millpond: Command, flags: &[&str]) {
+    pub(crate) fn mount_by(&mut self, name: &'static str, millpond: Command, flags: &[&str]) {
+        self.mount_path(
+            name,
+            "/data",
+            millpond,
+            &[&["--locks", "cluster"], flags].concat(),
+        );
+    }
+
+    /// Mounts `path` of the namespace through `millpond`, with no other flags than `flags`.
+    pub(crate) fn mount_path(
+        &mut self,
+        name: &'static str,
+        path: &str,
+        mut millpond: Command,
+        flags: &[&str],
+    ) {
         let dir = self.path(name);
         fs::create_dir_all(&dir).unwrap();
-        let source = format!("{}/data", self.addrs.join(","));
+        let source = format!("{}{path}", self.addrs.join(","));
         let mut child = millpond
             .args(["mount", &source])
             .arg(&dir)
-            .args([
-                "--admin",
-                "127.0.0.1:0",
-                "--locks",
-                "cluster",
-                "--state-dir",
-            ])
+            .args(["--admin", "127.0.0.1:0", "--state-dir"])
             .arg(self.path(&format!("{name}.state")))
             .args(flags)
             .stdout(Stdio::piped())

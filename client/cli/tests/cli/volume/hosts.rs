@@ -51,16 +51,17 @@ fn change_tree(root: &Path, seed: u64) -> io::Result<()> {
 }
 
 /// Returns the mode of each entry below `root`, and the links and bytes of each file.
-fn tree(root: &Path) -> BTreeMap<PathBuf, (u32, u64, Vec<u8>)> {
+pub(super) fn tree(root: &Path) -> BTreeMap<PathBuf, (u32, u64, Vec<u8>)> {
     let (mut found, mut dirs) = (BTreeMap::new(), vec![root.to_owned()]);
     while let Some(dir) = dirs.pop() {
         for path in fs::read_dir(dir)
             .unwrap()
             .map(|entry| entry.unwrap().path())
         {
-            let attr = path.metadata().unwrap();
+            let attr = path.symlink_metadata().unwrap();
             let state = match attr.is_dir() {
                 true => (attr.mode(), 0, Vec::new()),
+                false if attr.is_symlink() => (attr.mode(), attr.nlink(), Vec::new()),
                 false => (attr.mode(), attr.nlink(), fs::read(&path).unwrap()),
             };
             found.insert(path.strip_prefix(root).unwrap().to_owned(), state);
@@ -129,12 +130,8 @@ fn two_mounts_agree_with_a_model_after_many_kills() {
 }
 
 /// Starts a cluster with one node, and the mounts `one` and `two` of `volume`.
-fn cluster_with(volume: &TestVolume, lease: u64, option: &str) -> Cluster {
-    let mut cluster = Cluster::start(1, lease);
-    cluster.node("node", 0);
-    let mut add = vec!["mounts", "add", "/data", &volume.uri, "--option", option];
-    add.extend(volume.flags.iter().map(String::as_str));
-    succeeds(&cluster.command(&add));
+fn cluster_with(volume: &TestVolume, option: &str) -> Cluster {
+    let mut cluster = volume.cluster(option);
     for name in ["one", "two"] {
         let mut command = Command::new(MILLPOND);
         command.stderr(File::create(cluster.path(&format!("{name}.log"))).unwrap());
@@ -150,7 +147,7 @@ fn nodes_keep_a_file_through_a_rename_and_all_but_one_block_through_a_write() {
             return;
         };
         let (cluster, s3) = (
-            cluster_with(&volume, 10, option),
+            cluster_with(&volume, option),
             &volume.s3.as_ref().unwrap().0,
         );
         let cached = || {
@@ -185,10 +182,10 @@ fn nodes_keep_a_file_through_a_rename_and_all_but_one_block_through_a_write() {
 
 #[test]
 fn holders_of_locks_write_in_turn_and_one_that_was_frozen_overwrites_nothing() {
-    let Some(volume) = shared_volume(false) else {
+    let Some(volume) = TestVolume::shared(&["--lease=6s"]) else {
         return;
     };
-    let cluster = cluster_with(&volume, 3, "metadata=ttl");
+    let cluster = cluster_with(&volume, "metadata=ttl");
     let [one, two] = ["one/f", "two/f"].map(|path| cluster.path(path));
     fs::write(&one, "").unwrap();
     let [mut first, mut second] = ["one", "two"].map(|mount| cluster.locker(mount, "f"));

@@ -119,3 +119,33 @@ fn a_mount_outlasts_a_time_in_which_its_password_is_wrong() {
         },
     );
 }
+
+#[test]
+fn an_inner_mount_stays_usable_while_the_database_refuses_the_mount() {
+    let Some((volume, mut server)) = volume_with_server() else {
+        return;
+    };
+    if !nix::unistd::geteuid().is_root() {
+        return skip("only root can mount inside a mount");
+    }
+    let (host, outer) = (volume.host(&["--metadata=strict"]), volume.fixture.store());
+    let inner = host.fixture.dir().join("d/inner");
+    fs::create_dir_all(&inner).unwrap();
+    let none = None::<&str>;
+    nix::mount::mount(
+        Some(&outer),
+        &inner,
+        none,
+        nix::mount::MsFlags::MS_BIND,
+        none,
+    )
+    .unwrap();
+    server
+        .sql("postgres", "ALTER USER pond PASSWORD 'another'")
+        .unwrap();
+    server.control("restart").unwrap();
+    let [other, within] = [inner.with_file_name("other"), inner.join("vol")].map(fs::metadata);
+    nix::mount::umount2(&inner, nix::mount::MntFlags::MNT_DETACH).unwrap();
+    assert_eq!(other.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+    assert!(within.unwrap().is_dir());
+}

@@ -64,13 +64,23 @@ async fn add_entry(
     };
     let ino = register_newest(mount, (target.parent, &target.name), &attr)?;
     drop(shared);
+    Ok(new_entry(mount, ino, &target.path, &attr).await)
+}
+
+/// Returns the reply for `ino`, which was just made at `path` with `attr`, and how long it is valid.
+pub(super) async fn new_entry(
+    mount: &Arc<MountState>,
+    ino: u64,
+    path: &str,
+    attr: &Arc<Attr>,
+) -> (KernelEntry, Duration) {
     let valid = match is_in_cluster(mount) {
-        true => (mount.fs.look_up_cached(&target.path))
-            .filter(|cached| cached.attr.as_ref() == Some(&attr))
+        true => (mount.fs.look_up_cached(path))
+            .filter(|cached| cached.attr.as_ref() == Some(attr))
             .map_or(Duration::ZERO, |cached| cached.valid),
-        false => mount.fs.trust(&target.path).presence(),
+        false => mount.fs.trust(path).presence(),
     };
-    Ok(kernel_entry(mount, ino, &attr, valid).await)
+    kernel_entry(mount, ino, attr, valid).await
 }
 
 /// Adds to `attributes` what a new entry inherits from a `parent` with the set-group-ID bit: its

@@ -7,14 +7,13 @@ use fuser::{Errno, INodeNo};
 use millpond_client::{Attr, Attributes, FileKind, FileRef, NewEntry, Writer};
 use millpond_proto::Refusal;
 
-use super::lookup::{kernel_entry, register_newest};
-use super::versions::catch_up;
-use super::{file_of, names, stale_names};
+use super::lookup::register_newest;
+use super::versions::{catch_up, show_version};
+use super::{child_path, file_of, names, stale_names};
 use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::KernelEntry;
 use crate::adapter::open::{open_draft, open_stored};
 use crate::adapter::setid_bits;
-use crate::adapter::version_switch::drop_old_pages;
 use crate::mount_state::{FuseFile, MountState, log_failure};
 
 /// Most times that `create` finds a name taken, and then free again.
@@ -57,13 +56,13 @@ async fn open_version(
     let handle = || writer.as_ref().map(|writer| Writer::reopen(writer.draft()));
     if let Ok(opened) = open_draft(mount, INodeNo(ino), Arc::clone(&draft), handle()) {
         if draft.take_foreign_changes() {
-            drop_old_pages(mount, ino).await;
+            show_version(mount, ino, &draft, 0).await;
         }
         return Ok(opened);
     }
     // The open handles read an older version, or a draft that was given up.
     mount.inodes.lock().switch_to_draft(ino, &draft);
-    drop_old_pages(mount, ino).await;
+    show_version(mount, ino, &draft, 0).await;
     open_draft(mount, INodeNo(ino), draft, handle())
 }
 
@@ -77,6 +76,7 @@ pub(in crate::adapter) async fn create(
     attempt: Attempt,
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
     let failed = |error| log_failure("create", &error);
+    let mark = mount.fs.change_mark();
     let is_exclusive = flags & libc::O_EXCL != 0 && !attempt.is_repeated();
     let attributes = names::inherit(mount, (parent, dir), attributes, false)
         .await
@@ -132,8 +132,13 @@ pub(in crate::adapter) async fn create(
         mount.inodes.lock().forget(ino, 1);
     })?;
     mount.passthrough.count_open(ino, || None);
-    let (entry, valid) =
-        kernel_entry(mount, ino, &attr, mount.fs.trust(dir.path()).presence()).await;
+    let (entry, mut valid) = names::new_entry(mount, ino, &child_path(dir, name), &attr).await;
+    if mount
+        .fs
+        .has_changed_since(mark, || mount.inodes.lock().path(ino))
+    {
+        valid = Duration::ZERO;
+    }
     Ok((entry, mount.kernel_ttl(valid), opened))
 }
 

@@ -5,14 +5,15 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond_client::{Attr, ClientError};
+use millpond_client::{Attr, ClientError, Draft};
 use tokio::sync::{oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{file_of, is_in_cluster};
 use crate::adapter::getattr::open_attributes;
-use crate::adapter::version_switch::drop_old_pages;
+use crate::adapter::version_switch::PAGES_WAIT;
 use crate::inode::VersionEnd;
+use crate::invalidation;
 use crate::mount_state::MountState;
 
 /// Pause between two rounds over all open files.
@@ -86,6 +87,11 @@ async fn switch(mount: &Arc<MountState>, ino: u64, stored: Arc<Attr>) -> Result<
         return Ok(());
     };
     let has_other_pages = draft.below() != Some(left);
+    let known_size = if draft.has_foreign_changes() {
+        0
+    } else {
+        shown.size
+    };
     {
         // The kernel fills the last page with zeros, and has to drop it before it learns a new size.
         let mut inodes = mount.inodes.lock();
@@ -94,10 +100,35 @@ async fn switch(mount: &Arc<MountState>, ino: u64, stored: Arc<Attr>) -> Result<
     }
     let advanced = draft.advance(stored).await;
     if draft.take_foreign_changes() || has_other_pages {
-        drop_old_pages(mount, ino).await;
+        show_version(mount, ino, &draft, known_size).await;
     }
     mount.inodes.lock().finish_switch(ino);
     advanced
+}
+
+/// Has the kernel drop the pages of `ino` and take the size of `draft`, which has got changes of
+/// another host. The kernel's size is at least `known_size`; a read corrects one that is too large.
+pub(in crate::adapter) async fn show_version(
+    mount: &Arc<MountState>,
+    ino: u64,
+    draft: &Draft,
+    known_size: u64,
+) {
+    let mut last = None;
+    if let Some(offset) = draft
+        .size()
+        .checked_sub(1)
+        .filter(|offset| *offset >= known_size)
+    {
+        let byte = Box::pin(draft.read(offset, 1)).await;
+        last = byte.ok().map(|byte| (offset, byte));
+    }
+    // A read that has a page locked may wait long for its store.
+    let _ = timeout(
+        PAGES_WAIT,
+        invalidation::drop_pages_and_extend(mount, ino, last),
+    )
+    .await;
 }
 
 /// Keeps all open files of volumes up to date, until the mount has `ended`. The kernel reads cached

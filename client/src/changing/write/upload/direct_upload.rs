@@ -106,11 +106,9 @@ impl ChangeService {
         target: &Target,
         send: impl Future<Output = Result<Metadata, E>>,
     ) -> Result<Attr, E> {
-        let begun = self.metadata.cache.seq();
-        let metadata = self
-            .metadata
-            .change(&entry_changes(target), Box::pin(send))
-            .await?;
+        let (begun, changes) = (self.metadata.cache.seq(), entry_changes(target));
+        let change = Box::pin(self.metadata.change(&changes, Box::pin(send)));
+        let metadata = self.with_new_parents(target, change).await?;
         let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
         self.metadata
             .cache_written(&target.path, Arc::new(attr.clone()), begun);
