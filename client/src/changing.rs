@@ -21,6 +21,7 @@ use crate::reading::ReadService;
 use crate::shareable::shareable;
 use names::journal::RenameJournal;
 use names::markers::MarkedDirectories;
+use names::new_parents::FilledDirectories;
 use write::{Drafts, Staging};
 
 /// Changes of one client that are in progress.
@@ -36,6 +37,7 @@ pub(crate) struct ChangeService {
     pub(crate) staging: Arc<Staging>,
     /// Directories that remain when their last entry is removed.
     marked: MarkedDirectories,
+    filled: FilledDirectories,
     /// Notes of directory renames in progress.
     journal: RenameJournal,
 }
@@ -48,6 +50,7 @@ shareable!(ChangeService {
     drafts,
     staging,
     marked,
+    filled,
     journal
 });
 
@@ -67,6 +70,7 @@ impl ChangeService {
                 &data.memory,
             ),
             marked: MarkedDirectories::default(),
+            filled: FilledDirectories::default(),
             journal: RenameJournal::new(config.rename_journal.clone()),
             metadata: Arc::clone(&reading.metadata),
             cluster,

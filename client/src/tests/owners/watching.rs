@@ -49,3 +49,24 @@ async fn a_client_sees_each_change_in_directories_that_it_has_just_begun_to_look
         assert_eq!(listed_names(reader, dir).await, ["new"]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_sees_the_directories_that_come_with_a_file() {
+    let cluster = TestCluster::start(2, &[("metadata", "immutable")]).await;
+    cluster.server.put("bucket", "d/old", "x");
+    let clients = cluster.clients(2).await;
+    let (reader, writer) = (&clients[0], &clients[1]);
+    reader.stat("/data/d/x").await.unwrap_err();
+    assert_eq!(listed_names(reader, "/data/d").await, ["old"]);
+    writer.copy("/data/d/old", "/data/d/x/y/z").await.unwrap();
+    assert!(reader.stat("/data/d/x").await.unwrap().is_dir());
+    assert_eq!(listed_names(reader, "/data/d").await, ["old", "x"]);
+
+    // A directory that exists is no news.
+    let _stuck = reader.changes_to_confirm();
+    writer
+        .copy("/data/d/old", "/data/d/x/y/more")
+        .await
+        .unwrap();
+    assert!(reader.stat_cached("/data/d/x").is_some());
+}
