@@ -13,10 +13,10 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use millpond_net::block_client::{BlockClient, PeerAddr, SignsOfLife};
+use millpond_net::block_client::{self, BlockClient, LONGEST_STALL, PeerAddr, SignsOfLife};
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::manage::{CacheCall, Presence};
-use millpond_proto::{BlockId, Epoch, ErrorKind, Member, NodeId};
+use millpond_proto::{BlockId, Epoch, ErrorKind, NodeId};
 use millpond_store::Block;
 
 use self::search::{Leftovers, Search};
@@ -62,25 +62,50 @@ impl PeerBlocks {
         self
     }
 
+    /// Waits for the `answer` of `peer` about `block`. Returns `None` if it is silent for too long.
+    ///
+    /// A former owner is also waited for while it is stalled, since it may have the only copy. The present owner is
+    /// not: the client that asks here has already given it up.
+    async fn wait_for<T>(
+        &self,
+        peer: &PeerAddr,
+        block: &BlockId,
+        answer: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut answer = pin!(answer);
+        let knocking = async {
+            match timeout(MAX_SILENCE / 4, &mut answer).await {
+                Ok(answer) => answer,
+                Err(_) => self.client.knock_during(peer, answer).await,
+            }
+        };
+        let is_stalled_holder = |signs| {
+            let placement = self.view.load();
+            let hands_over = placement.has_changed_lately(Instant::now().into_std())
+                || (self.search.as_ref()).is_some_and(|it| it.awaits_blocks_from(peer.id));
+            hands_over
+                && placement.ring().owner(block) != Some(peer.id)
+                && self.client.presence(peer.id, signs) == block_client::Presence::Stalled
+        };
+        let signs = || self.client.signs_of_life(peer.id);
+        Suspects::unless_silent(&self.suspects, peer.id, signs, is_stalled_holder, knocking).await
+    }
+
     /// Asks a node whether it has `block`, and for which owners it has blocks in `epoch`. One that
     /// `is_earlier` is of a release that knows only the first question.
     async fn ask(
         &self,
-        member: &Member,
+        peer: &PeerAddr,
         is_earlier: bool,
         block: BlockId,
         epoch: Epoch,
         patience: Duration,
     ) -> (bool, Option<Leftovers>) {
-        let peer = PeerAddr {
-            id: member.id,
-            addr: member.addr.clone(),
-        };
         if !is_earlier {
             let call = CacheCall::Find { block, epoch };
             match self
                 .client
-                .manage::<(bool, Option<_>)>(&peer, call, patience)
+                .manage::<(bool, Option<_>)>(peer, call, patience)
                 .await
             {
                 Ok((has_it, owners)) => return (has_it, owners.map(Leftovers::For)),
@@ -91,7 +116,7 @@ impl PeerBlocks {
         let call = CacheCall::Locate(vec![block]);
         let found = self
             .client
-            .manage::<Vec<Presence>>(&peer, call, patience)
+            .manage::<Vec<Presence>>(peer, call, patience)
             .await;
         let has_it = found.is_ok_and(|found| found.iter().any(|it| it.tier != Tier::None));
         (has_it, Some(Leftovers::Untold))
@@ -112,11 +137,13 @@ impl<Signs: PartialEq + Copy> Suspects<Signs> {
         }
     }
 
-    /// Waits for `answer` of `node`. Returns `None` once the result of `signs` has stayed the same for too long.
+    /// Waits for `answer` of `node`. Returns `None` once the result of `signs` has stayed the same for too long:
+    /// for [`LONGEST_STALL`] if it `is_worth_waiting_for`.
     async fn unless_silent<T>(
         suspects: &Mutex<Self>,
         node: NodeId,
         signs: impl Fn() -> Signs,
+        is_worth_waiting_for: impl Fn(Signs) -> bool,
         answer: impl Future<Output = T>,
     ) -> Option<T> {
         let mut answer = pin!(answer);
@@ -131,6 +158,9 @@ impl<Signs: PartialEq + Copy> Suspects<Signs> {
                 (seen, since) = (signs(), now);
             } else if now >= since + patience {
                 if patience == MAX_SILENCE {
+                    if now < since + LONGEST_STALL && is_worth_waiting_for(seen) {
+                        continue;
+                    }
                     suspects.lock().0.insert(node, (now, seen));
                 }
                 return None;
@@ -169,8 +199,7 @@ impl Peek for PeerBlocks {
             let data = response.read_data().await.map_err(|error| error.kind())?;
             Block::verified(data.bytes, data.checksums).ok_or(ErrorKind::Internal)
         };
-        let signs = || self.client.signs_of_life(node);
-        let block = Suspects::unless_silent(&self.suspects, node, signs, block).await;
+        let block = self.wait_for(&peer, &job.block, block).await;
         block.unwrap_or(Err(ErrorKind::Timeout))
     }
 
@@ -182,10 +211,12 @@ impl Peek for PeerBlocks {
                 continue;
             }
             answers.push(async move {
-                let answer = self.ask(member, is_earlier, block, epoch, patience);
-                let signs = || self.client.signs_of_life(member.id);
-                let answer = Suspects::unless_silent(&self.suspects, member.id, signs, answer);
-                let (has_it, leftovers) = answer.await?;
+                let peer = PeerAddr {
+                    id: member.id,
+                    addr: member.addr.clone(),
+                };
+                let answer = self.ask(&peer, is_earlier, block, epoch, patience);
+                let (has_it, leftovers) = self.wait_for(&peer, &block, answer).await?;
                 if let Some(leftovers) = leftovers {
                     search.record(member, epoch, leftovers);
                 }
@@ -210,6 +241,7 @@ mod tests {
     use super::*;
 
     const NODE: NodeId = NodeId(1);
+    const FORMER_OWNER: NodeId = NodeId(3);
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_node_that_sends_anything_is_waited_for() {
@@ -217,7 +249,7 @@ mod tests {
         let signs = || start.elapsed().as_millis() / 300;
         let answer = sleep(MAX_SILENCE * 8);
         assert!(
-            Suspects::unless_silent(&suspects, NODE, signs, answer)
+            Suspects::unless_silent(&suspects, NODE, signs, |_| false, answer)
                 .await
                 .is_some()
         );
@@ -228,12 +260,21 @@ mod tests {
         let suspects = Mutex::<Suspects<u32>>::default();
         let wait = async |node, signs| {
             let start = Instant::now();
-            Suspects::unless_silent(&suspects, node, || signs, pending::<()>()).await;
+            Suspects::unless_silent(
+                &suspects,
+                node,
+                || signs,
+                |_| node == FORMER_OWNER,
+                pending::<()>(),
+            )
+            .await;
             start.elapsed()
         };
         assert_eq!(wait(NODE, 0).await, MAX_SILENCE);
         assert_eq!(wait(NODE, 0).await, SUSPECT_SILENCE);
         assert_eq!(wait(NodeId(2), 0).await, MAX_SILENCE);
+        assert_eq!(wait(FORMER_OWNER, 0).await, LONGEST_STALL);
+        assert_eq!(wait(FORMER_OWNER, 0).await, SUSPECT_SILENCE);
         sleep(SUSPICION).await;
         assert_eq!(wait(NODE, 0).await, MAX_SILENCE);
         // It has sent something in between.

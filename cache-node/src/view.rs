@@ -88,6 +88,11 @@ impl Placement {
         owners.iter().find(|owner| self.share_zone(**owner, node)) == Some(&node)
     }
 
+    /// Reports whether the ring has changed so lately that previous owners are still asked first.
+    pub(crate) fn has_changed_lately(&self, now: Instant) -> bool {
+        self.past.iter().any(|past| past.until > now)
+    }
+
     /// Returns at most two nodes other than `me` that may hold `block`: its present owner first, then its
     /// previous owners. Leaves out nodes that no longer answer.
     pub fn holders(&self, block: &BlockId, me: NodeId, now: Instant) -> Vec<NodeId> {

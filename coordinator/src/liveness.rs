@@ -15,6 +15,9 @@ use crate::engine::is_live;
 
 use death_history::DeathHistory;
 
+/// Number of death timeouts for which nodes may be silent while the cluster is overloaded.
+const OVERLOAD_PATIENCE: u32 = 6;
+
 /// The last heartbeat of every node, and the time since which silence counts.
 ///
 /// - A node is overdue when it has been silent for the death timeout, and this coordinator has listened for the grace
@@ -188,6 +191,17 @@ impl NodeLiveness {
         .map(|member| (member.id, member.incarnation))
         .collect()
     }
+
+    /// Reports whether the silence of the overdue `node` may be due to overload: most nodes are late with it, and not for
+    /// long. Without them, all clients would turn to the store.
+    pub fn may_be_overloaded(&self, view: &ClusterView, node: NodeId, now: Instant) -> bool {
+        let silence =
+            |node| Some(now.saturating_duration_since(self.last_heartbeats.get(&node)?.at));
+        let live = || view.members.iter().filter(|member| is_live(member.state));
+        let late = live().filter(|it| silence(it.id).is_none_or(|it| it > self.death_timeout / 2));
+        late.count() > (live().count() / 2).max(1)
+            && silence(node).is_some_and(|it| it < self.death_timeout * OVERLOAD_PATIENCE)
+    }
 }
 
 #[cfg(test)]
@@ -238,6 +252,17 @@ mod tests {
             dead.extend(overdue.into_iter().map(|(node, _)| (second, node)));
         }
         dead
+    }
+
+    #[test]
+    fn the_silence_of_most_nodes_may_be_overload_but_not_that_of_one() {
+        let (mut liveness, start) = (NodeLiveness::new(5 * SECOND), Instant::now());
+        let view = view(&[1, 2, 3].map(|id| (id, MemberState::Active, 1)));
+        for (id, second) in [(1, 0), (2, 4), (3, 5)] {
+            liveness.record_heartbeat(NodeId(id), 1, None, start + second * SECOND);
+        }
+        let may_be = |second| liveness.may_be_overloaded(&view, NodeId(1), start + second * SECOND);
+        assert_eq!([5, 7, 29, 30].map(may_be), [false, true, true, false]);
     }
 
     #[test]

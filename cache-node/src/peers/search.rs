@@ -48,6 +48,11 @@ impl Search {
             .insert(member.id, ((epoch, member.incarnation), leftovers));
     }
 
+    /// Reports whether `node` has last said that it has blocks for this one.
+    pub(super) fn awaits_blocks_from(&self, node: NodeId) -> bool {
+        matches!(self.answers.lock().get(&node), Some((_, Leftovers::For(owners))) if owners.contains(&self.me))
+    }
+
     /// Returns the nodes that may have `block`, each with true if it is of an earlier release.
     pub(super) fn candidates<'p>(
         &self,

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::time::MissedTickBehavior;
+use millpond_proto::{ClusterView, NodeId};
+use tokio::net::TcpStream;
+use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 
@@ -207,6 +209,7 @@ async fn declare_dead_nodes(context: Arc<CoordinatorContext>, death_timeout: Dur
         }
         // The lock is released at once: every heartbeat needs it, and the proposal below may take seconds.
         let overdue = context.liveness.lock().sweep(&view, Instant::now());
+        let overdue = without_overloaded(&context, &view, overdue, period).await;
         if overdue.is_empty() {
             continue;
         }
@@ -232,6 +235,26 @@ async fn declare_dead_nodes(context: Arc<CoordinatorContext>, death_timeout: Dur
             }
         }
     }
+}
+
+/// Leaves those out of the `overdue` nodes that may be overloaded, and whose ports accept a connection within `patience`.
+async fn without_overloaded(
+    context: &CoordinatorContext,
+    view: &ClusterView,
+    overdue: Vec<(NodeId, u64)>,
+    patience: Duration,
+) -> Vec<(NodeId, u64)> {
+    let if_dead = |(node, incarnation)| async move {
+        let may_be = (context.liveness.lock()).may_be_overloaded(view, node, Instant::now());
+        if let Some(member) = view.member(node).filter(|_| may_be)
+            && let Ok(Ok(_)) = timeout(patience, TcpStream::connect(&member.addr)).await
+        {
+            return None;
+        }
+        Some((node, incarnation))
+    };
+    let dead = futures::future::join_all(overdue.into_iter().map(if_dead)).await;
+    dead.into_iter().flatten().collect()
 }
 
 /// Closes the lock sessions of clients whose lease has expired, while this coordinator leads.

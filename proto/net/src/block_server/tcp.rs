@@ -30,6 +30,9 @@ const ASSURED_CONNECTIONS: usize = 4096;
 /// Pause before the next attempt to accept, when the system is out of descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The first byte of a TLS record with a handshake.
+const TLS_HANDSHAKE: u8 = 22;
+
 /// Accepts TCP connections until the server stops.
 pub(super) async fn accept<S: BlockService>(endpoint: TcpEndpoint, shared: Arc<ServerState<S>>) {
     // Counted apart from those of QUIC. A client has many, and reads over QUIC if it gets no more.
@@ -81,8 +84,11 @@ async fn handshake(
 ) -> Result<Option<(TcpConnection, Arc<PeerIdentity>)>, String> {
     let accepting = async {
         configure_socket(&stream, SILENCE_TIMEOUT)?;
-        match stream.peek(&mut [0]).await? {
+        let mut first = [0];
+        match stream.peek(&mut first).await? {
             0 => Ok(None),
+            // A caller that takes this port for a coordinator's must not be kept waiting.
+            _ if first != [TLS_HANDSHAKE] => Err(std::io::Error::other("it does not speak TLS")),
             _ => tcp::accept(stream, identity.config()).await.map(Some),
         }
     };
