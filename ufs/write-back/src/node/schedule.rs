@@ -1,7 +1,7 @@
 //! Chooses the records that this node ships.
 //!
-//! A record falls to the first of its nodes that has not failed lately. Files are claimed ahead and
-//! long ones are uploaded, so that only their last request waits for its turn. The log's claims
+//! A record falls to the first of its nodes that has not failed lately. Records are claimed ahead and
+//! long files are uploaded, so that only their last request waits for its turn. The log's claims
 //! settle any disagreement between nodes.
 
 use std::cell::LazyCell;
@@ -68,7 +68,9 @@ impl Shipper {
                     if running.contains_key(&record.number) || !log.is_due(record, now_ms) {
                         continue;
                     }
-                    let is_long = record.content().is_some_and(|it| part_len(it).is_some());
+                    let is_long = record
+                        .content()
+                        .is_some_and(|it| it.source.is_none() && part_len(it).is_some());
                     let may_start = match log.is_turn_of(record) {
                         true => running.len() < MAX_RUNNING,
                         false => {
@@ -239,16 +241,16 @@ pub(super) async fn give_up(log: &LogCopy, record: &Record, me: NodeId, failure:
     let _ = log.change(op).await;
 }
 
-/// Reports whether the file of `record` can be claimed, and sent if it `is_long`, while earlier
-/// records wait. A claim keeps it from being skipped, so a short one has to be urgent.
+/// Reports whether `record` can be claimed, and its file be sent if it `is_long`, while earlier
+/// records wait. A claim keeps it from being skipped, so any other has to be urgent.
 fn can_start_ahead(log: &WriteLog, record: &Record, is_long: bool) -> bool {
-    let is_earlier = |other: &Arc<Record>| other.number < record.number && other.is_pending();
-    let is_busy = |path: &str| log.history(path).any(is_earlier);
-    // Azure keeps one set of parts per name, and local uploads lie in their directory.
-    record.content().is_some_and(|it| it.source.is_none())
-        && !is_busy(&record.path)
-        && match is_long {
-            true => !ancestors(&record.path).any(is_busy),
-            false => log.is_urgent(record) && log.header().blocked.is_none(),
-        }
+    if is_long {
+        // Azure keeps one set of parts per name, and local uploads lie in their directory.
+        let is_earlier = |other: &Arc<Record>| other.number < record.number && other.is_pending();
+        let mut paths = ancestors(&record.path).chain([&*record.path]);
+        return !paths.any(|path| log.history(path).any(is_earlier));
+    }
+    // The log refuses a claim behind a change of attributes, whose own claim means "perhaps done".
+    let mut amendments = log.amendments(&record.path, record.number + 1);
+    log.is_urgent(record) && log.header().blocked.is_none() && !amendments.any(|it| it.is_pending())
 }

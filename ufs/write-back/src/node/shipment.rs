@@ -93,10 +93,15 @@ impl Shipment<'_> {
                 log.is_turn_of(record) || long.is_none() && log.header().blocked.is_some()
             };
             let _ = log.subscribe().wait_for(is_over).await;
-            if !log.read(|log| log.is_turn_of(record)) {
-                return Err(LogRefusal::Outdated.into());
-            }
-            let left = Box::pin(self.publish()).await?;
+            // Meanwhile it may have been discarded, or have learnt the version of its source.
+            let me = self.shipper.node.me;
+            let now = log.read(|log| {
+                let now = log.record(record.number).filter(|it| log.is_turn_of(it))?;
+                now.claim().filter(|claim| claim.node == me)?;
+                Some((Arc::clone(now), log.expected(now)))
+            });
+            let (now, expected) = now.ok_or(LogRefusal::Outdated)?;
+            let left = Box::pin(self.publish(&now, &expected)).await?;
             check_mark(self.store, log).await.map(|()| left)
         };
         tokio::select! {
@@ -105,18 +110,15 @@ impl Shipment<'_> {
         }
     }
 
-    async fn publish(&self) -> Result<Option<Expected>> {
-        let (record, path) = (self.record, &*self.record.path);
-        let expected = self
-            .shipper
-            .log
-            .read(|log| log.expected(log.record(record.number).map_or(record, |now| &**now)));
+    /// Makes the change of `record`, as the log has it now, in place of `expected`.
+    async fn publish(&self, record: &Record, expected: &Expected) -> Result<Option<Expected>> {
+        let path = &*record.path;
         let left = match &record.change {
-            Change::Put(content) => Box::pin(self.put(content, &expected)).await,
-            Change::Remove | Change::RemoveMember => self.remove(&expected).await,
+            Change::Put(content) => Box::pin(self.put(content, expected)).await,
+            Change::Remove | Change::RemoveMember => self.remove(expected).await,
             Change::MakeDir => self.make_dir().await,
             Change::RemoveDir => self.remove_dir().await,
-            Change::SetAttributes => Box::pin(self.set_attributes(&expected)).await,
+            Change::SetAttributes => Box::pin(self.set_attributes(expected)).await,
         };
         // Nothing is lost without such a change, so it need not hold up later ones.
         let is_dispensable = record.change.is_removal() || record.change == Change::SetAttributes;

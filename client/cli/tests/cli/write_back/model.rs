@@ -7,6 +7,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use millpond_proto::lease::NODE_PATIENCE;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -108,6 +109,8 @@ impl World {
             2 => {
                 self.pond.kill_node(node);
                 self.pond.start_node(node);
+                // The reader may cache names for as long as its lease from the dead process lasts.
+                std::thread::park_timeout(NODE_PATIENCE);
             }
             3 if !self.unused.is_empty() => {
                 let new = self.unused.remove(0);
@@ -122,8 +125,6 @@ impl World {
                 self.nodes.push(new);
             }
             4 => {
-                // A mount that has not heard of a node's return would wait for the store.
-                (0..changes).for_each(|_| self.change());
                 self.pond.block_shipping();
                 (0..2 * changes).for_each(|_| self.change());
                 self.check_without_store();
