@@ -64,6 +64,9 @@ pub(crate) enum NodeCall {
     LastListing(String, Option<String>),
     /// Tells the new state of a path that release 0.4.0 has changed without a record.
     Changed(String, Option<Metadata>),
+    /// Stores the call's data as the only piece of a shard, and seals that. Release 0.4.0 answers
+    /// `Corrupt`.
+    Put(ShardId, Label),
 }
 
 impl Cluster {

@@ -42,7 +42,7 @@ use self::refusals::Refusals;
 use self::schedule::give_up;
 use crate::cluster::NodeCall;
 use crate::failure::{Failure, Result, blocking};
-use crate::shards::ShardId;
+use crate::shards::{FIRST_SLOT, ShardId, piece_digest};
 use crate::{Cluster, LogCopy, ShardStore, log_of};
 
 /// Interval of a node's routine checks, and the pause after a failure.
@@ -132,16 +132,16 @@ impl WriteBackNode {
         data: Option<VerifiedData>,
     ) -> Result<Bytes> {
         let shards = Arc::clone(&self.shards);
+        let empty = || Failure::new(ErrorKind::Invalid, "the piece is empty");
+        let piece = || data.map(Arc::new).ok_or_else(empty);
         match call {
             NodeCall::Read(id, slot) => {
                 return blocking(move || shards.read(mount, id, slot)).await;
             }
             NodeCall::Write(id, slot) => {
-                let piece =
-                    data.ok_or_else(|| Failure::new(ErrorKind::Invalid, "the piece is empty"))?;
-                self.write_piece(mount, id, slot, Arc::new(piece)).await?;
+                self.write_piece(mount, id, slot, piece()?).await?;
             }
-            NodeCall::Seal(..) if !self.cluster.may_keep_shards(self.me) => {
+            NodeCall::Seal(..) | NodeCall::Put(..) if !self.cluster.may_keep_shards(self.me) => {
                 return Err(Failure::new(
                     ErrorKind::Unavailable,
                     "the node is not in service",
@@ -149,6 +149,12 @@ impl WriteBackNode {
             }
             NodeCall::Seal(id, label, digest) => {
                 blocking(move || shards.seal(mount, id, &label, digest)).await?
+            }
+            NodeCall::Put(id, label) => {
+                let piece = piece()?;
+                let digest = piece_digest(FIRST_SLOT, &piece.checksums);
+                self.write_piece(mount, id, FIRST_SLOT, piece).await?;
+                blocking(move || shards.seal(mount, id, &label, digest)).await?;
             }
             NodeCall::Touch(id) => blocking(move || shards.touch(mount, id)).await?,
             NodeCall::Abort(id) => blocking(move || shards.abort(mount, id)).await?,

@@ -21,6 +21,9 @@ use serde::{Deserialize, Serialize};
 /// Longest piece in bytes.
 pub(crate) const PIECE: u64 = 1 << 20;
 
+/// The slot of a file's first stripe. The one before it has the label.
+pub(crate) const FIRST_SLOT: u64 = 1;
+
 /// One shard of one content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ShardId {
@@ -59,8 +62,8 @@ impl Stripe {
         part: Range<u64>,
     ) -> impl Iterator<Item = Self> {
         let (len, end) = (PIECE * layout.data() as u64, part.end);
-        // Slot 0 has the label, and each earlier part may end with a short stripe.
-        let slots = 1 + part.start / len + u64::from(number)..;
+        // Each earlier part may end with a short stripe.
+        let slots = FIRST_SLOT + part.start / len + u64::from(number)..;
         slots
             .zip(part.step_by(len as usize))
             .map(move |(slot, start)| Self {

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_proto::{FileId, FileVersion, Refusal, SpecialFile};
+use millpond_ufs::held::HeldVersion;
 use millpond_ufs::inodes::InodeStore;
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::ufs::{ByteStream, EntryStream, RangeChooser, choose_and_read};
@@ -131,6 +132,17 @@ impl Ufs for WriteBackUfs {
             return self.store.read_chosen(path, version, choose).await;
         }
         choose_and_read(self, path, version, choose).await
+    }
+
+    async fn hold(
+        &self,
+        path: &str,
+        version: &FileVersion,
+    ) -> Result<Option<HeldVersion>, UfsError> {
+        match WriteId::of_version(version) {
+            Some(_) => Ok(None),
+            None => self.store.hold(path, version).await,
+        }
     }
 
     async fn open_local(

@@ -262,6 +262,10 @@ impl WriteBackUfs {
                 }
                 self.log.flush().await?;
             }
+            ObjectCall::RemoveIf(_) => {
+                let cause = "the log has no conditional removals";
+                return Err(Failure::new(ErrorKind::Unsupported, cause));
+            }
             ObjectCall::ListKeys(query) => return self.list_keys(path, query).await,
             ObjectCall::FormerVersion(version) => return self.former_version(path, version).await,
             ObjectCall::Versioning => {

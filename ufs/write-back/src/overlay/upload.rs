@@ -65,7 +65,10 @@ impl WriteBackUfs {
                 file.commit(&begun, None, 0, condition).await?
             }
             Ok(writer) => {
-                let (begun, sent) = futures::join!(self.log.begin(), writer.send_part(0, 0, &data));
+                let (begun, sent) = futures::join!(
+                    self.log.begin(),
+                    Box::pin(writer.send_file(&self.log, path, &data))
+                );
                 let begun = begun?;
                 let attempt = match sent {
                     Ok(()) => file.commit(&begun, Some(&writer), size, condition).await,

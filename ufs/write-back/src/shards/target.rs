@@ -43,6 +43,12 @@ impl Target<'_> {
             .await
     }
 
+    /// Writes and seals a shard that has one piece.
+    pub(crate) async fn put(self, label: &Label, piece: &VerifiedData) -> Result<()> {
+        self.call(NodeCall::Put(self.id, label.clone()), Some(piece))
+            .await
+    }
+
     /// Sends a call that only names the shard, once.
     pub(crate) async fn tell(self, call: fn(ShardId) -> NodeCall) -> Result<()> {
         let answer = self

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::reader::{Holders, ShardReader, join_pieces};
 use super::store::WRITER_LEASE;
 use super::target::{MAX_SPARES, PARALLEL_STRIPES, RebuildFailure, Target, with_checksums};
-use super::{Label, ShardId, Stripe, piece_digest, with_parity};
+use super::{Label, PIECE, ShardId, Stripe, piece_digest, with_parity};
 use crate::LogCopy;
 use crate::cluster::{Cluster, NodeCall};
 use crate::failure::{Failure, Result};
@@ -46,6 +46,8 @@ pub(crate) struct ShardWriter {
     /// Locked while pieces of a part are rebuilt, so that they cannot overwrite a later version.
     mending: tokio::sync::Mutex<()>,
     is_sealing: AtomicBool,
+    /// The shards of a short file that was sealed as it was sent.
+    sealed: OnceLock<(Shards, Label)>,
 }
 
 /// The nodes of a file's shards.
@@ -94,7 +96,41 @@ impl ShardWriter {
             parts: Mutex::default(),
             mending: tokio::sync::Mutex::default(),
             is_sealing: AtomicBool::new(false),
+            sealed: OnceLock::new(),
         })
+    }
+
+    /// Sends the whole file at `path`. Copies of a short one take one call each, if all goes well.
+    pub(crate) async fn send_file(&self, log: &LogCopy, path: &str, data: &Bytes) -> Result<()> {
+        // The label needs the log's present term, and must be committed soon.
+        let is_ready = log.is_recent()
+            && log.read(|log| log.header().position.log != 0 && log.has_room_for(1));
+        if is_ready && self.layout.data() == 1 && data.len() as u64 <= PIECE {
+            let label = &Label::new(log, path, self.layout, vec![(data.len() as u64, 1)]);
+            let (nodes, piece) = (
+                self.placement.lock().nodes.clone(),
+                &with_checksums(data.clone()),
+            );
+            let put = |(place, node): (usize, NodeId)| async move {
+                match self.target(place, node).put(label, piece).await {
+                    Ok(()) => return true,
+                    Err(error) if error.kind() == ErrorKind::Corrupt => {}
+                    Err(error) => self.fail(node, error),
+                }
+                false
+            };
+            let sealed = join_all(nodes.clone().into_iter().enumerate().map(put)).await;
+            if !sealed.contains(&false) {
+                let shards = Shards {
+                    layout: self.layout,
+                    nodes,
+                    parts: label.parts.clone(),
+                };
+                self.sealed.get_or_init(|| (shards, label.clone()));
+                return Ok(());
+            }
+        }
+        self.send_part(0, 0, data).await
     }
 
     /// Sends a part, or replaces it. Without a spare for a failed node, it succeeds as long as the
@@ -284,6 +320,9 @@ impl ShardWriter {
         path: &str,
         size: u64,
     ) -> Result<(Shards, Label)> {
+        if let Some(sealed) = self.sealed.get() {
+            return Ok(sealed.clone());
+        }
         let lengths = lengths(&self.sent_parts(), size)?;
         self.is_sealing.store(true, Ordering::Relaxed);
         self.retry_failed();
