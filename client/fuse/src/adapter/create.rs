@@ -95,11 +95,11 @@ async fn create_file(
         attributes,
         flags,
         clears_setid_bits,
-        pid: _,
+        pid,
     } = creation;
     if let Some(dir) = volume::parent_of(mount, parent.0, &name) {
         let (new, how) = ((parent.0, &dir, &*name), (flags, clears_setid_bits));
-        return Box::pin(volume::create(mount, new, attributes, how, attempt)).await;
+        return Box::pin(volume::create(mount, new, attributes, how, (attempt, pid))).await;
     }
     let path = mount.inodes.lock().child_path(parent.0, &name);
     let path = path.ok_or(Errno::ESTALE)?;

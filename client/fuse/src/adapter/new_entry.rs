@@ -65,13 +65,15 @@ pub(super) fn make_entry(
             };
             match (&target.dir, wanted, linked) {
                 (Some(dir), Wanted::New(entry, attributes), _) => {
-                    Box::pin(volume::make(
+                    let made = Box::pin(volume::make(
                         &task,
                         (&target, dir),
                         (entry, attributes),
                         attempt,
                     ))
-                    .await
+                    .await;
+                    task.volumes.note_making(tid, target.parent, made.is_ok());
+                    made
                 }
                 (Some(dir), _, Some(file)) => {
                     Box::pin(volume::link(&task, (&target, dir), &file, attempt)).await

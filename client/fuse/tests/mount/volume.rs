@@ -271,6 +271,42 @@ fn an_open_goes_by_the_present_names_although_the_kernel_trusts_others() {
 }
 
 #[test]
+fn a_program_that_makes_many_files_finds_what_another_host_has_made_beside_them() {
+    let volume = TestVolume::format(false);
+    let Some([here, there]) = volume.two_trusting_hosts() else {
+        return;
+    };
+    let mut count = 0;
+    let mut make_many = || {
+        for _ in 0..4 {
+            count += 1;
+            fs::write(here.path(&count.to_string()), "").unwrap();
+        }
+    };
+    for name in ["read", "appended", "taken", "target"] {
+        fs::write(there.path(name), "there").unwrap();
+    }
+    fs::create_dir(there.path("d")).unwrap();
+    symlink("target", there.path("link")).unwrap();
+    make_many();
+    assert_eq!(text(&here, "read"), "there");
+    make_many();
+    let appended = File::options()
+        .append(true)
+        .create(true)
+        .open(here.path("appended"));
+    appended.unwrap().write_all(b" and here").unwrap();
+    make_many();
+    assert!(File::create_new(here.path("taken")).is_err());
+    for name in ["d/d", "link"] {
+        make_many();
+        fs::write(here.path(name), "here").unwrap();
+    }
+    let texts = ["appended", "taken", "d/d", "target"].map(|name| text(&there, name));
+    assert_eq!(texts, ["there and here", "there", "here", "here"]);
+}
+
+#[test]
 fn a_file_that_another_host_keeps_replacing_can_always_be_opened() {
     let volume = TestVolume::format(false);
     let Some([here, there]) = volume.two_trusting_hosts() else {

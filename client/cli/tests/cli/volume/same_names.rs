@@ -292,6 +292,10 @@ impl Programs {
             }
             Call::Remove(name) => fs::remove_file(self.path(name))?,
             Call::Rename(from, to, flags) => {
+                // As `mv` does. Within a rename, the kernel cannot take in that a directory has moved.
+                if from.1.contains('/') {
+                    let _ = [from, to].map(|name| self.path(name).exists());
+                }
                 renameat_with(CWD, self.path(from), CWD, self.path(to), flags)?
             }
             Call::Link(from, to) => fs::hard_link(self.path(from), self.path(to))?,
