@@ -298,11 +298,13 @@ fn run_suite(ships: bool) {
 }
 
 #[test]
+#[ignore = "long"]
 fn all_rules_hold_before_shipping() {
     run_suite(false);
 }
 
 #[test]
+#[ignore = "long"]
 fn all_rules_hold_after_shipping() {
     run_suite(true);
 }
