@@ -446,12 +446,9 @@ mod tests {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let deadline = std::time::Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(20);
         while lock_family(waits.id()).await != Some(LockFamily::Flock) {
-            assert!(
-                std::time::Instant::now() < deadline,
-                "it is never seen to wait"
-            );
+            assert!(Instant::now() < deadline, "it is never seen to wait");
         }
         assert_eq!(lock_family(sleeps.id()).await, None);
         drop(held);
