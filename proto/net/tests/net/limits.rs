@@ -256,7 +256,7 @@ async fn a_response_that_waits_too_long_for_memory_fails_with_busy() {
     }
     // A request that needs no memory is answered.
     let stats = NodeRequest {
-        op: millpond_proto::wire::frame::NodeOp::Probe,
+        op: NodeOp::Probe,
         ..read(0, 0)
     };
     let peer = node.peer();
