@@ -102,6 +102,11 @@ impl ClusterService {
         })
     }
 
+    /// Has local directories take changes as an object store does.
+    pub(crate) fn serve_objects(&self) {
+        (self.ufs_context.serves_objects).store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Reports whether `mount` has the option `write_back`.
     pub(crate) fn writes_back(&self, mount: MountId) -> bool {
         let snapshot = self.snapshot();

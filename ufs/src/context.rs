@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use prometheus_client::registry::Registry;
 
@@ -25,6 +26,9 @@ pub struct UfsContext {
     pub in_flight: InFlightLimit,
     /// Wraps a store with the option `write_back`. Without it, such a store cannot be opened.
     pub write_back: Option<WriteBackLayer>,
+    /// Set by a gateway. Local directories then take changes as an object store does: each is
+    /// durable when it returns, and a file brings its directories along.
+    pub serves_objects: Arc<AtomicBool>,
 }
 
 /// The layer that [`UfsContext::with_write_back`] installs.
@@ -71,6 +75,7 @@ impl UfsContext {
             concurrency: DEFAULT_CONCURRENCY,
             in_flight: InFlightLimit::default(),
             write_back: None,
+            serves_objects: Arc::default(),
         }
     }
 
@@ -107,6 +112,7 @@ impl UfsContext {
             concurrency: DEFAULT_CONCURRENCY,
             in_flight: InFlightLimit::default(),
             write_back: None,
+            serves_objects: Arc::default(),
         }
     }
 }

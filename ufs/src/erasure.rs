@@ -71,6 +71,9 @@ use crate::write::Condition;
 /// Most sets of places whose [`Recovery`] is kept.
 const MAX_RECOVERIES: u64 = 256;
 
+/// Most directories for which the name of an existing entry is kept.
+const MAX_LIVE_NAMES: u64 = 10_000;
+
 /// A store, for its administration. [`open()`](crate::open()) gives access to its files.
 pub struct ErasureStore {
     settings: Settings,
@@ -80,6 +83,8 @@ pub struct ErasureStore {
     turns: Vec<tokio::sync::Mutex<()>>,
     recoveries: moka::sync::Cache<Vec<usize>, Arc<Recovery>>,
     names: walk::NameCache,
+    /// For directories that are mostly tombstones, the name of an entry that was last found to exist.
+    live_names: moka::sync::Cache<String, String>,
     /// Keys in which reads have met a bad shard.
     suspects: Mutex<BTreeSet<String>>,
     metrics: ErasureMetrics,
@@ -120,7 +125,7 @@ impl ErasureStore {
     /// # Errors
     /// The errors of [`Ufs::put`](crate::Ufs::put).
     pub async fn delete(&self, key: &str) -> Result<(), UfsError> {
-        self.remove(key)
+        self.remove(key, &Condition::Any)
             .await
             .map_err(|fault| self.error(UfsOp::Remove, key, fault))
     }
@@ -146,6 +151,7 @@ impl ErasureStore {
                 .collect(),
             recoveries: moka::sync::Cache::new(MAX_RECOVERIES),
             names: walk::new_name_cache(),
+            live_names: moka::sync::Cache::new(MAX_LIVE_NAMES),
             suspects: Mutex::default(),
             metrics: context.metrics.erasure.clone(),
         }))

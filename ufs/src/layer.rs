@@ -35,6 +35,7 @@ pub(crate) use read_only::ReadOnly;
 pub(crate) use shape::{Shaped, StoreShape};
 
 use crate::error::{UfsError, UfsOp};
+use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
@@ -174,6 +175,15 @@ impl<L: UfsLayer> Ufs for L {
         choose: RangeChooser<'_>,
     ) -> Result<Option<(Range<u64>, ByteStream)>, UfsError> {
         self.wrap_chosen_read(path, version, choose).await
+    }
+
+    async fn hold(
+        &self,
+        path: &str,
+        version: &FileVersion,
+    ) -> Result<Option<HeldVersion>, UfsError> {
+        // It is no request to a store, so it is neither limited nor counted.
+        self.inner().hold(path, version).await
     }
 
     async fn open_local(

@@ -70,6 +70,7 @@ mod encoded;
 pub mod environment;
 pub mod erasure;
 pub mod error;
+pub mod held;
 mod http;
 pub mod info_cache;
 pub mod inodes;

@@ -20,6 +20,8 @@
 //! - A file that replaces another one is flushed to the disk first, so a power failure leaves one
 //!   of the two. Other new files and changed names survive a power failure only after `sync`:
 //!   flushing each would make a tree of many small files a hundred times slower.
+//! - In a process that [serves objects](crate::UfsContext::serves_objects), every change is flushed
+//!   before it returns, data before name, and a file has no name at all until it is complete.
 //! - The new file is another inode. It gets the mode, owner and extended attributes of the old one
 //!   unless others are given, as if the old file had been changed in place. Other names of the old
 //!   inode keep the old content. Writing in place would show half-written files to readers, and
@@ -48,12 +50,14 @@ mod headers;
 mod inode;
 mod key_listing;
 mod listing;
+mod long_headers;
 mod name_in_dir;
 mod names;
 mod reading;
 mod root;
 mod unfinished;
 mod unfinished_scan;
+mod unnamed;
 mod upload;
 
 use std::fs::File;
@@ -65,12 +69,15 @@ use bytes::Bytes;
 use futures::StreamExt;
 use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 
+use crate::context::UfsContext;
 use crate::error::{UfsError, UfsOp};
+use crate::held::HeldVersion;
 use crate::local::root::Root;
 use crate::local::upload::LocalUpload;
 use crate::metadata::Metadata;
 use crate::name::{self, UNFINISHED};
 use crate::object_call::{ObjectAnswer, ObjectCall};
+use crate::options::OptionSet;
 use crate::ufs::{ByteStream, EntryStream, Ufs};
 use crate::uri::{UfsUri, encode_path};
 use crate::write::{
@@ -86,9 +93,18 @@ pub(crate) struct LocalUfs {
 
 impl LocalUfs {
     /// Opens the directory in `uri`, which must exist.
-    pub(crate) async fn open(uri: &UfsUri) -> Result<Self, UfsError> {
+    pub(crate) async fn open(
+        uri: &UfsUri,
+        options: &OptionSet<'_>,
+        context: &UfsContext,
+    ) -> Result<Self, UfsError> {
         let (text, path) = (uri.to_string(), uri.root().to_owned());
-        let root = blocking(UfsOp::Open, &text.clone(), move || Root::open(text, &path)).await?;
+        let (serves_objects, syncs) = (
+            Arc::clone(&context.serves_objects),
+            options.flag("gateway_sync", true)?,
+        );
+        let open = move || Root::open(text, &path, serves_objects, syncs);
+        let root = blocking(UfsOp::Open, &uri.to_string(), open).await?;
         Ok(Self {
             root: Arc::new(root),
         })
@@ -295,7 +311,10 @@ impl Ufs for LocalUfs {
     }
 
     async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.run_checked(UfsOp::Remove, path, names::remove).await
+        self.run_checked(UfsOp::Remove, path, |root, path| {
+            names::remove(root, path, None)
+        })
+        .await
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -353,6 +372,18 @@ impl Ufs for LocalUfs {
 
     async fn sync(&self, path: &str) -> Result<(), UfsError> {
         self.run_checked(UfsOp::Sync, path, fsync::sync).await
+    }
+
+    async fn hold(
+        &self,
+        path: &str,
+        version: &FileVersion,
+    ) -> Result<Option<HeldVersion>, UfsError> {
+        let version = version.clone();
+        self.run_checked(UfsOp::Read, path, move |root, path| {
+            reading::hold(root, path, version).map(Some)
+        })
+        .await
     }
 
     async fn open_local(

@@ -24,6 +24,9 @@ pub enum NameFault {
 /// Every store hides these names and refuses to create them for users.
 pub const UNFINISHED: &str = ".millpond-unfinished-";
 
+/// Name of the directory in which a local store keeps headers that are too long for their files.
+pub const LONG_HEADERS_DIR: &str = ".millpond-headers";
+
 /// Returns a temporary path in the directory of `path`, and the id by which
 /// [`Ufs::abort_upload`](crate::Ufs::abort_upload) removes what is there. `millpond gc` finds what
 /// a crash leaves behind.

@@ -63,6 +63,7 @@ pub(crate) use parts::{SentPart, SentParts};
 pub(crate) use tags::{tags_from_header, tags_to_header};
 
 use crate::error::{UfsError, UfsOp};
+use crate::held::HeldVersion;
 use crate::metadata::{Metadata, NamePage};
 use crate::metrics::UfsMetrics;
 use crate::name::{self, KeyPrefix, UNFINISHED};
@@ -242,6 +243,15 @@ impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
 
     async fn remove(&self, path: &str) -> Result<(), UfsError> {
         self.0.remove(path).await
+    }
+
+    async fn hold(
+        &self,
+        path: &str,
+        version: &FileVersion,
+    ) -> Result<Option<HeldVersion>, UfsError> {
+        let key = self.0.key(UfsOp::Read, path)?;
+        self.0.backend.hold(&key, version).await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {

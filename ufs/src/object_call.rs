@@ -202,6 +202,8 @@ pub enum ObjectCall {
     /// Asks for the version that the file in this version had before write-back shipped it:
     /// [`ObjectAnswer::FormerVersion`]. `NotFound` if it had no other.
     FormerVersion(FileVersion),
+    /// Removes the object in one step if it has this version, and is `Stale` if it has another.
+    RemoveIf(FileVersion),
 }
 
 /// The result of an [`ObjectCall`].
@@ -237,7 +239,10 @@ impl ObjectCall {
             Self::SetTags(..) => UfsOp::SetAttributes,
             Self::PutMarker(_) => UfsOp::CreateDir,
             Self::ListVersions(_) | Self::ListKeys(_) | Self::CheckHidden => UfsOp::List,
-            Self::RemoveMarker | Self::RemoveVersion(_) | Self::RemoveHidden => UfsOp::Remove,
+            Self::RemoveMarker
+            | Self::RemoveVersion(_)
+            | Self::RemoveHidden
+            | Self::RemoveIf(_) => UfsOp::Remove,
             Self::CopyHidden(_) => UfsOp::Copy,
         }
     }
@@ -310,6 +315,7 @@ pub async fn answer_for_plain_files<U: Ufs + ?Sized>(
             "hidden keys"
         }
         ObjectCall::ListKeys(_) => "listings of keys",
+        ObjectCall::RemoveIf(_) => "conditional removals",
         _ => "versions",
     };
     Err(not_kept(call.op(), ufs.object_uri(path), missing))

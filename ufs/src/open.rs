@@ -63,7 +63,7 @@ pub fn open<'a>(
         let read_only = options.flag("read_only", false)?;
 
         let driver: Arc<dyn Ufs> = match parsed.scheme() {
-            Scheme::File => Arc::new(LocalUfs::open(&parsed).await?),
+            Scheme::File => Arc::new(LocalUfs::open(&parsed, &options, &context).await?),
             Scheme::Memory => Arc::new(ObjectUfs::new(
                 parsed.to_string(),
                 parsed.root(),

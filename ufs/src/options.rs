@@ -12,7 +12,7 @@ use bytesize::ByteSize;
 use millpond_proto::ErrorKind;
 
 pub use self::table::VOLUME_OPTIONS;
-use self::table::{AZURE, COMMON, ENCODING, ERASURE, GCS, HTTP, KEYED, NETWORK, S3, SHAPE};
+use self::table::{AZURE, COMMON, ENCODING, ERASURE, GCS, HTTP, KEYED, LOCAL, NETWORK, S3, SHAPE};
 use crate::error::{UfsError, UfsOp};
 use crate::uri::Scheme;
 
@@ -48,7 +48,7 @@ pub fn known_options(scheme: Scheme) -> Vec<&'static OptionSpec> {
         Scheme::Http => &[HTTP, NETWORK, COMMON, ENCODING, SHAPE],
         Scheme::Memory => &[KEYED, COMMON, ENCODING, SHAPE],
         Scheme::Erasure => &[ERASURE, KEYED, COMMON, ENCODING, SHAPE],
-        Scheme::File => &[COMMON, ENCODING, SHAPE],
+        Scheme::File => &[LOCAL, COMMON, ENCODING, SHAPE],
     };
     groups.iter().flat_map(|group| group.iter()).collect()
 }

@@ -5,6 +5,7 @@
 //! ```text
 //! .millpond-uploads/ID/plan                 path and headers of the future file, as JSON
 //! .millpond-uploads/ID/NUMBER.TIME.LABEL    a part
+//! .millpond-uploads/ID/NUMBER               empty; on own disks, says that this part was sent
 //! ```
 //!
 //! The store's own uploads in parts cannot serve: local directories need the offset of each part,
@@ -25,6 +26,7 @@ use crate::metadata::UfsEntry;
 use crate::object_call::{KeyBatch, KeyQuery, STORE_ENCRYPTION};
 use crate::object_call::{ObjectCall, ObjectHeaders, VersionPage, VersionQuery, Versioning};
 use crate::ufs::{Ufs, read_to_bytes};
+use crate::uri::is_on_own_disks;
 use crate::write::{Attributes, Condition};
 
 /// Name of the directory with the uploads of a mount. It exists only while there are any.
@@ -44,6 +46,9 @@ const PARALLEL_REQUESTS: usize = 16;
 
 /// Attempts to create the directories of an upload, while others that end remove the outer one.
 const ATTEMPTS: usize = 8;
+
+/// Longest time between the making of an upload's directory and that of its plan.
+const LONGEST_BEGIN: Duration = Duration::from_secs(300);
 
 /// One upload in a store.
 #[derive(Debug, Clone)]
@@ -211,6 +216,9 @@ impl SharedUpload {
     /// # Errors
     /// The errors of [`Ufs::list`].
     pub async fn next_part_path(&self, number: u32, label: &str) -> Result<String, UfsError> {
+        if self.is_first_with(number).await? {
+            return Ok(self.part_path(number, label));
+        }
         let names = self.names_with(format!("{number:05}.")).await?;
         let earlier = names
             .iter()
@@ -222,6 +230,39 @@ impl SharedUpload {
             time.max(sent + Duration::from_micros(1))
         });
         Ok(self.file(&part_name(number, time, label)))
+    }
+
+    /// Reports whether the part `number` is certain to be sent for the first time. Only stores on own
+    /// disks keep track of that, since a search reads the names of all parts there.
+    async fn is_first_with(&self, number: u32) -> Result<bool, UfsError> {
+        if !is_on_own_disks(self.ufs.uri()) {
+            return Ok(false);
+        }
+        let (path, plain) = (self.file(&format!("{number:05}")), Attributes::default());
+        match (self
+            .ufs
+            .put(&path, Bytes::new(), &plain, &Condition::Absent))
+        .await
+        {
+            Err(error) if error.refusal() == Some(Refusal::Exists) => Ok(false),
+            noted => noted.map(|_| true),
+        }
+    }
+
+    /// Removes the files of an upload whose end was interrupted. Leaves one that has a plan, or may be
+    /// about to get it.
+    ///
+    /// # Errors
+    /// The errors of [`Ufs::remove`].
+    pub async fn remove_if_ended(&self) -> Result<(), UfsError> {
+        let is_old = self
+            .started()
+            .elapsed()
+            .is_ok_and(|age| age > LONGEST_BEGIN);
+        match is_old && matches!(self.plan().await, Ok(None)) {
+            true => self.remove().await,
+            false => Ok(()),
+        }
     }
 
     /// Returns at least those names of the upload's files that begin with `prefix`.

@@ -12,6 +12,7 @@ use futures::stream::BoxStream;
 use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile};
 
 use crate::error::{UfsError, UfsOp};
+use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage, UfsEntry};
 use crate::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
@@ -144,6 +145,20 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         path: &str,
         version: &FileVersion,
     ) -> Result<Option<File>, UfsError> {
+        let _ = (path, version);
+        Ok(None)
+    }
+
+    /// Lets [`read`](Self::read) find `version` of the file at `path` even when it is replaced or
+    /// removed, until the returned value is dropped. Returns `None` for stores that cannot.
+    ///
+    /// # Errors
+    /// The errors of [`read`](Self::read).
+    async fn hold(
+        &self,
+        path: &str,
+        version: &FileVersion,
+    ) -> Result<Option<HeldVersion>, UfsError> {
         let _ = (path, version);
         Ok(None)
     }

@@ -83,6 +83,12 @@ pub struct UfsUri {
 #[error("{0}")]
 pub struct ParseUriError(String);
 
+/// Reports whether the store `uri` is on disks of this host. Requests cost nothing there, but a
+/// search reads a whole directory, and room is limited.
+pub fn is_on_own_disks(uri: &str) -> bool {
+    uri.starts_with("file://") || uri.starts_with("ec://")
+}
+
 impl UfsUri {
     /// Parses any of the forms in the table of [`UfsUri`].
     ///

@@ -39,6 +39,7 @@ mod cli {
     mod prefetch;
     mod released;
     mod retention;
+    mod s3_server;
     mod stopped;
     mod takeover;
     mod telemetry;

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use hyper::HeaderMap;
 use millpond_client::FileSystem;
-use millpond_proto::MountTable;
+use millpond_proto::change::is_below;
+use millpond_proto::{MountPath, MountTable};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
 use tokio_util::task::TaskTracker;
 
 use crate::access::admission::Admission;
+use crate::access::key_file::AccessKeys;
 use crate::access::login::Login;
 use crate::access::rights::{NEEDS_KEY, PathUse, Rights, denied};
 use crate::buckets::{Buckets, NoBucket};
@@ -40,7 +42,7 @@ pub(crate) struct ServedFiles {
 pub(crate) struct RequestScope<'a> {
     served: &'a ServedFiles,
     rights: Rights,
-    /// True if the mounts with the option `anonymous_read` can be read whatever the rights are.
+    /// True if public buckets and the mounts with the option `anonymous_read` can be read whatever the rights are.
     includes_public: bool,
 }
 
@@ -68,19 +70,41 @@ impl ServedFiles {
     pub(crate) fn scope_of_key(&self, id: Option<&str>, headers: &HeaderMap) -> RequestScope<'_> {
         RequestScope {
             served: self,
-            rights: self.admission.rights(id, headers),
+            rights: self
+                .admission
+                .rights(id, headers, |name| self.directory_of(name)),
             includes_public: true,
         }
     }
 
     /// Returns the scope of a request that shows its key in `headers`.
     pub(crate) async fn scope_by_token(&self, headers: &HeaderMap) -> S3Result<RequestScope<'_>> {
-        let rights = self.admission.rights_by_token(headers).await?;
-        Ok(RequestScope {
-            served: self,
-            rights,
-            includes_public: true,
-        })
+        let id = self.admission.key_in_token(headers).await?;
+        Ok(self.scope_of_key(id.as_deref(), headers))
+    }
+
+    /// Returns the directory of the bucket `name`.
+    fn directory_of(&self, name: &str) -> Option<MountPath> {
+        MountPath::parse(&self.buckets.directory(&self.fs.view().mounts, name).ok()?).ok()
+    }
+
+    /// Reports whether `path` lies in a bucket that the gateway's keys make public, and in no other mount below that.
+    fn is_in_public_bucket(&self, path: &str, wanted: PathUse) -> bool {
+        let view = self.fs.view();
+        let contains = |dir: MountPath| {
+            let mut nested = view.mounts.iter().map(|mount| &mount.path);
+            let is_in_the_way = |mount: &MountPath| {
+                let is_listed = wanted == PathUse::List && is_below(mount.as_str(), path);
+                *mount != dir
+                    && dir.strip(mount.as_str()).is_some()
+                    && (is_listed || mount.strip(path).is_some())
+            };
+            dir.strip(path).is_some() && !nested.any(is_in_the_way)
+        };
+        let is_public = |keys: &AccessKeys| {
+            keys.is_any_public(|name| self.directory_of(name).is_some_and(contains))
+        };
+        wanted != PathUse::Change && self.admission.own.as_ref().is_some_and(is_public)
     }
 
     /// Carries out `change` in a task, which starts at once and goes on if the request is cancelled.
@@ -194,9 +218,15 @@ impl RequestScope<'_> {
 
     fn check(&self, path: &str, wanted: PathUse) -> S3Result<()> {
         match self.includes_public {
-            true => self
+            true => (self
                 .rights
-                .check(&self.served.fs.view().mounts, path, wanted),
+                .check(&self.served.fs.view().mounts, path, wanted))
+            .or_else(|denied| {
+                self.served
+                    .is_in_public_bucket(path, wanted)
+                    .then_some(())
+                    .ok_or(denied)
+            }),
             false => self.rights.check(&MountTable::default(), path, wanted),
         }
     }
@@ -226,6 +256,6 @@ pub(crate) fn is_marker() -> S3Error {
 
 fn unusable_name() -> S3Error {
     invalid(
-        "Millpond cannot use this key or path: each part between two slashes needs 1 to 255 bytes, no control characters, and another name than ., .. and .millpond-uploads",
+        "Millpond cannot use this key or path: each part between two slashes needs 1 to 255 bytes, no control characters, and another name than ., .., .millpond-uploads and .millpond-headers",
     )
 }

@@ -27,6 +27,7 @@ use futures::future::BoxFuture;
 use millpond_client::FileSystem;
 use millpond_process::{SharedRegistry, shared_registry};
 use millpond_proto::ErrorKind;
+use millpond_ufs::uri::is_on_own_disks;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -51,6 +52,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 /// Longest wait for connections that were broken off.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Pause between two searches for the parts of ended uploads.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
+
 /// Settings of a [`GatewayServer`].
 #[derive(Debug, Clone)]
 pub struct GatewayOptions {
@@ -58,7 +62,7 @@ pub struct GatewayOptions {
     pub listen: SocketAddr,
     /// The buckets.
     pub buckets: Buckets,
-    /// Keys that may do everything, beside those of the cluster. If there are none of either, a gateway on the loopback
+    /// The gateway's own keys, beside those of the cluster. If there are none of either, a gateway on the loopback
     /// device serves all programs of its host.
     pub keys: Option<AccessKeys>,
     /// The certificate of the server; `None` for plain HTTP.
@@ -224,7 +228,8 @@ impl GatewayServer {
                 "requests need an access key, and there is none yet: name a file with --keys, or in a cluster run `millpond token create --role s3`"
             );
         }
-        let memory = Arc::new(RequestMemory::new(&fs));
+        fs.serve_objects();
+        let (memory, swept) = (Arc::new(RequestMemory::new(&fs)), fs.clone());
         let served = ServedFiles {
             buckets: options.buckets,
             admission,
@@ -250,6 +255,7 @@ impl GatewayServer {
                 () = stopped => {}
                 () = follow_keys(keys) => {}
                 () = cluster_keys.follow() => {}
+                () = sweep_uploads(swept) => {}
                 () = follow_certificate(certificate) => {}
             }
         });
@@ -283,6 +289,21 @@ impl Drop for GatewayServer {
     fn drop(&mut self) {
         self.stop.cancel();
         self.abort.cancel();
+    }
+}
+
+/// Removes the parts of uploads whose end a crash has interrupted, from the stores on this host. Never returns.
+async fn sweep_uploads(fs: FileSystem) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        for mount in fs.view().mounts.iter() {
+            // Listing them does that.
+            if is_on_own_disks(&mount.ufs)
+                && let Err(error) = fs.uploads(mount.path.as_str()).await
+            {
+                tracing::debug!(%error, "cannot look for the parts of ended uploads");
+            }
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod gateway {
     mod grpc;
     mod listings;
     mod object_store_client;
+    mod own_disks;
     mod reads;
     mod writes;
 }

@@ -17,6 +17,12 @@ use crate::reading::cached_object::CachedObject;
 use crate::reading::file::FileHandle;
 
 impl FileSystem {
+    /// Has local directories take this client's changes as an object store does: each survives a power failure when it
+    /// returns, unless the store has `gateway_sync=false`, and a new file brings its directories along.
+    pub fn serve_objects(&self) {
+        self.services.cluster.serve_objects();
+    }
+
     /// Returns the headers and user metadata of the file `path`, whose attributes are `attr`. The cluster asks the store
     /// once for each version. If the file was just replaced, the answer describes the new one.
     ///

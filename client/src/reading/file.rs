@@ -11,6 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::FileId;
+use millpond_ufs::held::HeldVersion;
 use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -111,6 +112,19 @@ impl FileHandle {
     /// Returns the identity of the content that this handle reads.
     pub fn file_id(&self) -> FileId {
         self.file.id
+    }
+
+    /// Keeps this version readable although it is replaced or removed, until the returned value is dropped. Returns `None`
+    /// if its store cannot do that: only those on disks of this host can.
+    ///
+    /// # Errors
+    /// `Stale` or `NotFound` if the version is gone already.
+    pub fn hold(&self) -> BoxFuture<'_, Result<Option<HeldVersion>, ClientError>> {
+        Box::pin(async {
+            Ok((self.file.ufs)
+                .hold(&self.file.below, &self.file.version)
+                .await?)
+        })
     }
 
     /// Returns the version that this handle reads, with everything needed to fetch it.

@@ -11,6 +11,7 @@ use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile};
 use super::frames::{FRAME, MOST_FRAMES};
 use super::{EncodedUfs, etag};
 use crate::error::{UfsError, UfsOp};
+use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
@@ -87,6 +88,18 @@ impl Ufs for EncodedUfs {
         choose: RangeChooser<'_>,
     ) -> Result<Option<(Range<u64>, ByteStream)>, UfsError> {
         choose_and_read(self, path, version, choose).await
+    }
+
+    async fn hold(
+        &self,
+        path: &str,
+        version: &FileVersion,
+    ) -> Result<Option<HeldVersion>, UfsError> {
+        let (path, version) = (
+            self.stored_path(UfsOp::Read, path)?,
+            etag::stored_version(version),
+        );
+        self.inner.hold(&path, &version).await
     }
 
     async fn open_local(&self, _: &str, _: &FileVersion) -> Result<Option<File>, UfsError> {
@@ -277,6 +290,7 @@ impl Ufs for EncodedUfs {
             ObjectCall::FormerVersion(version) => {
                 &ObjectCall::FormerVersion(etag::stored_version(version))
             }
+            ObjectCall::RemoveIf(version) => &ObjectCall::RemoveIf(etag::stored_version(version)),
             call => call,
         };
         let answer = self

@@ -18,6 +18,7 @@ use super::shard::Record;
 use super::upload::ErasureUpload;
 use crate::context::UfsContext;
 use crate::error::{UfsError, UfsOp};
+use crate::held::{HeldVersion, HeldVersions};
 use crate::metadata::Metadata;
 use crate::object::{
     ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter, RawPage, RawUploads,
@@ -39,6 +40,7 @@ const FLAT_PAGE: usize = 1000;
 #[derive(Debug)]
 pub(crate) struct ErasureBackend {
     store: Arc<ErasureStore>,
+    held: HeldVersions<(String, FileVersion), Reader>,
     _background: JoinSet<()>,
 }
 
@@ -58,6 +60,7 @@ impl ErasureBackend {
         background.spawn(Arc::clone(&store).maintain());
         Ok(Self {
             store,
+            held: HeldVersions::default(),
             _background: background,
         })
     }
@@ -141,6 +144,23 @@ impl ObjectBackend for ErasureBackend {
         self.store.space()
     }
 
+    fn max_key_len(&self) -> usize {
+        // A key of S3, below the name of its bucket and a prefix.
+        1024 + 256
+    }
+
+    async fn hold(
+        &self,
+        key: &str,
+        version: &FileVersion,
+    ) -> Result<Option<HeldVersion>, UfsError> {
+        let reader = Reader::open(&self.store, key, Some(version)).await;
+        let reader = reader.map_err(self.failed(UfsOp::Read, key))?;
+        Ok(Some(
+            self.held.hold((key.to_owned(), version.clone()), reader),
+        ))
+    }
+
     async fn any_names(&self, below: &str, most: usize) -> Result<Option<RawPage>, UfsError> {
         let page = self.store.sample(below.to_owned(), most).await;
         page.map(Some).map_err(self.failed(UfsOp::List, below))
@@ -175,7 +195,9 @@ impl ObjectBackend for ErasureBackend {
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError> {
         let reader = Reader::open(&self.store, key, Some(version)).await;
+        let held = || self.held.get(&(key.to_owned(), version.clone()));
         let batches = reader
+            .or_else(|fault| held().map(Arc::unwrap_or_clone).ok_or(fault))
             .and_then(|reader| reader.stream(range))
             .map_err(self.failed(UfsOp::Read, key))?;
         let uri = self.uri_of(key);
@@ -269,7 +291,18 @@ impl ObjectWriter for ErasureBackend {
     }
 
     async fn delete(&self, op: UfsOp, key: &str) -> Result<(), UfsError> {
-        self.store.remove(key).await.map_err(self.failed(op, key))
+        let removed = self.store.remove(key, &Condition::Any).await;
+        removed.map_err(self.failed(op, key))
+    }
+
+    async fn delete_if(&self, key: &str, version: &FileVersion) -> Result<bool, UfsError> {
+        let removed = self
+            .store
+            .remove(key, &Condition::Version(version.clone()))
+            .await;
+        removed
+            .map(|()| true)
+            .map_err(self.failed(UfsOp::Remove, key))
     }
 
     async fn copy(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_proto::Refusal;
 
 use super::disk::{BEHIND, Disk, DiskFile, create_marker};
 use super::fault::Fault;
@@ -41,16 +42,40 @@ impl ErasureStore {
         self.publish(&staged, record, condition).await
     }
 
-    /// Replaces the object at `key` by a tombstone, which goes as soon as all disks have it.
-    pub(super) async fn remove(&self, key: &str) -> Result<(), Fault> {
+    /// Replaces the object at `key` by a tombstone if `condition` holds. That goes as soon as all
+    /// disks have it.
+    pub(super) async fn remove(&self, key: &str, condition: &Condition) -> Result<(), Fault> {
         let tombstone = Record {
             key: key.to_owned(),
             removed: true,
             ..Record::default()
         };
-        self.write(tombstone, Bytes::new(), &Condition::Any)
-            .await
-            .map(drop)
+        let removed = async {
+            let staged = Staged::for_tombstone(self).await?;
+            self.publish(&staged, tombstone, condition).await.map(drop)
+        };
+        match removed.await {
+            Err(full) if matches!(full.refusal(), Some(Refusal::NoSpace | Refusal::Quota)) => {
+                match Box::pin(self.remove_without_room(key, condition)).await {
+                    Err(Fault::TooFewDisks { .. }) => Err(full),
+                    removed => removed,
+                }
+            }
+            removed => removed,
+        }
+    }
+
+    /// Removes the shards of `key` themselves, when other programs have used up the room that is held
+    /// back for tombstones. That needs all disks. After a crash in between, the object may count as lost.
+    async fn remove_without_room(&self, key: &str, condition: &Condition) -> Result<(), Fault> {
+        let all = self.geometry.disks();
+        let lock = self.lock(key, all).await?;
+        check(condition, &self.settle(key, &lock, false).await?)?;
+        let key = key.to_owned();
+        let remove = move |file: &Arc<DiskFile>| file.disk.remove_durably(&key);
+        let removed = self.writing(all).each(&lock.files, remove).await;
+        self.unlock(&lock.files).await;
+        removed.enough().map(drop)
     }
 
     /// Commits `staged` as `record` if `condition` holds. A record without an ETag gets a new one,

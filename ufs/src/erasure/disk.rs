@@ -118,6 +118,26 @@ impl Disk {
         Ok(())
     }
 
+    /// Does the same as [`remove`](Self::remove), so that no power failure brings the shard back.
+    pub(super) fn remove_durably(&self, key: &str) -> io::Result<()> {
+        let path = self.shard_path(key);
+        if if_present(fs::remove_file(&path))?.is_some() {
+            if_present(sync_directory(path.parent().unwrap_or(&path)))?;
+        }
+        self.remove(key)
+    }
+
+    /// Leaves an empty file for the lost object `key`, unless it has one. That counts as a damaged
+    /// shard, whereas no file would say that there is no such object.
+    pub(super) fn mark_lost(&self, key: &str) -> io::Result<()> {
+        let path = self.shard_path(key);
+        for dir in self.directories_above(&path).into_iter().rev() {
+            create_directory(dir)?;
+        }
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        create_marker(path.parent().unwrap_or(&path), &name)
+    }
+
     /// Returns the directories between `shard` and [`OBJECTS`], innermost first.
     fn directories_above<'a>(&self, shard: &'a Path) -> Vec<&'a Path> {
         let root = self.home.join(OBJECTS);
@@ -229,6 +249,14 @@ pub(super) fn read_record(shard: &File) -> io::Result<Option<Record>> {
 pub(super) fn free_bytes(stats: &rustix::fs::StatVfs) -> u64 {
     let reserve = (stats.f_blocks * stats.f_frsize / 100).min(256 << 20);
     (stats.f_bavail * stats.f_frsize).saturating_sub(reserve)
+}
+
+/// Reports whether a file system has room for another object. Beside [bytes](free_bytes), an eighth
+/// of its inodes, and at most 4,096, are held back for tombstones and the files of locks.
+pub(super) fn has_room(stats: &rustix::fs::StatVfs) -> bool {
+    // File systems without a limit report 0.
+    let has_inodes = stats.f_files == 0 || stats.f_favail > (stats.f_files / 8).min(4096);
+    has_inodes && (stats.f_blocks == 0 || free_bytes(stats) > 0)
 }
 
 /// Turns the error for a missing file into `None`.

@@ -52,7 +52,7 @@ impl Fault {
         }
     }
 
-    fn refusal(&self) -> Option<Refusal> {
+    pub(super) fn refusal(&self) -> Option<Refusal> {
         match self {
             Self::Exists => Some(Refusal::Exists),
             Self::UploadEnded => Some(Refusal::InUse),

@@ -65,13 +65,38 @@ impl ErasureStore {
             }
         };
         match healed {
-            Err(Fault::Lost) => Ok(Health {
-                is_lost: true,
-                size: None,
-                ..health
-            }),
+            Err(Fault::Lost) => {
+                let new =
+                    survey.disks(|disk, seen| disk.is_rebuilding && matches!(seen, Seen::Absent));
+                if plan.repairs && !new.is_empty() && self.mark_lost(key).await.is_err() {
+                    health.bad.extend(places(&new));
+                }
+                Ok(Health {
+                    is_lost: true,
+                    size: None,
+                    ..health
+                })
+            }
             healed => healed.map(|()| health),
         }
+    }
+
+    /// Tells the disks that are being rebuilt of the lost object `key`. Otherwise they would vouch for
+    /// its absence afterwards.
+    async fn mark_lost(&self, key: &str) -> Result<(), Fault> {
+        let (lock, owned) = (self.lock(key, 0).await?, key.to_owned());
+        let mut new = lock.files.clone();
+        new.retain(|file| file.disk.is_rebuilding);
+        let need = self
+            .members()
+            .disks
+            .iter()
+            .filter(|disk| disk.is_rebuilding)
+            .count();
+        let mark = move |file: &Arc<DiskFile>| file.disk.mark_lost(&owned);
+        let marked = self.writing(need).each(&new, mark).await;
+        self.unlock(&lock.files).await;
+        marked.enough().map(drop)
     }
 
     async fn heal_version(

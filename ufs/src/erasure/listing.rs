@@ -51,6 +51,14 @@ impl ErasureStore {
     /// much of the directory as that takes.
     pub(super) fn sample(&self, dir: String, most: usize) -> BoxFuture<'_, Result<RawPage, Fault>> {
         Box::pin(async move {
+            if let Some(name) = self.live_names.get(&dir).filter(|_| most == 1) {
+                let mut page = RawPage::default();
+                self.add_existing(&mut page, vec![Entry::new(&dir, &name)])
+                    .await?;
+                if page.has_keys() {
+                    return Ok(page);
+                }
+            }
             let mut limit = most + 1;
             loop {
                 let (mut page, mut names) =
@@ -64,6 +72,16 @@ impl ErasureStore {
                     let entries = chunk.iter().map(|name| Entry::new(&dir, name)).collect();
                     self.add_existing(&mut page, entries).await?;
                     if page.names() >= most as u64 {
+                        // The next question need not go through the tombstones again.
+                        let found = page
+                            .objects
+                            .first()
+                            .map(|it| &it.key)
+                            .or_else(|| page.prefixes.first());
+                        if let Some(found) = found.filter(|_| limit > most + 1) {
+                            self.live_names
+                                .insert(dir.clone(), found[dir.len()..].to_owned());
+                        }
                         return Ok(page);
                     }
                 }

@@ -18,6 +18,7 @@ use super::shard::{Extent, PageAddress, Record};
 const READ_AHEAD: usize = 2;
 
 /// One version of an object. It stays readable when the key is replaced or removed.
+#[derive(Clone)]
 pub(super) struct Reader {
     pub(super) store: Arc<ErasureStore>,
     pub(super) record: Arc<Record>,

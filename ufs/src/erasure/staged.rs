@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
-use rustix::fs::{Advice, fadvise, fstatvfs};
+use rustix::fs::{Advice, StatVfs, fadvise, fstatvfs, statvfs};
 
 use super::ErasureStore;
 use super::code::Geometry;
-use super::disk::{Disk, DiskFile, create_staged, free_bytes};
+use super::disk::{Disk, DiskFile, create_staged, free_bytes, has_room};
 use super::fault::Fault;
 use super::quorum::Quorum;
 use super::read::Reader;
@@ -42,15 +42,16 @@ pub(super) struct Staged {
 }
 
 impl Staged {
-    /// Begins a new version on all disks.
+    /// Begins a new version on all disks that have room.
     pub(super) async fn new(store: &ErasureStore) -> Result<Self, Fault> {
-        Self::create(
-            store,
-            &store.members().disks,
-            store.geometry.write_quorum(),
-            None,
-        )
-        .await
+        let (disks, need) = (&store.members().disks, store.geometry.write_quorum());
+        Self::create(store, disks, need, None, has_room).await
+    }
+
+    /// Begins a tombstone on all disks. It may take the room that is held back.
+    pub(super) async fn for_tombstone(store: &ErasureStore) -> Result<Self, Fault> {
+        let (disks, need) = (&store.members().disks, store.geometry.write_quorum());
+        Self::create(store, disks, need, None, |_| true).await
     }
 
     /// Begins further shards of `version` on `disks`.
@@ -59,7 +60,12 @@ impl Staged {
         disks: &[Arc<Disk>],
         version: &Record,
     ) -> Result<Self, Fault> {
-        Self::create(store, disks, 1, Some(version.id)).await
+        let fits = if version.removed {
+            |_: &_| true
+        } else {
+            has_room
+        };
+        Self::create(store, disks, 1, Some(version.id), fits).await
     }
 
     async fn create(
@@ -67,11 +73,14 @@ impl Staged {
         disks: &[Arc<Disk>],
         need: usize,
         id: Option<u64>,
+        fits: fn(&StatVfs) -> bool,
     ) -> Result<Self, Fault> {
         let (name, quorum) = (rand::random(), store.writing(need));
-        let files = quorum
-            .each(disks, move |disk| create_staged(disk, name))
-            .await;
+        let create = move |disk: &Arc<Disk>| match fits(&statvfs(&disk.home)?) {
+            true => create_staged(disk, name),
+            false => Err(io::ErrorKind::StorageFull.into()),
+        };
+        let files = quorum.each(disks, create).await;
         Ok(Self {
             name,
             id: id.unwrap_or(name),

@@ -97,6 +97,7 @@ pub(super) fn check(root: &Root, path: &str, attributes: &Attributes) -> Result<
 /// Gives a new file its attributes, and for those that are not given the ones of the file `old`
 /// that it replaces. Only attributes that were asked for cause errors.
 pub(super) fn apply_to_new_file(
+    root: &Root,
     fd: BorrowedFd<'_>,
     attributes: &Attributes,
     old: Option<(&Stat, BorrowedFd<'_>)>,
@@ -126,7 +127,7 @@ pub(super) fn apply_to_new_file(
         rustix::fs::fsetxattr(fd, name.as_str(), value, XattrFlags::empty())?;
     }
     if let Some(headers) = &attributes.headers {
-        headers::apply_to_new_file(fd, &stat, headers)?;
+        headers::apply_to_new_file(root, fd, &stat, headers)?;
     }
     let kept = old.map(|(old, _)| match owner_kept {
         true => old.st_mode & 0o7777,
@@ -312,7 +313,13 @@ mod tests {
 
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join("f"), "").unwrap();
-            let root = Root::open("file:///".into(), dir.path().to_str().unwrap()).unwrap();
+            let root = Root::open(
+                "file:///".into(),
+                dir.path().to_str().unwrap(),
+                Default::default(),
+                true,
+            )
+            .unwrap();
             for (mode, note) in [(0o444, "read-only"), (0o644, "writable")] {
                 let asked = AttributeChange {
                     mode: Some(mode),

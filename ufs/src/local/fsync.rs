@@ -1,5 +1,10 @@
 //! Flushing of files and names to the disk.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
 use crate::error::{UfsError, UfsOp};
@@ -7,17 +12,87 @@ use crate::local::failure::change_failure;
 use crate::local::name_in_dir::NameInDir;
 use crate::local::root::Root;
 
+/// Lets simultaneous changes of a directory share one flush. Directories are known by device and inode.
+#[derive(Debug, Default)]
+pub(super) struct SharedFlushes(Mutex<HashMap<(u64, u64), Arc<DirectoryFlushes>>>);
+
+/// The flushes of one directory, numbered from 1.
+#[derive(Debug, Default)]
+struct DirectoryFlushes {
+    begun: AtomicU64,
+    /// The number of the last one that has succeeded. Locked during a flush.
+    succeeded: Mutex<u64>,
+}
+
+impl SharedFlushes {
+    /// Returns when a flush of `dir` has succeeded that began after this call: another caller's, or `flush`.
+    pub(super) fn join<E>(
+        &self,
+        dir: (u64, u64),
+        flush: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        let flushes = Arc::clone(self.0.lock().entry(dir).or_default());
+        let too_early = flushes.begun.load(Ordering::SeqCst);
+        let mut succeeded = flushes.succeeded.lock();
+        let mut result = Ok(());
+        if *succeeded <= too_early {
+            let number = flushes.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            result = flush().map(|()| *succeeded = number);
+        }
+        drop(succeeded);
+        let mut all = self.0.lock();
+        drop(flushes);
+        if all.get(&dir).is_some_and(|it| Arc::strong_count(it) == 1) {
+            all.remove(&dir);
+        }
+        result
+    }
+}
+
 /// Makes what is at `path`, and its name, survive a power failure.
 pub(super) fn sync(root: &Root, path: &str) -> Result<(), UfsError> {
-    let op = UfsOp::Sync;
-    // Without O_NONBLOCK, opening a pipe would wait for its writer.
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
-    let fd = root.open_below(op, path, flags)?;
-    rustix::fs::fsync(&fd).map_err(|errno| change_failure(errno, op, root.uri_of(path)))?;
+    sync_inode(root, path)?;
     // fsync(2) of a file does not flush its entry in the directory. A new file could then be
     // missing after a power failure.
     match path.is_empty() {
         true => Ok(()),
-        false => NameInDir::open_parent(root, op, path)?.sync(),
+        false => NameInDir::open_parent(root, UfsOp::Sync, path)?.sync(root),
+    }
+}
+
+/// Makes the content and attributes of what is at `path` survive a power failure.
+pub(super) fn sync_inode(root: &Root, path: &str) -> Result<(), UfsError> {
+    let op = UfsOp::Sync;
+    // Without O_NONBLOCK, opening a pipe would wait for its writer.
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
+    let fd = root.open_below(op, path, flags)?;
+    rustix::fs::fsync(&fd).map_err(|errno| change_failure(errno, op, root.uri_of(path)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn callers_that_come_during_a_flush_share_the_next_one() {
+        let (shared, flushed) = (SharedFlushes::default(), AtomicU64::new(0));
+        let count = || {
+            flushed.fetch_add(1, Ordering::SeqCst);
+            Ok::<_, ()>(())
+        };
+        std::thread::scope(|scope| {
+            let first = shared.join((1, 1), || {
+                for _ in 0..4 {
+                    scope.spawn(|| shared.join((1, 1), count).unwrap());
+                }
+                while Arc::strong_count(&shared.0.lock()[&(1, 1)]) < 6 {
+                    std::thread::yield_now();
+                }
+                Err(())
+            });
+            assert_eq!(first, Err(()));
+        });
+        assert!((1..=4).contains(&flushed.load(Ordering::SeqCst)));
+        assert!(shared.0.lock().is_empty());
     }
 }

@@ -1,14 +1,17 @@
 //! Headers, tags and digests of local files, which are kept in extended attributes.
 
+use std::fs::File;
 use std::os::fd::{AsFd as _, BorrowedFd};
+use std::time::SystemTime;
 
 use millpond_proto::{ErrorKind, FileId};
 use rustix::fs::{OFlags, Stat, XattrFlags};
 use rustix::io::Errno;
 
 use super::failure::change_failure;
+use super::name_in_dir::proc_path;
 use super::root::Root;
-use super::{LocalUfs, attributes, inode, key_listing};
+use super::{LocalUfs, attributes, fsync, inode, key_listing, long_headers, names};
 use crate::digest::{ContentDigest, DIGEST, etag_of_id};
 use crate::error::{UfsError, UfsOp};
 use crate::object_call::{
@@ -16,10 +19,10 @@ use crate::object_call::{
     STORE_ENCRYPTION, TAG_COUNT, answer_for_plain_files, not_kept,
 };
 use crate::ufs::Ufs as _;
-use crate::write::{AttributeChange, Attributes};
+use crate::write::Attributes;
 
 /// The extended attribute with headers and tags, as JSON. On a directory, it stands for a marker.
-const XATTR: &str = "user.millpond-headers";
+pub(super) const XATTR: &str = "user.millpond-headers";
 
 /// The extended attribute with a file's digest, after the modification time for which it holds.
 pub(super) const DIGEST_XATTR: &str = "user.millpond-digest";
@@ -30,6 +33,8 @@ struct StoredHeaders {
     info: ObjectInfo,
     /// True if it has [`XATTR`].
     has_headers: bool,
+    /// The time at which a directory was made, if the file system keeps it.
+    created: Option<SystemTime>,
 }
 
 /// Answers `call` about the file or directory at `path`.
@@ -44,12 +49,17 @@ pub(super) async fn answer(
             let StoredHeaders {
                 mut info,
                 has_headers,
+                created,
                 ..
             } = stored().await?;
             if *call == ObjectCall::DescribeMarker && !(info.metadata.is_directory() && has_headers)
             {
                 let (uri, cause) = (ufs.object_uri(path), "it is no directory with headers");
                 return Err(UfsError::new(ErrorKind::NotFound, call.op(), uri, cause));
+            }
+            // A marker does not change with the objects beside it.
+            if *call == ObjectCall::DescribeMarker {
+                info.metadata.mtime = created.or(info.metadata.mtime);
             }
             match std::mem::take(&mut info.headers.tags).len() {
                 0 => info.headers.standard.remove(TAG_COUNT),
@@ -78,7 +88,7 @@ pub(super) async fn answer(
                     ufs.object_uri(path),
                 ));
             }
-            match write(ufs, path, vec![(XATTR, Some(to_json(headers)))]).await {
+            match write(ufs, path, Some(to_json(headers)), None).await {
                 Err(error) if error.kind() == ErrorKind::Unsupported && is_dispensable(headers) => {
                 }
                 written => written?,
@@ -87,8 +97,13 @@ pub(super) async fn answer(
         ObjectCall::RemoveMarker => {
             let found = stored().await?;
             if found.has_headers && found.info.metadata.is_directory() {
-                write(ufs, path, vec![(XATTR, None)]).await?;
+                write(ufs, path, None, None).await?;
             }
+        }
+        ObjectCall::RemoveIf(version) => {
+            let version = version.clone();
+            let remove = move |root: &Root, path: &str| names::remove(root, path, Some(&version));
+            ufs.run_checked(call.op(), path, remove).await?;
         }
         call => return answer_for_plain_files(ufs, path, call).await,
     }
@@ -120,16 +135,16 @@ pub(super) fn are_on(fd: BorrowedFd<'_>) -> bool {
 /// Replaces the headers that a new file took over from the old one by `headers`. `stat` has the
 /// file's final modification time.
 pub(super) fn apply_to_new_file(
+    root: &Root,
     fd: BorrowedFd<'_>,
     stat: &Stat,
     headers: &ObjectHeaders,
 ) -> Result<(), Errno> {
     let mut headers = headers.clone();
     let digest = headers.user.remove(DIGEST);
-    let applied = match headers == ObjectHeaders::default() {
-        true => rustix::fs::fremovexattr(fd, XATTR),
-        false => rustix::fs::fsetxattr(fd, XATTR, &to_json(&headers), XattrFlags::empty()),
-    };
+    let json = (headers != ObjectHeaders::default()).then(|| to_json(&headers));
+    // Those of the old file could leave no room for the digest.
+    let _ = rustix::fs::fremovexattr(fd, XATTR);
     if let Some(digest) = digest {
         // Without room for it, the file gets an ETag as files of other programs do.
         let _ = rustix::fs::fsetxattr(
@@ -139,8 +154,8 @@ pub(super) fn apply_to_new_file(
             XattrFlags::empty(),
         );
     }
-    match applied {
-        Err(Errno::NODATA | Errno::OPNOTSUPP) if is_dispensable(&headers) => Ok(()),
+    match json.map_or(Ok(()), |json| long_headers::set(root, fd, Some(&json))) {
+        Err(Errno::OPNOTSUPP) if is_dispensable(&headers) => Ok(()),
         applied => applied,
     }
 }
@@ -162,17 +177,9 @@ async fn set_tags(
             size,
             ..ContentDigest::default()
         };
-        (DIGEST_XATTR, Some(stamped(&found.stat, &digest.to_text(0))))
+        stamped(&found.stat, &digest.to_text(0))
     });
-    write(
-        ufs,
-        path,
-        kept_etag
-            .into_iter()
-            .chain([(XATTR, Some(to_json(&headers)))])
-            .collect(),
-    )
-    .await
+    write(ufs, path, Some(to_json(&headers)), kept_etag).await
 }
 
 /// Reports whether a file system without extended attributes may drop `headers`.
@@ -191,7 +198,12 @@ fn read(root: &Root, path: &str) -> Result<StoredHeaders, UfsError> {
     let mut info = ObjectInfo::plain(inode::metadata(&stat).ok_or_else(|| fail(Errno::NOENT))?);
     let xattrs = attributes::xattrs(fd.as_fd()).map_err(fail)?;
     let json = xattrs.get(XATTR);
-    info.headers = json
+    let long = match json.and_then(|value| long_headers::read(root, value)) {
+        // The file was moved here from below another root, or has just been replaced.
+        Some(Err(error)) if error.kind() == ErrorKind::NotFound => None,
+        long => long.transpose()?,
+    };
+    info.headers = (long.as_deref().or_else(|| json.map(|json| &json[..])))
         .and_then(|json| serde_json::from_slice(json).ok())
         .unwrap_or_default();
     if let Some(digest) = xattrs
@@ -203,24 +215,44 @@ fn read(root: &Root, path: &str) -> Result<StoredHeaders, UfsError> {
             String::from_utf8_lossy(digest).into_owned(),
         );
     }
+    let created = info
+        .metadata
+        .is_directory()
+        .then(|| File::from(fd).metadata()?.created());
+    let created = created.and_then(Result::ok);
     Ok(StoredHeaders {
         stat,
         info,
         has_headers: json.is_some(),
+        created,
     })
 }
 
-/// Sets the extended attributes at `path`, and removes those without a value.
+/// Replaces the headers at `path` by `json`, and its digest if that is given.
 async fn write(
     ufs: &LocalUfs,
     path: &str,
-    xattrs: Vec<(&str, Option<Vec<u8>>)>,
+    json: Option<Vec<u8>>,
+    digest: Option<Vec<u8>>,
 ) -> Result<(), UfsError> {
-    let mut change = AttributeChange::default();
-    for (name, value) in xattrs {
-        change.xattrs.insert(name.to_owned(), value.map(Into::into));
-    }
-    ufs.set_attributes(path, &change).await.map(drop)
+    let op = UfsOp::SetAttributes;
+    ufs.check_form(op, path)?;
+    ufs.run(op, path, move |root, path| {
+        let fail = |errno| change_failure(errno, op, root.uri_of(path));
+        let fd = root.open_below(op, path, OFlags::PATH | OFlags::NOFOLLOW)?;
+        if let Some(digest) = digest {
+            let at = proc_path(fd.as_fd());
+            rustix::fs::setxattr(at, DIGEST_XATTR, &digest, XattrFlags::empty()).map_err(fail)?;
+        }
+        long_headers::set(root, fd.as_fd(), json.as_deref()).map_err(fail)?;
+        let stat = rustix::fs::fstat(&fd).map_err(fail)?;
+        let _ = root.trust_version(&stat, inode::mtime(&stat));
+        match root.is_durable() {
+            true => fsync::sync_inode(root, path),
+            false => Ok(()),
+        }
+    })
+    .await
 }
 
 /// Returns the value of [`DIGEST_XATTR`].

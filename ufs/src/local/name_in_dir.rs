@@ -69,15 +69,22 @@ impl NameInDir {
 
     /// Makes the names in the directory survive a power failure. A directory that this process may
     /// not read is skipped.
-    pub(super) fn sync(&self) -> Result<(), UfsError> {
-        match self.open_dir() {
-            Ok(dir) => rustix::fs::fsync(&dir).or_else(|errno| match errno {
-                // Some file systems cannot flush directories, and have no need to.
-                Errno::INVAL | Errno::ROFS | Errno::BADF => Ok(()),
-                errno => Err(self.fail(errno)),
-            }),
-            Err(Errno::ACCESS) => Ok(()),
-            Err(errno) => Err(self.fail(errno)),
+    pub(super) fn sync(&self, root: &Root) -> Result<(), UfsError> {
+        let flush = || match self.open_dir().and_then(rustix::fs::fsync) {
+            // Some file systems cannot flush directories, and have no need to.
+            Err(Errno::ACCESS | Errno::INVAL | Errno::ROFS | Errno::BADF) => Ok(()),
+            flushed => flushed,
+        };
+        let dir = rustix::fs::fstat(&self.dir);
+        dir.and_then(|dir| root.flushes.join((dir.st_dev, dir.st_ino), flush))
+            .map_err(|errno| self.fail(errno))
+    }
+
+    /// Does the same as [`sync`](Self::sync), if each change in `root` has to be durable.
+    pub(super) fn sync_if_durable(&self, root: &Root) -> Result<(), UfsError> {
+        match root.is_durable() {
+            true => self.sync(root),
+            false => Ok(()),
         }
     }
 

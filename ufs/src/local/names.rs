@@ -2,15 +2,14 @@
 
 use std::os::fd::AsFd;
 
-use millpond_proto::{ErrorKind, Refusal, SpecialFile};
-use rustix::fs::{AtFlags, FileType, Mode, RenameFlags, Stat};
+use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags, Stat};
 use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
-use crate::local::attributes;
-use crate::local::inode;
 use crate::local::name_in_dir::{NameInDir, is_directory};
 use crate::local::root::Root;
+use crate::local::{attributes, inode, long_headers, unnamed};
 use crate::name::{unfinished_id, unfinished_name};
 use crate::write::{Attributes, RenameMode};
 
@@ -52,7 +51,8 @@ pub(super) fn rename(root: &Root, from: &str, to: &str, mode: RenameMode) -> Res
     if mode == RenameMode::Exchange {
         trust_new_name(root, &old);
     }
-    Ok(())
+    new.sync_if_durable(root)?;
+    old.sync_if_durable(root)
 }
 
 /// Removes the name `old` if it still exists after a rename to `new`.
@@ -83,11 +83,44 @@ fn remove_hard_link(old: &NameInDir, new: &NameInDir) -> Result<(), UfsError> {
     .map_err(|errno| new.fail(errno))
 }
 
-/// Removes the entry at `path`, which is no directory.
-pub(super) fn remove(root: &Root, path: &str) -> Result<(), UfsError> {
+/// Removes the entry at `path`, which is no directory; only in `version`, if that is given.
+pub(super) fn remove(
+    root: &Root,
+    path: &str,
+    version: Option<&FileVersion>,
+) -> Result<(), UfsError> {
     let place = NameInDir::open_parent(root, UfsOp::Remove, path)?;
-    rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::empty())
-        .map_err(|errno| place.fail(errno))
+    remove_entry(root, &place, || {
+        let _lock = version.and_then(|_| place.lock());
+        if let Some(version) = version
+            && inode::version(&place.stat_existing()?) != *version
+        {
+            let cause = "the file was replaced";
+            return Err(UfsError::new(
+                ErrorKind::Stale,
+                UfsOp::Remove,
+                place.uri(),
+                cause,
+            ));
+        }
+        rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::empty())
+            .map_err(|errno| place.fail(errno))
+    })
+}
+
+/// Removes the entry at `place` by `unlink`. A gateway makes that durable, and removes its headers.
+fn remove_entry(
+    root: &Root,
+    place: &NameInDir,
+    unlink: impl FnOnce() -> Result<(), UfsError>,
+) -> Result<(), UfsError> {
+    let entry = root.serves_objects().then(|| place.open(OFlags::PATH));
+    unlink()?;
+    place.sync_if_durable(root)?;
+    if let Some(Ok(entry)) = entry {
+        long_headers::remove_if_unlinked(root, entry.as_fd());
+    }
+    Ok(())
 }
 
 /// Creates an empty directory at `path`.
@@ -103,17 +136,24 @@ pub(super) fn create_dir(root: &Root, path: &str, attributes: &Attributes) -> Re
         attributes::apply_to_new_entry(&place, attributes),
         &place,
         AtFlags::REMOVEDIR,
-    )
+    )?;
+    place.sync_if_durable(root)
 }
 
 /// Removes the empty directory at `path`. Unfinished uploads into it, which listings hide, prevent
 /// this.
 pub(super) fn remove_dir(root: &Root, path: &str) -> Result<(), UfsError> {
     let place = NameInDir::open_parent(root, UfsOp::RemoveDir, path)?;
-    rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::REMOVEDIR).map_err(|errno| match errno
-    {
-        Errno::EXIST => place.fail(Errno::NOTEMPTY),
-        errno => place.fail(errno),
+    let unlink = || rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::REMOVEDIR);
+    remove_entry(root, &place, || {
+        let removed = match unlink() {
+            Err(Errno::NOTEMPTY | Errno::EXIST) if unnamed::remove_leftover(root, path) => unlink(),
+            removed => removed,
+        };
+        removed.map_err(|errno| match errno {
+            Errno::EXIST => place.fail(Errno::NOTEMPTY),
+            errno => place.fail(errno),
+        })
     })
 }
 

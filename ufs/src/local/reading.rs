@@ -13,6 +13,7 @@ use rustix::fs::{FileType, OFlags, Stat};
 use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
+use crate::held::HeldVersion;
 use crate::local::blocking;
 use crate::local::failure::failure;
 use crate::local::inode;
@@ -58,11 +59,19 @@ pub(super) fn open_version(
     Ok(file.fd.into())
 }
 
+/// Keeps `version` of the file at `path` readable.
+pub(super) fn hold(root: &Root, path: &str, version: FileVersion) -> Result<HeldVersion, UfsError> {
+    let file = PinnedFile::open(root, path, root.uri_of(path), version, 0)?;
+    Ok(root.held.hold(file.version, file.fd))
+}
+
 /// An open file that must keep its version.
 struct PinnedFile {
     fd: OwnedFd,
     uri: String,
     version: FileVersion,
+    /// True if the version is held, and so may lose its name.
+    is_held: bool,
 }
 
 impl PinnedFile {
@@ -76,8 +85,15 @@ impl PinnedFile {
     ) -> Result<Self, UfsError> {
         // Without O_NONBLOCK, opening a pipe would wait for its writer.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
-        let fd = root.open_below(UfsOp::Read, path, flags)?;
-        let file = Self { fd, uri, version };
+        let held = root.held.get(&version).and_then(|fd| fd.try_clone().ok());
+        let is_held = held.is_some();
+        let fd = held.map_or_else(|| root.open_below(UfsOp::Read, path, flags), Ok)?;
+        let file = Self {
+            fd,
+            uri,
+            version,
+            is_held,
+        };
         let stat = file.check()?;
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         if end > size {
@@ -120,7 +136,11 @@ impl PinnedFile {
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Err(self.error(ErrorKind::Invalid, "it is not a regular file"));
         }
-        if inode::version(&stat) != self.version {
+        // The loss of its last name changes the ctime of a file.
+        let is_only_unlinked = self.is_held
+            && stat.st_nlink == 0
+            && matches!(self.version, FileVersion::Local { mtime_ns, .. } if mtime_ns == inode::mtime(&stat));
+        if inode::version(&stat) != self.version && !is_only_unlinked {
             return Err(self.error(ErrorKind::Stale, "the file changed"));
         }
         Ok(stat)

@@ -3,6 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use millpond_proto::{ErrorKind, FileVersion};
 use parking_lot::Mutex;
@@ -10,8 +11,10 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, SeekFrom, Stat, StatVfsMountFlags};
 use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
+use crate::held::HeldVersions;
 use crate::local::failure::failure;
 use crate::local::followed_dir::{FollowedDir, OpenDir};
+use crate::local::fsync::SharedFlushes;
 use crate::local::inode;
 use crate::local::join;
 use crate::metadata::Metadata;
@@ -26,11 +29,21 @@ pub(super) struct Root {
     warned: Mutex<HashSet<String>>,
     /// Versions that this process created last, which can be trusted at once; bounded.
     trusted: Mutex<VecDeque<FileVersion>>,
+    serves_objects: Arc<AtomicBool>,
+    /// The option `gateway_sync`.
+    syncs: bool,
+    pub(super) flushes: SharedFlushes,
+    pub(super) held: HeldVersions<FileVersion, OwnedFd>,
 }
 
 impl Root {
     /// Opens the directory at `path`.
-    pub(super) fn open(uri: String, path: &str) -> Result<Self, UfsError> {
+    pub(super) fn open(
+        uri: String,
+        path: &str,
+        serves_objects: Arc<AtomicBool>,
+        syncs: bool,
+    ) -> Result<Self, UfsError> {
         let dir = FollowedDir::open(path).map_err(|errno| {
             let error = failure(errno, UfsOp::Open, uri.clone());
             match errno {
@@ -43,7 +56,21 @@ impl Root {
             dir,
             warned: Mutex::default(),
             trusted: Mutex::default(),
+            serves_objects,
+            syncs,
+            flushes: SharedFlushes::default(),
+            held: HeldVersions::default(),
         })
+    }
+
+    /// Reports whether this process is a gateway.
+    pub(super) fn serves_objects(&self) -> bool {
+        self.serves_objects.load(Ordering::Relaxed)
+    }
+
+    /// Reports whether each change has to survive a power failure.
+    pub(super) fn is_durable(&self) -> bool {
+        self.syncs && self.serves_objects()
     }
 
     pub(super) fn uri(&self) -> &str {

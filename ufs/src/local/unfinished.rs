@@ -1,18 +1,19 @@
-//! Files that are being written, under a temporary name in their directory.
+//! Files that are being written, under a temporary name in their directory or [without a name](unnamed).
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use millpond_disk::LockableFile;
 use millpond_proto::{ErrorKind, Refusal};
 use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags, Stat};
 use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
-use crate::local::attributes;
-use crate::local::inode;
+use crate::local::failure::change_failure;
 use crate::local::name_in_dir::{NameInDir, is_directory};
 use crate::local::root::Root;
+use crate::local::{attributes, inode, long_headers, unnamed};
 use crate::metadata::{EntryKind, Metadata};
 use crate::name::{UNFINISHED, unfinished_id, unfinished_name};
 use crate::write::{Attributes, Condition};
@@ -20,10 +21,12 @@ use crate::write::{Attributes, Condition};
 /// A file that is being written. Its functions block.
 #[derive(Debug)]
 pub(super) struct UnfinishedFile {
-    place: NameInDir,
     fd: OwnedFd,
-    /// Temporary name in the directory.
-    name: String,
+    /// The path that it is to have, and its URI.
+    path: String,
+    uri: String,
+    /// The place of that path, and the temporary name beside it. `None` if the file has no name.
+    named: Option<(NameInDir, String)>,
     /// Id of the upload, which is part of the temporary name.
     id: String,
     op: UfsOp,
@@ -32,6 +35,11 @@ pub(super) struct UnfinishedFile {
 impl UnfinishedFile {
     /// Creates a temporary file for the file at `path`.
     pub(super) fn create(root: &Root, op: UfsOp, path: &str) -> Result<Self, UfsError> {
+        if root.serves_objects()
+            && let Some(fd) = unnamed::create(root, op, path)
+        {
+            return Ok(Self::new(root, op, path, (fd, unfinished_id()), None));
+        }
         let place = NameInDir::open_parent(root, op, path)?;
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
         loop {
@@ -41,15 +49,7 @@ impl UnfinishedFile {
             // file for which none is given.
             let mode = Mode::from_raw_mode(0o666);
             match rustix::fs::openat(place.dir(), name.as_str(), flags, mode) {
-                Ok(fd) => {
-                    return Ok(Self {
-                        place,
-                        fd,
-                        name,
-                        id,
-                        op,
-                    });
-                }
+                Ok(fd) => return Ok(Self::new(root, op, path, (fd, id), Some((place, name)))),
                 // Another upload has the same random id, or a signal came. Both are tried again.
                 Err(Errno::EXIST | Errno::INTR) => {}
                 Err(errno) => return Err(place.fail(errno)),
@@ -64,13 +64,30 @@ impl UnfinishedFile {
         let name = unfinished_name(place.name(), id);
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(place.dir(), name.as_str(), flags, Mode::empty());
-        Ok(Self {
-            fd: fd.map_err(|errno| place.fail(errno))?,
-            place,
-            name,
-            id: id.to_owned(),
+        let file = (fd.map_err(|errno| place.fail(errno))?, id.to_owned());
+        Ok(Self::new(root, op, path, file, Some((place, name))))
+    }
+
+    fn new(
+        root: &Root,
+        op: UfsOp,
+        path: &str,
+        (fd, id): (OwnedFd, String),
+        named: Option<(NameInDir, String)>,
+    ) -> Self {
+        Self {
+            fd,
+            path: path.to_owned(),
+            uri: root.uri_of(path),
+            named,
+            id,
             op,
-        })
+        }
+    }
+
+    /// Reports whether the file can be [opened](Self::open) again.
+    pub(super) const fn has_name(&self) -> bool {
+        self.named.is_some()
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
@@ -82,11 +99,11 @@ impl UnfinishedFile {
     }
 
     pub(super) fn fail(&self, errno: Errno) -> UfsError {
-        self.place.fail(errno)
+        change_failure(errno, self.op, self.uri.clone())
     }
 
     pub(super) fn error(&self, kind: ErrorKind, cause: impl Into<String>) -> UfsError {
-        UfsError::new(kind, self.op, self.place.uri(), cause)
+        UfsError::new(kind, self.op, &self.uri, cause)
     }
 
     /// Writes `data` at `offset`.
@@ -120,43 +137,98 @@ impl UnfinishedFile {
         attributes: &Attributes,
         condition: &Condition,
     ) -> Result<Option<Metadata>, UfsError> {
-        let fail = |errno| self.place.fail(errno);
+        let fail = |errno| self.fail(errno);
         super::headers::check(root, attributes)?;
-        let old = self.place.stat()?;
+        let opened;
+        let place = match &self.named {
+            Some((place, _)) => Some(place),
+            None => {
+                opened = match NameInDir::open_parent(root, self.op, &self.path) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => None,
+                    place => Some(place?),
+                };
+                opened.as_ref()
+            }
+        };
+        let old = place.map(NameInDir::stat).transpose()?.flatten();
         self.check(old.as_ref(), condition)?;
         let kept = old.as_ref().filter(is_file);
-        let kept_fd = kept.and_then(|_| self.place.open(OFlags::PATH).ok());
+        let kept_fd = kept.and_then(|_| place?.open(OFlags::PATH).ok());
         let kept = kept.zip(kept_fd.as_ref().map(AsFd::as_fd));
         // A time to the nanosecond differs from those of the kernel's coarse clock. A later change
         // gets another time, so the version can be trusted at once.
         let mtime = attributes.mtime.unwrap_or_else(SystemTime::now);
         attributes::set_times(self.fd.as_fd(), attributes.atime, mtime).map_err(fail)?;
-        attributes::apply_to_new_file(self.fd.as_fd(), attributes, kept).map_err(fail)?;
+        attributes::apply_to_new_file(root, self.fd.as_fd(), attributes, kept).map_err(fail)?;
         let stamped = rustix::fs::fstat(&self.fd).map_err(fail)?;
         // The old file may have been flushed to the disk. A power failure must not replace it by a
         // new one that is not there yet.
-        if old.is_some() {
+        if old.is_some() || root.is_durable() {
             rustix::fs::fsync(&self.fd).map_err(fail)?;
         }
-        self.move_into_place(condition)?;
+        let placed = match &self.named {
+            Some((place, name)) => (self.rename_into_place(place, name, condition))
+                .and_then(|()| place.sync_if_durable(root)),
+            None => self.link_into_place(root, condition),
+        };
+        // A file without headers of its own takes over those of the old one.
+        let unused = match (&placed, &kept_fd) {
+            (Ok(()), old) => old.as_ref().filter(|_| attributes.headers.is_some()),
+            (Err(_), _) => Some(&self.fd),
+        };
+        if let Some(unused) = unused {
+            long_headers::remove_if_unlinked(root, unused.as_fd());
+        }
+        placed?;
         let stat = rustix::fs::fstat(&self.fd).map_err(fail)?;
         Ok(root.trust_version(&stat, inode::mtime(&stamped)))
     }
 
-    /// Renames the file, under a lock if the condition has to be checked.
-    fn move_into_place(&self, condition: &Condition) -> Result<(), UfsError> {
-        // Also locked without a condition: another process may be between the check of its
-        // condition and its rename.
-        let _lock = self.place.lock();
+    /// Locks the directory of `place`, and checks a condition on the version once more under that lock.
+    // Also locked without a condition: another process may be between the check of its condition and
+    // its rename.
+    fn lock(
+        &self,
+        place: &NameInDir,
+        condition: &Condition,
+    ) -> Result<Option<LockableFile>, UfsError> {
+        let lock = place.lock();
+        if matches!(condition, Condition::Version(_)) {
+            self.check(place.stat()?.as_ref(), condition)?;
+        }
+        Ok(lock)
+    }
+
+    /// Gives the file its first name, and makes the directories that it needs.
+    fn link_into_place(&self, root: &Root, condition: &Condition) -> Result<(), UfsError> {
+        let (may_replace, mut attempt) = (*condition != Condition::Absent, 1);
+        loop {
+            let place = unnamed::make_parents(root, self.op, &self.path)?;
+            let lock = self.lock(&place, condition)?;
+            let linked = unnamed::link(self.fd(), &place, may_replace, lock.is_some());
+            drop(lock);
+            match linked {
+                Ok(()) => return place.sync_if_durable(root),
+                // The directory has just been removed with its last object.
+                Err(Errno::NOENT) if attempt < unnamed::MAX_ATTEMPTS => attempt += 1,
+                Err(errno) => return Err(self.fail(errno)),
+            }
+        }
+    }
+
+    /// Renames the file from its temporary name `from`.
+    fn rename_into_place(
+        &self,
+        place: &NameInDir,
+        from: &str,
+        condition: &Condition,
+    ) -> Result<(), UfsError> {
+        let _lock = self.lock(place, condition)?;
         let flags = match condition {
             Condition::Absent => RenameFlags::NOREPLACE,
             Condition::Any | Condition::Version(_) => RenameFlags::empty(),
         };
-        // The condition was checked before, but only here under the lock.
-        if matches!(condition, Condition::Version(_)) {
-            self.check(self.place.stat()?.as_ref(), condition)?;
-        }
-        let (dir, from, to) = (self.place.dir(), self.name.as_str(), self.place.name());
+        let (dir, to) = (place.dir(), place.name());
         match rustix::fs::renameat_with(dir, from, dir, to, flags) {
             Ok(()) => Ok(()),
             // The file system cannot refuse to replace a file in a rename. A hard link never
@@ -172,9 +244,8 @@ impl UnfinishedFile {
 
     /// Checks whether the file may replace `old`.
     fn check(&self, old: Option<&Stat>, condition: &Condition) -> Result<(), UfsError> {
-        let refused = |refusal, cause: &str| {
-            Err(UfsError::refused(refusal, self.op, self.place.uri(), cause))
-        };
+        let refused =
+            |refusal, cause: &str| Err(UfsError::refused(refusal, self.op, &self.uri, cause));
         if *condition == Condition::Absent && old.is_some() {
             return refused(Refusal::Exists, "a file or directory of that name exists");
         }
@@ -195,7 +266,7 @@ impl UnfinishedFile {
 
     /// Removes the file. It is no error if the file is gone or has its final name.
     pub(super) fn remove(&self) -> Result<(), UfsError> {
-        remove(&self.place, &self.name)
+        (self.named.as_ref()).map_or(Ok(()), |(place, name)| remove(place, name))
     }
 }
 

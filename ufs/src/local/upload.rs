@@ -7,6 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use millpond_proto::{ErrorKind, FileVersion};
+use parking_lot::Mutex;
 use rustix::fs::{FileType, OFlags, SeekFrom};
 use rustix::io::Errno;
 
@@ -68,13 +69,14 @@ pub(super) async fn copy(
 }
 
 /// An upload in parts, which may come in any order. Bytes that no part covers become a hole.
-// The file is opened for each call, so a long upload holds no descriptor.
 #[derive(Debug)]
 pub(super) struct LocalUpload {
     root: Arc<Root>,
     path: String,
     id: String,
     attributes: Attributes,
+    /// The file, if it has no name. Otherwise it is opened for each call, and holds no descriptor.
+    unnamed: Mutex<Option<Arc<UnfinishedFile>>>,
 }
 
 impl LocalUpload {
@@ -85,12 +87,11 @@ impl LocalUpload {
         attributes: Attributes,
     ) -> Result<Self, UfsError> {
         let (uri, whole, at) = (root.uri_of(&path), Arc::clone(&root), path.clone());
-        let id = blocking(UfsOp::Upload, &uri, move || {
-            let file = UnfinishedFile::create(&whole, UfsOp::Upload, &at)?;
-            Ok(file.id().to_owned())
-        });
+        let create = move || UnfinishedFile::create(&whole, UfsOp::Upload, &at);
+        let file = blocking(UfsOp::Upload, &uri, create).await?;
         Ok(Self {
-            id: id.await?,
+            id: file.id().to_owned(),
+            unnamed: Mutex::new((!file.has_name()).then(|| Arc::new(file))),
             root,
             path,
             attributes,
@@ -103,10 +104,15 @@ impl LocalUpload {
         work: impl FnOnce(&Root, &UnfinishedFile) -> Result<T, UfsError> + Send + 'static,
     ) -> Result<T, UfsError> {
         let (root, path, id) = (Arc::clone(&self.root), self.path.clone(), self.id.clone());
-        blocking(UfsOp::Upload, &self.root.uri_of(&self.path), move || {
-            let file = UnfinishedFile::open(&root, &path, &id)?;
-            work(&root, &file)
-        })
+        let unnamed = self.unnamed.lock().clone();
+        blocking(
+            UfsOp::Upload,
+            &self.root.uri_of(&self.path),
+            move || match unnamed {
+                Some(file) => work(&root, &file),
+                None => work(&root, &UnfinishedFile::open(&root, &path, &id)?),
+            },
+        )
         .await
     }
 }
@@ -151,14 +157,17 @@ impl Upload for LocalUpload {
             file.resize(size)?;
             file.finish(root, &attributes, &condition)
         });
-        let root = Arc::clone(&self.root);
-        inode::known_or_settled(known.await?, root, UfsOp::Upload, self.path.clone()).await
+        let (known, root) = (known.await?, Arc::clone(&self.root));
+        self.unnamed.lock().take();
+        inode::known_or_settled(known, root, UfsOp::Upload, self.path.clone()).await
     }
 
     async fn abort(&self) -> Result<(), UfsError> {
         let (root, path, id) = (Arc::clone(&self.root), self.path.clone(), self.id.clone());
+        let unnamed = self.unnamed.lock().take();
+        // Closing a file without a name frees its blocks, which may take long.
         blocking(UfsOp::Upload, &self.root.uri_of(&self.path), move || {
-            unfinished::abort(&root, &path, &id)
+            unnamed.map_or_else(|| unfinished::abort(&root, &path, &id), |_| Ok(()))
         })
         .await
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use millpond_proto::FileVersion;
 
 use crate::error::{UfsError, UfsOp};
+use crate::held::HeldVersion;
 use crate::object_call::{KeyBatch, KeyQuery};
 use crate::object_call::{ObjectTags, VersionPage, VersionQuery, Versioning};
 use crate::ufs::ByteStream;
@@ -64,6 +65,21 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
     /// Returns the size and free space of a store with a limit.
     fn space(&self) -> Option<Space> {
         None
+    }
+
+    /// Returns the most bytes of a key.
+    fn max_key_len(&self) -> usize {
+        1024
+    }
+
+    /// Does the work of [`Ufs::hold`](crate::Ufs::hold).
+    async fn hold(
+        &self,
+        key: &str,
+        version: &FileVersion,
+    ) -> Result<Option<HeldVersion>, UfsError> {
+        let _ = (key, version);
+        Ok(None)
     }
 
     /// Looks up the object at `key`.
@@ -153,6 +169,12 @@ pub(crate) trait ObjectWriter: Debug + Send + Sync + 'static {
 
     /// Deletes the object at `key`. A missing object is no error.
     async fn delete(&self, op: UfsOp, key: &str) -> Result<(), UfsError>;
+
+    /// Deletes the object at `key` if it has `version`. Returns false if the store cannot check that.
+    async fn delete_if(&self, key: &str, version: &FileVersion) -> Result<bool, UfsError> {
+        let _ = (key, version);
+        Ok(false)
+    }
 
     /// Copies the object `from`, of any size, to `key`, with its own headers or with `extra`.
     async fn copy(

@@ -359,9 +359,10 @@ impl<B: ObjectBackend> ObjectTree<B> {
             }
             None => self.key(op, path)?,
         };
-        if key.len() > MAX_KEY {
-            let cause = "its key is longer than 1024 bytes";
-            return Err(self.refused(Refusal::NameTooLong, op, path, cause));
+        let max = self.backend.max_key_len();
+        if key.len() > max {
+            let cause = format!("its key is longer than {max} bytes");
+            return Err(self.refused(Refusal::NameTooLong, op, path, &cause));
         }
         self.check_backslash(op, path).await?;
         Ok(key)
@@ -426,6 +427,3 @@ impl<B> fmt::Debug for TreeUpload<B> {
         self.inner.fmt(f)
     }
 }
-
-/// Longest key of S3, GCS and Azure in bytes.
-const MAX_KEY: usize = 1024;

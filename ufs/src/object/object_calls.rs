@@ -68,6 +68,11 @@ impl<B: ObjectBackend> ObjectTree<B> {
             ObjectCall::FormerVersion(_) => {
                 return Err(not_kept(op, self.object_uri(path), "former versions"));
             }
+            ObjectCall::RemoveIf(version) => {
+                if !self.writer().delete_if(&key()?, version).await? {
+                    return Err(not_kept(op, self.object_uri(path), "conditional removals"));
+                }
+            }
             ObjectCall::CheckHidden => self.check_hidden(path).await?,
             ObjectCall::PutMarker(headers) => self.put_marker_with(op, path, headers).await?,
             ObjectCall::RemoveMarker => self.writer().delete(op, &(key()? + "/")).await?,

@@ -458,6 +458,12 @@ pub(super) const AZURE: &[OptionSpec] = &[
     ENV_FILE,
 ];
 
+pub(super) const LOCAL: &[OptionSpec] = &[plain(
+    "gateway_sync",
+    "true",
+    "Gateways flush each change to the disk before they answer: true, or false for scratch data.",
+)];
+
 pub(super) const ERASURE: &[OptionSpec] = &[
     plain(
         "disks",

@@ -17,6 +17,7 @@ use millpond_proto::{ErrorKind, FileId, FileVersion, SpecialFile};
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
 use super::{CallCarrier, MAX_DATA};
 use crate::error::{UfsError, UfsOp};
+use crate::held::HeldVersion;
 use crate::inodes::{InodeStore, PatchUpload, VOLUME_PREFIX};
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
@@ -288,6 +289,11 @@ impl Ufs for RemoteUfs {
         choose: RangeChooser<'_>,
     ) -> Result<Option<(Range<u64>, ByteStream)>, UfsError> {
         choose_and_read(self, path, version, choose).await
+    }
+
+    async fn hold(&self, _: &str, _: &FileVersion) -> Result<Option<HeldVersion>, UfsError> {
+        // A node could not tell when its client has ended.
+        Ok(None)
     }
 
     async fn open_local(&self, _: &str, _: &FileVersion) -> Result<Option<File>, UfsError> {

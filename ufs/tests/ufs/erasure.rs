@@ -115,6 +115,60 @@ async fn beyond_the_parity_reads_fail_and_never_give_the_older_version() {
 }
 
 #[tokio::test]
+async fn a_lost_object_stays_lost_when_its_disks_are_replaced() {
+    let disks = Disks::formatted(2, 1).await;
+    disks.unmount(2);
+    put(&*disks.ufs().await, "d/f", &content(1, 1000))
+        .await
+        .unwrap();
+    disks.bring_back();
+    for place in 0..2 {
+        disks.damage(place, Damage::Wiped, &mut StdRng::seed_from_u64(1));
+        disks
+            .store()
+            .await
+            .replace(&disks.paths[place..=place])
+            .await
+            .unwrap();
+        assert_eq!(disks.check(CheckMode::Repair).await.lost, 1);
+        let ufs = disks.ufs().await;
+        assert_eq!(root_names(&*ufs).await, ["d"]);
+        assert_eq!(
+            get(&*ufs, "d/f").await.unwrap_err().kind(),
+            ErrorKind::Corrupt
+        );
+    }
+    assert_eq!(disks.check(CheckMode::RemoveLost).await.removed, 1);
+    assert_eq!(get(&*disks.ufs().await, "d/f").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_held_version_outlives_its_key_and_a_removal_can_name_a_version() {
+    let (disks, old) = (Disks::formatted(2, 1).await, content(1, 1000));
+    // The longest key of S3, in a bucket.
+    let (ufs, key) = (
+        disks.ufs().await,
+        format!("bucket/{}k", "folder/".repeat(146)),
+    );
+    put(&*ufs, &key, &old).await.unwrap();
+    let version = async || ufs.stat(&key).await.unwrap().version.unwrap();
+    let first = version().await;
+    let held = ufs.hold(&key, &first).await.unwrap();
+    put(&*ufs, &key, &content(2, 10)).await.unwrap();
+    let stale = ufs
+        .object_call(&key, &ObjectCall::RemoveIf(first.clone()))
+        .await;
+    assert_eq!(stale.unwrap_err().kind(), ErrorKind::Stale);
+    ufs.object_call(&key, &ObjectCall::RemoveIf(version().await))
+        .await
+        .unwrap();
+    let read = async || read_to_bytes(&*ufs, &key, &first, 0..1000).await;
+    assert_eq!(read().await.unwrap(), old);
+    drop(held);
+    assert_eq!(read().await.unwrap_err().kind(), ErrorKind::NotFound);
+}
+
+#[tokio::test]
 async fn writes_need_a_majority_and_errors_name_the_disks() {
     let (disks, data) = (Disks::formatted(2, 2).await, content(1, 10));
     let ufs = disks.ufs().await;

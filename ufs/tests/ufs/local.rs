@@ -317,6 +317,45 @@ async fn a_file_that_just_changed_has_no_version_in_listings() {
     assert_eq!(seen[0][0].metadata.version, stat);
 }
 
+#[tokio::test]
+async fn a_gateway_leaves_no_trace_of_an_object_until_it_is_complete() {
+    let (dir, context) = (tempfile::tempdir().unwrap(), UfsContext::detached());
+    context
+        .serves_objects
+        .store(true, std::sync::atomic::Ordering::Relaxed);
+    let (uri, options) = (format!("file://{}", dir.path().display()), BTreeMap::new());
+    let (ufs, plain) = (
+        open(&uri, &options, context).await.unwrap(),
+        Attributes::default(),
+    );
+    let upload = ufs.upload("a/b/f", &plain).await.unwrap();
+    upload.part(0, 0, Bytes::from("old")).await.unwrap();
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    upload.complete(3, &Condition::Absent).await.unwrap();
+    let refused = ufs
+        .put("a/b/f", Bytes::from("new"), &plain, &Condition::Absent)
+        .await;
+    assert_eq!(refused.unwrap_err().refusal(), Some(Refusal::Exists));
+
+    // A crash in the moment of a replacement leaves this file.
+    let crash = || {
+        std::fs::write(
+            dir.path()
+                .join("a/b/.millpond-unfinished-0000000000000000-replacement"),
+            "x",
+        )
+        .unwrap()
+    };
+    crash();
+    ufs.put("a/b/f", Bytes::from("new"), &plain, &Condition::Any)
+        .await
+        .unwrap();
+    assert_eq!(std::fs::read(dir.path().join("a/b/f")).unwrap(), b"new");
+    crash();
+    ufs.remove("a/b/f").await.unwrap();
+    ufs.remove_dir("a/b").await.unwrap();
+}
+
 async fn mount(root: &Path) -> Arc<dyn Ufs> {
     support::mount(root.to_str().unwrap(), &[]).await
 }

@@ -36,7 +36,7 @@ pub(super) struct GatewayFlags {
     /// Directory whose subdirectories are buckets, which clients may create and delete [default: / with a URI, else none]
     #[arg(long, value_name = "/PATH")]
     buckets_in: Option<String>,
-    /// File with further access keys, which may do everything, one ACCESS_KEY:SECRET_KEY a line
+    /// File with further access keys, one ACCESS_KEY:SECRET_KEY a line, and their limits
     ///
     /// It is read again when it changes. Keys from `millpond token create --role s3` need no file. The
     /// variable MILLPOND_GATEWAY_KEYS can have the same lines.

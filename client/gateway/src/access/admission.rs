@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use hyper::header::{AUTHORIZATION, DATE, HOST, ORIGIN};
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
-
+use millpond_proto::MountPath;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use subtle::ConstantTimeEq as _;
@@ -31,7 +31,7 @@ pub(crate) const MAX_VALIDITY: time::Duration = time::Duration::days(7);
 /// The keys that a gateway accepts. Clones share them.
 #[derive(Debug, Clone)]
 pub(crate) struct Admission {
-    /// The gateway's own keys, which may do everything.
+    /// The gateway's own keys.
     pub(crate) own: Option<AccessKeys>,
     pub(crate) cluster: Arc<ClusterKeys>,
     /// True if only this host reaches the gateway.
@@ -40,16 +40,30 @@ pub(crate) struct Admission {
 
 impl Admission {
     /// Returns the rights of a request with `headers` that has proved to hold the access key `id`, or has none.
-    pub(crate) fn rights(&self, id: Option<&str>, headers: &HeaderMap) -> Rights {
+    /// `directory` returns that of a bucket.
+    pub(crate) fn rights(
+        &self,
+        id: Option<&str>,
+        headers: &HeaderMap,
+        directory: impl Fn(&str) -> Option<MountPath>,
+    ) -> Rights {
         match id {
             None if self.is_loopback && !self.has_keys() && is_of_local_program(headers) => {
                 Rights::ALL
             }
             None => Rights::Anonymous,
-            Some(id) if self.own_secret(id).is_some() => Rights::ALL,
             Some(id) => {
+                if let Some(limits) = self.own.as_ref().and_then(|keys| keys.limits(id)) {
+                    let directories = |names: Vec<String>| {
+                        names.iter().filter_map(|name| directory(name)).collect()
+                    };
+                    return Rights::Key {
+                        paths: limits.buckets.map(directories),
+                        read_only: limits.read_only,
+                    };
+                }
                 let rights = self.cluster.with_key(id, |key| Rights::Key {
-                    paths: key.paths.clone(),
+                    paths: Some(key.paths.clone()).filter(|paths| !paths.is_empty()),
                     read_only: key.read_only,
                 });
                 rights.unwrap_or(Rights::Anonymous)
@@ -57,20 +71,20 @@ impl Admission {
         }
     }
 
-    /// Returns the rights of a request that shows its key as a bearer token or by basic authentication.
+    /// Returns the access key that a request shows as a bearer token or by basic authentication, if any.
     ///
     /// # Errors
     /// `InvalidAccessKeyId`.
-    pub(crate) async fn rights_by_token(&self, headers: &HeaderMap) -> S3Result<Rights> {
+    pub(crate) async fn key_in_token(&self, headers: &HeaderMap) -> S3Result<Option<String>> {
         let Some(value) = header_text(headers, AUTHORIZATION) else {
-            return Ok(self.rights(None, headers));
+            return Ok(None);
         };
         let wrong =
             || unknown_key("The key is wrong. Send `Authorization: Bearer ACCESS_KEY:SECRET_KEY`.");
         let token = token_in(value).ok_or_else(wrong)?;
         let (id, shown) = token.split_once(':').ok_or_else(wrong)?;
         self.verify_secret(id, shown).await?;
-        Ok(self.rights(Some(id), headers))
+        Ok(Some(id.to_owned()))
     }
 
     /// Checks that `shown` is the secret of the access key `id`, or fails with `InvalidAccessKeyId`.

@@ -17,11 +17,36 @@ use crate::server::file_watch::{FileWatch, INTERVAL};
 // A wrong path may name a device that never ends.
 const MOST_BYTES: u64 = 1 << 20;
 
-/// Secret keys by their access keys.
-type KeyTable = HashMap<String, SecretKey>;
+/// The content of a file of keys.
+#[derive(Debug, Default, PartialEq)]
+struct KeyTable {
+    /// Secrets and limits by access key.
+    keys: HashMap<String, (Secret, KeyLimits)>,
+    /// The buckets that everybody may read.
+    public: Vec<String>,
+}
 
-/// The access keys that a gateway accepts, one `ACCESS_KEY:SECRET_KEY` a line. Empty lines and lines that begin with
-/// `#` are ignored. Clones share the keys.
+/// A secret key that can be compared, and is never printed.
+#[derive(Debug)]
+struct Secret(SecretKey);
+
+impl PartialEq for Secret {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.expose() == other.0.expose()
+    }
+}
+
+/// The limits of one key.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub(crate) struct KeyLimits {
+    pub(crate) read_only: bool,
+    /// The only buckets that it may use; `None` for all.
+    pub(crate) buckets: Option<Vec<String>>,
+}
+
+/// The access keys that a gateway accepts, one `ACCESS_KEY:SECRET_KEY` a line. The words `read-only` and `buckets=A,B` may
+/// follow. The line `public buckets=A,B` lets everybody read these. Empty lines and lines that begin with `#` are
+/// ignored. Clones share the keys.
 #[derive(Clone)]
 pub struct AccessKeys {
     keys: Arc<ArcSwap<KeyTable>>,
@@ -54,6 +79,14 @@ pub enum KeysError {
     /// A line is no pair of keys.
     #[error("line {line} of the access keys is not ACCESS_KEY:SECRET_KEY")]
     Line {
+        /// Its number, from 1.
+        line: usize,
+    },
+    /// A word behind a key is no limit.
+    #[error(
+        "line {line} of the access keys has a word that is not understood: after the key may come `read-only` and `buckets=NAME,NAME`, and after `public` only the latter"
+    )]
+    Limit {
         /// Its number, from 1.
         line: usize,
     },
@@ -93,7 +126,17 @@ impl AccessKeys {
 
     /// Returns the secret of the access key `id`.
     pub(crate) fn secret(&self, id: &str) -> Option<SecretKey> {
-        self.keys.load().get(id).cloned()
+        Some(self.keys.load().keys.get(id)?.0.0.clone())
+    }
+
+    /// Returns the limits of the access key `id`.
+    pub(crate) fn limits(&self, id: &str) -> Option<KeyLimits> {
+        Some(self.keys.load().keys.get(id)?.1.clone())
+    }
+
+    /// Reports whether any bucket that everybody may read passes `test`.
+    pub(crate) fn is_any_public(&self, test: impl Fn(&str) -> bool) -> bool {
+        self.keys.load().public.iter().any(|bucket| test(bucket))
     }
 
     /// Follows changes of the file, if there is one. Never returns.
@@ -124,16 +167,8 @@ impl AccessKeys {
 
     /// Replaces the keys for all requests from now on.
     fn replace(&self, keys: KeyTable) {
-        let is_changed = {
-            let present = self.keys.load();
-            let same = |(access, secret): (&String, &SecretKey)| {
-                let other = present.get(access).map(SecretKey::expose);
-                other == Some(secret.expose())
-            };
-            keys.len() != present.len() || !keys.iter().all(same)
-        };
-        if is_changed {
-            tracing::info!(count = keys.len(), "the access keys changed");
+        if **self.keys.load() != keys {
+            tracing::info!(count = keys.keys.len(), "the access keys changed");
             self.keys.store(Arc::new(keys));
         }
     }
@@ -142,7 +177,7 @@ impl AccessKeys {
 impl fmt::Debug for AccessKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AccessKeys")
-            .field("count", &self.keys.load().len())
+            .field("count", &self.keys.load().keys.len())
             .field("file", &self.file)
             .finish_non_exhaustive()
     }
@@ -173,24 +208,47 @@ fn read(path: &Path) -> Result<KeyTable, KeysError> {
 
 /// Returns the keys in `text`.
 fn parse(text: &str) -> Result<KeyTable, KeysError> {
-    let mut keys = KeyTable::new();
-    for (line, text) in (1..).zip(text.lines().map(str::trim)) {
-        if text.is_empty() || text.starts_with('#') {
+    let mut table = KeyTable::default();
+    for (line, text) in (1..).zip(text.lines()) {
+        let mut words = text.split_whitespace();
+        let Some(first) = words.next().filter(|first| !first.starts_with('#')) else {
+            continue;
+        };
+        let limits = parse_limits(words).ok_or(KeysError::Limit { line });
+        if first == "public" {
+            table
+                .public
+                .extend(limits?.buckets.ok_or(KeysError::Limit { line })?);
             continue;
         }
-        let pair = text.split_once(':');
+        let pair = first.split_once(':');
         let pair = pair.filter(|(access, secret)| !access.is_empty() && !secret.is_empty());
-        let Some((access, secret)) = pair.filter(|_| !text.contains(char::is_whitespace)) else {
-            return Err(KeysError::Line { line });
-        };
-        if keys.insert(access.to_owned(), secret.into()).is_some() {
+        let (access, secret) = pair.ok_or(KeysError::Line { line })?;
+        let key = (Secret(secret.into()), limits?);
+        if table.keys.insert(access.to_owned(), key).is_some() {
             return Err(KeysError::Twice { line });
         }
     }
-    match keys.is_empty() {
+    match table == KeyTable::default() {
         true => Err(KeysError::Empty),
-        false => Ok(keys),
+        false => Ok(table),
     }
+}
+
+/// Returns the limits that `words` name; `None` if one of them is not understood.
+fn parse_limits<'a>(words: impl Iterator<Item = &'a str>) -> Option<KeyLimits> {
+    let mut limits = KeyLimits::default();
+    for word in words {
+        if word == "read-only" {
+            limits.read_only = true;
+            continue;
+        }
+        for name in word.strip_prefix("buckets=")?.split(',') {
+            let is_name = !name.is_empty() && !name.contains(['/', '*']);
+            (limits.buckets.get_or_insert_default()).push(is_name.then(|| name.to_owned())?);
+        }
+    }
+    Some(limits)
 }
 
 #[cfg(test)]
@@ -199,10 +257,12 @@ mod tests {
 
     #[test]
     fn each_line_is_a_pair_of_keys() {
-        let keys = parse("# team a\r\nA:secret/with:colon\n\n  B:2  \n").unwrap();
+        let keys = parse("# team a\r\nA:secret/with:colon\n\n  B:2  \n")
+            .unwrap()
+            .keys;
         assert_eq!(keys.len(), 2);
-        assert_eq!(keys["A"].expose(), "secret/with:colon");
-        assert_eq!(keys["B"].expose(), "2");
+        assert_eq!(keys["A"].0.0.expose(), "secret/with:colon");
+        assert_eq!(keys["B"], (Secret("2".into()), KeyLimits::default()));
     }
 
     #[test]
@@ -212,6 +272,9 @@ mod tests {
             ("A:", "line 1"),
             (":secret", "line 1"),
             ("A: secret", "line 1"),
+            ("A:1 secret", "line 1"),
+            ("A:secret buckets=", "line 1"),
+            ("public", "line 1"),
             ("A:1\nA:secret", "line 2"),
             ("# secret", "no access keys"),
         ] {

@@ -8,9 +8,9 @@ use s3s::{S3Error, S3ErrorCode, S3Result};
 /// The rights of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Rights {
-    /// The request may use these paths and everything below them, or all if there are none.
+    /// The request may use these paths and everything below them, or all if there is no list.
     Key {
-        paths: Vec<MountPath>,
+        paths: Option<Vec<MountPath>>,
         read_only: bool,
     },
     /// The request may only read the mounts with the option `anonymous_read`, as every request may.
@@ -31,7 +31,7 @@ pub(crate) enum PathUse {
 impl Rights {
     /// The rights of a request that may do everything.
     pub(crate) const ALL: Self = Self::Key {
-        paths: Vec::new(),
+        paths: None,
         read_only: false,
     };
 
@@ -48,7 +48,7 @@ impl Rights {
             Self::Key {
                 read_only: true, ..
             } if wanted == PathUse::Change => "This access key is read-only.",
-            Self::Key { .. } => "This access key was made for other paths.",
+            Self::Key { .. } => "This access key was made for other buckets or paths.",
         }))
     }
 
@@ -60,7 +60,8 @@ impl Rights {
         let covers = |own: &MountPath| {
             own.strip(path).is_some() || (wanted == PathUse::Find && is_below(own.as_str(), path))
         };
-        !(*read_only && wanted == PathUse::Change) && (paths.is_empty() || paths.iter().any(covers))
+        !(*read_only && wanted == PathUse::Change)
+            && paths.as_ref().is_none_or(|paths| paths.iter().any(covers))
     }
 }
 
@@ -115,7 +116,7 @@ mod tests {
                 .unwrap();
         }
         let reader = &Rights::Key {
-            paths: vec![MountPath::parse("/data/a").unwrap()],
+            paths: Some(vec![MountPath::parse("/data/a").unwrap()]),
             read_only: true,
         };
         let nobody = &Rights::Anonymous;

@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use hyper::body::{Body, Frame, SizeHint};
 use millpond_client::{ClientError, FileHandle, FileSystem};
 use millpond_proto::ErrorKind;
+use millpond_ufs::held::HeldVersion;
 use parking_lot::Mutex;
 use s3s::dto::StreamingBlob;
 use tokio::sync::Semaphore;
@@ -28,6 +29,9 @@ const MIN_COPY: usize = 4 << 10;
 
 /// Most bytes of a copy.
 const MAX_COPY: usize = 64 << 10;
+
+/// Bytes from which on a body holds its version at once. A shorter one does so only if the cache lacks a piece.
+const LONG_BODY: u64 = 16 << 20;
 
 /// Attempts to read a piece of a file whose attributes keep changing.
 const MAX_ATTEMPTS: usize = 8;
@@ -55,6 +59,8 @@ struct PieceReader {
     /// Lets only one copy wait in the connection.
     copy_slot: Option<Arc<Semaphore>>,
     origin: Option<BodyOrigin>,
+    /// Keeps the version in its store if that can; `None` until the store was asked.
+    held: Option<Option<HeldVersion>>,
 }
 
 /// The object that a body is of, for finding its content in a later version of the file.
@@ -85,7 +91,11 @@ impl ObjectBody {
             memory: Arc::clone(memory),
             copy_slot: None,
             origin: None,
+            held: None,
         };
+        if left >= LONG_BODY {
+            reader.hold().await?;
+        }
         let ready = Some(reader.read(true).await?);
         Ok(Self {
             left,
@@ -139,8 +149,20 @@ impl PieceReader {
             (found.etag() == facts.etag() && found.size == facts.size).then_some(())?;
             file.will_read(self.rest.clone());
             self.file = file;
+            self.held = None;
         }
         Some(())
+    }
+
+    /// Has the store keep the version until the body ends. Fails only if it is gone already.
+    async fn hold(&mut self) -> Result<(), ClientError> {
+        if self.held.is_none() {
+            self.held = Some(match self.file.hold().await {
+                Err(error) if error.kind() == ErrorKind::Stale => return Err(error),
+                held => held.ok().flatten(),
+            });
+        }
+        Ok(())
     }
 
     /// Returns the next bytes: a piece of the cache, or a short copy if slow clients keep too many pieces.
@@ -169,7 +191,12 @@ impl PieceReader {
     async fn read_up_to(&mut self, unit: u64, is_first: bool) -> Result<Bytes, ClientError> {
         let Range { start, end } = self.rest;
         let len = (unit - start % unit).min(end - start) as u32;
-        let data = match self.file.try_read(start, len) {
+        let cached = self.file.try_read(start, len);
+        // A single read needs no hold. If the version is gone, the cache nodes may still have it.
+        if cached.is_none() && start + u64::from(len) < end && self.hold().await.is_err() {
+            self.held = Some(None);
+        }
+        let data = match cached {
             Some(data) => data,
             None if is_first => self.file.read_some(start, len).await?,
             None => Box::pin(self.file.read(start, len)).await?,

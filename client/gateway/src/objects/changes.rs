@@ -8,7 +8,7 @@ use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders};
 use s3s::S3Result;
 
 use crate::error::{is_missing, s3_error};
-use crate::objects::conditions::WriteCondition;
+use crate::objects::conditions::{DeleteCondition, WriteCondition, precondition_failed};
 use crate::objects::directories::{NewPlace, attr_of, parent, tidy};
 use crate::objects::facts::ObjectFacts;
 use crate::objects::headers::add_digest;
@@ -155,6 +155,28 @@ pub(crate) async fn delete(served: &ServedFiles, place: &KeyPath) -> S3Result<()
         {
             Ok(())
         }
+        Err(error) => Err(s3_error(error)),
+    }
+}
+
+/// Removes the object at `place` if it meets `condition`. It is no error if there is none.
+pub(crate) async fn delete_if(
+    served: &ServedFiles,
+    place: &KeyPath,
+    condition: &DeleteCondition,
+) -> S3Result<()> {
+    let (fs, path) = (&served.fs, place.path());
+    if *condition == DeleteCondition::default() {
+        return delete(served, place).await;
+    }
+    let Some(version) = condition.version(fs, path).await? else {
+        return Ok(());
+    };
+    match object_call(fs, path, ObjectCall::RemoveIf(version)).await {
+        Ok(()) => tidy(served, parent(path)).await,
+        Err(error) if error.kind() == ErrorKind::Unsupported => delete(served, place).await,
+        Err(error) if error.kind() == ErrorKind::Stale => Err(precondition_failed()),
+        Err(error) if is_missing(&error) => Ok(()),
         Err(error) => Err(s3_error(error)),
     }
 }

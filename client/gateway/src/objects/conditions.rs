@@ -3,7 +3,7 @@
 use hyper::HeaderMap;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use millpond_client::{Attr, ClientError, Condition, FileSystem};
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use s3s::dto::{ETagCondition, Timestamp};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
@@ -178,6 +178,43 @@ impl WriteCondition {
             }
             _ => s3_error(error),
         }
+    }
+}
+
+/// The conditions of a delete. Those that are `None` were not sent.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct DeleteCondition {
+    /// Without quotes. `*` stands for any.
+    pub(crate) etag: Option<String>,
+    pub(crate) modified: Option<Timestamp>,
+    pub(crate) size: Option<i64>,
+}
+
+impl DeleteCondition {
+    /// Returns the version of the file at `path`, or `None` if there is no file.
+    ///
+    /// # Errors
+    /// `PreconditionFailed` if it does not meet the conditions.
+    pub(crate) async fn version(
+        &self,
+        fs: &FileSystem,
+        path: &str,
+    ) -> S3Result<Option<FileVersion>> {
+        fs.refresh(path, false).await.map_err(read_error)?;
+        let (attr, info) = match lookup::describe_file(fs, path).await {
+            Err(error) if is_missing(&error) => return Ok(None),
+            found => found.map_err(read_error)?,
+        };
+        let facts = ObjectFacts::of_file(&attr).with_info(&info);
+        let holds = match &self.etag {
+            Some(etag) if etag != "*" && !lists(etag, &facts.etag_text()) => {
+                former_etag(fs, path, &attr, etag).await.is_some()
+            }
+            _ => true,
+        } && self.size.is_none_or(|size| size == facts.length())
+            && (self.modified.is_none() || self.modified == facts.modified());
+        let version = attr.version.filter(|_| holds);
+        version.map(Some).ok_or_else(precondition_failed)
     }
 }
 

@@ -44,8 +44,14 @@ impl<'a> NewPlace<'a> {
     /// Does the same for the marker of `dir`, or anything else in it.
     pub(crate) async fn in_directory(fs: &FileSystem, dir: &'a str) -> S3Result<Self> {
         let mut outdated = Vec::new();
+        // To learn that a prefix is empty, such a store reads the tombstones of all its former keys.
+        let asks_store = !is_on_own_disks(fs, dir) || has_directories(fs, dir).await;
         for dir in ancestors(dir) {
-            match attr_of(fs, dir).await? {
+            let attr = match asks_store {
+                true => attr_of(fs, dir).await?,
+                false => fs.look_up_cached(dir).and_then(|answer| answer.attr),
+            };
+            match attr {
                 // Everything above a directory is a directory, too.
                 Some(attr) if attr.is_dir() => break,
                 Some(attr) if is_inode(&attr) => return Err(conflict(dir, "file")),
@@ -146,6 +152,13 @@ pub(crate) async fn has_directories(fs: &FileSystem, path: &str) -> bool {
     fs.abilities(path)
         .await
         .is_ok_and(|store| store.local_files || store.atomic_rename)
+}
+
+/// Reports whether the store of `path` is on disks of this host.
+pub(crate) fn is_on_own_disks(fs: &FileSystem, path: &str) -> bool {
+    let view = fs.view();
+    let mount = view.mounts.resolve(path);
+    mount.is_some_and(|(mount, _)| millpond_ufs::uri::is_on_own_disks(&mount.ufs))
 }
 
 /// Reports whether `attr` is of a file system, and not of an object or a prefix.

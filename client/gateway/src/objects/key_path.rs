@@ -1,6 +1,6 @@
 //! The paths that the keys of objects have in the namespace.
 
-use millpond_ufs::name::find_fault;
+use millpond_ufs::name::{LONG_HEADERS_DIR, find_fault};
 use millpond_ufs::shared_upload::UPLOADS_DIR;
 
 /// The place in the namespace that a key names.
@@ -51,7 +51,7 @@ pub(crate) fn join(directory: &str, names: &str) -> String {
 // Millpond hides objects with other names, since a path cannot lead to them. The parts of uploads belong to
 // the holders of other keys.
 pub(crate) fn is_name(name: &str) -> bool {
-    find_fault(name).is_none() && name != UPLOADS_DIR
+    find_fault(name).is_none() && name != UPLOADS_DIR && name != LONG_HEADERS_DIR
 }
 
 #[cfg(test)]

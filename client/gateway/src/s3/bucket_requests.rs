@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::Refusal;
-use millpond_ufs::object_call::ObjectHeaders;
+use millpond_ufs::object_call::{ObjectCall, ObjectHeaders};
 use s3s::path::check_bucket_name;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto};
 
@@ -14,7 +14,7 @@ use super::unsupported::refuse;
 use crate::buckets::BucketError;
 use crate::error::{invalid, is_missing, not_implemented, s3_error};
 use crate::listing::ListQuery;
-use crate::objects::changes::{put_marker, remove_marker};
+use crate::objects::changes::{object_call, put_marker, remove_marker};
 use crate::objects::directories::{attr_of, has_directories};
 use crate::objects::facts::ObjectFacts;
 use crate::served::ServedFiles;
@@ -24,6 +24,9 @@ pub(super) const REGION: &str = "us-east-1";
 
 /// Most buckets that a request may ask for, as in S3.
 const MAX_BUCKETS: i32 = 10_000;
+
+/// Markers of buckets that are read at a time.
+const PARALLEL_MARKERS: usize = 16;
 
 /// Lists the buckets that the sender may know of.
 pub(super) async fn list(
@@ -43,11 +46,28 @@ pub(super) async fn list(
     all.retain(|name, _| {
         name.starts_with(prefix) && name.as_str() > after && scope.bucket(name).is_ok()
     });
-    let bucket = |(name, time): (String, Option<SystemTime>)| dto::Bucket {
-        name: Some(name),
-        bucket_region: Some(REGION.to_owned()),
-        // Mounts and prefixes have no times, and programs expect one.
-        creation_date: Some(time.map(Into::into).unwrap_or_default()),
+    let scope = &scope;
+    let bucket = |(name, changed): (String, Option<SystemTime>)| async move {
+        let created = async {
+            let dir = scope
+                .bucket(&name)
+                .ok()
+                .filter(|dir| is_created_by_clients(served, dir))?;
+            let marker = object_call(&served.fs, &dir, ObjectCall::DescribeMarker).await;
+            ObjectFacts::of_stored_marker(&marker.ok()?).modified_second()
+        };
+        dto::Bucket {
+            // Mounts and prefixes without markers have no times, and programs expect one.
+            creation_date: Some(
+                created
+                    .await
+                    .or(changed)
+                    .map(Into::into)
+                    .unwrap_or_default(),
+            ),
+            name: Some(name),
+            bucket_region: Some(REGION.to_owned()),
+        }
     };
     Ok(dto::ListBucketsOutput {
         continuation_token: all
@@ -55,7 +75,14 @@ pub(super) async fn list(
             .nth(limit - 1)
             .filter(|_| all.len() > limit)
             .cloned(),
-        buckets: Some(all.into_iter().take(limit).map(bucket).collect()),
+        buckets: Some(
+            stream::iter(all)
+                .take(limit)
+                .map(bucket)
+                .buffered(PARALLEL_MARKERS)
+                .collect()
+                .await,
+        ),
         prefix: input.prefix,
         owner: Some(owner()),
     })

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
+use hyper::header::IF_MATCH;
 use millpond_ufs::object_call::ObjectCall;
 use s3s::dto::{
     DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject,
@@ -13,6 +14,8 @@ use s3s::{S3ErrorCode, S3Request, S3Result};
 use crate::access::rights::PathUse;
 use crate::error::s3_error;
 use crate::objects::changes::{self, object_call};
+use crate::objects::conditions::DeleteCondition;
+use crate::objects::headers::header_text;
 use crate::objects::key_path::KeyPath;
 use crate::s3::unsupported::refuse;
 use crate::s3::versions;
@@ -31,12 +34,19 @@ pub(crate) async fn delete_object(
 ) -> S3Result<DeleteObjectOutput> {
     let (scope, input) = (served.scope(&request), request.input);
     let place = scope.object(&input.bucket, &input.key, PathUse::Change)?;
-    let has_condition = input.if_match.is_some()
-        || input.if_match_last_modified_time.is_some()
-        || input.if_match_size.is_some();
-    refuse(&[(has_condition, "conditional deletes")])?;
+    let etag = header_text(&request.headers, IF_MATCH);
+    let condition = DeleteCondition {
+        etag: etag.map(|etag| etag.trim_matches('"').to_owned()),
+        modified: input.if_match_last_modified_time,
+        size: input.if_match_size,
+    };
     let marker = served
-        .finish(delete(Arc::clone(served), place, input.version_id.clone()))
+        .finish(delete(
+            Arc::clone(served),
+            place,
+            input.version_id.clone(),
+            condition,
+        ))
         .await?;
     Ok(DeleteObjectOutput {
         delete_marker: marker.is_some().then_some(true),
@@ -59,12 +69,18 @@ pub(crate) async fn delete_objects(
     let delete_one = |object: ObjectIdentifier| async move {
         let deleted = async {
             let place = scope.object(bucket, &object.key, PathUse::Change)?;
-            let has_condition = object.e_tag.is_some()
-                || object.last_modified_time.is_some()
-                || object.size.is_some();
-            refuse(&[(has_condition, "conditional deletes")])?;
+            let condition = DeleteCondition {
+                etag: object.e_tag.as_ref().map(|etag| etag.value().to_owned()),
+                modified: object.last_modified_time.clone(),
+                size: object.size,
+            };
             served
-                .finish(delete(Arc::clone(served), place, object.version_id.clone()))
+                .finish(delete(
+                    Arc::clone(served),
+                    place,
+                    object.version_id.clone(),
+                    condition,
+                ))
                 .await
         };
         (deleted.await, Some(object.key), object.version_id)
@@ -98,14 +114,19 @@ async fn delete(
     served: Arc<ServedFiles>,
     place: KeyPath,
     id: Option<String>,
+    condition: DeleteCondition,
 ) -> S3Result<Option<String>> {
     let fs = &served.fs;
-    match (
-        &place,
-        versions::stored_id(fs, place.path(), id.as_deref()).await?,
-    ) {
+    let id = versions::stored_id(fs, place.path(), id.as_deref()).await?;
+    let is_latest_file = matches!(place, KeyPath::File(_)) && id.is_none();
+    let is_refused = condition != DeleteCondition::default() && !is_latest_file;
+    refuse(&[(
+        is_refused,
+        "conditional deletes of old versions and directory markers",
+    )])?;
+    match (&place, id) {
         (KeyPath::File(path), None) => {
-            changes::delete(&served, &place).await?;
+            changes::delete_if(&served, &place, &condition).await?;
             return Ok(served.versioned.id_of_delete_marker(path).await);
         }
         (KeyPath::File(path), Some(id)) => object_call(fs, path, ObjectCall::RemoveVersion(id))

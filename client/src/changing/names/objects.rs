@@ -36,6 +36,7 @@ impl ChangeService {
                 self.marked.remove(path);
                 self.announce_parents(&target, true).await;
             }
+            ObjectCall::RemoveIf(_) => self.announce_parents(&target, true).await,
             // The removal of a delete marker brings directories back.
             ObjectCall::RemoveVersion(_) => self.announce_parents(&target, false).await,
             _ => {}

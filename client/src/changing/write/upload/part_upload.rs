@@ -9,11 +9,12 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::change::is_below;
-use millpond_proto::{ErrorKind, PathChange};
+use millpond_proto::{ErrorKind, PathChange, Refusal};
 use millpond_ufs::Upload;
 use millpond_ufs::digest::MAX_WHOLE;
 use millpond_ufs::object_call::ObjectHeaders;
 use millpond_ufs::shared_upload::{SharedUpload, StoredPart, UPLOADS_DIR, UploadPlan};
+use millpond_ufs::uri::is_on_own_disks;
 use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
 
 use crate::attr::Attr;
@@ -108,7 +109,10 @@ impl ChangeService {
                 continue;
             };
             for (shared, plan) in SharedUpload::all(&root.ufs).await? {
-                let Some(plan) = plan else { continue };
+                let Some(plan) = plan else {
+                    shared.remove_if_ended().await?;
+                    continue;
+                };
                 let target = sibling(&root, &plan.path);
                 if is_below(&target.path, dir) {
                     uploads.push(PartUpload {
@@ -187,7 +191,7 @@ impl PartUpload {
     }
 
     /// Replaces the file by `parts` in their order, if `condition` holds, and ends the upload. After an error, the
-    /// upload can be completed again.
+    /// upload can be completed again, unless the store had so little room that parts were removed as they were joined.
     ///
     /// # Errors
     /// The errors of [`FileSystem::send_if`](crate::FileSystem::send_if).
@@ -205,13 +209,22 @@ impl PartUpload {
                 headers: Some(Box::new(self.plan.headers.clone())),
                 ..Attributes::default()
             };
-            let joined = JoinedParts::new(&*target.ufs, parts);
+            let mut joined = JoinedParts::new(&*target.ufs, parts);
             let sending = async {
-                match joined
+                let mut copied = joined
                     .join_as_sent(&self.service, &target, &attributes, condition)
-                    .await
-                    .transpose()
+                    .await;
+                if matches!(&copied, Err(error) if matches!(error.refusal(), Some(Refusal::NoSpace | Refusal::Quota)))
+                    && is_on_own_disks(target.ufs.uri())
+                    // Parts must not be given up for an object that is going to be refused.
+                    && (*condition != Condition::Absent || target.ufs.stat(&target.below).await.is_err())
                 {
+                    joined.removes_parts = true;
+                    copied = joined
+                        .join_as_sent(&self.service, &target, &attributes, condition)
+                        .await;
+                }
+                match copied.transpose() {
                     Some(copied) => copied.map_err(ClientError::from),
                     None => {
                         self.service
@@ -265,6 +278,8 @@ struct JoinedParts<'a> {
     /// The parts that are not empty, each with its offset.
     parts: Vec<(u64, &'a StoredPart)>,
     size: u64,
+    /// True if each part is removed when it has been copied, since the store has no room for both.
+    removes_parts: bool,
 }
 
 impl<'a> JoinedParts<'a> {
@@ -273,6 +288,7 @@ impl<'a> JoinedParts<'a> {
             ufs,
             parts: Vec::new(),
             size: 0,
+            removes_parts: false,
         };
         for part in parts.iter().filter(|part| part.size > 0) {
             joined.parts.push((joined.size, part));
@@ -319,11 +335,25 @@ impl<'a> JoinedParts<'a> {
         condition: &Condition,
     ) -> Result<Option<Metadata>, UfsError> {
         let upload = self.ufs.upload(&target.below, attributes).await?;
-        let copy = |number: usize| self.add_to(&*upload, number, service);
+        let (adding, parallel) = (
+            &*upload,
+            if self.removes_parts {
+                1
+            } else {
+                PARALLEL_PARTS
+            },
+        );
+        let copy = |number: usize| async move {
+            self.add_to(adding, number, service).await?;
+            match self.removes_parts {
+                true => self.ufs.remove_member(&self.parts[number].1.path).await,
+                false => Ok(()),
+            }
+        };
         let copied = async {
             let copies = stream::iter(0..self.parts.len()).map(copy);
             copies
-                .buffer_unordered(PARALLEL_PARTS)
+                .buffer_unordered(parallel)
                 .try_collect::<()>()
                 .await?;
             upload.complete(self.size, condition).await

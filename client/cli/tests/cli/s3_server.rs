@@ -1,0 +1,216 @@
+//! The gateway as the S3 server of disks that fill up or lose their power.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use millpond_process::ready;
+use millpond_s3_fixture::{HttpReply, S3Client, mount_or_skip, pattern};
+use nix::mount::{MntFlags, umount2};
+use tempfile::TempDir;
+
+use super::support::mount_fixture::{MILLPOND, ready_line, succeeds};
+
+/// A gateway on disks of its own. It is killed, and they are unmounted, when this is dropped.
+struct Server {
+    gateway: Option<(Child, S3Client)>,
+    disks: Vec<PathBuf>,
+    dir: TempDir,
+}
+
+impl Server {
+    fn new() -> Self {
+        Self {
+            gateway: None,
+            disks: Vec::new(),
+            dir: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    /// Starts a gateway on `ec://pond`, whose three disks are a tmpfs with `options` each.
+    fn on_small_disks(options: &str) -> Option<Self> {
+        let mut server = Self::new();
+        for _ in 0..3 {
+            server.mount(&["-t", "tmpfs", "-o", options, "none"])?;
+        }
+        let disks = Vec::from_iter(server.disks.iter().map(|disk| disk.to_str().unwrap()));
+        let format = [
+            "format",
+            "ec://pond",
+            "--parity",
+            "1",
+            "--disks",
+            &disks.join(","),
+        ];
+        succeeds(&server.command(&format).output().unwrap());
+        server.start("ec://pond");
+        Some(server)
+    }
+
+    /// Runs `mount` with `args` and a new directory, which it returns. Skips the test if that fails.
+    fn mount(&mut self, args: &[&str]) -> Option<PathBuf> {
+        let at = self.dir.path().join(format!("disk{}", self.disks.len()));
+        fs::create_dir(&at).unwrap();
+        self.disks.push(at.clone());
+        let output = Command::new("mount").args(args).arg(&at).output().unwrap();
+        let mounted = output.status.success().then_some(());
+        mount_or_skip(mounted.ok_or_else(|| String::from_utf8_lossy(&output.stderr))).then_some(at)
+    }
+
+    fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(MILLPOND);
+        command
+            .args(args)
+            .env("HOME", self.dir.path())
+            .env_remove("XDG_CONFIG_HOME");
+        command
+    }
+
+    /// Kills the gateway if one runs, and starts one on `uri`.
+    fn start(&mut self, uri: &str) {
+        self.kill();
+        let mut command = self.command(&["gateway", uri, "--listen", "127.0.0.1:0", "--state-dir"]);
+        command
+            .arg(self.dir.path().join("state"))
+            .stdout(Stdio::piped());
+        let mut gateway = command.spawn().unwrap();
+        let addr = ready::field(&ready_line(&mut gateway), "listen")
+            .unwrap()
+            .parse()
+            .unwrap();
+        self.gateway = Some((gateway, S3Client::new(addr, "ANY", "key")));
+    }
+
+    fn kill(&mut self) {
+        if let Some((mut gateway, _)) = self.gateway.take() {
+            let _ = gateway.kill();
+            let _ = gateway.wait();
+        }
+    }
+
+    async fn ask(&self, method: &str, path: &str, body: &[u8]) -> HttpReply {
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let (_, client) = self.gateway.as_ref().unwrap();
+        client.request(method, path, query, &[], body).await
+    }
+
+    /// Sends `parts` of an object. Returns the path and body of the request that completes it.
+    async fn upload(&self, path: &str, parts: impl Iterator<Item = &[u8]>) -> (String, String) {
+        let begun = self.ask("POST", &format!("{path}?uploads="), b"").await;
+        let (id, mut listed) = (begun.elements("UploadId")[0], String::new());
+        for (number, part) in (1..).zip(parts) {
+            let sent = self
+                .ask(
+                    "PUT",
+                    &format!("{path}?partNumber={number}&uploadId={id}"),
+                    part,
+                )
+                .await;
+            let etag = sent.header("etag").unwrap();
+            listed += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
+        }
+        let body = format!("<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>");
+        (format!("{path}?uploadId={id}"), body)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.kill();
+        for disk in &self.disks {
+            let _ = umount2(disk, MntFlags::MNT_DETACH);
+        }
+    }
+}
+
+/// Uses up all inodes of the file system of `dir`, as another program could.
+fn take_all_inodes(dir: &Path) {
+    assert!((0..10_000).any(|n| File::create(dir.join(format!("other-{n}"))).is_err()));
+}
+
+#[tokio::test]
+async fn a_store_without_free_inodes_can_be_emptied() {
+    let Some(server) = Server::on_small_disks("size=16m,nr_inodes=100") else {
+        return;
+    };
+    server.ask("PUT", "/lab", b"").await;
+    let mut stored = 0;
+    while server
+        .ask("PUT", &format!("/lab/{stored}"), b"x")
+        .await
+        .status
+        == 200
+    {
+        stored += 1;
+    }
+    assert!(stored > 10, "{stored}");
+    for n in 0..stored {
+        if n == 2 {
+            server.disks.iter().for_each(|disk| take_all_inodes(disk));
+        }
+        let deleted = server.ask("DELETE", &format!("/lab/{n}"), b"").await;
+        assert_eq!(deleted.status, 204, "{n}: {}", deleted.text());
+    }
+    assert!(
+        server
+            .ask("GET", "/lab", b"")
+            .await
+            .elements("Key")
+            .is_empty()
+    );
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn an_upload_in_parts_needs_little_more_room_than_its_size() {
+    let Some(server) = Server::on_small_disks("size=25m") else {
+        return;
+    };
+    server.ask("PUT", "/lab", b"").await;
+    let content = pattern(1, 0, 30 << 20);
+    let (completion, listed) = server.upload("/lab/k", content.chunks(5 << 20)).await;
+    let completed = server.ask("POST", &completion, listed.as_bytes()).await;
+    assert!(
+        server.ask("GET", "/lab/k", b"").await.body == content,
+        "{}",
+        completed.text()
+    );
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn what_was_acknowledged_survives_a_power_failure() {
+    let mut server = Server::new();
+    let [image, left] =
+        ["image", "left"].map(|name| format!("{}/{name}", server.dir.path().display()));
+    File::create(&image).unwrap().set_len(64 << 20).unwrap();
+    succeeds(
+        &Command::new("mkfs.ext4")
+            .args(["-q", &image])
+            .output()
+            .unwrap(),
+    );
+    let Some(disk) = server.mount(&["-o", "loop,commit=600", &image]) else {
+        return;
+    };
+    server.start(&format!("file://{}", disk.display()));
+    let content = pattern(1, 0, 300_000);
+    server.ask("PUT", "/lab", b"").await;
+    let (completion, listed) = server
+        .upload("/lab/parts", [&content[..]].into_iter())
+        .await;
+    for key in ["/lab/a/b/kept", "/lab/deleted"] {
+        assert_eq!(server.ask("PUT", key, &content).await.status, 200);
+    }
+    server.ask("DELETE", "/lab/deleted", b"").await;
+
+    // The copy has what the disk was sent, and nothing that is only in the memory of its file system.
+    fs::copy(&image, &left).unwrap();
+    let disk = server.mount(&["-o", "loop", &left]).unwrap();
+    server.start(&format!("file://{}", disk.display()));
+    server.ask("POST", &completion, listed.as_bytes()).await;
+    for key in ["/lab/a/b/kept", "/lab/parts"] {
+        assert!(server.ask("GET", key, b"").await.body == content, "{key}");
+    }
+    assert_eq!(server.ask("GET", "/lab/deleted", b"").await.status, 404);
+}
