@@ -1,9 +1,10 @@
 //! `millpond-bench gateway`: measures signed GETs of the S3 gateway, in turn with a bare HTTP server, the store, and other
-//! S3 servers.
+//! S3 servers. Also measures durable PUTs.
 
 mod connection;
 mod fixture;
 mod others;
+mod puts;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -29,6 +30,9 @@ const WARM: [(&str, usize, u64, Figure); 2] = [
 
 /// The cases with objects that no cache has, each with `true` if the reader lists them first.
 const COLD: [(&str, bool); 2] = [("cold/first-byte", true), ("cold/unlisted", false)];
+
+/// The case with new objects in a directory.
+const PUTS: &str = "put/64k";
 
 /// The store's time to the first byte in the cold cases, as of S3 in the same region.
 const LATENCY: Duration = Duration::from_millis(25);
@@ -94,6 +98,9 @@ pub fn run(context: &Context, args: &GatewayBenchArgs) -> Result<Vec<Row>> {
     {
         context.step(case);
         rows.push(measure_cold(&fixture, case, is_listed)?);
+    }
+    if context.wanted.wants(PUTS) {
+        rows.push(puts::measure(context, PUTS, duration)?);
     }
     Ok(rows)
 }

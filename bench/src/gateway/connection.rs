@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-pub(super) struct GetConnection {
+pub(super) struct HttpConnection {
     stream: BufReader<TcpStream>,
     line: String,
     /// The body of the latest response.
     pub(super) body: Vec<u8>,
 }
 
-impl GetConnection {
+impl HttpConnection {
     pub(super) fn open(addr: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
@@ -46,6 +46,20 @@ impl GetConnection {
             .resize(length.context("the response has no length")?, 0);
         self.stream.read_exact(&mut self.body)?;
         Ok(first_byte)
+    }
+
+    /// Sends the request `head` with `body`, and reads the response, which must have no body.
+    pub(super) fn put(&mut self, head: &str, body: &[u8]) -> Result<()> {
+        self.stream
+            .get_mut()
+            .write_all(&[head.as_bytes(), body].concat())?;
+        let status = self.next_line()?;
+        ensure!(
+            status.starts_with("HTTP/1.1 200"),
+            "the server answers {status:?}"
+        );
+        while self.next_line()?.contains(':') {}
+        Ok(())
     }
 
     fn next_line(&mut self) -> Result<&str> {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use millpond_process::Size;
 use millpond_s3_fixture::{S3Client, S3Fixture};
 
-use super::connection::GetConnection;
+use super::connection::HttpConnection;
 use crate::cluster::{Binaries, Cluster, ClusterSpec, ManagedProcess};
 use crate::limits::http::NumberedObjects;
 use crate::measure::Sample;
@@ -114,7 +114,7 @@ impl<'a> GatewayFixture<'a> {
 
     /// Reads each object once and compares it. The latencies of the sample are the times to the first byte.
     pub(super) fn read_once(&self, addr: SocketAddr, objects: &ObjectSet) -> Result<Sample> {
-        let (mut connection, mut sample) = (GetConnection::open(addr)?, Sample::default());
+        let (mut connection, mut sample) = (HttpConnection::open(addr)?, Sample::default());
         for (path, content) in &objects.contents {
             sample
                 .latency
@@ -143,7 +143,7 @@ impl<'a> GatewayFixture<'a> {
             .collect();
         let mut steps: Vec<WorkerStep<'_>> = Vec::new();
         for worker in 0..CONNECTIONS {
-            let (mut connection, requests) = (GetConnection::open(addr)?, &requests);
+            let (mut connection, requests) = (HttpConnection::open(addr)?, &requests);
             let mut next = worker * requests.len() / CONNECTIONS;
             steps.push(Box::new(move || {
                 next = (next + 1) % requests.len();
