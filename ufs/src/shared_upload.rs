@@ -216,20 +216,31 @@ impl SharedUpload {
     /// # Errors
     /// The errors of [`Ufs::list`].
     pub async fn next_part_path(&self, number: u32, label: &str) -> Result<String, UfsError> {
+        Ok(self.next_part(number, label).await?.0)
+    }
+
+    /// Does the same as [`next_part_path`](Self::next_part_path), and also returns the paths of the parts that it replaces.
+    ///
+    /// # Errors
+    /// The errors of [`Ufs::list`].
+    pub async fn next_part(
+        &self,
+        number: u32,
+        label: &str,
+    ) -> Result<(String, Vec<String>), UfsError> {
         if self.is_first_with(number).await? {
-            return Ok(self.part_path(number, label));
+            return Ok((self.part_path(number, label), Vec::new()));
         }
-        let names = self.names_with(format!("{number:05}.")).await?;
-        let earlier = names
-            .iter()
-            .filter_map(|name| parse_part_name(name))
-            .filter(|part| part.0 == number);
+        let mut names = self.names_with(format!("{number:05}.")).await?;
+        names.retain(|name| parse_part_name(name).is_some_and(|part| part.0 == number));
+        let earlier = names.iter().filter_map(|name| parse_part_name(name));
         let times =
             earlier.filter_map(|(_, sent, _)| sent.duration_since(SystemTime::UNIX_EPOCH).ok());
         let time = times.fold(since_1970(), |time, sent| {
             time.max(sent + Duration::from_micros(1))
         });
-        Ok(self.file(&part_name(number, time, label)))
+        let replaced = names.iter().map(|name| self.file(name)).collect();
+        Ok((self.file(&part_name(number, time, label)), replaced))
     }
 
     /// Reports whether the part `number` is certain to be sent for the first time. Only stores on own

@@ -14,7 +14,7 @@
 
 mod acl;
 mod bucket_requests;
-mod completion;
+pub(crate) mod completion;
 pub(crate) mod corrections;
 pub(crate) mod delete_requests;
 pub(crate) mod forms;

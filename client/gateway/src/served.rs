@@ -1,12 +1,14 @@
 //! The state that all APIs of a gateway share, and the one place that turns names in requests into permitted paths.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use hyper::HeaderMap;
 use millpond_client::FileSystem;
 use millpond_proto::change::is_below;
-use millpond_proto::{MountPath, MountTable};
+use millpond_proto::{MountId, MountPath, MountTable};
+use parking_lot::Mutex;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
 use tokio_util::task::TaskTracker;
 
@@ -20,6 +22,7 @@ use crate::listing::KeyListings;
 use crate::objects::incoming::UploadSpace;
 use crate::objects::key_path::{KeyPath, is_name, join};
 use crate::objects::read::ObjectRead;
+use crate::s3::completion::RunningCompletions;
 use crate::s3::versions::VersionedMounts;
 use crate::server::memory::RequestMemory;
 
@@ -33,6 +36,9 @@ pub(crate) struct ServedFiles {
     pub(crate) space: UploadSpace,
     pub(crate) memory: Arc<RequestMemory>,
     pub(crate) versioned: VersionedMounts,
+    /// The local directories in which an object was seen to keep its digest.
+    pub(crate) keeps_digests: Mutex<BTreeSet<MountId>>,
+    pub(crate) completions: RunningCompletions,
     /// The changes in progress.
     pub(crate) changes: TaskTracker,
 }

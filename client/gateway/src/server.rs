@@ -236,6 +236,8 @@ impl GatewayServer {
             listings: KeyListings::new(fs.clone(), Arc::clone(&memory.listings)),
             space: UploadSpace::new(options.staging_dir, fs.config().staging_size),
             versioned: VersionedMounts::new(fs.clone()),
+            keeps_digests: Default::default(),
+            completions: Default::default(),
             changes: server.connections.clone(),
             memory,
             fs,

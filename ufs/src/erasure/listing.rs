@@ -51,14 +51,6 @@ impl ErasureStore {
     /// much of the directory as that takes.
     pub(super) fn sample(&self, dir: String, most: usize) -> BoxFuture<'_, Result<RawPage, Fault>> {
         Box::pin(async move {
-            if let Some(name) = self.live_names.get(&dir).filter(|_| most == 1) {
-                let mut page = RawPage::default();
-                self.add_existing(&mut page, vec![Entry::new(&dir, &name)])
-                    .await?;
-                if page.has_keys() {
-                    return Ok(page);
-                }
-            }
             let mut limit = most + 1;
             loop {
                 let (mut page, mut names) =
@@ -87,6 +79,15 @@ impl ErasureStore {
                 }
                 if is_complete {
                     return Ok(page);
+                }
+                if (most, limit) == (1, 2) {
+                    // These are tombstones. The marker, or the entry that was found last, may save reading all.
+                    let likely = std::iter::once(String::new()).chain(self.live_names.get(&dir));
+                    let likely = likely.map(|name| Entry::new(&dir, &name)).collect();
+                    self.add_existing(&mut page, likely).await?;
+                    if page.has_keys() {
+                        return Ok(page);
+                    }
                 }
                 limit *= 8;
             }

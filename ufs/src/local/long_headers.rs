@@ -104,5 +104,6 @@ fn write(root: &Root, path: &str, json: &[u8]) -> Option<()> {
 fn remove(root: &Root, path: &str) {
     if let Ok(place) = NameInDir::open_parent(root, UfsOp::Remove, path) {
         let _ = rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::empty());
+        let _ = place.sync_if_durable(root);
     }
 }

@@ -62,7 +62,12 @@ pub(super) fn open_version(
 /// Keeps `version` of the file at `path` readable.
 pub(super) fn hold(root: &Root, path: &str, version: FileVersion) -> Result<HeldVersion, UfsError> {
     let file = PinnedFile::open(root, path, root.uri_of(path), version, 0)?;
-    Ok(root.held.hold(file.version, file.fd))
+    let names = file.held_names.max(count_names(&file.check()?));
+    Ok(root.held.hold(file.version, (file.fd, names)))
+}
+
+fn count_names(stat: &Stat) -> Option<u32> {
+    inode::metadata(stat)?.nlink
 }
 
 /// An open file that must keep its version.
@@ -70,8 +75,8 @@ struct PinnedFile {
     fd: OwnedFd,
     uri: String,
     version: FileVersion,
-    /// True if the version is held, and so may lose its name.
-    is_held: bool,
+    /// The number of names that the file had when its version was held; `None` if it is not held.
+    held_names: Option<u32>,
 }
 
 impl PinnedFile {
@@ -85,14 +90,15 @@ impl PinnedFile {
     ) -> Result<Self, UfsError> {
         // Without O_NONBLOCK, opening a pipe would wait for its writer.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
-        let held = root.held.get(&version).and_then(|fd| fd.try_clone().ok());
-        let is_held = held.is_some();
-        let fd = held.map_or_else(|| root.open_below(UfsOp::Read, path, flags), Ok)?;
+        let (fd, held_names) = match root.held.get(&version) {
+            Some(held) if let Ok(fd) = held.0.try_clone() => (fd, held.1),
+            _ => (root.open_below(UfsOp::Read, path, flags)?, None),
+        };
         let file = Self {
             fd,
             uri,
             version,
-            is_held,
+            held_names,
         };
         let stat = file.check()?;
         let size = u64::try_from(stat.st_size).unwrap_or(0);
@@ -136,9 +142,8 @@ impl PinnedFile {
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Err(self.error(ErrorKind::Invalid, "it is not a regular file"));
         }
-        // The loss of its last name changes the ctime of a file.
-        let is_only_unlinked = self.is_held
-            && stat.st_nlink == 0
+        // The loss of a name changes the ctime of a file.
+        let is_only_unlinked = count_names(&stat) < self.held_names
             && matches!(self.version, FileVersion::Local { mtime_ns, .. } if mtime_ns == inode::mtime(&stat));
         if inode::version(&stat) != self.version && !is_only_unlinked {
             return Err(self.error(ErrorKind::Stale, "the file changed"));

@@ -33,7 +33,8 @@ pub(super) struct Root {
     /// The option `gateway_sync`.
     syncs: bool,
     pub(super) flushes: SharedFlushes,
-    pub(super) held: HeldVersions<FileVersion, OwnedFd>,
+    /// The files of held versions, each with the number of names that it had.
+    pub(super) held: HeldVersions<FileVersion, (OwnedFd, Option<u32>)>,
 }
 
 impl Root {

@@ -163,7 +163,7 @@ impl UnfinishedFile {
         let stamped = rustix::fs::fstat(&self.fd).map_err(fail)?;
         // The old file may have been flushed to the disk. A power failure must not replace it by a
         // new one that is not there yet.
-        if old.is_some() || root.is_durable() {
+        if root.is_durable() || (old.is_some() && !root.serves_objects()) {
             rustix::fs::fsync(&self.fd).map_err(fail)?;
         }
         let placed = match &self.named {

@@ -168,6 +168,25 @@ async fn an_upload_in_parts_needs_little_more_room_than_its_size() {
     };
     server.ask("PUT", "/lab", b"").await;
     let content = pattern(1, 0, 30 << 20);
+    // A part that does not fit twice is refused before any other is given up.
+    let (first, long) = content.split_at(5 << 20);
+    let (completion, listed) = server.upload("/lab/k", [first, long].into_iter()).await;
+    assert_eq!(
+        server
+            .ask("POST", &completion, listed.as_bytes())
+            .await
+            .status,
+        503
+    );
+    assert_eq!(
+        server
+            .ask("GET", &completion, b"")
+            .await
+            .elements("PartNumber")
+            .len(),
+        2
+    );
+    server.ask("DELETE", &completion, b"").await;
     let (completion, listed) = server.upload("/lab/k", content.chunks(5 << 20)).await;
     let completed = server.ask("POST", &completion, listed.as_bytes()).await;
     assert!(

@@ -30,9 +30,6 @@ const MIN_COPY: usize = 4 << 10;
 /// Most bytes of a copy.
 const MAX_COPY: usize = 64 << 10;
 
-/// Bytes from which on a body holds its version at once. A shorter one does so only if the cache lacks a piece.
-const LONG_BODY: u64 = 16 << 20;
-
 /// Attempts to read a piece of a file whose attributes keep changing.
 const MAX_ATTEMPTS: usize = 8;
 
@@ -93,7 +90,8 @@ impl ObjectBody {
             origin: None,
             held: None,
         };
-        if left >= LONG_BODY {
+        // A shorter body is nearly always read at once, and holds its version only if the cache lacks a part.
+        if left > PIECE {
             reader.hold().await?;
         }
         let ready = Some(reader.read(true).await?);
@@ -150,6 +148,8 @@ impl PieceReader {
             file.will_read(self.rest.clone());
             self.file = file;
             self.held = None;
+            // If this version is gone too, the next read fails, and looks again.
+            let _ = self.hold().await;
         }
         Some(())
     }

@@ -1,7 +1,7 @@
 //! Writes and removals of objects.
 
 use millpond_client::{Attr, Attributes, ClientError, FileSystem, UploadSource as _};
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use millpond_ufs::UfsError;
 use millpond_ufs::digest::ContentDigest;
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders};
@@ -9,7 +9,7 @@ use s3s::S3Result;
 
 use crate::error::{is_missing, s3_error};
 use crate::objects::conditions::{DeleteCondition, WriteCondition, precondition_failed};
-use crate::objects::directories::{NewPlace, attr_of, parent, tidy};
+use crate::objects::directories::{NewPlace, attr_of, has_directories, parent, tidy};
 use crate::objects::facts::ObjectFacts;
 use crate::objects::headers::add_digest;
 use crate::objects::key_path::KeyPath;
@@ -19,6 +19,9 @@ use crate::served::{ServedFiles, is_marker};
 
 /// Most bytes of an object whose key ends in a slash. They are kept in its metadata.
 const MAX_MARKER_LEN: u64 = 512;
+
+/// Attempts to delete an object under a condition, while others replace it.
+const MAX_DELETE_ATTEMPTS: usize = 8;
 
 /// An object that is to be stored.
 #[derive(Debug)]
@@ -55,7 +58,7 @@ impl NewObject {
             ..Attributes::default()
         };
         let send = || Box::pin(fs.send_if(path, &attributes, &for_store, &self.source));
-        let attr = NewPlace::of_file(fs, path)
+        let attr = NewPlace::of_put(fs, path, &self.condition)
             .await?
             .write(fs, &self.condition, send)
             .await?;
@@ -90,9 +93,23 @@ impl StoredObject {
     ) -> Self {
         let mut facts = ObjectFacts::of_file(attr);
         if !digest.etag.is_empty() && facts.etag_text() != digest.etag {
-            facts = match served.fs.object_info(path, attr).await {
-                Ok(info) if info.metadata.version == attr.version => facts.with_info(&info),
-                _ => facts.with_etag(&digest.etag),
+            // A file system either has room for digests or has not, so it is asked only once.
+            let local = attr
+                .mount
+                .filter(|_| matches!(attr.version, Some(FileVersion::Local { .. })));
+            let is_kept = local.is_some_and(|mount| served.keeps_digests.lock().contains(&mount));
+            let info = match is_kept {
+                true => None,
+                false => served.fs.object_info(path, attr).await.ok(),
+            };
+            facts = match info.filter(|info| info.metadata.version == attr.version) {
+                Some(info) => {
+                    let facts = facts.with_info(&info);
+                    (served.keeps_digests.lock())
+                        .extend(local.filter(|_| facts.etag_text() == digest.etag));
+                    facts
+                }
+                None => facts.with_etag(&digest.etag),
             };
         }
         Self {
@@ -146,6 +163,10 @@ pub(crate) async fn delete(served: &ServedFiles, place: &KeyPath) -> S3Result<()
     };
     match removed {
         Ok(()) => tidy(served, dir).await,
+        // A crash may have left the directory of the object.
+        Err(error) if is_missing(&error) && has_directories(fs, dir).await => {
+            tidy(served, dir).await
+        }
         Err(error)
             if is_missing(&error)
                 || matches!(
@@ -166,19 +187,23 @@ pub(crate) async fn delete_if(
     condition: &DeleteCondition,
 ) -> S3Result<()> {
     let (fs, path) = (&served.fs, place.path());
-    if *condition == DeleteCondition::default() {
+    if condition.holds_for_all() {
         return delete(served, place).await;
     }
-    let Some(version) = condition.version(fs, path).await? else {
-        return Ok(());
-    };
-    match object_call(fs, path, ObjectCall::RemoveIf(version)).await {
-        Ok(()) => tidy(served, parent(path)).await,
-        Err(error) if error.kind() == ErrorKind::Unsupported => delete(served, place).await,
-        Err(error) if error.kind() == ErrorKind::Stale => Err(precondition_failed()),
-        Err(error) if is_missing(&error) => Ok(()),
-        Err(error) => Err(s3_error(error)),
+    // The object that has replaced the checked one may meet the condition, too.
+    for _ in 0..MAX_DELETE_ATTEMPTS {
+        let Some(version) = condition.version(fs, path).await? else {
+            return Ok(());
+        };
+        return match object_call(fs, path, ObjectCall::RemoveIf(version)).await {
+            Ok(()) => tidy(served, parent(path)).await,
+            Err(error) if error.kind() == ErrorKind::Unsupported => delete(served, place).await,
+            Err(error) if error.kind() == ErrorKind::Stale => continue,
+            Err(error) if is_missing(&error) => Ok(()),
+            Err(error) => Err(s3_error(error)),
+        };
     }
+    Err(precondition_failed())
 }
 
 /// Removes the marker of the directory at `path`, if its store has markers.

@@ -182,7 +182,7 @@ impl WriteCondition {
 }
 
 /// The conditions of a delete. Those that are `None` were not sent.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug)]
 pub(crate) struct DeleteCondition {
     /// Without quotes. `*` stands for any.
     pub(crate) etag: Option<String>,
@@ -191,6 +191,13 @@ pub(crate) struct DeleteCondition {
 }
 
 impl DeleteCondition {
+    /// Reports whether every object meets the conditions.
+    pub(crate) fn holds_for_all(&self) -> bool {
+        self.etag.as_deref().is_none_or(|etag| etag == "*")
+            && self.modified.is_none()
+            && self.size.is_none()
+    }
+
     /// Returns the version of the file at `path`, or `None` if there is no file.
     ///
     /// # Errors

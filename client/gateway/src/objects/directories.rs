@@ -41,7 +41,28 @@ impl<'a> NewPlace<'a> {
         }
     }
 
-    /// Does the same for the marker of `dir`, or anything else in it.
+    /// Does the same as [`of_file`](Self::of_file) for a write that follows at once. A local directory refuses that itself,
+    /// so it is not asked, unless cache nodes would have to be told of directories that were there all along.
+    pub(crate) async fn of_put(
+        fs: &FileSystem,
+        path: &'a str,
+        condition: &WriteCondition,
+    ) -> S3Result<Self> {
+        let dir = parent(path);
+        if *condition != WriteCondition::None
+            || !fs.view().members.is_empty()
+            || !fs.abilities(dir).await.is_ok_and(|store| store.local_files)
+        {
+            return Self::of_file(fs, path).await;
+        }
+        let is_known = |dir: &str| fs.stat_cached(dir).is_some_and(|attr| attr.is_dir());
+        // The write itself announces its own directory.
+        let above = ancestors(dir).into_iter().skip(1);
+        let outdated = above.take_while(|dir| !is_known(dir)).collect();
+        Ok(Self { dir, outdated })
+    }
+
+    /// Does the same as [`of_file`](Self::of_file) for the marker of `dir`, or anything else in it.
     pub(crate) async fn in_directory(fs: &FileSystem, dir: &'a str) -> S3Result<Self> {
         let mut outdated = Vec::new();
         // To learn that a prefix is empty, such a store reads the tombstones of all its former keys.

@@ -15,8 +15,9 @@ use crate::buckets::BucketError;
 use crate::error::{invalid, is_missing, not_implemented, s3_error};
 use crate::listing::ListQuery;
 use crate::objects::changes::{object_call, put_marker, remove_marker};
-use crate::objects::directories::{attr_of, has_directories};
+use crate::objects::directories::{attr_of, has_directories, tidy};
 use crate::objects::facts::ObjectFacts;
+use crate::objects::key_path::join;
 use crate::served::ServedFiles;
 
 /// The region of all buckets. S3 calls it by no name in `GetBucketLocation`.
@@ -24,6 +25,9 @@ pub(super) const REGION: &str = "us-east-1";
 
 /// Most buckets that a request may ask for, as in S3.
 const MAX_BUCKETS: i32 = 10_000;
+
+/// Most empty directories that are removed with their bucket.
+const MAX_LEFT_DIRECTORIES: usize = 1000;
 
 /// Markers of buckets that are read at a time.
 const PARALLEL_MARKERS: usize = 16;
@@ -177,10 +181,7 @@ pub(super) async fn delete(
         served.scope(&request).own_bucket(&request.input.bucket)?,
     );
     let not_empty = |message| Err(S3Error::with_message(S3ErrorCode::BucketNotEmpty, message));
-    let first = served
-        .listings
-        .page(ListQuery::of_directory(dir.clone(), true), 1);
-    if !first.await.map_err(s3_error)?.items.is_empty() {
+    if has_objects(served, &dir).await? {
         return not_empty("The bucket has objects. Delete them first.");
     }
     if !is_created_by_clients(served, &dir) {
@@ -208,6 +209,28 @@ pub(super) async fn delete(
         upload.abort().await.map_err(s3_error)?;
     }
     Ok(())
+}
+
+/// Reports whether the bucket at `dir` has objects. If it has only empty directories without markers, as a crash leaves them,
+/// it removes those.
+async fn has_objects(served: &ServedFiles, dir: &str) -> S3Result<bool> {
+    let keys = async |limit| {
+        let page = served
+            .listings
+            .page(ListQuery::of_directory(dir.to_owned(), true), limit);
+        page.await.map(|page| page.items).map_err(s3_error)
+    };
+    if is_created_by_clients(served, dir) && has_directories(&served.fs, dir).await {
+        let listed = keys(MAX_LEFT_DIRECTORIES).await?;
+        let dirs: Option<Vec<_>> = listed
+            .iter()
+            .map(|key| key.text().strip_suffix('/'))
+            .collect();
+        for below in dirs.unwrap_or_default() {
+            tidy(served, &join(dir, below)).await?;
+        }
+    }
+    Ok(!keys(1).await?.is_empty())
 }
 
 fn is_created_by_clients(served: &ServedFiles, dir: &str) -> bool {

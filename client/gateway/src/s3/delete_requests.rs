@@ -119,7 +119,7 @@ async fn delete(
     let fs = &served.fs;
     let id = versions::stored_id(fs, place.path(), id.as_deref()).await?;
     let is_latest_file = matches!(place, KeyPath::File(_)) && id.is_none();
-    let is_refused = condition != DeleteCondition::default() && !is_latest_file;
+    let is_refused = !condition.holds_for_all() && !is_latest_file;
     refuse(&[(
         is_refused,
         "conditional deletes of old versions and directory markers",

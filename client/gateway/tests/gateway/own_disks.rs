@@ -169,6 +169,7 @@ async fn a_download_ends_with_the_version_that_it_began_with() {
     // More than the cache and the sockets hold.
     let old = pattern(1, 0, 64 << 20);
     fs::write(server.path("open/k"), &old).unwrap();
+    fs::hard_link(server.path("open/k"), server.path("open/link")).unwrap();
     let mut download = TcpStream::connect(server.gateway.addr()).await.unwrap();
     download
         .write_all(b"GET /open/k HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
@@ -180,6 +181,41 @@ async fn a_download_ends_with_the_version_that_it_began_with() {
     let mut response = Vec::new();
     download.read_to_end(&mut response).await.unwrap();
     assert!(response.ends_with(&old), "{} bytes", response.len());
+    server.end().await;
+}
+
+#[tokio::test]
+async fn directories_that_a_crash_has_left_go_with_their_bucket_but_markers_do_not() {
+    let server = Server::start().await;
+    fs::create_dir_all(server.path("lab/a/b")).unwrap();
+    server.ask("PUT", "/other/marked/", &[], b"").await;
+    server.fs.forget_everything();
+    assert_eq!(server.ask("DELETE", "/lab", &[], b"").await.status, 204);
+    assert_eq!(server.ask("DELETE", "/other", &[], b"").await.status, 409);
+    server.end().await;
+}
+
+#[tokio::test]
+async fn a_put_shows_its_new_prefixes_and_is_refused_where_a_file_or_directory_is_in_the_way() {
+    let server = Server::start().await;
+    let prefixes = async |query| {
+        server
+            .ask("GET", query, &[], b"")
+            .await
+            .elements("Prefix")
+            .join(" ")
+    };
+    let query = "/lab?delimiter=%2F&list-type=2&prefix=a%2F";
+    assert_eq!(prefixes(query).await, "a/");
+    assert_eq!(server.ask("HEAD", "/lab/a/b/k", &[], b"").await.status, 404);
+    assert_eq!(server.ask("PUT", "/lab/a/b/k", &[], b"x").await.status, 200);
+    assert!(prefixes(query).await.contains("a/b/"));
+    for key in ["/lab/a/b", "/lab/a/b/k/below"] {
+        assert_eq!(
+            server.ask("PUT", key, &[], b"x").await.elements("Code"),
+            ["InvalidRequest"]
+        );
+    }
     server.end().await;
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use millpond_proto::{ErrorKind, PathChange, change};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+use millpond_ufs::uri::is_on_own_disks;
 
 use super::entry_changes;
 use crate::changing::ChangeService;
@@ -61,6 +62,9 @@ impl ChangeService {
     /// Announces a change of the directories above `target` in its mount; with `only_vanished`, of those that are gone.
     async fn announce_parents(&self, target: &Target, only_vanished: bool) {
         let (mut path, mut below) = (&*target.path, &*target.below);
+        // To learn that a prefix is empty, `ec://` reads the tombstones of all its former keys.
+        let only_vanished =
+            only_vanished && (target.is_file_system() || !is_on_own_disks(target.ufs.uri()));
         while let (Some(parent), Some((dir, _))) = (change::parent(path), below.rsplit_once('/')) {
             (path, below) = (parent, dir);
             if only_vanished

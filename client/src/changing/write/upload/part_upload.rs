@@ -1,5 +1,6 @@
 //! Files whose parts are sent by several clients, and joined in the store.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -164,11 +165,16 @@ impl PartUpload {
         label: &str,
         source: &S,
     ) -> Result<(), S::Error> {
-        let path = self.shared.next_part_path(number, label).await;
-        let part = sibling(&self.target, &path.map_err(ClientError::from)?);
+        let next = self.shared.next_part(number, label).await;
+        let (path, replaced) = next.map_err(ClientError::from)?;
+        let part = sibling(&self.target, &path);
         self.service
             .send_to_store(&part, &self.plan.part_attributes(), &Condition::Any, source)
             .await?;
+        // Room is limited there. What stays goes with the upload.
+        for path in replaced.iter().filter(|_| is_on_own_disks(part.ufs.uri())) {
+            let _ = part.ufs.remove_member(path).await;
+        }
         if self
             .shared
             .plan()
@@ -216,6 +222,7 @@ impl PartUpload {
                     .await;
                 if matches!(&copied, Err(error) if matches!(error.refusal(), Some(Refusal::NoSpace | Refusal::Quota)))
                     && is_on_own_disks(target.ufs.uri())
+                    && target.abilities.copy_parts
                     // Parts must not be given up for an object that is going to be refused.
                     && (*condition != Condition::Absent || target.ufs.stat(&target.below).await.is_err())
                 {
@@ -335,14 +342,17 @@ impl<'a> JoinedParts<'a> {
         condition: &Condition,
     ) -> Result<Option<Metadata>, UfsError> {
         let upload = self.ufs.upload(&target.below, attributes).await?;
-        let (adding, parallel) = (
-            &*upload,
-            if self.removes_parts {
-                1
-            } else {
-                PARALLEL_PARTS
-            },
-        );
+        // On own disks, no copy may still take room when another has failed for the lack of it.
+        let parallel = if is_on_own_disks(self.ufs.uri()) {
+            1
+        } else {
+            PARALLEL_PARTS
+        };
+        let (adding, mut order) = (&*upload, Vec::from_iter(0..self.parts.len()));
+        if self.removes_parts {
+            // If the longest part fits, all do. If not, none is removed.
+            order.sort_by_key(|number| Reverse(self.parts[*number].1.size));
+        }
         let copy = |number: usize| async move {
             self.add_to(adding, number, service).await?;
             match self.removes_parts {
@@ -351,7 +361,7 @@ impl<'a> JoinedParts<'a> {
             }
         };
         let copied = async {
-            let copies = stream::iter(0..self.parts.len()).map(copy);
+            let copies = stream::iter(order).map(copy);
             copies
                 .buffer_unordered(parallel)
                 .try_collect::<()>()
