@@ -8,17 +8,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::commit::source_path;
-use crate::{Change, Commit, NewRecord, Record, RecordState, WriteLog, ancestors};
+use crate::{Change, Commit, Expected, NewRecord, Record, RecordState, WriteLog, ancestors};
 
 impl WriteLog {
     /// Adds the records of `commit`. The other arguments are those of an [`Append`](crate::Append).
     pub(crate) fn add(&mut self, commit: &Commit, began: u64, steps: &[usize], now_ms: u64) {
         let (followed, first) = (self.last_followed(commit, began), self.header.head + 1);
-        let is_contested = |new: &NewRecord| {
-            let last = self.history(&new.path).next();
-            last.is_some_and(|it| it.is_contested && it.is_pending())
-        };
-        let contested: Vec<bool> = commit.records.iter().map(is_contested).collect();
+        let contested = Vec::from_iter(commit.records.iter().map(|new| self.is_contested(new)));
         let needless = self.needless_records(commit);
         let since_ms = self.skip(commit, &needless, now_ms);
         let (mut steps, mut left, mut after) = (steps.iter(), 0_usize, followed);
@@ -49,6 +45,19 @@ impl WriteLog {
         if self.is_crowded() {
             self.header.crowded = self.header.head;
         }
+    }
+
+    /// Reports whether a conflict may have left a file at the path of `new` that its writer could
+    /// not see: pending records hide the store, also those of a directory above.
+    fn is_contested(&self, new: &NewRecord) -> bool {
+        let waits_contested = |path: &str| {
+            let last = self.history(path).next();
+            last.is_some_and(|it| it.is_contested && it.is_pending())
+        };
+        waits_contested(&new.path)
+            || new.replaces == Expected::Absent
+                && (self.latest(&new.path).is_some_and(|it| it.is_unknown())
+                    || ancestors(&new.path).any(waits_contested))
     }
 
     /// Returns the number up to which `commit` follows the log.

@@ -45,7 +45,7 @@ pub struct Record {
     /// True if it was never pending: it notes a change that was made in the store itself.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_direct: bool,
-    /// True if an earlier record of its path has met the change of another program.
+    /// True if an earlier record of its path, or of a directory above, has ended in a conflict.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_contested: bool,
 }

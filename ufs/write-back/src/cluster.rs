@@ -67,6 +67,8 @@ pub(crate) enum NodeCall {
     /// Stores the call's data as the only piece of a shard, and seals that. Release 0.4.0 answers
     /// `Corrupt`.
     Put(ShardId, Label),
+    /// Answered with a `bool`: true if the node's store has this mark.
+    HasMark(u64),
 }
 
 impl Cluster {

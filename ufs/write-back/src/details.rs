@@ -42,6 +42,8 @@ impl Details {
         let metadata = Metadata {
             kind,
             mtime: now.filter(|_| kind != EntryKind::Directory),
+            // Mounts make up the time of a directory without this count. 1 stands for any number.
+            nlink: (abilities.local_files && kind == EntryKind::Directory).then_some(1),
             ..Metadata::directory()
         };
         let mut details = Self {

@@ -8,7 +8,7 @@
 //! | `cluster` | [`Cluster`]: the way of a process to the nodes, and the choice of nodes for a file |
 //! | `log_copy` | [`LogCopy`]: a process's copy of a mount's log, and waits for shipping |
 //! | `details` | the attributes in a record, and the write id on a shipped object |
-//! | `shared_dir` | the mark by which nodes recognise a shared directory, and its owners |
+//! | `shared_dir` | the mark by which hosts recognise a shared directory, its times and its owners |
 //! | `shards` | files cut into shards: their geometry, writer, reader, and format on disk |
 //! | `overlay` | the `Ufs` of a write-back mount: the log's records laid over the store |
 //! | `node` | [`WriteBackNode`]: keeps shards, ships records, repairs and releases |

@@ -23,7 +23,7 @@ mod upkeep;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,6 +43,7 @@ use self::schedule::give_up;
 use crate::cluster::NodeCall;
 use crate::failure::{Failure, Result, blocking};
 use crate::shards::{FIRST_SLOT, ShardId, piece_digest};
+use crate::shared_dir::has_mark;
 use crate::{Cluster, LogCopy, ShardStore, log_of};
 
 /// Interval of a node's routine checks, and the pause after a failure.
@@ -67,6 +68,8 @@ pub struct WriteBackNode {
     cluster: Arc<Cluster>,
     shards: Arc<ShardStore>,
     listings: Mutex<HashMap<MountId, Listings>>,
+    /// The stores that shippers have open.
+    stores: Mutex<HashMap<MountId, Weak<dyn Ufs>>>,
     /// KiB that shipping may hold in memory, and the number of mounts that have a share of them.
     memory: (u32, AtomicU32),
     /// The last time at which a piece found no room.
@@ -95,6 +98,7 @@ impl WriteBackNode {
             cluster,
             shards: Arc::new(shards),
             listings: Mutex::default(),
+            stores: Mutex::default(),
             memory: (
                 (memory >> 10).clamp(1 << 10, 1 << 20) as u32,
                 AtomicU32::new(1),
@@ -169,8 +173,25 @@ impl WriteBackNode {
                 self.cluster.log(mount).refresh().await?;
                 self.with_listings(mount, |listings| listings.set(&path, metadata));
             }
+            NodeCall::HasMark(id) => {
+                let store = self.store_of(mount).await.ok_or_else(Failure::not_found)?;
+                let has_it = Box::pin(has_mark(&*store, id)).await?;
+                return Ok(encode(&has_it)?.into());
+            }
         }
         Ok(Bytes::new())
+    }
+
+    /// Returns the store of `mount`. Waits a moment for it, since the mount may be new.
+    async fn store_of(&self, mount: MountId) -> Option<Arc<dyn Ufs>> {
+        let began = Instant::now();
+        loop {
+            let store = self.stores.lock().get(&mount).and_then(Weak::upgrade);
+            if store.is_some() || began.elapsed() > 2 * TICK {
+                return store;
+            }
+            sleep(TICK / 20).await;
+        }
     }
 
     /// Stores a piece. Without room it fails at once, unless shipped shards can make some.
@@ -224,6 +245,9 @@ impl WriteBackNode {
             self.listings
                 .lock()
                 .retain(|id, _| matches!(wanted.get(id), Some(Some(_))));
+            self.stores
+                .lock()
+                .retain(|_, store| store.strong_count() > 0);
             workers.retain(|id, (mount, _)| wanted.get(id) == Some(&*mount));
             for (id, mount) in wanted {
                 workers.entry(id).or_insert_with(|| {
@@ -253,6 +277,7 @@ impl WriteBackNode {
         let ship = async {
             let Some(mount) = &mount else { return };
             let store = open_store(mount, &*hooks, &log, self.me).await;
+            self.stores.lock().insert(id, Arc::downgrade(&store));
             let shipper = Arc::new(Shipper {
                 node: Arc::clone(&self),
                 log: Arc::clone(&log),

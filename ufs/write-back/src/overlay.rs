@@ -11,6 +11,7 @@
 //! | `outage` | answers while the store is down |
 //! | `reading` | the bytes of a file, before and after it is shipped |
 //! | `changes` | commits, and changes of one name |
+//! | `marking` | the proof that this host has the shared directory |
 //! | `direct` | changes in the store itself, and their notes in the log |
 //! | `rename` | renames and copies |
 //! | `upload` | files on their way to the nodes |
@@ -21,6 +22,7 @@ mod changes;
 mod direct;
 mod logged;
 mod lookup;
+mod marking;
 mod outage;
 mod properties;
 mod reading;
@@ -34,6 +36,7 @@ use millpond_write_log::Layout;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::marking::Marks;
 use crate::{Cluster, LogCopy};
 
 /// The [`Ufs`] of a write-back mount. Clones share everything.
@@ -45,6 +48,7 @@ pub(crate) struct WriteBackUfs {
     layout: Layout,
     /// Runs from the time at which the store fails until it answers again.
     probe: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
+    marks: Arc<tokio::sync::Mutex<Marks>>,
 }
 
 impl WriteBackUfs {
@@ -60,6 +64,7 @@ impl WriteBackUfs {
             log,
             layout,
             probe: Arc::default(),
+            marks: Arc::default(),
         }
     }
 }

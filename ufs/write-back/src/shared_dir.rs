@@ -1,41 +1,65 @@
 //! A store that is a directory which all hosts share.
 //!
 //! A host that lacks the share has an empty directory at the same path. So the first writer marks
-//! the root, the log names the mark, and a node ships only where it finds it.
+//! the root, the log names the mark, and writers and nodes work only where they find it.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use millpond_proto::{ErrorKind, Finding};
-use millpond_ufs::{AttributeChange, Attributes, Condition, Scheme, Ufs, UfsUri};
-use millpond_write_log::{Layout, LogOp};
+use millpond_ufs::{AttributeChange, Attributes, Condition, Scheme, Ufs, UfsError, UfsUri};
+use millpond_write_log::{Change, Layout, Record, WriteLog};
 use rustix::process::{geteuid, getgroups};
 
 use crate::LogCopy;
-use crate::failure::{Failure, Result, if_found};
+use crate::details::Details;
+use crate::failure::{Failure, Result};
+use crate::overlay::split;
 
 /// The beginning of the mark's name: as an extended attribute of the root, or else as a file in it.
 pub(crate) const MARK_XATTR: &str = "user.millpond-store-";
 pub(crate) const MARK_FILE: &str = ".millpond-store-";
 
-/// Marks `store` as the one of `log`, unless it is marked or no directory.
-pub(crate) async fn mark(store: &dyn Ufs, log: &LogCopy) -> Result<()> {
-    let (mark, id) = log.read(|log| (log.header().store_mark, log.header().position.log));
-    if mark.is_some() || !store.abilities().local_files {
-        return Ok(());
-    }
-    let change = AttributeChange {
-        xattrs: [(format!("{MARK_XATTR}{id}"), Some(Bytes::from_static(b"1")))].into(),
+/// Returns the change that gives the attribute of the mark `id` this `value`, or removes it.
+fn mark_change(id: u64, value: Option<Bytes>) -> AttributeChange {
+    AttributeChange {
+        xattrs: [(format!("{MARK_XATTR}{id}"), value)].into(),
         ..AttributeChange::default()
-    };
+    }
+}
+
+/// Leaves the mark `id` on `store`.
+pub(crate) async fn set_mark(store: &dyn Ufs, id: u64) -> Result<(), UfsError> {
+    let change = mark_change(id, Some(Bytes::from_static(b"1")));
     if store.set_attributes("", &change).await.is_err() {
         let (path, none) = (format!("{MARK_FILE}{id}"), Attributes::default());
         store
             .put(&path, Bytes::new(), &none, &Condition::Any)
             .await?;
     }
-    store.sync("").await?;
-    log.change(LogOp::MarkStore(id)).await
+    store.sync("").await
+}
+
+/// Takes back a mark that no log names. One that stays does no harm.
+pub(crate) async fn remove_mark(store: &dyn Ufs, id: u64) {
+    let _ = store.set_attributes("", &mark_change(id, None)).await;
+    let _ = store.remove(&format!("{MARK_FILE}{id}")).await;
+}
+
+/// Reports whether `store` has the mark `id`.
+pub(crate) async fn has_mark(store: &dyn Ufs, id: u64) -> Result<bool, UfsError> {
+    let name = format!("{MARK_XATTR}{id}");
+    if store.attributes("").await?.xattrs.contains_key(&name) {
+        return Ok(true);
+    }
+    match store.stat(&format!("{MARK_FILE}{id}")).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        found => return found.map(|_| true),
+    }
+    // This opens the directory, which makes an NFS client check its cached attributes.
+    let _ = store.sync("").await;
+    Ok(store.attributes("").await?.xattrs.contains_key(&name))
 }
 
 /// Checks that `store` has the mark that `log` names.
@@ -43,21 +67,35 @@ pub(crate) async fn check_mark(store: &dyn Ufs, log: &LogCopy) -> Result<()> {
     let Some(id) = log.read(|log| log.header().store_mark) else {
         return Ok(());
     };
-    let (xattrs, file) = (
-        store.attributes("").await?.xattrs,
-        format!("{MARK_FILE}{id}"),
-    );
-    if xattrs.contains_key(&format!("{MARK_XATTR}{id}"))
-        || if_found(store.stat(&file).await)?.is_some()
-    {
-        return Ok(());
+    match has_mark(store, id).await? {
+        true => Ok(()),
+        false => Err(lacks_mark(store, id)),
     }
+}
+
+/// Returns the error of a host whose `store` lacks the mark `id`.
+pub(crate) fn lacks_mark(store: &dyn Ufs, id: u64) -> Failure {
     let cause = format!(
-        "on this host, {} is not the directory that the writers use: mount the share. If the \
-         directory was restored or replaced, create the empty file {file} in it",
+        "on this host, {} is not the directory that the first writer has used: mount the share. \
+         If the directory was restored or replaced, create the empty file {MARK_FILE}{id} in it",
         store.uri()
     );
-    Err(Failure::new(ErrorKind::Invalid, cause))
+    Failure::new(ErrorKind::Invalid, cause)
+}
+
+/// Returns the time that `record` gives to its directory, unless that is the root. The file system
+/// would give it the time of shipping, which is later than that of newer directories.
+pub(crate) fn parent_time(log: &WriteLog, record: &Record) -> Option<SystemTime> {
+    let dir = split(&record.path).0;
+    if dir.is_empty() || record.change == Change::SetAttributes {
+        return None;
+    }
+    let mut own = log.history(dir);
+    match own.find(|it| it.commit == record.commit && it.change == Change::MakeDir) {
+        // A renamed directory keeps its time.
+        Some(renamed) => Details::of(renamed).ok()?.metadata.mtime,
+        None => Some(SystemTime::UNIX_EPOCH + Duration::from_millis(record.written_ms?)),
+    }
 }
 
 /// Removes an owner and a group that this process could not give to a file in `store`.

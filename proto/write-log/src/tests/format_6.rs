@@ -175,6 +175,39 @@ fn a_conflict_is_noted_and_marks_the_later_saves_of_its_path() {
 }
 
 #[test]
+fn a_save_into_a_directory_that_is_made_anew_replaces_what_a_refused_removal_has_left() {
+    let log = &mut new_log();
+    for (path, change, replaces) in [
+        ("d/model", Change::Remove, version(9)),
+        ("d", Change::RemoveDir, Expected::Unversioned),
+        ("slow", Change::Put(content(3)), Expected::Absent),
+        ("d", Change::MakeDir, Expected::Earlier),
+    ] {
+        let new = record(log, path, change);
+        commit(log, vec![NewRecord { replaces, ..new }]);
+    }
+    let refuse = |log: &mut WriteLog, number| {
+        log.apply(&claim(log, number, NODE), 0).unwrap();
+        log.apply(&shipped(number, None), 0).unwrap();
+    };
+    // The pending directory hides the store, so the writer finds nothing.
+    let save_is_contested = |mut log: WriteLog, path: &str| {
+        let new = NewRecord {
+            replaces: Expected::Absent,
+            ..record(&log, path, Change::Put(content(20)))
+        };
+        commit(&mut log, vec![new]);
+        log.latest(path).unwrap().is_contested
+    };
+    assert!(!save_is_contested(log.clone(), "d/other"));
+    refuse(log, 1);
+    assert!(save_is_contested(log.clone(), "d/model"));
+    refuse(log, 2);
+    assert!(save_is_contested(log.clone(), "d/deep/model"));
+    assert!(!save_is_contested(log.clone(), "elsewhere"));
+}
+
+#[test]
 fn times_keep_their_order_when_records_are_released() {
     let log = &mut new_log();
     for (path, now_ms) in [("a", 1_000), ("b", 2_000), ("c", 3_000)] {

@@ -22,7 +22,7 @@ use super::sending::part_len;
 use crate::details::{Amendment, Details, is_same_content, state_of};
 use crate::failure::{Failure, Result, if_found};
 use crate::overlay::split;
-use crate::shared_dir::{check_mark, drop_foreign_owner};
+use crate::shared_dir::{check_mark, drop_foreign_owner, parent_time};
 
 /// The directory for files whose path another program has written meanwhile.
 const CONFLICTS_DIR: &str = ".millpond-conflicts";
@@ -53,13 +53,42 @@ impl Shipper {
         };
         let left = Box::pin(shipment.run()).await;
         shipment.abort_upload().await;
-        log.change(LogOp::Shipped {
-            number: record.number,
-            node,
-            left: left?,
-        })
-        .await
+        let number = record.number;
+        let is_dispensable = log.read(|log| is_dispensable(log, record));
+        let left = match left {
+            Ok(Some(left)) if is_dispensable => {
+                self.refusals.end_streak();
+                Some(left)
+            }
+            Err(error) if is_dispensable => {
+                if !Box::pin(self.refusals.is_final(&*self.store, number, &error)).await {
+                    return Err(error);
+                }
+                // A long file is refused before it is claimed.
+                shipment.lease.renew().await?;
+                tracing::warn!(path = record.path, %error, "the store refuses a change for good: it counts as a conflict");
+                None
+            }
+            left => left?,
+        };
+        log.change(LogOp::Shipped { number, node, left }).await
     }
+}
+
+/// Reports whether `record` holds up later ones, although no data is lost without it.
+fn is_dispensable(log: &WriteLog, record: &Record) -> bool {
+    let is_gone = || {
+        log.latest(&record.path)
+            .is_some_and(|it| it.change.is_removal())
+    };
+    log.is_turn_of(record)
+        && match &record.change {
+            // The next record may remove the only object with these bytes.
+            Change::Put(content) if content.source.is_some() && content.shards.is_none() => false,
+            // It was removed or renamed since. A new name is then shipped from the shards.
+            Change::Put(_) | Change::MakeDir => is_gone(),
+            _ => true,
+        }
 }
 
 impl Shipment<'_> {
@@ -119,17 +148,8 @@ impl Shipment<'_> {
             Change::MakeDir => self.make_dir().await,
             Change::RemoveDir => self.remove_dir().await,
             Change::SetAttributes => Box::pin(self.set_attributes(expected)).await,
-        };
-        // Nothing is lost without such a change, so it need not hold up later ones.
-        let is_dispensable = record.change.is_removal() || record.change == Change::SetAttributes;
-        if let Err(error) = &left
-            && is_dispensable
-            && self.shipper.refusals.is_final(self.store, error).await
-        {
-            tracing::warn!(path, %error, "the store refuses a change for good: it counts as a conflict");
-            return Ok(None);
-        }
-        let left = left?;
+        }?;
+        self.restore_parent_time().await;
         match &left {
             Some(Expected::Version(_)) => self.sync(path).await?,
             Some(Expected::Absent) => self.keep_parent().await?,
@@ -140,6 +160,23 @@ impl Shipment<'_> {
             ),
         }
         Ok(left)
+    }
+
+    /// Gives the record's directory the time of the change, in place of that of its shipping.
+    async fn restore_parent_time(&self) {
+        if !self.store.abilities().local_files {
+            return;
+        }
+        let change = AttributeChange {
+            mtime: self.shipper.log.read(|log| parent_time(log, self.record)),
+            ..AttributeChange::default()
+        };
+        let dir = split(&self.record.path).0;
+        if change.mtime.is_some()
+            && let Err(error) = self.store.set_attributes(dir, &change).await
+        {
+            tracing::debug!(dir, %error, "a directory keeps the time of shipping");
+        }
     }
 
     /// Makes the directory of a removed entry last. In an object store, removals that are shipped
@@ -369,6 +406,7 @@ impl Shipment<'_> {
                 mode: attributes.mode,
                 uid: attributes.uid,
                 gid: attributes.gid,
+                mtime: attributes.mtime,
                 xattrs: xattrs.map(|(name, value)| (name, Some(value))).collect(),
                 ..AttributeChange::default()
             };

@@ -16,7 +16,6 @@ use crate::details::Details;
 use crate::failure::{Failure, Result, if_found};
 use crate::log_copy::Begun;
 use crate::shards::Label;
-use crate::shared_dir;
 
 /// Most times that a change is planned again because others were faster.
 const MAX_RACES: usize = 1000;
@@ -96,9 +95,7 @@ impl WriteBackUfs {
         plan: impl Fn() -> BoxFuture<'a, Result<Plan>>,
     ) -> Result<()> {
         let (id, mut absent_until) = (rand::random(), None);
-        if let Err(error) = Box::pin(shared_dir::mark(&*self.store, &self.log)).await {
-            tracing::debug!(%error, "the store has no mark by which nodes recognise it");
-        }
+        Box::pin(self.check_share()).await?;
         if !self.log.is_recent() {
             self.log.refresh().await?;
         }

@@ -19,6 +19,7 @@ impl WriteBackUfs {
     ) -> Result<T> {
         self.check_writable()?;
         self.log.flush().await?;
+        Box::pin(self.check_share()).await?;
         let changed: Result<T> = change.await.map_err(Into::into);
         match &changed {
             Ok(_) => Box::pin(self.note(paths)).await?,

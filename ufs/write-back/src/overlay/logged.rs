@@ -11,6 +11,7 @@ use millpond_write_log::{Record, WriteLog, ancestors};
 
 use super::WriteBackUfs;
 use crate::details::{Amendment, is_same_content, stored_version};
+use crate::shared_dir::parent_time;
 
 /// The records of one path. They are read before the store is asked.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +20,8 @@ pub(super) struct Logged {
     pub(super) latest: Option<Arc<Record>>,
     /// The time of its file, if the store keeps only that of the upload.
     time: Option<SystemTime>,
+    /// The time of its directory, while the shipping of members changes that in the store.
+    dir_time: Option<SystemTime>,
     /// The later changes of attributes, the latest first.
     amendments: Vec<Arc<Record>>,
 }
@@ -45,7 +48,19 @@ impl Logged {
         Self {
             latest: latest.cloned(),
             time: time.map(|us| SystemTime::UNIX_EPOCH + Duration::from_micros(us)),
+            dir_time: None,
             amendments: log.amendments(path, u64::MAX).cloned().collect(),
+        }
+    }
+
+    /// Takes the time of a shared directory from `member`, the last pending record that adds or
+    /// removes one of its names, unless a later record sets the time.
+    pub(super) fn follow_member(&mut self, log: &WriteLog, member: &Record) {
+        let sets_time =
+            |it: &&Arc<Record>| Amendment::of(it).is_ok_and(|it| it.change.mtime.is_some());
+        let mut own = self.amendments.iter().filter(sets_time).chain(&self.latest);
+        if own.all(|it| it.number < member.number) {
+            self.dir_time = parent_time(log, member);
         }
     }
 
@@ -79,6 +94,9 @@ impl Logged {
         }
         for amendment in self.amendments(false) {
             amendment.apply(metadata);
+        }
+        if metadata.is_directory() {
+            metadata.mtime = self.dir_time.or(metadata.mtime);
         }
     }
 }

@@ -104,8 +104,15 @@ impl WriteBackUfs {
     pub(super) async fn find(&self, path: &str) -> Result<Found> {
         let keeps_attributes = self.store.abilities().attributes;
         let (logged, known, has_members, is_covered) = self.log.read(|log| {
+            let mut logged = Logged::of(log, path, keeps_attributes);
+            if self.store.abilities().local_files
+                && !path.is_empty()
+                && let Some(member) = changed_names(log, path).find(|it| split(&it.path).0 == path)
+            {
+                logged.follow_member(log, member);
+            }
             (
-                Logged::of(log, path, keeps_attributes),
+                logged,
                 last_known(log, path).cloned(),
                 pending_below(log, path).any(|(_, record)| !record.change.is_removal()),
                 covers(log, split(path).0),
@@ -156,7 +163,21 @@ impl WriteBackUfs {
 
     /// Lists `dir` as programs see it.
     pub(super) async fn shown_entries(&self, dir: &str) -> Result<EntryStream> {
-        let logged = self.logged_below(dir, |name| !name.contains('/'));
+        let mut logged = self.logged_below(dir, |name| !name.contains('/'));
+        if self.store.abilities().local_files {
+            self.log.read(|log| {
+                let mut seen = HashSet::new();
+                for member in changed_names(log, dir) {
+                    if let Some(name) = below(dir, split(&member.path).0)
+                        && !name.contains('/')
+                        && seen.insert(name)
+                    {
+                        let subdir = logged.entry(name.to_owned()).or_default();
+                        subdir.follow_member(log, member);
+                    }
+                }
+            });
+        }
         let has_mark = dir.is_empty() && self.store.abilities().local_files;
         let show = move |mut page: Vec<UfsEntry>| {
             page.retain(|entry| !(has_mark && entry.name.starts_with(MARK_FILE)));
@@ -283,6 +304,17 @@ pub(super) fn pending_below<'a>(
         log.latest(&record.path)
             .is_some_and(|latest| latest.number == record.number)
     })
+}
+
+/// Returns the pending records that add or remove names, the latest first; or none, if nothing
+/// below `dir` has a record.
+fn changed_names<'a>(
+    log: &'a WriteLog,
+    dir: &str,
+) -> impl Iterator<Item = &'a Arc<Record>> + use<'a> {
+    let pending = log.paths_below(dir).next().map(|_| log.pending().rev());
+    let pending = pending.into_iter().flatten();
+    pending.filter(|it| it.change != Change::SetAttributes)
 }
 
 /// Reports whether the log alone says what is in `dir`: that or a directory above it is yet to be

@@ -1,9 +1,10 @@
 //! A store that is a directory, with nodes that lack the share or the rights of root.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use super::fixture::{Fixture, NODES, Tree, assert_same, read_tree, save, tree_of};
 use crate::cli::support::mount_fixture::{MILLPOND, wait_for};
@@ -108,5 +109,83 @@ fn nothing_is_shipped_into_the_bare_mount_point() {
     assert_same(
         &stored(&store),
         &tree_of(&[("first", b"1"), ("second", b"2")]),
+    );
+}
+
+#[test]
+fn a_writer_without_the_share_is_refused_whether_it_comes_first_or_later() {
+    if !rustix::process::geteuid().is_root() {
+        return millpond_s3_fixture::skip("a mount namespace needs root");
+    }
+    let Some((pond, store)) = start() else {
+        return;
+    };
+    let bare = pond.path("bare");
+    fs::create_dir(&bare).unwrap();
+    let assert_is_refused = || {
+        let script = r#"mount --bind "$1" "$2" && exec "$3" fs mkdir /data/lost"#;
+        let output = Command::new("unshare")
+            .args(["--mount", "sh", "-c", script, "sh"])
+            .args([bare.as_path(), store.as_path(), Path::new(MILLPOND)])
+            .env("MILLPOND_COORDINATOR", pond.addrs.join(","))
+            .output()
+            .unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("mount the share"), "{output:?}");
+    };
+    assert_is_refused();
+    save(pond.at("model"), b"1").unwrap();
+    assert_is_refused();
+    pond.flush();
+    assert_same(&stored(&store), &tree_of(&[("model", b"1")]));
+    assert_same(&read_tree(&bare), &Tree::new());
+}
+
+#[test]
+fn a_refused_file_blocks_shipping_only_until_it_is_renamed_or_removed() {
+    if !rustix::process::geteuid().is_root() {
+        return millpond_s3_fixture::skip("a directory of another user needs root");
+    }
+    let Some((pond, store)) = start() else {
+        return;
+    };
+    fs::create_dir(store.join("theirs")).unwrap();
+    chmod(store.join("theirs"), 0o755);
+    chown(store.join("theirs"), Some(1234), Some(1234)).unwrap();
+    pond.run(&["fs", "refresh", "/data"]);
+    save(pond.at("theirs/model"), b"1").unwrap();
+    save(pond.at("later"), b"2").unwrap();
+    wait_for("the refusal", || !pond.log()["blocked"].is_null());
+    fs::rename(pond.at("theirs/model"), pond.at("model")).unwrap();
+    pond.flush();
+    let left = tree_of(&[("theirs/", b""), ("model", b"1"), ("later", b"2")]);
+    assert_same(&stored(&store), &left);
+    assert_eq!(pond.log()["conflicts"], 1);
+}
+
+#[test]
+fn directories_keep_their_times_when_their_members_are_shipped() {
+    let Some((mut pond, store)) = start() else {
+        return;
+    };
+    let reader = pond.mount("reader");
+    let time = |dir: &Path| fs::metadata(dir).unwrap().modified().unwrap();
+    let old = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000);
+    for dir in ["step", "copied"] {
+        fs::create_dir(pond.at(dir)).unwrap();
+        fs::create_dir(pond.at(dir).join("rank")).unwrap();
+    }
+    let copied = fs::File::open(pond.at("copied")).unwrap();
+    copied.set_modified(old).unwrap();
+    let saved = SystemTime::now();
+    pond.run(&["fs", "refresh", "/data"]);
+    let shown = time(&reader.join("step"));
+    assert!(old < shown && shown <= saved);
+    assert_eq!(time(&reader.join("copied")), old);
+
+    pond.flush();
+    assert_eq!(
+        [time(&store.join("step")), time(&store.join("copied"))],
+        [shown, old]
     );
 }

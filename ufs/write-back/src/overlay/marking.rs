@@ -1,0 +1,91 @@
+//! A writer's proof that it has the shared directory, and not the bare mount point.
+
+use std::time::Duration;
+
+use futures::future::{join_all, ready};
+use millpond_proto::ErrorKind;
+use millpond_proto::wire::query::decode;
+use millpond_write_log::LogOp;
+use tokio::time::timeout;
+
+use super::WriteBackUfs;
+use super::outage::Answer;
+use crate::cluster::NodeCall;
+use crate::failure::{Failure, Result};
+use crate::shared_dir::{has_mark, lacks_mark, remove_mark, set_mark};
+
+/// Most nodes that are asked whether they find a new mark, and the time for their answers.
+const MAX_ASKED: usize = 9;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The marks that one writer knows.
+#[derive(Debug, Default)]
+pub(super) struct Marks {
+    /// The one that it leaves as the first writer. It is random, so that two first writers cannot
+    /// make two directories valid.
+    own: Option<u64>,
+    /// The one that it has found on its store.
+    found: Option<u64>,
+}
+
+impl WriteBackUfs {
+    /// Refuses changes if the store is another directory than the one that the log means. Marks
+    /// the store if the log names no mark. A store that does not answer passes.
+    pub(super) async fn check_share(&self) -> Result<()> {
+        let store = &*self.store;
+        if !store.abilities().local_files {
+            return Ok(());
+        }
+        let mut marks = self.marks.lock().await;
+        if self.named_mark().is_none() {
+            let own = *marks.own.get_or_insert_with(rand::random);
+            match set_mark(store, own).await {
+                Ok(()) => self.propose_mark(own).await?,
+                Err(error) => tracing::debug!(%error, "the store cannot be marked"),
+            }
+        }
+        let Some(id) = self.named_mark().filter(|id| marks.found != Some(*id)) else {
+            return Ok(());
+        };
+        match self.ask(has_mark(store, id), ready(Some(()))).await {
+            Answer::Store(Ok(true)) => marks.found = Some(id),
+            Answer::Store(Ok(false)) => return Err(lacks_mark(store, id)),
+            Answer::Store(Err(_)) | Answer::LastKnown(()) => {}
+        }
+        Ok(())
+    }
+
+    fn named_mark(&self) -> Option<u64> {
+        self.log.read(|log| log.header().store_mark)
+    }
+
+    /// Has the log name the mark `id`, unless most of the nodes that answer do not find it.
+    async fn propose_mark(&self, id: u64) -> Result<()> {
+        let mut calls = Vec::new();
+        for node in self.cluster.running_nodes().into_iter().take(MAX_ASKED) {
+            let call = self
+                .cluster
+                .call(node, self.log.mount, NodeCall::HasMark(id), None);
+            calls.push(timeout(ANSWER_TIMEOUT, call));
+        }
+        let mut lead = 0_i32;
+        for answer in join_all(calls).await.into_iter().flatten().flatten() {
+            lead += decode::<bool>(&answer).map_or(0, |has_it| if has_it { 1 } else { -1 });
+        }
+        if lead < 0 {
+            remove_mark(&*self.store, id).await;
+            let cause = format!(
+                "{} is another directory on this host than on most cache nodes: mount the share",
+                self.store.uri()
+            );
+            return Err(Failure::new(ErrorKind::Invalid, cause));
+        }
+        if let Err(error) = self.log.change(LogOp::MarkStore(id)).await {
+            tracing::debug!(%error, "the log names no mark by which nodes recognise the store");
+        }
+        if self.named_mark().is_some_and(|named| named != id) {
+            remove_mark(&*self.store, id).await;
+        }
+        Ok(())
+    }
+}
