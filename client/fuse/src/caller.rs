@@ -224,6 +224,23 @@ pub(crate) fn has_as_output(tid: u32, ino: u64, name: &str) -> bool {
     tid != 0 && proc_shows_our_pids() && (is_it(1) || is_it(2))
 }
 
+/// Reports whether the thread `tid` is seen to have a shared, writable mapping of a file with the
+/// number `ino`, on any file system. Blocks while its process changes its mappings.
+pub(crate) fn maps_for_writing(tid: u32, ino: u64) -> bool {
+    if tid == 0 || !proc_shows_our_pids() {
+        return false;
+    }
+    let maps = std::fs::read(format!("/proc/{tid}/maps")).unwrap_or_default();
+    String::from_utf8_lossy(&maps).lines().any(|line| {
+        // The fields are the addresses, rights, offset, device and inode.
+        let mut fields = line.split(' ');
+        (fields.nth(1)).is_some_and(|rights| rights.contains('w') && rights.ends_with('s'))
+            && fields
+                .nth(2)
+                .is_some_and(|number| number.parse() == Ok(ino))
+    })
+}
+
 /// Reports whether `status` shows a pending SIGKILL.
 fn has_kill(status: &str) -> bool {
     bits(status, "SigPnd:").is_some_and(|pending| pending & KILL != 0)

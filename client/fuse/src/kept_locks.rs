@@ -25,6 +25,8 @@ pub(crate) struct HeldLocks {
     pub(crate) locks: Vec<Lock>,
     /// Each owner, and the handle through which it has last taken a lock.
     pub(crate) handles: Vec<(u64, u64)>,
+    /// The owners that have one lock in both families, because their system call could not be seen.
+    pub(crate) undecided: Vec<u64>,
 }
 
 /// The locks of a file in the shared records, with the end of their lease.
@@ -37,8 +39,41 @@ impl HeldLocks {
         others.find(|held| locks_conflict(held, wanted))
     }
 
+    /// Adds `locks`, which are one request through the handle `fh` in each family that it may have.
+    pub(crate) fn take(&mut self, locks: &[Lock], fh: u64) {
+        match locks {
+            [lock] => self.decide(lock.owner, lock.family),
+            [lock, ..] if self.locks.iter().all(|held| held.owner != lock.owner) => {
+                self.undecided.push(lock.owner);
+            }
+            _ => {}
+        }
+        for lock in locks {
+            self.add(lock.clone(), fh);
+        }
+    }
+
+    /// Releases `range` for `owner` in `family`; all its locks if the family is unknown. `flock` and
+    /// `F_OFD_SETLK` on one descriptor have the same owner.
+    pub(crate) fn release(&mut self, owner: u64, family: Option<LockFamily>, range: LockRange) {
+        let Some(family) = family else {
+            return self.remove_owners(|known, _| known == owner);
+        };
+        self.decide(owner, family);
+        self.remove(owner, family, range);
+    }
+
+    /// Removes the lock that `owner` has got while it was unknown that it uses `family`.
+    fn decide(&mut self, owner: u64, family: LockFamily) {
+        if self.undecided.contains(&owner) {
+            self.undecided.retain(|known| *known != owner);
+            self.locks
+                .retain(|held| held.owner != owner || held.family == family);
+        }
+    }
+
     /// Adds `lock`, which is taken through the handle `fh`, in place of what its owner has there.
-    pub(crate) fn add(&mut self, mut lock: Lock, fh: u64) {
+    fn add(&mut self, mut lock: Lock, fh: u64) {
         let (owner, family, kind, range) = (lock.owner, lock.family, lock.kind, lock.range);
         self.remove(owner, family, range);
         let joins = |held: &mut Lock| {
@@ -53,7 +88,7 @@ impl HeldLocks {
     }
 
     /// Removes what `owner` holds of `range` in `family`.
-    pub(crate) fn remove(&mut self, owner: u64, family: LockFamily, range: LockRange) {
+    fn remove(&mut self, owner: u64, family: LockFamily, range: LockRange) {
         let is_cut = |held: &mut Lock| {
             (held.owner, held.family) == (owner, family) && held.range.overlaps(range)
         };
@@ -73,6 +108,7 @@ impl HeldLocks {
     pub(crate) fn remove_owners(&mut self, goes: impl Fn(u64, u64) -> bool) {
         for (owner, _) in self.handles.extract_if(.., |it| goes(it.0, it.1)) {
             self.locks.retain(|held| held.owner != owner);
+            self.undecided.retain(|known| *known != owner);
         }
     }
 }
@@ -143,6 +179,7 @@ impl KeptLocks {
                 client: RandomState::new().hash_one(ino),
                 locks: Vec::new(),
                 handles: Vec::new(),
+                undecided: Vec::new(),
             },
         }
     }
@@ -321,6 +358,29 @@ mod tests {
         assert_eq!(held.locks, [lock(1, LockKind::Shared, 0, 29)]);
         held.remove(1, LockFamily::Fcntl, LockRange::WHOLE);
         assert!(held.locks.is_empty() && held.handles.is_empty());
+    }
+
+    #[test]
+    fn an_unlock_releases_its_own_family_and_what_was_taken_in_doubt() {
+        let LockRange { first, last } = LockRange::WHOLE;
+        let both = [LockFamily::Fcntl, LockFamily::Flock].map(|family| Lock {
+            family,
+            ..lock(1, LockKind::Exclusive, first, last)
+        });
+        for (released, kept) in [(0, 1), (1, 0)] {
+            let (mut held, family) = (KeptLocks::new(None).held(2), Some(both[released].family));
+            held.take(&both, 7);
+            held.release(1, family, LockRange::WHOLE);
+            assert!(held.locks.is_empty() && held.handles.is_empty());
+
+            held.take(&both[..1], 7);
+            held.take(&both[1..], 7);
+            held.take(&[lock(1, LockKind::Exclusive, 0, 9)], 7);
+            held.release(1, family, LockRange::WHOLE);
+            assert_eq!(held.locks, both[kept..=kept]);
+            held.release(1, None, LockRange::WHOLE);
+            assert!(held.locks.is_empty() && held.handles.is_empty());
+        }
     }
 
     #[test]

@@ -9,6 +9,10 @@ CREATE TABLE stores (
     location TEXT   NOT NULL
 ) WITHOUT ROWID;
 
+-- Exactly one row: the number of sessions and backups so far. An older copy has a smaller one.
+CREATE TABLE history (step BIGINT NOT NULL);
+INSERT INTO history VALUES (0);
+
 -- Heartbeats that a process has found outdated, and when. The database was up then.
 CREATE TABLE silent_sessions (
     session   BIGINT NOT NULL REFERENCES sessions ON DELETE CASCADE,

@@ -21,6 +21,7 @@ use crate::blocks::private;
 use crate::database::{Access, blocking, nanos, unpack_time};
 use crate::extents::{len, split};
 use crate::failure::{Failure, Result};
+use crate::ownership::history;
 use dump::in_temporary_file;
 pub use restore::{RestoreOptions, restore};
 
@@ -160,6 +161,7 @@ async fn make(volume: &Volume) -> Result<Backup> {
         )
     });
     noted.await?;
+    history::advance(volume).await;
     for old in names(store).await?.into_iter().rev().skip(KEPT) {
         match store.remove_member(&path_of(&old)).await {
             Err(error) if error.kind() == ErrorKind::NotFound => {}

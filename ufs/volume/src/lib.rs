@@ -7,7 +7,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `descriptor`, `format`, `volume` | `volume.json`; making a volume; opening it |
-//! | `ownership` | the store to which a database belongs |
+//! | `ownership` | the store to which a database belongs, and its older copies |
 //! | `database`, `schema.sql`, `additions.sql` | connections and transactions; the tables |
 //! | `inodes`, `lookup`, `names`, `extents`, `slices` | the rows, and their changes within a transaction |
 //! | `blocks`, `reading`, `upload` | the objects; reads of a version; new versions |

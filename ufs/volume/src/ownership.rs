@@ -1,7 +1,9 @@
 //! A database belongs to one store. A copy of that store has the same `volume.json`, but a process
 //! that used it would put blocks where no other process looks for them.
 
+pub(crate) mod history;
 mod location;
+mod probe;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use crate::failure::{Failure, Result};
 use crate::volume::{Stores, store_uri};
 use crate::{CheckOptions, StoreOptions, Volume, backup, session};
 use location::Location;
+pub(crate) use probe::{Relation, relation};
 
 /// The relation of a database to the store through which it was opened.
 pub(crate) enum Ownership {
@@ -23,12 +26,13 @@ pub(crate) enum Ownership {
     Own { row: i64, is_outdated: bool },
     /// The database is new or of release 0.4.0, and knows no store yet.
     Unbound,
-    /// The database belongs to the store that `other` describes.
-    Foreign { other: String, may_be_alias: bool },
+    /// The database belongs to the store that `other` describes. With `has_known_mark`, this one
+    /// differs from it only by lacking the last backup.
+    Foreign { other: String, has_known_mark: bool },
 }
 
-/// Compares the store of `volume` with those that its database knows. Changes nothing.
-pub(crate) async fn examine(volume: &Volume) -> Result<Ownership> {
+/// Returns the rows of `stores`.
+async fn known_stores(volume: &Volume) -> Result<Vec<(i64, Location)>> {
     let known = volume.database.transact(Access::LookUp, |tx| {
         let rows: Vec<(i64, String)> =
             tx.rows("SELECT id, location FROM stores ORDER BY id", ())?;
@@ -37,7 +41,13 @@ pub(crate) async fn examine(volume: &Volume) -> Result<Ownership> {
             .map(parse)
             .collect::<Result<Vec<(i64, Location)>>>()
     });
-    let (known, here) = (known.await?, Location::find(&*volume.plain).await?);
+    known.await
+}
+
+/// Compares the store of `volume` with those that its database knows. Changes nothing.
+pub(crate) async fn examine(volume: &Volume) -> Result<Ownership> {
+    let known = known_stores(volume).await?;
+    let here = Location::find(&*volume.plain).await?;
     let mut same = None;
     if let Some(here) = &here {
         for (row, place) in known.iter().filter(|(_, place)| here.is_same(place)) {
@@ -61,10 +71,9 @@ pub(crate) async fn examine(volume: &Volume) -> Result<Ownership> {
         Some((_, place)) => format!("the store that it has known at {}", place.uri),
         None => "a store with a later backup".to_owned(),
     };
-    let is_like = |here: Location| known.iter().any(|(_, place)| here.may_be_alias(place));
     Ok(Ownership::Foreign {
         other,
-        may_be_alias: here.is_some_and(is_like),
+        has_known_mark: same.is_some(),
     })
 }
 
@@ -80,10 +89,19 @@ async fn contains_database(volume: &Volume) -> Result<bool> {
     .await
 }
 
-/// Refuses a store that is not that of the database, and otherwise ties the process to both. A
-/// database that knows no store gets this one.
+/// Refuses a store that is not that of the database, and an older copy of the database. Otherwise
+/// ties the process to both. A database that knows no store gets this one.
 pub(crate) async fn bind(volume: &Volume) -> Result<()> {
     let mut found = examine(volume).await?;
+    if !matches!(found, Ownership::Foreign { .. }) {
+        match history::check(volume).await {
+            // It is checked again before a block is deleted.
+            Err(Failure::Store(error)) => {
+                tracing::warn!(%error, "the database may be an older copy")
+            }
+            checked => checked?,
+        }
+    }
     if volume.is_writable {
         match record(volume, &found).await {
             // Another process may have been faster.
@@ -101,8 +119,8 @@ pub(crate) async fn bind(volume: &Volume) -> Result<()> {
             return Err(Failure::invalid(format!(
                 "this is a copy of the volume, or it has moved: its database belongs to {other}. \
                  `millpond volume restore {0} --database NEW` makes a copy a volume of its own. \
-                 After a move run `millpond volume adopt {0}`, and add --alias if this is another \
-                 way to the very same objects",
+                 After a move, or if store-mark was rewritten, run `millpond volume adopt {0}`; add \
+                 --alias if this is another way to the very same objects",
                 volume.uri()
             )));
         }
@@ -147,7 +165,8 @@ pub(crate) async fn unbind_all(volume: &Volume) -> Result<()> {
 pub struct AdoptOptions {
     /// The URI is a further way to the same objects, so the known ones stay valid.
     pub alias: bool,
-    /// Adopts the store also while the volume is mounted, or if a check finds problems.
+    /// Adopts the store also while the volume is mounted, if a check finds problems, if an alias
+    /// cannot be verified, or if the database is an older copy.
     pub force: bool,
 }
 
@@ -155,8 +174,8 @@ pub struct AdoptOptions {
 /// counts as a copy from then on.
 ///
 /// # Errors
-/// Refused as `InUse` while the former store is mounted; `Invalid` if the new one lacks blocks; the
-/// errors of [`Volume::open`].
+/// Refused as `InUse` while the former store is mounted; `Invalid` if the new one lacks blocks,
+/// or is no alias; the errors of [`Volume::open`].
 pub fn adopt<'a>(
     uri: &'a str,
     options: &'a StoreOptions,
@@ -168,8 +187,21 @@ pub fn adopt<'a>(
         let adopted = async {
             let address = stores.address(None, options, &context)?;
             let volume = Arc::new(stores.attach(address, &context).await?);
-            if !matches!(examine(&volume).await?, Ownership::Own { .. }) {
+            let found = examine(&volume).await?;
+            if !settings.force {
+                history::check(&volume).await?;
+            }
+            if let Ownership::Foreign { has_known_mark, .. } = found
+                && settings.alias
+            {
+                let relation = Box::pin(relation(&volume, options, &context)).await?;
+                check_alias(relation, has_known_mark || settings.force)?;
+            }
+            if !matches!(found, Ownership::Own { .. }) {
                 enter_store(&volume, settings).await?;
+            }
+            if settings.force {
+                history::overtake(&volume).await?;
             }
             bind(&volume).await.map(|()| volume)
         };
@@ -177,6 +209,21 @@ pub fn adopt<'a>(
             .await
             .map_err(|failure| failure.at(UfsOp::Open, &stores.uri()))
     })
+}
+
+/// Refuses a copy as an alias, and also a doubtful one unless it `is_trusted`.
+fn check_alias(relation: Relation, is_trusted: bool) -> Result<()> {
+    match relation {
+        Relation::Copy => Err(Failure::invalid(
+            "it is a copy and no alias: an object written here does not show in the known store. \
+             Use `millpond volume restore`, or after a move leave out --alias",
+        )),
+        Relation::Unknown if !is_trusted => Err(Failure::invalid(
+            "it cannot be compared with the known store from here; give --force if both are the \
+             very same objects",
+        )),
+        _ => Ok(()),
+    }
 }
 
 async fn enter_store(

@@ -15,6 +15,7 @@ use tokio_util::task::TaskTracker;
 use crate::Volume;
 use crate::database::{Access, Transaction, nanos};
 use crate::failure::{Failure, Result};
+use crate::ownership::history;
 use crate::slices::{self, SliceId};
 use crate::worker::{Task, Worker};
 
@@ -148,6 +149,9 @@ pub(crate) struct SessionTasks {
 impl SessionTasks {
     /// Begins the session of `volume`, and its heartbeats.
     pub(crate) async fn start(volume: &Arc<Volume>) -> Result<Self> {
+        if volume.is_writable {
+            history::advance(volume).await;
+        }
         heartbeat(Arc::clone(volume)).await?;
         let tasks = Self {
             volume: Arc::clone(volume),

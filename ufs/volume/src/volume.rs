@@ -106,10 +106,11 @@ impl Volume {
         Ok(volume)
     }
 
-    /// Fails if a backup was restored into another database, which then owns the blocks.
+    /// Fails if a backup was restored into another database, or a later copy of this one is in use.
+    /// That one then owns the blocks.
     pub(crate) async fn check_ownership(&self) -> Result<()> {
         if Descriptor::read(&*self.plain).await?.text()? == self.descriptor.text()? {
-            return Ok(());
+            return ownership::history::check(self).await;
         }
         let cause =
             "volume.json has changed, so no block is deleted and no backup made; mount it again";

@@ -69,18 +69,17 @@ pub(super) async fn change_lock(
 ) -> Result<(), Errno> {
     let (open, range) = (mount.file(wanted.fh)?, wanted.range()?);
     check_not_lost(mount, wanted)?;
-    let unlock = |held: &mut HeldLocks| match range {
-        LockRange::WHOLE => held.remove_owners(|owner, _| owner == wanted.owner),
-        _ => {
-            note_fcntl(held, wanted.owner);
-            held.remove(wanted.owner, LockFamily::Fcntl, range);
-        }
+    let family = match range {
+        LockRange::WHOLE => caller::lock_family(wanted.tid).await,
+        _ => Some(LockFamily::Fcntl),
     };
+    Box::pin(collect_mapped_writes(mount, &open, wanted)).await;
+    let unlock = |held: &mut HeldLocks| held.release(wanted.owner, family, range);
     let Some(kind) = wanted.kind()? else {
         return commit_and_unlock(mount, &open, unlock).await;
     };
     commit(mount, &open).await?;
-    let families = families_of(mount, wanted, range).await.iter();
+    let families = families_of(mount, wanted, family).iter();
     let locks: Vec<Lock> = families
         .map(|it| lock_of(wanted, *it, kind))
         .collect::<Result<_, _>>()?;
@@ -179,12 +178,13 @@ fn ended_lease() -> Arc<LockLease> {
     Arc::new(LockLease::until(Duration::ZERO))
 }
 
-/// Returns the families in which a lock of `range` is taken.
-async fn families_of(mount: &MountState, wanted: LockRequest, range: LockRange) -> LockFamilies {
-    if range != LockRange::WHOLE {
-        return FCNTL;
-    }
-    match caller::lock_family(wanted.tid).await {
+/// Returns the families in which a lock is taken, given the `family` of its call if that is known.
+fn families_of(
+    mount: &MountState,
+    wanted: LockRequest,
+    family: Option<LockFamily>,
+) -> LockFamilies {
+    match family {
         Some(LockFamily::Flock) => FLOCK,
         Some(LockFamily::Fcntl) => FCNTL,
         None => {
@@ -202,12 +202,21 @@ async fn families_of(mount: &MountState, wanted: LockRequest, range: LockRange) 
     }
 }
 
-/// Removes the `flock` lock that `owner` has got while it was unknown that it uses `fcntl`.
-fn note_fcntl(held: &mut HeldLocks, owner: u64) {
-    let is_whole =
-        |it: &Lock| (it.owner, it.family, it.range) == (owner, LockFamily::Fcntl, LockRange::WHOLE);
-    if held.locks.iter().any(is_whole) {
-        held.remove(owner, LockFamily::Flock, LockRange::WHOLE);
+/// Has the kernel send the pages that the holder of an exclusive lock has changed through a mapping.
+/// That drops all pages of the file, so it is done only for a caller that is seen to map it.
+async fn collect_mapped_writes(mount: &Arc<MountState>, open: &FuseFile, wanted: LockRequest) {
+    let (ino, tid) = (open.ino, wanted.tid);
+    let is_exclusive = |it: &Lock| (it.owner, it.kind) == (wanted.owner, LockKind::Exclusive);
+    if open.draft().is_none_or(|draft| draft.inode().is_none())
+        || !mount.kept_locks.held(ino).locks.iter().any(is_exclusive)
+    {
+        return;
+    }
+    let maps = mount.spawn_blocking(move || caller::maps_for_writing(tid, ino));
+    if maps.await.unwrap_or(false) {
+        // The kernel waits for its writes, which need nothing that a lock request holds here.
+        let dropped = invalidation::drop_pages(mount, ino);
+        let _ = mount.ending.run_until_cancelled(dropped).await;
     }
 }
 
@@ -241,7 +250,7 @@ async fn take(
         if std::mem::take(&mut is_first) && fcntl.is_none() {
             // As in Linux, a `flock` that is converted goes first, so that two cannot wait for each other.
             unlock(mount, open, |held| {
-                held.remove(wanted.owner, LockFamily::Flock, LockRange::WHOLE)
+                held.release(wanted.owner, Some(LockFamily::Flock), LockRange::WHOLE);
             })
             .await?;
         }
@@ -278,12 +287,7 @@ async fn try_take(
         return Ok(false);
     }
     let was_locked = !held.locks.is_empty();
-    for lock in locks {
-        if lock.range != LockRange::WHOLE {
-            note_fcntl(&mut held, lock.owner);
-        }
-        held.add(lock.clone(), wanted.fh.0);
-    }
+    held.take(locks, wanted.fh.0);
     if held.locks.len() > MAX_LOCKS {
         return Err(Errno::ENOLCK);
     }

@@ -358,6 +358,33 @@ fn one_read_returns_all_that_another_host_has_appended() {
 }
 
 #[test]
+fn an_unlock_stores_what_was_written_through_a_mapping() {
+    // Not in this process: its `munmap` would wait for the mounts, and keep them from mapping memory.
+    const SCRIPT: &str = "import fcntl, mmap, os, sys
+files = [os.open(path, os.O_RDWR) for path in sys.argv[1:]]
+maps = [mmap.mmap(file, 6) for file in files]
+for at in range(6):
+    lock = fcntl.flock if at < 3 else fcntl.lockf
+    lock(files[at % 2], fcntl.LOCK_EX)
+    maps[at % 2][at] = ord('0') + at
+    lock(files[at % 2], fcntl.LOCK_UN)";
+    if Command::new("python3").arg("--version").output().is_err() {
+        return skip("there is no python3");
+    }
+    let volume = TestVolume::format(false);
+    let Some(hosts) = volume.two_trusting_hosts() else {
+        return;
+    };
+    fs::write(hosts[0].path("f"), "......").unwrap();
+    let mut python = Command::new("python3");
+    python
+        .args(["-c", SCRIPT])
+        .args(hosts.each_ref().map(|host| host.path("f")));
+    assert!(python.status().unwrap().success());
+    assert_eq!(text(&hosts[0], "f"), "012345");
+}
+
+#[test]
 fn a_hole_of_a_terabyte_is_made_and_found_at_once() {
     const END: u64 = 1 << 40;
     for volume in TestVolume::all() {

@@ -14,7 +14,7 @@ use super::{Backup, names, path_of};
 use crate::database::{Access, Database, Transaction};
 use crate::descriptor::{DESCRIPTOR, Descriptor, new_id};
 use crate::failure::{Failure, Result};
-use crate::ownership::{self, Ownership};
+use crate::ownership::{self, Ownership, Relation};
 use crate::volume::{Stores, store_uri};
 use crate::{DatabaseAddress, StoreOptions, Volume, session};
 
@@ -74,7 +74,7 @@ pub fn restore<'a>(
 }
 
 /// Returns the volume with its old database; `None` if that is lost, or belongs to another store.
-/// Unless it is `forced`, fails if processes use it.
+/// Unless it is `forced`, fails if processes use it and this store is not proved to be a copy.
 async fn find_old(
     stores: &Stores,
     options: &StoreOptions,
@@ -88,9 +88,14 @@ async fn find_old(
         let examined = async {
             let address = stores.address(None, options, context)?;
             let old = stores.attach(address, context).await?;
-            ownership::examine(&old).await.map(|found| (old, found))
+            let is_own = !matches!(ownership::examine(&old).await?, Ownership::Foreign { .. });
+            if is_own {
+                // An older copy does not know the sessions of the later one.
+                ownership::history::check(&old).await?;
+            }
+            Ok::<_, Failure>((old, is_own))
         };
-        let (old, found) = match examined.await {
+        let (old, is_own) = match examined.await {
             Err(Failure::Lost(..) | Failure::Other(ErrorKind::Corrupt, _)) => continue,
             Err(failure) => {
                 return Err(failure.with_hint(
@@ -99,14 +104,20 @@ async fn find_old(
             }
             Ok(examined) => examined,
         };
-        let (is_own, may_be_own) = match found {
-            Ownership::Foreign { may_be_alias, .. } => (false, may_be_alias),
-            _ => (true, true),
-        };
-        if may_be_own && !forced {
+        if !forced {
             let lease = old.lease;
             let unused = move |tx: &Transaction<'_>| session::check_unused(tx, lease);
-            old.database.transact(Access::LookUp, unused).await?;
+            match old.database.transact(Access::LookUp, unused).await {
+                Err(Failure::Refused(refusal, cause)) if !is_own => {
+                    if Box::pin(ownership::relation(&old, options, context)).await?
+                        != Relation::Copy
+                    {
+                        let cause = format!("this may be the original and no copy, and {cause}");
+                        return Err(Failure::Refused(refusal, cause));
+                    }
+                }
+                checked => checked?,
+            }
         }
         return Ok(is_own.then_some(old));
     }

@@ -112,13 +112,6 @@ impl Location {
                 _ => self.uri == other.uri,
             }
     }
-
-    /// Reports whether both may be one store under two names, such as a bucket and its access point.
-    pub(super) fn may_be_alias(&self, other: &Self) -> bool {
-        let second = |it: &Self| it.marked.map(|time| time / SECOND);
-        (self.directory.is_none() || other.directory.is_none())
-            && agree(second(self), second(other))
-    }
 }
 
 fn agree<T: PartialEq>(a: Option<T>, b: Option<T>) -> bool {

@@ -56,9 +56,14 @@ async fn held_versions_keep_their_bytes_beside_patches_compaction_and_collection
         );
         assert!(read.await.unwrap() == bytes, "{:?}", file.version);
     }
-    rig.volume.compact().await.unwrap();
-    rig.volume.collect_garbage().await.unwrap();
-    assert!(rig.stored_bytes() <= 2 * model.len() as u64);
+    // Packs shrink only after a collection has released their slices.
+    for _ in 0..2 {
+        rig.volume.compact().await.unwrap();
+        rig.volume.collect_garbage().await.unwrap();
+    }
+    // Half of a pack may be unused, and half of each slice in it.
+    let (stored, size) = (rig.stored_bytes(), model.len() as u64);
+    assert!(stored <= 4 * size, "{stored} bytes for {size}");
     assert_eq!(rig.check(false).await, "");
 }
 

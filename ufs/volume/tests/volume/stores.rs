@@ -19,6 +19,9 @@ use super::support::{
 
 over_both_databases!(
     a_copy_is_refused_until_it_is_restored_and_the_original_goes_on,
+    a_mounted_original_that_looks_like_a_copy_is_not_restored,
+    a_copy_is_no_alias,
+    an_older_copy_of_the_database_is_refused_until_it_is_adopted,
     a_directory_keeps_its_volume_under_other_names,
     a_moved_store_is_adopted_once_it_is_whole_and_unused,
     a_process_that_outlives_a_restore_in_place_writes_nothing,
@@ -117,6 +120,87 @@ async fn a_copy_is_refused_until_it_is_restored_and_the_original_goes_on(server:
     );
 }
 
+async fn a_mounted_original_that_looks_like_a_copy_is_not_restored(server: Server) {
+    let (dir, volume) = format_directory(server).await;
+    let original = open(volume.uri(), NONE).await.unwrap();
+    volume.back_up().await.unwrap();
+    let last = volume.back_up().await.unwrap().name;
+    let (store, database) = (dir.path().join("s"), Some(new_database(server, &dir)));
+    let restore_at = async |name| restore(&uri_of(&dir, name), NONE, database.clone(), false).await;
+
+    fs::remove_file(store.join("backups").join(last)).unwrap();
+    std::os::unix::fs::symlink("s", dir.path().join("link")).unwrap();
+    assert_fails(restore_at("link").await, "still uses");
+    fs::copy(store.join("store-mark"), store.join("new")).unwrap();
+    fs::rename(store.join("new"), store.join("store-mark")).unwrap();
+    for name in ["s", "link"] {
+        assert_fails(restore_at(name).await, "still uses");
+    }
+    put(&*original, "f").await.unwrap();
+    original.inodes().unwrap().close().await;
+    adopt(volume.uri(), false, true).await.unwrap();
+    assert_whole(volume.uri(), "f").await;
+}
+
+async fn a_copy_is_no_alias(server: Server) {
+    let (dir, volume) = format_directory(server).await;
+    put_at(volume.uri(), "f").await;
+    copy(&dir, "-a", "copy");
+    let entries = || fs::read_dir(dir.path().join("copy")).unwrap().count();
+    let (uri, before) = (uri_of(&dir, "copy"), entries());
+    for force in [false, true] {
+        assert_fails(adopt(&uri, true, force).await, "no alias");
+    }
+    assert_eq!(entries(), before);
+    // As on a host that lacks the first mount point.
+    fs::rename(dir.path().join("s"), dir.path().join("elsewhere")).unwrap();
+    assert_fails(adopt(&uri, true, false).await, "cannot be compared");
+    adopt(&uri, true, true).await.unwrap();
+    assert_whole(&uri, "f").await;
+}
+
+async fn an_older_copy_of_the_database_is_refused_until_it_is_adopted(server: Server) {
+    let (dir, volume) = format_directory(server).await;
+    let (uri, database) = (uri_of(&dir, "s"), volume.status().await.unwrap().database);
+    put_at(&uri, "f").await;
+    drop(volume);
+    let older = match server {
+        Some(server) => {
+            let name = database.rsplit('/').next().unwrap();
+            let clone = format!("CREATE DATABASE {name}_older TEMPLATE {name} OWNER pond");
+            wait_for("its clone", async || server.sql("postgres", &clone).is_ok()).await;
+            format!("{database}_older")
+        }
+        None => {
+            let (older, file) = (
+                format!("{database}-older"),
+                rusqlite::Connection::open(&database),
+            );
+            file.unwrap().execute("VACUUM INTO ?1", [&older]).unwrap();
+            let file = rusqlite::Connection::open(&older).unwrap();
+            file.execute_batch("PRAGMA journal_mode = WAL").unwrap();
+            older
+        }
+    };
+    let older: StoreOptions = [("database".to_owned(), older)].into();
+    let early = Volume::open(&uri, &older, context()).await.unwrap();
+
+    put_at(&uri, "g").await;
+    assert_fails(open(&uri, &older).await, "older copy");
+    assert_fails(early.back_up().await, "older copy");
+    let new = Some(new_database(server, &dir));
+    assert_fails(restore(&uri, &older, new, false).await, "older copy");
+    assert_whole(&uri, "g").await;
+
+    let mut settings = AdoptOptions::default();
+    let adopt = |settings| millpond_volume::adopt(&uri, &older, settings, context());
+    assert_fails(adopt(settings).await, "older copy");
+    settings.force = true;
+    adopt(settings).await.unwrap();
+    open(&uri, &older).await.unwrap().stat("f").await.unwrap();
+    assert_fails(open(&uri, NONE).await, "older copy");
+}
+
 async fn a_directory_keeps_its_volume_under_other_names(server: Server) {
     let (dir, volume) = format_directory(server).await;
     put_at(volume.uri(), "f").await;
@@ -202,8 +286,11 @@ async fn a_database_of_release_0_4_learns_its_store(server: Server) {
     put_at(volume.uri(), "f").await;
     let (uri, database) = (uri_of(&dir, "s"), volume.status().await.unwrap().database);
     drop(volume);
-    fs::remove_file(dir.path().join("s/store-mark")).unwrap();
-    let undo = "DROP TABLE stores; DROP TABLE silent_sessions; DROP TABLE locks;";
+    for object in ["s/store-mark", "s/database-step"] {
+        fs::remove_file(dir.path().join(object)).unwrap();
+    }
+    let undo =
+        "DROP TABLE stores; DROP TABLE history; DROP TABLE silent_sessions; DROP TABLE locks;";
     let role = format!("r{}", rand::random::<u64>());
     match server {
         Some(server) => {
