@@ -12,12 +12,16 @@ const BEYOND_PATIENCE: Duration = Duration::from_secs(4);
 
 /// Starts a node that has TCP, and a new client. The store has the files `f` and `g`.
 async fn cluster(is_starved: bool) -> Cluster {
+    cluster_with(is_starved, Duration::from_secs(60)).await
+}
+
+async fn cluster_with(is_starved: bool, deadline: Duration) -> Cluster {
     let (store, uri) = fresh_store();
     store.put("f", "1");
     store.put("g", "2");
     let config = ClientConfig {
         silence: Duration::from_secs(20),
-        deadline: Duration::from_secs(60),
+        deadline,
         ..small()
     };
     let cluster = Cluster::start_with(1, &uri, true, &[], config).await;
@@ -35,6 +39,14 @@ async fn a_new_client_waits_for_a_stalled_node_if_it_is_starved_too() {
     assert!(timeout(BEYOND_PATIENCE / 2, &mut read).await.is_err());
     drop(frozen);
     assert_eq!(read.await.unwrap(), "1");
+}
+
+#[tokio::test]
+async fn a_starved_client_leaves_a_stalled_node_before_its_read_runs_out_of_time() {
+    let cluster = cluster_with(true, Duration::from_secs(10)).await;
+    let file = cluster.fs.open("/data/f").await.unwrap();
+    let _frozen = cluster.nodes[0].freeze();
+    assert_eq!(file.read(0, 1).await.unwrap(), "1");
 }
 
 #[tokio::test]

@@ -158,6 +158,7 @@ impl<'a> Race<'a> {
         let (peers, id) = (node.peers, node.peer.id);
         match peers.client.presence(id, node.signs) {
             Presence::Absent => self.give_up(peers, id, node.was_suspect),
+            _ if self.is_wanted() && self.is_urgent() => self.join_store(Fallback::Slow),
             Presence::Stalled => match peers.record_stall(id) {
                 StallOutlook::Lasting => self.give_up(peers, id, node.was_suspect),
                 // Not the next node, which would read the whole block.
@@ -184,6 +185,11 @@ impl<'a> Race<'a> {
         self.ticket.is_some_and(FetchTicket::is_wanted)
     }
 
+    /// Reports whether half of the time for the read has passed.
+    fn is_urgent(&self) -> bool {
+        Instant::now() + self.service.cluster.inner_deadline() / 2 > self.deadline
+    }
+
     /// Reports whether the budget allows a request to the store for the range, and counts it if so.
     fn try_spend(&self) -> bool {
         self.service.try_spend_hedge(self.file, self.part)
@@ -194,9 +200,8 @@ impl<'a> Race<'a> {
     pub(super) fn may_leave_slow_node(&self, node: NodeId) -> bool {
         let cluster = &self.service.cluster;
         let is_overloaded = |peers: &Peers| peers.is_overloaded(node);
-        let is_urgent = Instant::now() + cluster.inner_deadline() / 2 > self.deadline;
         !cluster.peers.as_ref().is_some_and(is_overloaded)
-            || self.is_wanted() && (is_urgent || self.try_spend())
+            || self.is_wanted() && (self.is_urgent() || self.try_spend())
     }
 
     /// Takes the measure that is due against a late source. If this process got no CPU time, postpones it instead.
