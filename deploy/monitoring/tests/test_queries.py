@@ -88,8 +88,8 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
         serve = ("gateway", "ec://pond", disks, "--listen=127.0.0.1:0", *flags[:2])
         targets["millpond-client"].append(Process(cleanup, directory / "gateway", MILLPOND, *serve).ready()["admin"])
         run(MILLPOND, "format", volume := f"volume+file://{directory}/volume")
-        serve = ("gateway", volume, "--listen=127.0.0.1:0", *flags[:2])
-        targets["millpond-client"].append(Process(cleanup, directory / "files", MILLPOND, *serve).ready()["admin"])
+        files = ("gateway", volume, "--listen=127.0.0.1:0", *flags[:2])
+        targets["millpond-client"].append(Process(cleanup, directory / "files", MILLPOND, *files).ready()["admin"])
         prometheus = Prometheus(cleanup, directory, targets)
         numbers = itertools.count()
 
