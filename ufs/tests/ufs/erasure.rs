@@ -98,6 +98,8 @@ async fn beyond_the_parity_reads_fail_and_never_give_the_older_version() {
         put(&*ufs, "f", &content(2, 1000)).await.unwrap();
         disks.bring_back();
         assert_eq!(disks.store().await.status().await.tolerated_failures, 0);
+        // An open store that has seen the disks go takes up to a second to see them come back.
+        let ufs = disks.ufs().await;
         disks.damage(2, damage, &mut random);
         assert_eq!(
             get(&*ufs, "f").await.unwrap_err().kind(),
