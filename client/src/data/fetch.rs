@@ -488,7 +488,17 @@ async fn fetch_part(
         .cluster
         .metrics
         .observe_fetch(origin, started.elapsed());
-    let extent = cache(service, file, &part, data, origin, mode);
+    let holder = mode
+        .holder
+        .filter(|_| ahead || service.memory.may_hold(part.len().into()));
+    let extent = cache(
+        service,
+        file,
+        &part,
+        data,
+        origin,
+        FetchMode { holder, ..mode },
+    );
     drop(permit);
     Ok(extent)
 }

@@ -109,7 +109,8 @@ impl LocalMemory {
     }
 
     /// Caches `data`, which starts `start` bytes into the piece, and returns it. Other data is evicted if the tier is
-    /// full. Data larger than the tier is evicted at once, and still returned.
+    /// full. Data larger than the tier is evicted at once, and still returned. It is held for `holder` until it is read,
+    /// so with a holder it needs a reservation, or the consent of [`may_hold`](Self::may_hold).
     pub(crate) fn insert(
         &self,
         id: PieceId,
@@ -119,14 +120,16 @@ impl LocalMemory {
         holder: Option<StreamId>,
     ) -> Arc<Extent> {
         let extent = Arc::new(Extent::new(start, data, origin, &self.live));
-        let gone = {
-            let mut tier = self.tier.lock();
-            let held = tier.held_bytes() + u64::from(extent.len()) <= self.most_held();
-            tier.insert(id, Arc::clone(&extent), holder.filter(|_| held))
-        };
+        let gone = self.tier.lock().insert(id, Arc::clone(&extent), holder);
         // Large buffers are freed without the lock, since they are given back to the system page by page.
         drop(gone);
         extent
+    }
+
+    /// Reports whether `bytes` without a reservation can be held, and leave the reserved memory to those who wait for it.
+    pub(crate) fn may_hold(&self, bytes: u64) -> bool {
+        let tier = self.tier.lock();
+        tier.reserved + tier.held_bytes() + bytes <= self.most_held()
     }
 
     /// Reserves `bytes` for read-ahead until the result is dropped, and evicts other data to make room. Returns `None`

@@ -117,6 +117,7 @@ fn reserved_memory_is_free_and_limited() {
         memory.reserve(3 << 20).is_none(),
         "more than three quarters were reserved"
     );
+    assert!(memory.may_hold(2 << 20) && !memory.may_hold(3 << 20));
     room.give_back(2 << 20);
     assert!(memory.reserve(3 << 20).is_some());
     drop(room);
