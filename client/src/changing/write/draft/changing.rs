@@ -111,12 +111,22 @@ impl Draft {
         loop {
             self.reserve_room(file, range, copied).await?;
             let (offset, line) = (range.start, self.staged_line(range, copied));
-            let (cut, data) = (self.state.lock().layout_for_append(offset), data.clone());
+            let (cut, mut data) = (self.state.lock().layout_for_append(offset), data.clone());
+            // Bytes beyond the base version count without a line. If they came first, a crash could keep the end of
+            // this write and lose its beginning.
+            let base = self.state.lock().content.base();
+            let rest = (line.is_some() && range.end > base)
+                .then(|| data.split_off(usize_of(base - offset)));
             let write = move |file: &StagedFile| match cut {
                 Some(cut) => file.append(&cut, offset, &data),
                 None => file.write(offset, &data),
             };
-            let Err(error) = self.change_file("write", file, line, write).await else {
+            let mut written = self.change_file("write", file, line, write).await;
+            if let (Ok(()), Some(rest)) = (&written, rest) {
+                let write = move |file: &StagedFile| file.write(base, &rest);
+                written = self.change_file("write", file, None, write).await;
+            }
+            let Err(error) = written else {
                 return Ok(());
             };
             self.clear_rest(file, range).await;
