@@ -377,6 +377,8 @@ async fn a_store_in_use_scrubs_itself_and_rebuilds_a_new_disk() {
     })
     .await;
     disks.unmount(1);
+    // The store in use may learn a second later than `store` that the new disk is complete.
+    let ufs = disks.ufs().await;
     for key in keys {
         assert_has(&*ufs, &key, &data).await;
     }
