@@ -179,14 +179,16 @@ impl Draft {
         }
     }
 
-    /// Clears the bytes that a failed write to `range` may have left in the staging file.
+    /// Clears the bytes that a failed write to `range` may have left beyond the base version.
     async fn clear_rest(&self, file: &Arc<StagedFile>, range: &Range<u64>) {
         // After a crash, the next client takes all bytes beyond the base version for written ones. So a write that
-        // failed must leave none there.
+        // failed must leave none there. Bytes within the base version stay: the note may have a line for them, and
+        // the next client would then send zeros.
         let (rest, size) = {
             let content = &self.state.lock().content;
             file.held.set(content.staged_len());
-            (content.not_staged(range), content.size())
+            let beyond = content.base().clamp(range.start, range.end)..range.end;
+            (content.not_staged(&beyond), content.size())
         };
         let file = Arc::clone(file);
         let clearing = self.blocking("clear", move || {
