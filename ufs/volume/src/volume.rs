@@ -107,7 +107,7 @@ impl Volume {
     }
 
     /// Fails if a backup was restored into another database, or a later copy of this one is in use.
-    /// That one then owns the blocks.
+    /// The other database then owns the blocks.
     pub(crate) async fn check_ownership(&self) -> Result<()> {
         if Descriptor::read(&*self.plain).await?.text()? == self.descriptor.text()? {
             return ownership::history::check(self).await;

@@ -203,7 +203,7 @@ fn families_of(
 }
 
 /// Has the kernel send the pages that the holder of an exclusive lock has changed through a mapping.
-/// That drops all pages of the file, so it is done only for a caller that is seen to map it.
+/// The kernel drops all pages of the file for it, so only callers that map the file pay that cost.
 async fn collect_mapped_writes(mount: &Arc<MountState>, open: &FuseFile, wanted: LockRequest) {
     let (ino, tid) = (open.ino, wanted.tid);
     let is_exclusive = |it: &Lock| (it.owner, it.kind) == (wanted.owner, LockKind::Exclusive);

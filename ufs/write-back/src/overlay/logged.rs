@@ -1,4 +1,4 @@
-//! What the log adds to the store's answer about one path.
+//! Combines the log's record of one path with the store's answer about it.
 //!
 //! A shipped file keeps its version and time for as long as the log has its record, so programs
 //! do not see it being shipped.
