@@ -7,6 +7,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `draft`, `writer` | a file that is being written; a handle on it |
+//! | `content` | where each byte of a draft is: pure |
 //! | `open` | opening files for writing |
 //! | `drafts`, `overlay` | the drafts of a client, by path or inode; their place in look-ups and listings |
 //! | `draft_lock` | locks drafts while their names change |
@@ -19,8 +20,10 @@
 //! - A draft reads exactly what was written to it, over one version of the file.
 //! - The store shows either the complete old file or the complete new one. A call that reports success has made the new
 //!   one visible.
+//! - Only the modules in `draft` see the state of a draft.
 //! - Only [`Life`](draft::life::Life) decides whether a draft is sent.
 
+mod content;
 mod draft;
 mod draft_lock;
 mod drafts;
@@ -41,8 +44,7 @@ pub(crate) use draft_lock::LockedDrafts;
 pub(crate) use drafts::Drafts;
 pub use recovery::unsent::Unsent;
 pub(crate) use staging::Staging;
-pub use upload::direct_upload::UploadSource;
-pub use upload::early_upload::PARALLEL_PARTS as PARTS_AT_ONCE;
 pub use upload::part_upload::PartUpload;
 pub use upload::parts::FIRST as FIRST_PART;
+pub use upload::{PARALLEL_PARTS as PARTS_AT_ONCE, UploadSource};
 pub use writer::Writer;

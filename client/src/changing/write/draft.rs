@@ -4,19 +4,23 @@
 //! |---|---|
 //! | `life`, `ending` | decides whether the draft is sent: pure; does what was decided |
 //! | `log_timer` | sends logs while they are open |
-//! | `content` | where each byte is: pure |
+//! | `flush`, `cache_fill` | makes it a version of its file; puts that into the cache |
+//! | `early_parts`, `changed_parts` | sends parts while it is written; changes of parts that were sent |
 //! | `reading`, `changing`, `local_write` | reads; changes; writes that do not wait for a store |
-//! | `size_limits` | the sizes that a file may have |
+//! | `size_limits`, `room` | the sizes that a file may have; room in the staging directory |
 //! | `sharing` | files that several clients write under locks |
 //! | `inode` | files of a volume: their patches, sizes and later versions |
 //! | `retained` | base versions that their store is about to lose |
 //! | `noting` | notes for the next client, if this one dies |
 //! | `saved`, `resume` | drafts in shared records; how the next process of the same mount continues them |
 
+mod cache_fill;
+mod changed_parts;
 mod changing;
-pub(super) mod content;
+mod early_parts;
 mod ending;
-pub(super) mod inode;
+mod flush;
+mod inode;
 pub(super) mod life;
 mod local_write;
 mod log_timer;
@@ -24,6 +28,7 @@ mod noting;
 mod reading;
 mod resume;
 mod retained;
+mod room;
 mod saved;
 mod sharing;
 mod size_limits;
@@ -46,14 +51,13 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
+use super::content::ContentMap;
 use super::recovery::note::RecoveredNote;
 use super::staging::staged::{Staged, StagedFile};
 use super::upload::early_upload::UploadState;
-use content::ContentMap;
 use life::{Event, Life, Purpose};
 pub use resume::ResumedDraft;
-pub(crate) use saved::SendProgress;
-use saved::{DraftRecord, SavingLock, StateGuard};
+use saved::{DraftRecord, SavingLock, SendProgress, StateGuard};
 use sharing::HeldLock;
 
 /// A file that is being written in this client: the written bytes, over the version that the store has.
@@ -72,38 +76,38 @@ pub struct Draft {
     /// Identifies the draft in the shared records, once it is saved there.
     number: OnceLock<u64>,
     /// Wakes callers when a part in flight has ended.
-    pub(crate) ended: Notify,
+    ended: Notify,
     me: OnceLock<Weak<Self>>,
 }
 
 /// The state of a draft.
 #[derive(Debug)]
-pub(crate) struct DraftState {
+struct DraftState {
     /// The normalized path in the namespace; `None` if the file has no name any more. In a volume it
     /// is the last one known, and `None` only if the draft was discarded.
-    pub(crate) path: Option<Box<str>>,
-    pub(crate) content: ContentMap,
-    pub(crate) staged: Staged,
+    path: Option<Box<str>>,
+    content: ContentMap,
+    staged: Staged,
     /// The base version; `None` if no store has the file yet.
-    pub(crate) base: Option<Arc<FileHandle>>,
+    base: Option<Arc<FileHandle>>,
     /// Attributes of a new file.
-    pub(crate) attributes: Attributes,
+    attributes: Attributes,
     /// Changes of attributes since the base version.
-    pub(crate) change: AttributeChange,
+    change: AttributeChange,
     /// Time of the last change of the content.
-    pub(crate) modified: SystemTime,
+    modified: SystemTime,
     /// True if the file must not exist when it is sent.
-    pub(crate) exclusive: bool,
-    pub(crate) on_conflict: OnConflict,
+    exclusive: bool,
+    on_conflict: OnConflict,
     /// The abilities of the store when the file was opened.
-    pub(crate) abilities: Abilities,
+    abilities: Abilities,
     /// The upload of the parts that are sent while the file is written.
-    pub(crate) upload: UploadState,
-    pub(crate) life: Life,
+    upload: UploadState,
+    life: Life,
     /// Ends the regular uploads of a log when it is dropped.
     log_timer: Option<DropGuard>,
     /// The steps of the present flush that are done.
-    pub(crate) progress: SendProgress,
+    progress: SendProgress,
     /// The draft's place in the shared records, if it is saved there.
     record: Option<Box<DraftRecord>>,
     /// The attributes of the base version, or of a new file.
@@ -116,7 +120,7 @@ pub(crate) struct DraftState {
 
 /// The treatment of a version that another client has stored since the base version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnConflict {
+enum OnConflict {
     /// It is replaced: the last close wins.
     Replace,
     /// The flush fails.
@@ -252,12 +256,12 @@ impl Draft {
     }
 
     /// Returns another reference to this draft, for a task; `None` if it was not [shared](Self::shared).
-    pub(crate) fn shared_ref(&self) -> Option<Arc<Self>> {
+    fn shared_ref(&self) -> Option<Arc<Self>> {
         self.me.get()?.upgrade()
     }
 
     /// Locks the state.
-    pub(crate) fn state(&self) -> StateGuard<'_> {
+    fn state(&self) -> StateGuard<'_> {
         self.state.lock()
     }
 
@@ -421,19 +425,6 @@ impl Draft {
         }
     }
 
-    /// Makes `base` the base version. It was made by sending the draft, which so has no changes any more.
-    pub(crate) fn mark_committed(&self, base: Arc<FileHandle>) {
-        let mut state = self.state.lock();
-        state.shown = base.attr().clone();
-        state.base = Some(base);
-        state.content.mark_committed();
-        state.progress = SendProgress::Committed;
-        state.attributes = Attributes::default();
-        state.change = AttributeChange::default();
-        state.exclusive = false;
-        state.upload = UploadState::None;
-    }
-
     /// Sets the path; `None` if the file has no name any more. Its early upload then ends, unless bytes exist only
     /// there.
     pub(crate) fn set_path(&self, path: Option<String>) {
@@ -500,35 +491,29 @@ impl Draft {
 }
 
 impl DraftState {
-    /// Reports whether parts may be sent while the file is written.
-    pub(crate) fn may_send_early(&self) -> bool {
-        let has_failed = matches!(self.upload, UploadState::Failed);
-        self.path.is_some() && (self.content.base() == 0 || self.patches()) && !has_failed
-    }
-
     /// Returns the inode and the generation of the base version, if a volume has it.
-    pub(crate) fn base_inode(&self) -> Option<(u64, u64)> {
+    fn base_inode(&self) -> Option<(u64, u64)> {
         self.shown.version.as_ref()?.inode()
     }
 
     /// Reports whether a flush sends only the written bytes, because a volume has the file.
-    pub(crate) fn patches(&self) -> bool {
+    fn patches(&self) -> bool {
         self.base_inode().is_some()
     }
 
     /// Reports whether the file may be patched at any time, as on a local disk.
-    pub(crate) fn writes_back(&self) -> bool {
+    fn writes_back(&self) -> bool {
         self.patches() && self.life.is_log()
     }
 
     /// Reports whether the store keeps holes, so that bytes that were never written need not be sent.
-    pub(crate) fn keeps_holes(&self) -> bool {
+    fn keeps_holes(&self) -> bool {
         // Encrypted and compressed files have no holes, and their stores copy no parts.
         (self.abilities.local_files && self.abilities.copy_parts) || self.patches()
     }
 
     /// Reports whether other clients write the file too, under locks.
-    pub(crate) const fn is_shared(&self) -> bool {
+    const fn is_shared(&self) -> bool {
         matches!(self.on_conflict, OnConflict::Merge { .. })
     }
 }

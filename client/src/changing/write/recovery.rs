@@ -25,8 +25,8 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
+use super::content::ByteSource;
 use super::draft::Draft;
-use super::draft::content::ByteSource;
 use super::draft::life::Crash;
 use super::staging::staged::StagedFile;
 use note::{NoteLine, RecoveredNote};
@@ -303,7 +303,7 @@ impl ChangeService {
         if stored.attr().size != size {
             return Ok(false);
         }
-        let plan = draft.state().content.plan(0..size);
+        let plan = draft.stretches();
         let is_local = |from| matches!(from, ByteSource::Staged | ByteSource::Zeros);
         for stretch in plan.into_iter().filter(|stretch| is_local(stretch.from)) {
             let mut at = stretch.range.start;

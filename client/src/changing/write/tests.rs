@@ -188,7 +188,7 @@ async fn check_recovery(model: Model, uri: &str, config: ClientConfig) {
         bytes,
         ..
     } = model;
-    let is_staged = writers[0].state().staged.file().is_some();
+    let is_staged = killed::is_on_disk(&writers[0]);
     let is_changed = writers[0].is_changed();
     let stored = store.get("f");
     killed::die(fs, writers).await;

@@ -1,21 +1,82 @@
-//! Sends bytes to a store.
+//! Sends bytes to a store. It reads them through [`UploadSource`], and knows no draft.
 //!
 //! | module | holds |
 //! |---|---|
-//! | `commit` | turns a draft into a version of its file |
-//! | `patch` | does the same in a volume, which gets only the written bytes |
-//! | `early_upload`, `changed_parts` | uploads that begin while the file is written; changes of parts that were sent |
+//! | `plan`, `run` | the requests of one flush: pure; sends them |
+//! | `patch` | sends the written bytes of a file in a volume |
+//! | `early_upload` | the parts of an upload that began while the file was written |
 //! | `parts`, `holes` | how uploads are cut, also for a store that keeps holes: pure |
 //! | `direct_upload` | complete files, which are sent without staging |
 //! | `part_upload` | files whose parts are sent by several clients |
-//! | `cache_fill` | puts written data into the cache, here and at the nodes |
 
-mod cache_fill;
-pub(super) mod changed_parts;
-pub(super) mod commit;
-pub(super) mod direct_upload;
+mod direct_upload;
 pub(super) mod early_upload;
 mod holes;
 pub(super) mod part_upload;
 pub(super) mod parts;
-pub(super) mod patch;
+mod patch;
+pub(super) mod plan;
+pub(super) mod run;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use millpond_ufs::Upload;
+
+use crate::error::ClientError;
+
+use super::Staging;
+
+/// Parts of one file that are uploaded at a time.
+// One connection to S3 carries about 85 MB/s, so these fill a link of 10 Gbit/s.
+pub const PARALLEL_PARTS: usize = 16;
+
+/// A complete file that is to be sent, wherever its bytes are.
+pub trait UploadSource: Send + Sync {
+    /// The error of reading it.
+    type Error: From<ClientError> + Send;
+
+    /// Returns the length in bytes.
+    fn size(&self) -> u64;
+
+    /// Returns exactly the bytes `range`. Several ranges may be requested at a time, in any order.
+    fn read(&self, range: Range<u64>) -> impl Future<Output = Result<Bytes, Self::Error>> + Send;
+
+    /// Called when the store has received `bytes` more.
+    fn sent(&self, bytes: u64);
+
+    /// Checks that all bytes that were read belong to one version of the file. On an error the upload is not made
+    /// visible.
+    fn check(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// Waits until the file is no longer to be sent, and returns the reason.
+    fn given_up(&self) -> impl Future<Output = Self::Error> + Send;
+}
+
+/// Waits for memory, and sends `range` of `source` as the part `number`.
+pub(super) async fn send_part<S: UploadSource>(
+    staging: &Staging,
+    upload: &dyn Upload,
+    (number, range): (u32, Range<u64>),
+    source: &S,
+) -> Result<(), S::Error> {
+    let (offset, len) = (range.start, range.end - range.start);
+    let _memory = staging.memory_to_send(len).await;
+    let data = source.read(range).await?;
+    let sent = upload.part(number, offset, data).await;
+    sent.map_err(ClientError::from)?;
+    source.sent(len);
+    Ok(())
+}
+
+/// Aborts the upload of `path`, so that the store deletes its parts.
+async fn abort(upload: &dyn Upload, path: &str) {
+    if let Err(error) = upload.abort().await {
+        tracing::warn!(
+            path,
+            upload = upload.id(),
+            error = &error as &dyn std::error::Error,
+            "a failed upload could not be aborted; `millpond gc` removes its parts"
+        );
+    }
+}

@@ -44,18 +44,18 @@ impl Writer {
 
     /// Reports whether other handles may write the file.
     pub fn is_shared(&self) -> bool {
-        self.draft.state().life.handles() > 1
+        self.draft.life().handles() > 1
     }
 
     /// Records that the program will not close this handle, because its mount is stopped. When the last handle is
     /// dropped, the written bytes stay in the staging directory for the next mount, unless they were flushed or are a log.
     pub fn leave_open(&self) {
-        self.draft.state().note(Event::LeftOpen);
+        self.draft.note_left_open();
     }
 
     /// Reports whether [`leave_open`](Self::leave_open) was called on a handle of this file.
     pub fn is_left_open(&self) -> bool {
-        self.draft.state().life.is_left_open()
+        self.draft.life().is_left_open()
     }
 
     /// Makes the file a log, until its last handle is dropped. It is then also sent every

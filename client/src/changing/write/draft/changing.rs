@@ -6,20 +6,17 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use millpond_proto::Refusal;
 
 use crate::changing::ChangeService;
+use crate::changing::write::content::ByteSource;
 use crate::changing::write::recovery::note::NoteLine;
 use crate::changing::write::staging::StagedBytes;
 use crate::changing::write::staging::staged::{IN_MEMORY, Staged, StagedFile};
-use crate::changing::write::upload::changed_parts;
-use crate::changing::write::upload::{early_upload, patch};
+use crate::changing::write::upload::plan::Edit;
 use crate::error::ClientError;
 
-use super::content::ByteSource;
-use super::inode::Edit;
 use super::life::Event;
 use super::{Draft, DraftState, usize_of};
 
@@ -71,7 +68,7 @@ impl Draft {
         if self.write_in_memory(&range, &data) {
             return Ok(());
         }
-        changed_parts::prepare_change(self, &range).await?;
+        self.prepare_change(&range).await?;
         let file = self.staged_file().await?;
         self.write_to_file(&file, &range, data, false).await?;
         self.finish_file_write(range);
@@ -85,7 +82,7 @@ impl Draft {
             state.content.write(range);
             state.touch();
         }
-        early_upload::send_early(self);
+        self.send_early();
     }
 
     /// Writes `data` to `range` in memory. Returns `false` if the draft is in a file, or there is no room.
@@ -139,46 +136,6 @@ impl Draft {
         }
     }
 
-    /// Drops staged bytes that the store has or can take now. Reports whether there were any.
-    fn drop_stored_bytes(&self, copied: bool) -> BoxFuture<'_, Result<bool, ClientError>> {
-        Box::pin(async move {
-            Ok(changed_parts::make_room(self).await?
-                || (!copied && self.send_log_for_room().await?))
-        })
-    }
-
-    /// Takes the room for `range` from the staging budget, and frees some if necessary.
-    async fn reserve_room(
-        &self,
-        file: &StagedFile,
-        range: &Range<u64>,
-        copied: bool,
-    ) -> Result<(), ClientError> {
-        loop {
-            let after = self.state.lock().content.staged_len_with(range);
-            if file.held.set(after) {
-                return Ok(());
-            }
-            let has_more_room = self.free_unsent().await?
-                || self.drop_stored_bytes(copied).await?
-                || patch::take_room_from_others(self).boxed().await;
-            if has_more_room {
-                continue;
-            }
-            // Other drafts and programs may have freed room meanwhile.
-            file.held.set_ceiling(None);
-            if !file.held.set(after) {
-                tracing::warn!(
-                    path = self.path(),
-                    limit = self.service.staging.limit(),
-                    unsent = self.service.staging.unsent_bytes(),
-                    "no room for written data: staged files and files that could not be sent have reached --staging-size or --staging-reserve; remove unsent files or raise the limit"
-                );
-                return Err(self.refusal_error("write", Refusal::NoSpace));
-            }
-        }
-    }
-
     /// Clears the bytes that a failed write to `range` may have left beyond the base version.
     async fn clear_rest(&self, file: &Arc<StagedFile>, range: &Range<u64>) {
         // After a crash, the next client takes all bytes beyond the base version for written ones. So a write that
@@ -200,28 +157,6 @@ impl Draft {
         if let Err(error) = clearing.await {
             tracing::debug!(path = self.path(), %error, "cannot remove the rest of a failed write");
         }
-    }
-
-    /// Does the same as [`Staging::free_unsent`](crate::changing::write::Staging::free_unsent).
-    pub(super) async fn free_unsent(&self) -> Result<bool, ClientError> {
-        let staging = Arc::clone(&self.service.staging);
-        if staging.unsent_bytes() == 0 {
-            return Ok(false);
-        }
-        self.blocking("look through", move || Ok(staging.free_unsent()))
-            .await
-    }
-
-    /// Sends a log, so that its staged bytes can be dropped. Reports whether it has sent any.
-    // Only once the store has its beginning. Until then its parts are sent early, as those of any new file.
-    pub(crate) async fn send_log_for_room(&self) -> Result<bool, ClientError> {
-        let has_written = || self.state().content.has_written();
-        let is_stored = self.inode().is_some() || self.state().content.base() > 0;
-        if !self.is_log() || !is_stored || !has_written() {
-            return Ok(false);
-        }
-        Box::pin(self.handle_locked(Event::LogIsDue)).await?;
-        Ok(!has_written())
     }
 
     /// Cuts the file to `size`, or extends it with zeros. For a [log](crate::Writer::make_log) in a
@@ -263,8 +198,8 @@ impl Draft {
     async fn resize(&self, size: u64) -> Result<(), ClientError> {
         self.checked_end("truncate", size, Some(size))?;
         match self.size() < size {
-            true => changed_parts::prepare_change(self, &(size..size)).await?,
-            false => changed_parts::prepare_cut(self, size).await?,
+            true => self.prepare_change(&(size..size)).await?,
+            false => self.prepare_cut(size).await?,
         }
         self.copy_up(&(size..size), size).await?;
         let (base, file) = {
@@ -338,7 +273,7 @@ impl Draft {
         if self.punch_in_memory(&range) {
             return Ok(());
         }
-        changed_parts::prepare_change(self, &range).await?;
+        self.prepare_change(&range).await?;
         let file = self.staged_file().await?;
         // Ranges that are not staged may be cleared too, since the staging file is not read there.
         let (line, cleared) = (self.staged_line(&range, false), range.clone());

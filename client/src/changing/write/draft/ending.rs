@@ -8,12 +8,11 @@ use tokio::time::timeout;
 
 use crate::changing::write::recovery::rescue;
 use crate::changing::write::staging::staged::Staged;
-use crate::changing::write::upload::commit;
 use crate::changing::write::upload::early_upload::UploadState;
+use crate::changing::write::upload::plan::Edit;
 use crate::error::ClientError;
 
-use super::inode::Edit;
-use super::life::{Action, Change, Event, Flaw, WRITER_KILLED};
+use super::life::{Action, Change, Event, Flaw, Life, WRITER_KILLED};
 use super::{Draft, DraftState, log_timer};
 
 /// Longest wait for a store to abort an upload. If it takes longer, `millpond gc` or the next mount removes its parts.
@@ -21,7 +20,6 @@ const ABORT_TIME: Duration = Duration::from_secs(2);
 
 impl DraftState {
     /// Applies `event` to the life of the draft. The caller has to do what is returned.
-    #[must_use]
     fn raise(&mut self, event: Event) -> Action {
         let change = self.difference();
         let action = self.life.on(event, change);
@@ -32,7 +30,7 @@ impl DraftState {
     }
 
     /// Applies an `event` that causes no work.
-    pub(crate) fn note(&mut self, event: Event) {
+    pub(super) fn note(&mut self, event: Event) {
         let action = self.raise(event);
         debug_assert_eq!(action, Action::Nothing, "{event:?}");
     }
@@ -99,6 +97,16 @@ impl Draft {
         flaw.map_or(Ok(()), |flaw| Err(self.flaw_error(flaw)))
     }
 
+    /// Returns a copy of the state that decides whether the draft is sent.
+    pub(crate) fn life(&self) -> Life {
+        self.state().life
+    }
+
+    /// Records that a handle will never be closed, because its mount ends.
+    pub(crate) fn note_left_open(&self) {
+        self.state().note(Event::LeftOpen);
+    }
+
     /// Counts a dropped handle. After the last one, sees to the changes in the background.
     pub(crate) fn remove_writer(self: &Arc<Self>) {
         let action = self.state().raise(Event::Released);
@@ -133,7 +141,7 @@ impl Draft {
     pub(crate) async fn handle_locked(&self, event: Event) -> Result<(), ClientError> {
         let action = self.state().raise(event);
         match action {
-            Action::Send | Action::SendOrKeep => match (commit::send_changes(self).await, action) {
+            Action::Send | Action::SendOrKeep => match (self.send_changes(None).await, action) {
                 (sent, Action::Send) => return sent,
                 (Ok(()), _) => self.release_staged(),
                 (Err(error), _) => rescue::keep_unsent(self, &error).await,
@@ -160,7 +168,7 @@ impl Draft {
     pub(super) async fn send_edit(&self, edit: Edit) -> Result<(), ClientError> {
         let action = self.state().raise(Event::Sync);
         match action {
-            Action::Send => commit::send_with(self, Some(edit)).await,
+            Action::Send => self.send_changes(Some(edit)).await,
             Action::Refuse(flaw) => Err(self.flaw_error(flaw)),
             _ => Err(self.stale()),
         }
@@ -197,9 +205,8 @@ impl Draft {
         let path = self.path().filter(|_| self.is_changed())?;
         // A write that still comes must not begin another upload.
         let upload = std::mem::replace(&mut self.state().upload, UploadState::Failed);
-        if let UploadState::Running(mut upload) = upload {
-            upload.mark_ended();
-            let _ = timeout(ABORT_TIME, commit::abort(&*upload.upload, &path)).await;
+        if let UploadState::Running(upload) = upload {
+            let _ = timeout(ABORT_TIME, upload.abort()).await;
         }
         let state = self.state();
         // A file that was only created or cut has no bytes to lose.

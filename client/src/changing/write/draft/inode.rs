@@ -1,38 +1,22 @@
 //! Drafts of files in a volume. They belong to an inode, and each flush is a patch of it.
-//!
-//! A flush has three steps, and only the second waits: [`Draft::plan_patch`], sending the plan, and
-//! [`Draft::finish_patch`].
 
 use std::cmp::Ordering;
-use std::ops::Range;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use futures::future::BoxFuture;
+use millpond_proto::PathChange;
 use millpond_ufs::AttributeChange;
-use millpond_ufs::inodes::Patch;
-use rangemap::RangeSet;
+use millpond_ufs::inodes::Patched;
 
 use crate::attr::{Attr, InodeId};
 use crate::changing::file_ref::FileRef;
+use crate::changing::write::recovery::note::NoteLine;
 use crate::changing::write::staging::staged::StagedFile;
-use crate::changing::write::upload::early_upload::PartState;
+use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
-use super::content::ContentMap;
 use super::{Draft, OnConflict};
-
-/// A change that depends on nothing that the draft knows of the file, and is committed at once.
-#[derive(Debug, Clone)]
-pub(crate) enum Edit {
-    /// Sets the size.
-    Resize(u64),
-    /// Extends a shorter file to this size.
-    Extend(u64),
-    /// Makes a hole within the file. The draft must have no changes.
-    Punch(Range<u64>),
-}
 
 impl Draft {
     /// Returns the number of the file's inode, if a formatted volume has the file.
@@ -122,38 +106,43 @@ impl Draft {
         Box::pin(self.flush_locked()).await.map(|()| true)
     }
 
-    /// Returns the patch with the changes and `edit`, and its ranges that are still to be sent.
-    pub(crate) fn plan_patch(&self, edit: Option<&Edit>) -> Option<(Patch, RangeSet<u64>)> {
-        let state = self.state();
-        let (base, content) = (state.base.as_ref()?.attr(), &state.content);
-        let (cut, min_size, written) = plan_bytes(content, base.size, edit);
-        let patch = Patch {
-            inode: base.inode()?,
-            cut,
-            written,
-            min_size,
-            modified: edit.map_or(state.modified, |_| SystemTime::now()),
-            attributes: state.change.clone(),
-        };
-        let mut unsent = content.written();
-        if let Some(early) = state.upload.running() {
-            let sent = early
-                .parts
-                .iter()
-                .filter(|(_, part)| **part == PartState::Sent);
-            sent.for_each(|(number, _)| unsent.remove(early.cut.part(*number)));
+    /// Makes the version that a patch has made the base. `has_edit` says that the patch had more than
+    /// the draft's changes. Returns the new attributes if `target` is still a name of the file.
+    pub(super) async fn adopt_patch(
+        &self,
+        target: &Target,
+        Patched { metadata, path }: Patched,
+        has_edit: bool,
+    ) -> Result<Option<Arc<Attr>>, ClientError> {
+        let version = metadata.version.as_ref().and_then(|it| it.inode());
+        let base = self.state().base_inode();
+        let is_foreign = version != base.map(|(inode, generation)| (inode, generation + 1));
+        let (attr, version) = self.open_stored(target, metadata)?;
+        if !is_foreign && !has_edit {
+            self.adopt_version(version).await;
+        } else if let Some(file) = self.finish_patch(version, is_foreign) {
+            let noting = move || file.append_to_note(Some(NoteLine::Stored));
+            self.blocking("write the note of", noting).await?;
         }
-        Some((patch, unsent))
+        let Some(below) = path else { return Ok(None) };
+        if below == target.below {
+            return Ok(Some(attr));
+        }
+        // The file was renamed, so other clients know it by another path.
+        let path = target.path_of(&below);
+        self.set_last_path(path.clone());
+        let changes = [PathChange {
+            path,
+            recursive: false,
+        }];
+        Box::pin(self.service.metadata.announce(&changes)).await;
+        Ok(None)
     }
 
     /// Makes `base` the base version. It has all changes of the draft, and more than is staged;
     /// with `is_foreign` also changes of other clients. Returns the staging file, which is not
     /// needed any more.
-    pub(crate) fn finish_patch(
-        &self,
-        base: FileHandle,
-        is_foreign: bool,
-    ) -> Option<Arc<StagedFile>> {
+    fn finish_patch(&self, base: FileHandle, is_foreign: bool) -> Option<Arc<StagedFile>> {
         let mut state = self.state();
         let staged = state.staged.file().map(Arc::clone);
         state.replace_base(Arc::new(base));
@@ -163,69 +152,5 @@ impl Draft {
             state.on_conflict = OnConflict::Merge { has_merged: true };
         }
         staged
-    }
-}
-
-/// Returns the `cut`, the `min_size` and the `written` ranges of the [`Patch`] that makes `content`,
-/// whose base version has `base_size` bytes, and then `edit`.
-fn plan_bytes(
-    content: &ContentMap,
-    base_size: u64,
-    edit: Option<&Edit>,
-) -> (Option<u64>, u64, Vec<Range<u64>>) {
-    let cut = Some(content.base()).filter(|kept| *kept < base_size);
-    // A length that was not changed here must not undo the cut of another client.
-    let min_size = Some(content.size()).filter(|size| *size > content.base());
-    let (min_size, written) = (
-        min_size.unwrap_or(0),
-        content.written().into_iter().collect(),
-    );
-    match edit {
-        None => (cut, min_size, written),
-        Some(&Edit::Resize(size)) => (Some(cut.unwrap_or(size).min(size)), size, written),
-        Some(&Edit::Extend(size)) => (cut, min_size.max(size), written),
-        Some(Edit::Punch(hole)) => (
-            None,
-            0,
-            Vec::from_iter((!hole.is_empty()).then(|| hole.clone())),
-        ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_plan_says_only_what_was_done_here() {
-        let mut content = ContentMap::of_base(100);
-        let plan = |content: &ContentMap, edit: Option<Edit>| {
-            let (cut, min_size, written) = plan_bytes(content, 100, edit.as_ref());
-            (
-                cut,
-                min_size,
-                written
-                    .iter()
-                    .map(|it| (it.start, it.end))
-                    .collect::<Vec<_>>(),
-            )
-        };
-        // Another host may have changed the size, so the known one is no reason to do nothing.
-        assert_eq!(
-            plan(&content, Some(Edit::Resize(100))),
-            (Some(100), 100, vec![])
-        );
-        assert_eq!(plan(&content, Some(Edit::Extend(50))), (None, 50, vec![]));
-        assert_eq!(
-            plan(&content, Some(Edit::Punch(5..9))),
-            (None, 0, vec![(5, 9)])
-        );
-        content.write(10..20);
-        assert_eq!(plan(&content, None), (None, 0, vec![(10, 20)]));
-        content.truncate(15);
-        assert_eq!(
-            plan(&content, Some(Edit::Resize(300))),
-            (Some(15), 300, vec![(10, 15)])
-        );
     }
 }

@@ -124,6 +124,7 @@ pub(crate) enum Event {
 
 /// The work that an event causes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
 pub(crate) enum Action {
     Nothing,
     /// Send the changes, and tell the caller of a failure.

@@ -38,7 +38,11 @@ pub(super) fn start(draft: &Arc<Draft>) -> Option<DropGuard> {
         while stop.run_until_cancelled(sleep(pause)).await.is_some() {
             let Some(draft) = draft.upgrade() else { return };
             // A flush would stop a writer whose parts are being sent anyway.
-            let part = draft.state().upload.running().map(|upload| upload.next);
+            let part = draft
+                .state()
+                .upload
+                .running()
+                .map(|upload| upload.next_number());
             let is_streaming = patches && part > std::mem::replace(&mut last_part, part);
             pause = match draft.is_changed() && !is_streaming {
                 true => send(&draft, interval).await,

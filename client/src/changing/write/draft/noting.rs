@@ -100,6 +100,12 @@ impl Draft {
         self.note(NoteLine::Whole(whole)).await;
     }
 
+    /// Reports whether the staged bytes are in a file.
+    #[cfg(test)]
+    pub(crate) fn has_staging_file(&self) -> bool {
+        self.state().staged.file().is_some()
+    }
+
     /// Reports whether the next client would find the staged bytes.
     pub(crate) fn is_recoverable(&self) -> bool {
         let state = self.state();

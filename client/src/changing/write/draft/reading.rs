@@ -6,15 +6,66 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use millpond_proto::{ErrorKind, FileId};
 
+use crate::changing::write::content::{ByteSource, Stretch};
+use crate::changing::write::recovery::note::NoteLine;
+use crate::changing::write::upload::UploadSource;
+use crate::changing::write::upload::early_upload::PartState;
+use crate::changing::write::upload::run::FlushSource;
 use crate::error::ClientError;
 
-use super::content::ByteSource;
 use super::{Draft, range, usize_of};
 
 /// Most bytes of one read from the base version.
 const STEP: u32 = 1 << 20;
 
+/// A draft as the source of its uploads.
+pub(super) struct DraftBytes<'a>(pub(super) &'a Draft);
+
+impl UploadSource for DraftBytes<'_> {
+    type Error = ClientError;
+
+    fn size(&self) -> u64 {
+        self.0.size()
+    }
+
+    fn read(&self, range: Range<u64>) -> impl Future<Output = Result<Bytes, ClientError>> + Send {
+        self.0.read_part(range)
+    }
+
+    fn sent(&self, _: u64) {}
+
+    async fn check(&self) -> Result<(), ClientError> {
+        // Changes wait for the parts that they touch.
+        Ok(())
+    }
+
+    async fn given_up(&self) -> ClientError {
+        std::future::pending().await
+    }
+}
+
+impl FlushSource for DraftBytes<'_> {
+    async fn upload_begun(&self, id: &str) {
+        self.0.note(NoteLine::Upload(id.to_owned())).await;
+    }
+
+    fn record_part(&self, number: u32, state: PartState) {
+        if let Some(upload) = self.0.state().upload.running_mut() {
+            upload.record_part(number, state);
+        }
+    }
+
+    fn may_overwrite(&self) -> bool {
+        self.0.holds_lock()
+    }
+}
+
 impl Draft {
+    /// Returns the place of each range of the file.
+    pub(crate) fn stretches(&self) -> Vec<Stretch> {
+        self.state().content.plan(0..u64::MAX)
+    }
+
     /// Returns up to `len` bytes at `offset` if they are in memory; `None` otherwise. Never waits.
     pub fn try_read(&self, offset: u64, len: u32) -> Option<Bytes> {
         let mut state = self.state.lock();
@@ -86,7 +137,7 @@ impl Draft {
     }
 
     /// Returns the bytes `range`, a part of an upload. Reads staged bytes into a buffer that earlier parts have used.
-    pub(crate) async fn read_part(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
+    async fn read_part(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
         let file = {
             let state = self.state.lock();
             let file = state.staged.file();

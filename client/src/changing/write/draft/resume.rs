@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 
 use crate::changing::ChangeService;
 use crate::changing::names::entry_changes;
+use crate::changing::write::content::ContentMap;
 use crate::changing::write::recovery::abort_uploads;
 use crate::changing::write::recovery::note::{self, NoteLine};
 use crate::changing::write::staging::StagedBytes;
@@ -19,7 +20,6 @@ use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 use crate::records::{RecordId, RecordKind, SharedRecords};
 
-use super::content::ContentMap;
 use super::life::{Life, SavedLife};
 use super::retained;
 use super::saved::{DraftRecord, SavedDraft, SendProgress};

@@ -13,13 +13,13 @@ use millpond_ufs::{AttributeChange, Attributes};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
+use crate::changing::write::content::ContentMap;
 use crate::changing::write::staging::staged::{NotePhase, Staged, StagedFile};
 use crate::changing::write::upload::early_upload::UploadState;
 use crate::reading::file::FileHandle;
 use crate::reading::saved_version::SavedVersion;
 use crate::records::{RecordId, RecordKind, SharedRecords, saved_time};
 
-use super::content::ContentMap;
 use super::life::Event;
 use super::{Draft, DraftState};
 
@@ -58,7 +58,7 @@ pub(super) struct SavedDraft<'a> {
 
 /// The steps of a flush that are done. The next process must not take a version that this one sent for another's.
 #[derive(Debug)]
-pub(crate) enum SendProgress {
+pub(super) enum SendProgress {
     /// No flush is in progress.
     Idle,
     /// The store may have the draft.
@@ -73,14 +73,14 @@ pub(crate) enum SendProgress {
 
 impl SendProgress {
     /// Records that a flush begins.
-    pub(crate) fn begin(&mut self) {
+    pub(super) fn begin(&mut self) {
         if !matches!(self, Self::Uncertain) {
             *self = Self::Sending;
         }
     }
 
     /// Records that no flush is in progress.
-    pub(crate) fn end(&mut self) {
+    pub(super) fn end(&mut self) {
         if !matches!(self, Self::Uncertain) {
             *self = Self::Idle;
         }
@@ -109,7 +109,7 @@ pub(super) struct DraftRecord {
 pub(super) struct SavingLock(Mutex<DraftState>);
 
 /// The locked state of a draft.
-pub(crate) struct StateGuard<'a> {
+pub(super) struct StateGuard<'a> {
     state: MutexGuard<'a, DraftState>,
     is_changed: bool,
 }
@@ -214,7 +214,7 @@ impl DraftState {
     }
 
     /// Names `copy` as the file that has the bytes of `version`.
-    pub(crate) fn save_retained(&mut self, version: FileId, copy: &StagedFile) {
+    pub(super) fn save_retained(&mut self, version: FileId, copy: &StagedFile) {
         if let Some(record) = &mut self.record {
             record.retained = copy.note_name().map(|name| (version, name.into()));
         }

@@ -6,8 +6,8 @@ use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileId, Refusal};
 use millpond_ufs::inodes::inode_path;
 
-use crate::attr::Attr;
 use crate::changing::ChangeService;
+use crate::changing::write::content::ContentMap;
 use crate::changing::write::staging::staged::Staged;
 use crate::changing::write::upload::early_upload::UploadState;
 use crate::cluster::namespace;
@@ -16,7 +16,6 @@ use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 use crate::{ClusterLocks, LockLease};
 
-use super::content::ContentMap;
 use super::life::Purpose;
 use super::{Draft, DraftState, OnConflict};
 
@@ -57,13 +56,15 @@ impl Draft {
         self.state().lock_lease = Some(HeldLock::Volume(Arc::clone(lease)));
     }
 
-    /// Reports whether the file was written under a lock that others may hold by now.
-    pub(crate) fn has_lost_lock(&self) -> bool {
-        match &self.state().lock_lease {
+    /// Reports whether the file is written under a lock, and others cannot hold that by now.
+    pub(super) fn holds_lock(&self) -> bool {
+        let state = self.state();
+        let is_lost = match &state.lock_lease {
             Some(HeldLock::Cluster(locks, lease)) => locks.is_over(*lease),
             Some(HeldLock::Volume(lease)) => lease.is_over(),
             None => false,
-        }
+        };
+        state.is_shared() && !is_lost
     }
 
     /// [Flushes](Self::flush) the file, and merges the changes of other clients from now on: bytes that were not
@@ -162,11 +163,7 @@ impl Draft {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
             Err(error) => return Err(error.into()),
         };
-        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
-        let attr = Arc::new(attr);
-        let file = self.service.reading.file_at_target(target, &attr)?;
-        let base = self.service.reading.handle(file, attr);
-        self.rebase_onto(base);
+        self.rebase_onto(self.open_stored(target, metadata)?.1);
         if let Some(begun) = self.first_line().await? {
             self.note(begun).await;
         }

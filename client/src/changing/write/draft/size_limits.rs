@@ -5,10 +5,10 @@ use std::ops::Range;
 use futures::future::BoxFuture;
 use millpond_proto::Refusal;
 
+use crate::changing::write::content::ByteSource;
 use crate::error::ClientError;
 
 use super::Draft;
-use super::content::ByteSource;
 
 /// Longest file in bytes.
 // Offsets are signed in the system's calls.

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use millpond_proto::ErrorKind;
 use millpond_proto::error::error_chain;
 
+use crate::changing::write::content::{ByteSource, Stretch};
 use crate::changing::write::draft::Draft;
-use crate::changing::write::draft::content::{ByteSource, Stretch};
 use crate::changing::write::staging::create_private;
 use crate::changing::write::staging::staged::StagedFile;
 use crate::error::ClientError;
@@ -77,7 +77,7 @@ async fn copy_to(
     });
     let (copy, kept) = making.await?;
     let copy = Arc::new(copy);
-    let (size, plan) = stretches(draft);
+    let (size, plan) = (draft.size(), draft.stretches());
     let missing = copy_stretches(draft, plan, |range, data| {
         let copy = Arc::clone(&copy);
         draft.blocking("keep", move || copy.write_all_at(&data, range.start))
@@ -111,8 +111,8 @@ pub(crate) async fn complete_and_keep(
     file: &Arc<StagedFile>,
     why: &str,
 ) -> Result<Unsent, ClientError> {
-    let plan = stretches(draft)
-        .1
+    let plan = draft
+        .stretches()
         .into_iter()
         .filter(|it| it.from != ByteSource::Staged);
     let missing = copy_stretches(draft, plan.collect(), |range, data| {
@@ -135,7 +135,7 @@ pub(crate) async fn keep_staged(
     file: &Arc<StagedFile>,
     why: &str,
 ) -> Result<Unsent, ClientError> {
-    let plan = stretches(draft).1.into_iter();
+    let plan = draft.stretches().into_iter();
     let missing = plan.filter(|it| matches!(it.from, ByteSource::Base | ByteSource::Released));
     keep_file(draft, file, why, missing.map(|it| it.range).collect()).await
 }
@@ -155,13 +155,6 @@ async fn keep_file(
         move_to_unsent(&staging, &file, &path, &why, missing)
     });
     keeping.await
-}
-
-/// Returns the length of the file, and the place of each range.
-fn stretches(draft: &Draft) -> (u64, Vec<Stretch>) {
-    let state = draft.state();
-    let size = state.content.size();
-    (size, state.content.plan(0..size))
 }
 
 /// Passes all bytes of `plan` to `write`, a few at a time. Returns the ranges that are not available, or for which

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::filesystem::FileSystem;
 
-use crate::changing::write::staging::staged::Staged;
 use crate::changing::write::writer::Writer;
 
 /// Ends a client as `kill -9` does: nothing more is sent, and no file is removed.
@@ -17,5 +16,5 @@ pub(crate) async fn die(fs: FileSystem, writers: impl IntoIterator<Item = Writer
 
 /// Reports whether the next client would find the bytes that `writer` has written.
 pub(crate) fn is_on_disk(writer: &Writer) -> bool {
-    matches!(writer.draft().state().staged, Staged::File(_))
+    writer.has_staging_file()
 }

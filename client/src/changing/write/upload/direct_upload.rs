@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::Refusal;
 use millpond_ufs::digest::{DIGEST, MAX_WHOLE, SPLIT_PART};
@@ -17,31 +16,8 @@ use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 
-use super::commit::abort;
-use super::early_upload::PARALLEL_PARTS;
 use super::parts::{self, PartLayout};
-
-/// A complete file that is to be sent, wherever its bytes are.
-pub trait UploadSource: Send + Sync {
-    /// The error of reading it.
-    type Error: From<ClientError> + Send;
-
-    /// Returns the length in bytes.
-    fn size(&self) -> u64;
-
-    /// Returns exactly the bytes `range`. Several ranges may be requested at a time, in any order.
-    fn read(&self, range: Range<u64>) -> impl Future<Output = Result<Bytes, Self::Error>> + Send;
-
-    /// Called when the store has received `bytes` more.
-    fn sent(&self, bytes: u64);
-
-    /// Checks that all bytes that were read belong to one version of the file. On an error the upload is not made
-    /// visible.
-    fn check(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
-
-    /// Waits until the file is no longer to be sent, and returns the reason.
-    fn given_up(&self) -> impl Future<Output = Self::Error> + Send;
-}
+use super::{PARALLEL_PARTS, UploadSource, abort, send_part};
 
 impl ChangeService {
     /// Replaces the content of the file `path` by `source`, in one step. Long files are sent in parts.
@@ -172,15 +148,7 @@ impl ChangeService {
     ) -> Result<Metadata, S::Error> {
         let size = source.size();
         let parts: Vec<(u32, Range<u64>)> = (0..).zip(cut.parts(size)).collect();
-        let parts = stream::iter(parts).map(|(number, range): (u32, Range<u64>)| async move {
-            let len = range.end - range.start;
-            let _memory = self.staging.memory_to_send(len).await;
-            let data = source.read(range.clone()).await?;
-            let sent = upload.part(number, range.start, data).await;
-            sent.map_err(store_error::<S>)?;
-            source.sent(len);
-            Ok::<(), S::Error>(())
-        });
+        let parts = stream::iter(parts).map(|part| send_part(&self.staging, upload, part, source));
         parts
             .buffer_unordered(PARALLEL_PARTS)
             .try_collect::<()>()

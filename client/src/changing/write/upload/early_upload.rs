@@ -1,4 +1,5 @@
-//! Uploads a new file while it is being written: each part is sent as soon as the writer is past it.
+//! The upload of a new file that is still being written: each part is sent as soon as the writer is
+//! past it. Its draft reports the events, and sends the parts that are returned.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,20 +7,16 @@ use std::sync::Arc;
 
 use millpond_ufs::{Attributes, Upload};
 
-use crate::changing::write::draft::{Draft, DraftState};
-use crate::changing::write::recovery::note::NoteLine;
+use crate::changing::ChangeService;
+use crate::changing::write::content::ContentMap;
 use crate::changing::write::staging::part_buffers::BufferUser;
-use crate::changing::write::staging::staged::Staged;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::tasks::Tasks;
 
-use super::commit::abort;
-use super::parts::{FIRST, PartLayout};
-
-/// Parts of one file that are uploaded at a time.
-// One connection to S3 carries about 85 MB/s, so these fill a link of 10 Gbit/s.
-pub const PARALLEL_PARTS: usize = 16;
+use super::parts::{PartLayout, UploadPart};
+use super::plan::Requests;
+use super::{PARALLEL_PARTS, abort, holes};
 
 /// The state of the early upload of a draft.
 #[derive(Debug, Default)]
@@ -59,28 +56,28 @@ impl UploadState {
     }
 }
 
-/// An upload of a file that is still being written. Dropping it aborts the upload, unless it has
-/// [ended](Self::mark_ended).
+/// An upload of a file that is still being written. Dropping it aborts the upload, unless it was
+/// [completed](Self::mark_completed).
 // What was sent stays staged until room runs short. So a program can read its own writes, rewrite a header, and repeat
 // a failed upload without bytes that the store cannot return yet.
 #[derive(Debug)]
 pub(crate) struct EarlyUpload {
-    pub(crate) upload: Arc<dyn Upload>,
+    pub(super) upload: Arc<dyn Upload>,
     /// The attributes with which the upload began.
-    pub(crate) attributes: Attributes,
+    attributes: Attributes,
     /// The path below the mount for which it began.
-    pub(crate) below: String,
-    pub(crate) cut: PartLayout,
+    below: String,
+    pub(super) cut: PartLayout,
     /// The state of each part that was started.
-    pub(crate) parts: BTreeMap<u32, PartState>,
+    pub(super) parts: BTreeMap<u32, PartState>,
     /// Number of the first part that was not started.
-    pub(crate) next: u32,
+    pub(super) next: u32,
     /// True while the file is being flushed. Its last part, which may be shorter, is then complete too.
-    pub(crate) is_whole: bool,
+    is_whole: bool,
     /// The first failure of a part that was started by the present flush.
-    pub(crate) failure: Option<ClientError>,
+    failure: Option<ClientError>,
     /// True if an attempt to complete the upload failed, so that parts from `next` on may have been sent too.
-    pub(crate) is_second_try: bool,
+    pub(super) is_second_try: bool,
     tasks: Tasks,
     _buffers: BufferUser,
     has_ended: bool,
@@ -88,10 +85,10 @@ pub(crate) struct EarlyUpload {
 
 /// A part that was started, and is to be sent.
 #[derive(Debug)]
-struct PartToSend {
-    upload: Arc<dyn Upload>,
-    number: u32,
-    range: Range<u64>,
+pub(crate) struct PartToSend {
+    pub(crate) upload: Arc<dyn Upload>,
+    pub(crate) number: u32,
+    pub(crate) range: Range<u64>,
     /// True if it was started by a flush, which fails with it.
     is_awaited: bool,
 }
@@ -105,42 +102,190 @@ pub(crate) enum PartState {
     Failed,
 }
 
+/// The effect that a change of the file has on its early upload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Continue,
+    /// The change has to wait for a part in flight.
+    Wait,
+    /// The upload cannot become the changed file.
+    Abort,
+}
+
 impl EarlyUpload {
+    /// Returns the state of `upload`, which has just begun. Its first part has the number `next`.
+    pub(crate) fn new(
+        service: &ChangeService,
+        upload: Box<dyn Upload>,
+        target: Target,
+        attributes: Attributes,
+        next: u32,
+    ) -> Self {
+        Self {
+            upload: Arc::from(upload),
+            attributes,
+            cut: PartLayout::for_unknown_size(&target.abilities.parts),
+            below: target.below,
+            parts: BTreeMap::new(),
+            next,
+            is_whole: false,
+            failure: None,
+            is_second_try: false,
+            tasks: service.cluster.tasks.clone(),
+            _buffers: service.staging.buffers.begin_upload(),
+            has_ended: false,
+        }
+    }
+
+    /// Returns the number of the first part that was not started.
+    pub(crate) const fn next_number(&self) -> u32 {
+        self.next
+    }
+
     /// Reports whether any part is in flight.
     pub(crate) fn has_parts_in_flight(&self) -> bool {
-        self.parts.values().any(|fate| *fate == PartState::InFlight)
+        self.parts.values().any(|part| *part == PartState::InFlight)
     }
 
-    /// Reports whether as many parts are in flight as may be.
-    fn is_saturated(&self) -> bool {
-        let mut in_flight = self
-            .parts
-            .values()
-            .rev()
-            .filter(|fate| **fate == PartState::InFlight);
-        in_flight.nth(PARALLEL_PARTS - 1).is_some()
+    /// Returns the ranges of the parts that the store has.
+    pub(crate) fn sent_ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        let is_sent = |(_, part): &(&u32, &PartState)| **part == PartState::Sent;
+        let sent = self.parts.iter().filter(is_sent);
+        sent.map(|(number, _)| self.cut.part(*number))
     }
 
-    /// Reports whether the upload can become the file `below` of `size` bytes.
-    pub(crate) fn can_become(&self, below: &str, size: u64) -> bool {
-        self.below == below && size > self.cut.part(0).end && size <= self.cut.end()
-    }
-
-    /// Returns the numbers of the parts that overlap `range`.
-    pub(crate) fn overlapping(&self, range: &Range<u64>) -> Vec<u32> {
-        let overlaps = |number: &u32| {
-            let part = self.cut.part(*number);
-            part.start < range.end && range.start < part.end
+    /// Marks the next part as in flight, and returns it, if it is complete and may be sent now.
+    pub(crate) fn start_part(&mut self, content: &ContentMap) -> Option<PartToSend> {
+        let (number, prefix) = (self.next, content.prefix());
+        let mut range = self.cut.part(number);
+        let is_complete = match self.is_whole {
+            true => {
+                range.end = range.end.min(content.size());
+                !range.is_empty() && prefix >= range.end
+            }
+            false => prefix > range.end,
         };
-        // Most writes lie beyond all parts, so the search begins with the newest one.
-        let newest = self.parts.keys().rev();
-        let from_newest = newest.take_while(|number| range.start < self.cut.part(**number).end);
-        from_newest.copied().filter(overlaps).collect()
+        if !is_complete || !self.cut.allows(number) || self.failure.is_some() {
+            return None;
+        }
+        let newest = self.parts.values().rev();
+        let mut in_flight = newest.filter(|part| **part == PartState::InFlight);
+        if in_flight.nth(PARALLEL_PARTS - 1).is_some() {
+            return None;
+        }
+        self.next += 1;
+        self.parts.insert(number, PartState::InFlight);
+        Some(PartToSend {
+            upload: Arc::clone(&self.upload),
+            number,
+            range,
+            is_awaited: self.is_whole,
+        })
     }
 
-    /// Keeps the drop of this from aborting the upload, since it was completed or aborted already.
-    pub(crate) fn mark_ended(&mut self) {
+    /// Records whether `part` was sent.
+    pub(crate) fn end_part(&mut self, part: &PartToSend, sent: Result<(), ClientError>) {
+        // Its upload may have been aborted meanwhile, and this one begun.
+        if Arc::ptr_eq(&self.upload, &part.upload)
+            && let Some(state) = self.parts.get_mut(&part.number)
+        {
+            *state = match sent {
+                Ok(()) => PartState::Sent,
+                Err(_) => PartState::Failed,
+            };
+            // Other failed parts are sent again when the file is flushed.
+            let failure = sent.err().filter(|_| part.is_awaited);
+            self.failure = self.failure.take().or(failure);
+        }
+    }
+
+    /// Records the state of the part `number` while the upload is being completed.
+    pub(crate) fn record_part(&mut self, number: u32, state: PartState) {
+        self.parts.insert(number, state);
+    }
+
+    /// Prepares a change of `range`: parts that overlap it will be sent again.
+    pub(crate) fn before_change(&mut self, range: &Range<u64>) -> Effect {
+        // Most writes lie beyond all parts, so the search begins with the newest one.
+        let newest = self.parts.iter().rev();
+        let (numbers, states): (Vec<u32>, Vec<PartState>) = newest
+            .take_while(|(number, _)| range.start < self.cut.part(**number).end)
+            .filter(|(number, _)| self.cut.part(**number).start < range.end)
+            .map(|(number, state)| (*number, *state))
+            .unzip();
+        // A part in flight arrives with its old bytes. Only after that is it certain that the
+        // repeated part replaces it.
+        if states.contains(&PartState::InFlight) {
+            return Effect::Wait;
+        }
+        // A failed part could still arrive, and replace the one that is sent again.
+        if states.contains(&PartState::Failed) {
+            return Effect::Abort;
+        }
+        for number in numbers {
+            self.parts.remove(&number);
+        }
+        self.is_whole = false;
+        Effect::Continue
+    }
+
+    /// Returns the effect of a cut to `size`.
+    pub(crate) fn before_cut(&self, size: u64) -> Effect {
+        let last = self.parts.keys().next_back();
+        if last.is_none_or(|last| self.cut.part(*last).end <= size) {
+            Effect::Continue
+        } else if self.has_parts_in_flight() {
+            Effect::Wait
+        } else {
+            Effect::Abort
+        }
+    }
+
+    /// Records that a flush begins, which makes a file of `size` bytes at `below`. Without `below`
+    /// it is a patch, which goes to its inode whichever path the upload began with.
+    pub(crate) fn begin_flush(&mut self, below: Option<&str>, size: u64) {
+        self.is_whole = below.is_none_or(|below| below == self.below)
+            && size > self.cut.part(0).end
+            && size <= self.cut.end();
+        self.failure = None;
+    }
+
+    /// Reports whether the upload can become the file of the present flush.
+    pub(crate) const fn fits_flush(&self) -> bool {
+        self.is_whole
+    }
+
+    /// Returns the requests that complete the upload. No part may be in flight.
+    pub(crate) fn plan_rest(&mut self, content: &ContentMap, keeps_holes: bool) -> Requests {
+        let missing = match keeps_holes {
+            true => holes::missing_parts(self, content),
+            false => (0..)
+                .zip(self.cut.parts(content.size()))
+                .filter(|(number, _)| self.parts.get(number) != Some(&PartState::Sent))
+                .collect(),
+        };
+        self.is_second_try = true;
+        let to_send = |(number, range)| {
+            let copied = false;
+            (number, UploadPart { range, copied })
+        };
+        Requests::Rest {
+            upload: Arc::clone(&self.upload),
+            parts: missing.into_iter().map(to_send).collect(),
+            failure: self.failure.take(),
+        }
+    }
+
+    /// Records that the upload has become a file. Returns the attributes with which it began.
+    pub(crate) fn mark_completed(&mut self) -> Attributes {
         self.has_ended = true;
+        std::mem::take(&mut self.attributes)
+    }
+
+    /// Aborts the upload, and waits for the store.
+    pub(crate) async fn abort(mut self: Box<Self>) {
+        self.has_ended = true;
+        abort(&*self.upload, &self.below).await;
     }
 }
 
@@ -152,261 +297,5 @@ impl Drop for EarlyUpload {
         let (upload, below) = (Arc::clone(&self.upload), std::mem::take(&mut self.below));
         self.tasks
             .start(async move { abort(&*upload, &below).await });
-    }
-}
-
-/// The beginning of an early upload, until this is dropped.
-// It is dropped also if its task is cancelled. Otherwise a flush would wait for it forever.
-struct UploadStart {
-    draft: Arc<Draft>,
-    /// The state that follows.
-    outcome: UploadState,
-}
-
-impl Drop for UploadStart {
-    fn drop(&mut self) {
-        let parts = {
-            let mut state = self.draft.state();
-            if matches!(state.upload, UploadState::Starting) {
-                // The file may have lost its name meanwhile, or got a base version.
-                state.upload = match state.may_send_early() {
-                    true => std::mem::take(&mut self.outcome),
-                    false => UploadState::None,
-                };
-            }
-            // Under the same lock, so that a write that waits for room finds parts in flight.
-            state.next_parts()
-        };
-        start_parts(&self.draft, parts);
-        self.draft.ended.notify_waiters();
-    }
-}
-
-impl DraftState {
-    /// Returns the number of the first part behind the base version. Only volumes send the parts of a
-    /// file that has one early, and theirs all have the first length.
-    fn first_early_part(&self) -> u32 {
-        self.content.base().div_ceil(FIRST) as u32
-    }
-
-    /// Reports whether an early upload has to begin, because the file is long enough now. Then marks it as starting.
-    fn begins_early_upload(&mut self) -> bool {
-        let is_idle = matches!(self.upload, UploadState::None);
-        let first =
-            PartLayout::for_unknown_size(&self.abilities.parts).part(self.first_early_part());
-        let begins = is_idle && self.may_send_early() && self.content.prefix() > first.end;
-        if begins {
-            self.upload = UploadState::Starting;
-        }
-        begins
-    }
-
-    /// Returns the layout of the early upload if a write at `offset` appends to a file that needs one.
-    pub(crate) fn layout_for_append(&self, offset: u64) -> Option<PartLayout> {
-        let cut = PartLayout::for_unknown_size(&self.abilities.parts);
-        let appends = offset == self.content.size() && offset == self.content.prefix();
-        (appends && self.may_send_early() && offset >= cut.part(self.first_early_part()).end)
-            .then_some(cut)
-    }
-
-    /// Marks all parts that may be sent now as in flight, and returns them.
-    fn next_parts(&mut self) -> Vec<PartToSend> {
-        std::iter::from_fn(|| self.next_part()).collect()
-    }
-
-    /// Marks the next part as in flight, and returns it, if it is complete and may be sent now.
-    fn next_part(&mut self) -> Option<PartToSend> {
-        if !self.may_send_early() || !matches!(self.staged, Staged::File(_)) {
-            return None;
-        }
-        let (prefix, size) = (self.content.prefix(), self.content.size());
-        let sending = self.upload.running_mut()?;
-        let number = sending.next;
-        let mut range = sending.cut.part(number);
-        let is_complete = match sending.is_whole {
-            true => {
-                range.end = range.end.min(size);
-                !range.is_empty() && prefix >= range.end
-            }
-            false => prefix > range.end,
-        };
-        if !is_complete || !sending.cut.allows(number) || sending.failure.is_some() {
-            return None;
-        }
-        if sending.is_saturated() {
-            return None;
-        }
-        sending.next += 1;
-        sending.parts.insert(number, PartState::InFlight);
-        Some(PartToSend {
-            upload: Arc::clone(&sending.upload),
-            number,
-            range,
-            is_awaited: sending.is_whole,
-        })
-    }
-}
-
-/// Starts to send `parts`. Each that ends starts the next.
-fn start_parts(draft: &Arc<Draft>, parts: Vec<PartToSend>) {
-    for part in parts {
-        let owned = Arc::clone(draft);
-        draft.service.cluster.tasks.start(async move {
-            let mut next = Some(part);
-            while let Some(part) = next {
-                let sent = send_part(&owned, &*part.upload, part.number, part.range.clone()).await;
-                next = finish_part(&owned, &part, sent);
-            }
-        });
-    }
-}
-
-/// Starts the early upload if the file is long enough, and otherwise sends the parts that are complete. Does not
-/// wait for the store.
-pub(crate) fn send_early(draft: &Draft) {
-    let Some(owned) = draft.shared_ref() else {
-        return;
-    };
-    if !draft.state().begins_early_upload() {
-        let parts = draft.state().next_parts();
-        return start_parts(&owned, parts);
-    }
-    let start = UploadStart {
-        draft: owned,
-        outcome: UploadState::None,
-    };
-    draft.service.cluster.tasks.start(async move {
-        // The whole guard has to move into the task.
-        let mut start = start;
-        let started = start_early_upload(&start.draft).await;
-        start.outcome = started.unwrap_or_else(|error| {
-            tracing::debug!(
-                path = start.draft.path(),
-                %error,
-                "the early upload could not be started; the file is sent when it is closed"
-            );
-            UploadState::Failed
-        });
-    });
-}
-
-/// Starts the upload, without sending a part yet.
-async fn start_early_upload(draft: &Draft) -> Result<UploadState, ClientError> {
-    let Some(path) = draft.path() else {
-        return Ok(UploadState::None);
-    };
-    let target = draft
-        .service
-        .cluster
-        .writable_target("write", &path)
-        .await?;
-    let attributes = draft.attributes_to_send(&target).await?;
-    let upload = target.ufs.upload(&target.below, &attributes).await?;
-    draft.note(NoteLine::Upload(upload.id().to_owned())).await;
-    let Target {
-        below, abilities, ..
-    } = target;
-    let sending = EarlyUpload {
-        upload: Arc::from(upload),
-        attributes,
-        below,
-        cut: PartLayout::for_unknown_size(&abilities.parts),
-        parts: BTreeMap::new(),
-        next: draft.state().first_early_part(),
-        is_whole: false,
-        failure: None,
-        is_second_try: false,
-        tasks: draft.service.cluster.tasks.clone(),
-        _buffers: draft.service.staging.buffers.begin_upload(),
-        has_ended: false,
-    };
-    Ok(UploadState::Running(Box::new(sending)))
-}
-
-/// Sends the rest of the file in the background, up to its last part, if the early upload can become the file
-/// `below` of `size` bytes. Called for a flush, during which nothing is written.
-pub(crate) fn send_last_parts(draft: &Draft, below: &str, size: u64) {
-    let Some(owned) = draft.shared_ref() else {
-        return;
-    };
-    let parts = {
-        let mut state = draft.state();
-        if let Some(sending) = state.upload.running_mut() {
-            sending.is_whole = sending.can_become(below, size);
-            sending.failure = None;
-        }
-        state.next_parts()
-    };
-    start_parts(&owned, parts);
-}
-
-/// Waits for memory, and sends the part `number`, which is `range` of the file.
-pub(crate) async fn send_part(
-    draft: &Draft,
-    upload: &dyn Upload,
-    number: u32,
-    range: Range<u64>,
-) -> Result<(), ClientError> {
-    let _memory = draft
-        .service
-        .staging
-        .memory_to_send(range.end - range.start)
-        .await;
-    let data = draft.read_part(range.clone()).await?;
-    Ok(upload.part(number, range.start, data).await?)
-}
-
-/// Records the state of the part `number` while the upload is being completed.
-pub(crate) fn record_part(draft: &Draft, number: u32, fate: PartState) {
-    if let Some(sending) = draft.state().upload.running_mut() {
-        sending.parts.insert(number, fate);
-    }
-}
-
-/// Records whether `part` was sent, and wakes callers that wait for parts. Returns the next part to send.
-fn finish_part(
-    draft: &Draft,
-    part: &PartToSend,
-    sent: Result<(), ClientError>,
-) -> Option<PartToSend> {
-    if let Err(error) = &sent {
-        tracing::debug!(path = draft.path(), number = part.number, %error, "a part was not sent");
-    }
-    let next = {
-        let mut state = draft.state();
-        // The upload may have been aborted meanwhile, and another one begun.
-        if let Some(sending) = state.upload.running_mut()
-            && Arc::ptr_eq(&sending.upload, &part.upload)
-            && let Some(fate) = sending.parts.get_mut(&part.number)
-        {
-            *fate = match sent {
-                Ok(()) => PartState::Sent,
-                Err(_) => PartState::Failed,
-            };
-            // Other failed parts are sent again when the file is flushed.
-            let failure = sent.err().filter(|_| part.is_awaited);
-            sending.failure = sending.failure.take().or(failure);
-        }
-        // Under the same lock, so that a flush never finds no part in flight before the last one was sent.
-        state.next_part()
-    };
-    draft.ended.notify_waiters();
-    next
-}
-
-/// Waits until `done` returns a value for the state, which is checked whenever a part has ended.
-pub(crate) async fn wait_until<T>(
-    draft: &Draft,
-    mut done: impl FnMut(&mut DraftState) -> Option<T>,
-) -> T {
-    loop {
-        // It is registered before the check: a part that ends in between wakes only those who wait already.
-        let ended = draft.ended.notified();
-        tokio::pin!(ended);
-        ended.as_mut().enable();
-        if let Some(found) = done(&mut draft.state()) {
-            return found;
-        }
-        ended.await;
     }
 }

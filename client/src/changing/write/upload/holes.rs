@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::changing::write::draft::content::{ByteSource, ContentMap, Stretch};
+use crate::changing::write::content::{ByteSource, ContentMap, Stretch};
 
 use super::early_upload::{EarlyUpload, PartState};
 use super::parts::{PartLayout, UploadPart};
@@ -60,7 +60,7 @@ fn add(parts: &mut Vec<UploadPart>, mut range: Range<u64>) {
 
 /// Returns the ranges that an early upload lacks, with their part numbers: whole parts up to the last one that was
 /// started, and only the written bytes beyond it.
-pub(crate) fn missing_parts(sending: &EarlyUpload, content: &ContentMap) -> Vec<(u32, Range<u64>)> {
+pub(super) fn missing_parts(sending: &EarlyUpload, content: &ContentMap) -> Vec<(u32, Range<u64>)> {
     let (cut, size) = (sending.cut, content.size());
     let part = |number: u32| {
         let part = cut.part(number);

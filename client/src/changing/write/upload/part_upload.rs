@@ -23,9 +23,7 @@ use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 
-use super::commit::abort;
-use super::direct_upload::UploadSource;
-use super::early_upload::PARALLEL_PARTS;
+use super::{PARALLEL_PARTS, UploadSource, abort};
 
 /// An upload in parts that any client of the cluster can continue. Its state is in the store.
 #[derive(Debug)]

@@ -312,14 +312,14 @@ fn all_but_unfinished_replacements_are_sent_and_nothing_vanishes_unnoticed() {
 fn a_failed_change_of_the_size_counts_until_the_next_change() {
     let mut life = Life::default();
     let mut on = |event| life.on(event, Change::Replacement);
-    on(Event::Opened);
-    on(Event::Failed(Flaw::FailedResize));
+    let _ = on(Event::Opened);
+    let _ = on(Event::Failed(Flaw::FailedResize));
     assert_eq!(on(Event::Sync), Action::Refuse(Flaw::FailedResize));
-    on(Event::Wrote);
+    let _ = on(Event::Wrote);
     assert_eq!(on(Event::Sync), Action::Send);
-    on(Event::Failed(Flaw::FailedWrite));
-    on(Event::Failed(Flaw::FailedResize));
-    on(Event::Wrote);
+    let _ = on(Event::Failed(Flaw::FailedWrite));
+    let _ = on(Event::Failed(Flaw::FailedResize));
+    let _ = on(Event::Wrote);
     assert_eq!(on(Event::Close), Action::Discard(Some(Flaw::FailedWrite)));
 }
 
@@ -334,8 +334,8 @@ fn an_addition_is_held_back_only_by_a_lost_lock_or_a_gap_in_a_private_file() {
         (Purpose::Shared, Event::LockLost, Action::Refuse(gap)),
     ] {
         let mut life = Life::new(purpose);
-        life.on(Event::Opened, Change::Addition);
-        life.on(event, Change::Addition);
+        let _ = life.on(Event::Opened, Change::Addition);
+        let _ = life.on(event, Change::Addition);
         assert_eq!(life.on(Event::Sync, Change::Addition), action, "{event:?}");
     }
 }

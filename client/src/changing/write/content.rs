@@ -420,9 +420,13 @@ mod listed {
 }
 
 #[cfg(test)]
+pub(super) mod model;
+
+#[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
+    use super::model::{Model, steps};
     use super::*;
 
     #[test]
@@ -495,93 +499,13 @@ mod tests {
         assert!(!content.is_changed());
     }
 
-    #[derive(Debug, Clone)]
-    enum Step {
-        Write(Range<u64>, u8),
-        Truncate(u64),
-        Punch(Range<u64>),
-        CopyUp,
-        Commit,
-    }
-
-    fn steps() -> impl Strategy<Value = Vec<Step>> {
-        let step = prop_oneof![
-            6 => (0..60_u64, 0..30_u64, 1..=255_u8)
-                .prop_map(|(at, len, byte)| Step::Write(at..at + len, byte)),
-            3 => (0..80_u64).prop_map(Step::Truncate),
-            2 => (0..70_u64, 0..30_u64).prop_map(|(at, len)| Step::Punch(at..at + len)),
-            1 => Just(Step::CopyUp),
-            1 => Just(Step::Commit),
-        ];
-        prop::collection::vec(step, 0..40)
-    }
-
     proptest! {
         #[test]
-        fn a_plan_finds_every_byte(base in 0..64_u64, steps in steps(), range in (0..90_u64, 0..90_u64)) {
-            let mut below: Vec<u8> = (0..base).map(|i| i as u8 | 1).collect();
-            let mut model = below.clone();
-            let mut staging = [0xee_u8; 200];
-            let mut content = ContentMap::of_base(base);
-            for step in steps {
-                match step {
-                    Step::Write(range, byte) => {
-                        let (from, to) = (range.start as usize, range.end as usize);
-                        if from < to {
-                            model.resize(model.len().max(to), 0);
-                            model[from..to].fill(byte);
-                            staging[from..to].fill(byte);
-                        }
-                        content.write(range);
-                    }
-                    Step::Truncate(size) => {
-                        model.resize(size as usize, 0);
-                        content.truncate(size);
-                    }
-                    Step::Punch(range) => {
-                        let end = (range.end as usize).min(model.len());
-                        model[(range.start as usize).min(end)..end].fill(0);
-                        staging[range.start as usize..range.end as usize].fill(0);
-                        content.punch(range);
-                    }
-                    Step::CopyUp => {
-                        for stretch in content.plan(0..content.base()) {
-                            let (from, to) = (stretch.range.start as usize, stretch.range.end as usize);
-                            if stretch.from == ByteSource::Base {
-                                staging[from..to].copy_from_slice(&below[from..to]);
-                                content.copy_up(stretch.range);
-                            }
-                        }
-                        prop_assert!(!content.needs_base());
-                    }
-                    Step::Commit => {
-                        below = model.clone();
-                        content.mark_committed();
-                        prop_assert!(!content.is_changed());
-                    }
-                }
-                prop_assert_eq!(content.size(), model.len() as u64);
-                let staged: u64 = content.staged.iter().map(|r| r.end - r.start).sum();
-                prop_assert_eq!(content.staged_len(), staged);
-                prop_assert!(content.dirty.iter().all(|r| content.staged.gaps(r).next().is_none()));
-                prop_assert!(content.base <= content.size);
-            }
-            prop_assert!(content.is_changed() || model == below);
-            let range = range.0..range.0 + range.1;
-            let mut read = Vec::new();
-            for stretch in content.plan(range.clone()) {
-                prop_assert_eq!(stretch.range.start, range.start + read.len() as u64);
-                let (from, to) = (stretch.range.start as usize, stretch.range.end as usize);
-                match stretch.from {
-                    ByteSource::Staged => read.extend_from_slice(&staging[from..to]),
-                    ByteSource::Base => read.extend_from_slice(&below[from..to]),
-                    ByteSource::Zeros => read.resize(read.len() + to - from, 0),
-                    ByteSource::Released => prop_assert!(false, "nothing was released"),
-                }
-            }
-            let end = (range.end as usize).min(model.len());
-            let start = (range.start as usize).min(end);
-            prop_assert_eq!(&read, &model[start..end]);
+        fn a_plan_finds_every_byte(base in 0..64_u64, steps in steps(), (at, len) in (0..90_u64, 0..90_u64)) {
+            let model = Model::after(1, base, steps);
+            prop_assert!(model.content.is_changed() || model.bytes == model.below);
+            let end = ((at + len) as usize).min(model.bytes.len());
+            prop_assert_eq!(model.read(at..at + len), &model.bytes[(at as usize).min(end)..end]);
         }
     }
 }

@@ -18,13 +18,14 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::changing::ChangeService;
-use crate::changing::write::draft::Draft;
-use crate::changing::write::draft::content::{ByteSource, Stretch};
+use crate::changing::write::content::{ByteSource, Stretch};
 use crate::cluster::peers::Peers;
 use crate::cluster::snapshot::OWNERS;
 use crate::data::fetch::OpenFile;
 use crate::metrics::CacheFillOutcome;
 use crate::sources::Origin;
+
+use super::Draft;
 
 /// Blocks of one file that are sent to nodes at a time.
 // Sending blocks during the upload would need a temporary name, other nodes, and a second transfer to the owners.
@@ -39,7 +40,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Caches `file`, the version that the store has just made of this draft. Its last piece is cached here. If the
 /// mount says so, all blocks are also sent to the nodes that own them; blocks that are no longer staged are fetched
 /// by their nodes, in the background.
-pub(crate) async fn fill_cache(draft: &Draft, file: &Arc<OpenFile>) {
+pub(super) async fn fill_cache(draft: &Draft, file: &Arc<OpenFile>) {
     let service = &draft.service;
     if service.drafts.are_ending() {
         return;

@@ -1,0 +1,341 @@
+//! Turns a draft into a version of its file.
+//!
+//! An attempt has three steps, and only the second does I/O: [`DraftState::plan_flush`], [`run`],
+//! and [`DraftState::finish_flush`].
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, Metadata};
+
+use crate::attr::Attr;
+use crate::changing::names::entry_changes;
+use crate::changing::write::recovery::note::NoteLine;
+use crate::changing::write::upload::early_upload::{EarlyUpload, UploadState};
+use crate::changing::write::upload::plan::{Edit, FlushPlan, PatchPlan, Requests};
+use crate::changing::write::upload::run::{Stored, run};
+use crate::cluster::target::Target;
+use crate::error::ClientError;
+use crate::reading::file::FileHandle;
+
+use super::reading::DraftBytes;
+use super::{Draft, DraftState, OnConflict, SendProgress, cache_fill};
+
+/// Most times that the changes of other clients are merged while one file is sent. Each time,
+/// another client was faster.
+const MAX_MERGES: u32 = 100;
+
+/// Most uploads of one long file.
+// A store that copies no parts needs three: one that refuses copies, one that refuses copies without checksums, and one
+// with all bytes.
+const MAX_UPLOADS: u32 = 4;
+
+/// The failed uploads of one flush, without the early upload of an object.
+#[derive(Debug, Default)]
+struct FailedUploads {
+    count: u32,
+    /// True if the store has refused the parts of the last one.
+    had_unfit_parts: bool,
+}
+
+impl FailedUploads {
+    /// Returns the abilities for which the next attempt is planned.
+    fn abilities(&self, target: &Target) -> Abilities {
+        if self.count == 0 {
+            return target.abilities;
+        }
+        // The store may know its limits better after the refusal. If not, equal parts without
+        // copies are accepted by every store.
+        let mut abilities = target.ufs.abilities();
+        abilities.parts.equal |= self.had_unfit_parts;
+        abilities.copy_parts &= !self.had_unfit_parts || self.count < MAX_UPLOADS - 1;
+        abilities
+    }
+}
+
+/// The step that follows an attempt.
+#[derive(Debug)]
+enum Next {
+    /// The store has the draft. An early upload has given it these attributes.
+    Done(Box<Stored>, Option<Attributes>),
+    /// The store has lost the parts, or wants others.
+    SendAgain(ClientError),
+    /// The store has another version than the base: that of another client or of an earlier attempt.
+    Resolve(ClientError),
+    Fail(ClientError),
+}
+
+impl DraftState {
+    /// Plans an attempt to store the draft, and in a volume then `edit`. No part may be in flight.
+    fn plan_flush(&mut self, abilities: &Abilities, edit: Option<&Edit>) -> FlushPlan {
+        let keeps_holes = self.keeps_holes();
+        let requests = if let Some((inode, _)) = self.base_inode() {
+            let modified = edit.map_or(self.modified, |_| SystemTime::now());
+            Requests::Patch(PatchPlan::new(
+                (inode, self.shown.size),
+                &self.content,
+                edit,
+                (modified, self.change.clone()),
+                self.upload.running(),
+            ))
+        } else if let Some(early) = self.upload.running_mut() {
+            early.plan_rest(&self.content, keeps_holes)
+        } else {
+            Requests::whole(&self.content, abilities, keeps_holes)
+        };
+        // A file that was locked is written by several clients in turn, so it may only replace the
+        // version that it was merged with.
+        let condition = match (&self.base, self.on_conflict != OnConflict::Replace) {
+            (None, is_careful) if is_careful || self.exclusive => Condition::Absent,
+            (Some(base), true) => Condition::Version(base.source().version.clone()),
+            _ => Condition::Any,
+        };
+        FlushPlan {
+            size: self.content.size(),
+            condition,
+            base: self.base.as_ref().map(Arc::clone),
+            requests,
+        }
+    }
+
+    /// Records the `outcome` of the attempt with these `requests`, and returns what follows.
+    fn finish_flush(
+        &mut self,
+        requests: &Requests,
+        outcome: Result<Stored, ClientError>,
+        failed: &mut FailedUploads,
+    ) -> Next {
+        let error = match outcome {
+            Ok(stored) => {
+                let early = self.upload.running_mut();
+                return Next::Done(Box::new(stored), early.map(EarlyUpload::mark_completed));
+            }
+            Err(error) => error,
+        };
+        let has_unfit_parts = error.kind() == ErrorKind::Unsupported;
+        let needs_new_upload = has_unfit_parts || error.refusal() == Some(Refusal::InUse);
+        let may_send_again = match requests {
+            Requests::Put => false,
+            // Released bytes exist only in this upload, so it has to be continued.
+            Requests::Rest { .. } if self.content.has_released() => false,
+            Requests::Rest { .. } => {
+                self.upload = UploadState::Failed;
+                true
+            }
+            Requests::Parts(_) => {
+                (failed.count, failed.had_unfit_parts) = (failed.count + 1, has_unfit_parts);
+                failed.count < MAX_UPLOADS
+            }
+            Requests::Patch(_) if needs_new_upload && failed.count == 0 => {
+                failed.count += 1;
+                self.upload.abort();
+                true
+            }
+            Requests::Patch(_) => return Next::Fail(error),
+        };
+        let is_conflict = error.refusal() == Some(Refusal::Exists)
+            || matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound);
+        match (needs_new_upload && may_send_again, is_conflict) {
+            (true, _) => Next::SendAgain(error),
+            (false, true) => Next::Resolve(error),
+            (false, false) => Next::Fail(error),
+        }
+    }
+}
+
+impl Draft {
+    /// Makes the draft the store's new version, if it has a name and there is a change. In a
+    /// volume, `edit` follows its changes. The caller must have locked it.
+    pub(super) async fn send_changes(&self, edit: Option<Edit>) -> Result<(), ClientError> {
+        let Some(path) = self.path().filter(|_| edit.is_some() || self.is_changed()) else {
+            return Ok(());
+        };
+        let target = self.service.cluster.writable_target("write", &path).await?;
+        let inode = self.inode_id();
+        // The same number means another file in another volume.
+        if inode.is_some_and(|(mount, _)| mount != target.mount) {
+            return Err(ClientError::Stale { path });
+        }
+        let mut changes = entry_changes(&target);
+        if self.state().base.is_some() {
+            changes.truncate(1);
+        }
+        let sending = async {
+            let has_edit = edit.is_some();
+            match self.store(&target, edit).await {
+                Ok(Some(Stored::Object(metadata))) => {
+                    let (attr, version) = self.open_stored(&target, metadata)?;
+                    self.adopt_version(version).await;
+                    Ok(Some(attr))
+                }
+                Ok(Some(Stored::Patch(patched))) => {
+                    Box::pin(self.adopt_patch(&target, patched, has_edit)).await
+                }
+                Ok(None) => Ok(None),
+                Err(error) => Err(self.handle_failure(path, error).await),
+            }
+        };
+        let metadata = &self.service.metadata;
+        let begun = metadata.cache.seq();
+        self.state().progress.begin();
+        let sent = metadata.change(&changes, Box::pin(sending)).await;
+        self.state().progress.end();
+        // A new file in a volume has got its inode.
+        if self.inode_id() != inode
+            && let Some(shared) = self.shared_ref()
+        {
+            self.service.drafts.insert(&target.path, &shared);
+        }
+        if let Some(attr) = sent? {
+            metadata.cache_written(&target.path, attr, begun);
+        }
+        Ok(())
+    }
+
+    /// Makes attempts until the store has the draft. If other clients share the file and were
+    /// faster, merges their changes. Returns `None` if their version has everything.
+    async fn store(
+        &self,
+        target: &Target,
+        mut edit: Option<Edit>,
+    ) -> Result<Option<Stored>, ClientError> {
+        // A patch extends the file to the end of its ranges.
+        if let (Some(Edit::Punch(hole)), Some(volume), Some(inode)) =
+            (&mut edit, target.ufs.inodes(), self.inode())
+        {
+            hole.end = hole.end.min(volume.stat_inode(inode).await?.size);
+        }
+        let (mut failed, mut merges) = (FailedUploads::default(), 0);
+        loop {
+            let attributes = self.attributes_to_send(target).await?;
+            self.note_complete().await;
+            self.finish_early_parts(&target.below).await;
+            let abilities = failed.abilities(target);
+            let plan = self.state().plan_flush(&abilities, edit.as_ref());
+            if plan.condition != Condition::Any && self.inode().is_none() {
+                self.service.cluster.find_conditions_of(&target.ufs);
+            }
+            let bytes = DraftBytes(self);
+            let outcome = run(&self.service.staging, target, &plan, &attributes, &bytes).await;
+            let next = (self.state()).finish_flush(&plan.requests, outcome, &mut failed);
+            match next {
+                Next::Done(stored, begun_with) => {
+                    return Ok(Some(match *stored {
+                        Stored::Object(metadata) => Stored::Object(
+                            set_late_attributes(target, begun_with, &attributes, metadata).await,
+                        ),
+                        patch @ Stored::Patch(_) => patch,
+                    }));
+                }
+                Next::SendAgain(error) => {
+                    tracing::info!(path = target.path, %error, "the upload failed, sending the file again");
+                }
+                Next::Resolve(error) => {
+                    let may_be_stored = matches!(self.state().progress, SendProgress::Uncertain);
+                    if may_be_stored && self.service.has_all_bytes(self, target).await? {
+                        return Ok(Some(Stored::Object(target.ufs.stat(&target.below).await?)));
+                    }
+                    let may_merge = merges < MAX_MERGES && self.can_be_merged(&error);
+                    if !may_merge || !self.merge(target).await? {
+                        return Err(error);
+                    }
+                    if !self.is_changed() {
+                        return Ok(None);
+                    }
+                    (failed, merges) = (FailedUploads::default(), merges + 1);
+                }
+                Next::Fail(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Brings the draft and its note into the right state after it could not be sent because of
+    /// `error`. Returns the error for the caller.
+    async fn handle_failure(&self, path: String, error: ClientError) -> ClientError {
+        let was_created_by_other = error.refusal() == Some(Refusal::Exists);
+        if was_created_by_other && self.state().exclusive {
+            // The file may be a lock. It must not appear later, after the other client has removed
+            // its own.
+            self.note_name_taken();
+            return error;
+        }
+        // The caller learns that the call failed. So the next client must not send the file.
+        self.note(NoteLine::Changing).await;
+        match was_created_by_other {
+            // For the caller that is the same as if its base version had been replaced.
+            true => ClientError::Stale { path },
+            false => error,
+        }
+    }
+
+    /// Opens the version with this `metadata` that the store has at `target`.
+    pub(super) fn open_stored(
+        &self,
+        target: &Target,
+        metadata: Metadata,
+    ) -> Result<(Arc<Attr>, FileHandle), ClientError> {
+        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
+        let (attr, reading) = (Arc::new(attr), &self.service.reading);
+        let file = reading.file_at_target(target, &attr)?;
+        Ok((Arc::clone(&attr), reading.handle(file, attr)))
+    }
+
+    /// Makes `version`, which has exactly the draft's content, the base. So open handles keep
+    /// reading the same bytes without the staging file.
+    pub(super) async fn adopt_version(&self, version: FileHandle) {
+        let version = Arc::new(version);
+        self.state().progress = SendProgress::Stored(Arc::clone(&version));
+        self.note(NoteLine::Stored).await;
+        // The blocks are sent while this client still shows the draft.
+        cache_fill::fill_cache(self, version.source()).await;
+        let mut state = self.state();
+        state.shown = version.attr().clone();
+        state.base = Some(version);
+        state.content.mark_committed();
+        state.progress = SendProgress::Committed;
+        state.attributes = Attributes::default();
+        state.change = AttributeChange::default();
+        state.exclusive = false;
+        state.upload = UploadState::None;
+    }
+}
+
+/// Sets `attributes` on the new file if the upload began with others. Returns the metadata of the file, which was
+/// `metadata` before.
+async fn set_late_attributes(
+    target: &Target,
+    begun_with: Option<Attributes>,
+    attributes: &Attributes,
+    metadata: Metadata,
+) -> Metadata {
+    if !target.abilities.attributes || begun_with.is_none_or(|with| with == *attributes) {
+        return metadata;
+    }
+    let xattrs = attributes.xattrs.iter();
+    let change = AttributeChange {
+        mode: attributes.mode,
+        uid: attributes.uid,
+        gid: attributes.gid,
+        mtime: attributes.mtime,
+        atime: attributes.atime,
+        xattrs: xattrs
+            .map(|(name, value)| (name.clone(), Some(value.clone())))
+            .collect(),
+    };
+    match target.ufs.set_attributes(&target.below, &change).await {
+        Ok(metadata) => metadata,
+        Err(error) => {
+            // The content is complete. A missing attribute is logged, and the call succeeds.
+            tracing::warn!(
+                path = target.path,
+                error = &error as &dyn std::error::Error,
+                "a file was written, but its attributes could not be set"
+            );
+            metadata
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+//! Sends the requests of a [`FlushPlan`].
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_ufs::inodes::Patched;
+use millpond_ufs::{Attributes, Metadata, Upload};
+
+use crate::changing::write::Staging;
+use crate::changing::write::staging::staged::IN_MEMORY;
+use crate::cluster::target::Target;
+use crate::error::ClientError;
+
+use super::early_upload::PartState;
+use super::parts::UploadPart;
+use super::plan::{FlushPlan, Requests};
+use super::{PARALLEL_PARTS, UploadSource, abort, patch, send_part};
+
+/// A file that is being flushed. It hears of each step, since the flush may be cancelled or die.
+pub(crate) trait FlushSource: UploadSource<Error = ClientError> {
+    /// Called when the store has begun the upload `id`, before its first part.
+    fn upload_begun(&self, id: &str) -> impl Future<Output = ()> + Send;
+
+    /// Called before and after the part `number` of an early upload is sent.
+    fn record_part(&self, number: u32, state: PartState);
+
+    /// Reports whether a patch may go over the changes of other clients, since it is locked.
+    fn may_overwrite(&self) -> bool;
+}
+
+/// The version that a flush has made.
+#[derive(Debug)]
+pub(crate) enum Stored {
+    Object(Metadata),
+    Patch(Patched),
+}
+
+/// Sends the requests of `plan`, which make `source` the file at `target`. A new object gets
+/// `attributes`.
+pub(crate) async fn run(
+    staging: &Staging,
+    target: &Target,
+    plan: &FlushPlan,
+    attributes: &Attributes,
+    source: &impl FlushSource,
+) -> Result<Stored, ClientError> {
+    let (size, condition) = (plan.size, &plan.condition);
+    let metadata = match &plan.requests {
+        Requests::Put => {
+            // Shorter files are in memory already, and are sent from there.
+            let _memory = match size > IN_MEMORY {
+                true => Some(staging.memory_to_send(size).await),
+                false => None,
+            };
+            let data = source.read(0..size).await?;
+            (target.ufs.put(&target.below, data, attributes, condition)).await?
+        }
+        Requests::Parts(parts) => {
+            let _buffers = staging.buffers.begin_upload();
+            let upload = target.ufs.upload(&target.below, attributes).await?;
+            source.upload_begun(upload.id()).await;
+            let sent = complete(staging, target, plan, &*upload, parts, source).await;
+            if sent.is_err() {
+                abort(&*upload, &target.path).await;
+            }
+            sent?
+        }
+        Requests::Rest {
+            upload,
+            parts,
+            failure,
+        } => match failure {
+            Some(failure) => return Err(failure.clone()),
+            None => complete(staging, target, plan, &**upload, parts, source).await?,
+        },
+        Requests::Patch(patch) => {
+            let sending = patch::send(staging, target, patch, condition.clone(), source);
+            return Box::pin(sending).await.map(Stored::Patch);
+        }
+    };
+    Ok(Stored::Object(metadata))
+}
+
+/// Sends or copies `parts`, several at a time, and completes `upload`.
+async fn complete(
+    staging: &Staging,
+    target: &Target,
+    plan: &FlushPlan,
+    upload: &dyn Upload,
+    parts: &[(u32, UploadPart)],
+    source: &impl FlushSource,
+) -> Result<Metadata, ClientError> {
+    let send = |index: usize| async move {
+        let (number, UploadPart { range, copied }) = parts[index].clone();
+        if let Some(base) = plan.base.as_ref().filter(|_| copied) {
+            let base = base.source();
+            let copied = upload.copy_part(number, range.start, &base.below, &base.version, range);
+            return (copied.await).map_err(|error| ClientError::of_ufs(error, &target.path));
+        }
+        // The part counts as failed until it is known to have arrived, also if this is cancelled.
+        source.record_part(number, PartState::Failed);
+        send_part(staging, upload, (number, range), source).await?;
+        source.record_part(number, PartState::Sent);
+        Ok(())
+    };
+    stream::iter(0..parts.len())
+        .map(send)
+        .buffer_unordered(PARALLEL_PARTS)
+        .try_collect::<()>()
+        .await?;
+    Ok(upload.complete(plan.size, &plan.condition).await?)
+}
