@@ -61,14 +61,15 @@ use fuser::{
     RenameFlags, ReplyLock, WriteFlags,
 };
 
+use crate::callers::caller;
+use crate::control;
+use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
-use crate::page_cache::ReadKind;
 use crate::reply::{
     ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
-use crate::{caller, control};
 use logged::Subject;
 
 /// Answers the requests of one mount. Each was received by `device_requests`, which has
@@ -110,9 +111,9 @@ impl Adapter {
         self.mount.metrics.inodes.set(inodes.len() as i64);
         drop(inodes);
         if gone {
-            self.mount.handle_cache.remove(ino.0);
-            self.mount.kernel_listings.forget(ino.0);
-            self.mount.page_cache.forget(ino.0);
+            self.mount.open.handle_cache.remove(ino.0);
+            self.mount.kernel.listings.forget(ino.0);
+            self.mount.kernel.page_cache.forget(ino.0);
         }
         timer.finish(FuseOutcome::Hit);
     }
@@ -156,12 +157,19 @@ impl Adapter {
         if control::is_control(ino) {
             return control::read(mount, ino, offset, size, reply);
         }
-        mount.page_cache.note_read(ino.0, (offset, size), kind);
+        mount
+            .kernel
+            .page_cache
+            .note_read(ino.0, (offset, size), kind);
         // The kernel never repeats a direct read.
         if kind != ReadKind::Pages {
             return read_direct::read(mount, (ino, fh), offset, size, reply);
         }
-        match mount.failed_reads.answer_to_repeat(ino.0, offset, tid) {
+        match mount
+            .kernel
+            .failed_reads
+            .answer_to_repeat(ino.0, offset, tid)
+        {
             Some(errno) => reply.error(errno),
             None => read::read(mount, (ino, fh), offset, size, kind, reply),
         }
@@ -179,16 +187,17 @@ impl Adapter {
         let tid = caller::current();
         if self
             .mount
+            .open
             .kept_locks
             .has(ino.0, |owner, _| owner == lock_owner.0)
         {
             return kept_locks::flush(&self.mount, fh, lock_owner.0, tid, reply);
         }
-        if self.mount.locks.is_some() {
+        if self.mount.open.locks.is_some() {
             let file = (ino, fh);
             return unlock_on_close::flush(&self.mount, file, lock_owner.0, tid, reply);
         }
-        if self.mount.read_only && !self.mount.gets_locks {
+        if self.mount.read_only && !self.mount.open.gets_locks {
             // No file has anything to upload. After ENOSYS the kernel sends no more `flush`.
             return reply.error(Errno::ENOSYS);
         }
@@ -201,8 +210,8 @@ impl Adapter {
         if control::is_control(ino) {
             return reply.ok();
         }
-        if self.mount.page_cache.note_release(ino.0) {
-            self.mount.handle_cache.remove(ino.0);
+        if self.mount.kernel.page_cache.note_release(ino.0) {
+            self.mount.open.handle_cache.remove(ino.0);
         }
         unlock_on_close::release(&self.mount, ino, fh);
         kept_locks::release(&self.mount, ino, fh, reply);
@@ -434,7 +443,13 @@ impl Adapter {
             return read_only::refuse(&self.mount, |errno| reply.error(errno));
         }
         if self.mount.is_lost(fh) || lock_request::is_lost(&self.mount, ino, fh) {
-            if let Some(draft) = self.mount.files.get(fh.0).and_then(|open| open.draft()) {
+            if let Some(draft) = self
+                .mount
+                .open
+                .files
+                .get(fh.0)
+                .and_then(|open| open.draft())
+            {
                 draft.note_lost_lock();
             }
             return reply.error(Errno::EIO);

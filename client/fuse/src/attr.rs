@@ -7,9 +7,9 @@ use millpond_client::{Attr, FileKind, saved_time};
 use millpond_proto::SpecialFile;
 use serde::{Deserialize, Serialize};
 
-use crate::creators::Creators;
+use crate::callers::creators::Creators;
 use crate::directory_times::DirectoryTimes;
-use crate::options::MountOptions;
+use crate::mounting::options::MountOptions;
 
 /// Owner, mode and time for files whose store records none. Converts [`Attr`] into [`FileAttr`].
 #[derive(Debug, Clone)]

@@ -40,7 +40,7 @@ use prometheus_client::encoding::text::encode;
 use crate::access_log::AccessLog;
 use crate::inode::ROOT;
 use crate::mount_state::MountState;
-use crate::options::MountOptions;
+use crate::mounting::options::MountOptions;
 use crate::reply::{
     ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEntry, ReplyOpen,
 };

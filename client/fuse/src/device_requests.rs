@@ -15,11 +15,13 @@ use fuser::{
 };
 
 use crate::adapter::{Adapter, LockRequest, SetattrRequest, XattrMode};
-use crate::caller::RequestNumber;
-use crate::page_cache::ReadKind;
+use crate::callers::caller;
+use crate::callers::caller::RequestNumber;
+use crate::kernel_cache::page_cache::ReadKind;
+use crate::mounting::session;
 use crate::reply::Reply;
+use crate::takeover;
 use crate::takeover::KernelOffer;
-use crate::{caller, session, takeover};
 
 /// Implements [`Filesystem`] for one mount.
 #[derive(Debug)]
@@ -62,8 +64,12 @@ impl Filesystem for DeviceRequests {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         session::negotiate(config);
         let mount = &self.0.mount;
-        match mount.gets_locks.then(|| session::negotiate_locks(config)) {
-            Some(Err(error)) if mount.locks.is_some() => return Err(error),
+        match mount
+            .open
+            .gets_locks
+            .then(|| session::negotiate_locks(config))
+        {
+            Some(Err(error)) if mount.open.locks.is_some() => return Err(error),
             Some(Err(_)) => tracing::warn!(
                 "this kernel cannot send lock requests, so locks on volumes hold on this host only"
             ),
@@ -71,11 +77,14 @@ impl Filesystem for DeviceRequests {
         }
         let offer = KernelOffer::new(config);
         mount
+            .kernel
             .page_cache
             .set_kernel_support(offer.maps_direct_files());
         let _ = mount.kernel_offer.set(offer);
-        mount.passthrough.negotiate(config);
-        mount.metrics.set_passthrough(mount.passthrough.state());
+        mount.kernel.passthrough.negotiate(config);
+        mount
+            .metrics
+            .set_passthrough(mount.kernel.passthrough.state());
         Ok(())
     }
 

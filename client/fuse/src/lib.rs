@@ -7,37 +7,18 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`mounted`], `mount_error` | [`MountedFs`]: one live mount, from its checks to its unmount; [`MountError`] |
+//! | `mounting` | makes and ends mounts: [`MountedFs`], [`MountOptions`], [`preflight`], [`unmount`] |
 //! | [`takeover`] | continues a mount in another process |
-//! | [`options`], `mount_flags` | [`MountOptions`]; [`MountFlags`], which the kernel enforces |
-//! | [`preflight`] | checks before a mount; each error says what to do |
-//! | [`session`] | what every mount requests from the kernel |
-//! | [`unmount`], [`dead`] | unmounting; mounts whose process has ended |
-//! | `own_mount`, [`mountinfo`] | identifies the mount of this process; the kernel's list of mounts |
 //! | `mount_state` | the state that all requests of a mount share |
 //! | `device_requests` | receives requests through fuser |
 //! | `adapter`, `reply` | one file for each kernel call; the replies |
 //! | `inode` | inode numbers, lookup counts, and the file version of each inode |
-//! | `inode_limit` | keeps the inodes within the memory limit |
-//! | `attr` | converts the client's attributes into the kernel's |
-//! | `creators` | owners of new files in stores that keep none |
-//! | [`kernel`] | the release of Linux that each ability needs |
-//! | `handles` | open file and directory handles |
-//! | `writer_processes` | decides whether a `close` uploads the file |
-//! | `logs` | [`LogNames`]; decides which files are logs |
-//! | `handle_cache` | files that the kernel opened without a request |
-//! | `failed_reads` | answers the kernel's second request after a failed read |
-//! | `link_targets` | cached targets of symbolic links |
-//! | `page_cache` | decides which files bypass the kernel's page cache |
-//! | `passthrough` | files that the kernel reads from the cache directory itself |
-//! | `dir_cursor`, `in_memory_dir` | open directories: streamed from the store, or listed in memory |
-//! | `kernel_listings` | which directory listings the kernel may cache |
+//! | `open_files` | open files and directories, and their locks |
+//! | `kernel_cache` | decides what the kernel caches, and keeps that current |
+//! | `callers` | the programs that send requests |
+//! | `attr`, `directory_times` | converts the client's attributes into the kernel's; times of directories |
 //! | `quota` | a limit on the sum of the sizes of all files |
-//! | `invalidation`, `notifier` | tells the kernel to drop what it has cached |
-//! | `descriptors` | threads with file descriptors of their own |
-//! | `locks`, `kept_locks` | locks that the coordinators keep; those that the mount or a volume keeps |
 //! | `volumes` | the state that requests on formatted volumes share |
-//! | `caller`, `proc_status` | the calling thread, as `/proc` shows it; fields of `/proc/PID/status` |
 //! | [`control`] | the virtual directory `.millpond`: statistics, settings, hints |
 //! | `access_log` | a record of each request, while somebody reads it |
 //! | [`metrics`], `latency` | [`FuseMetrics`]; latency histograms |
@@ -54,62 +35,34 @@
 mod access_log;
 mod adapter;
 mod attr;
-mod caller;
+mod callers;
 pub mod control;
-mod creators;
-pub mod dead;
-mod descriptors;
 mod device_requests;
-mod dir_cursor;
 mod directory_times;
 pub mod errno;
-mod failed_lookups;
-mod failed_reads;
-mod handle_cache;
-mod handles;
-mod in_memory_dir;
 mod inode;
-mod inode_limit;
-mod invalidation;
-mod kept_locks;
-pub mod kernel;
-mod kernel_listings;
-mod kernel_readahead;
+mod kernel_cache;
 mod latency;
-mod link_targets;
-mod locks;
-mod logs;
 pub mod metrics;
-mod mount_error;
-mod mount_flags;
 mod mount_state;
-pub mod mounted;
-pub mod mountinfo;
-mod notifier;
-pub mod options;
-mod own_mount;
-mod page_cache;
-mod passthrough;
-pub mod preflight;
-mod proc_status;
+mod mounting;
+mod open_files;
 mod quota;
 mod reply;
-pub mod session;
 pub mod takeover;
-pub mod unmount;
 mod volumes;
-mod writer_processes;
 
 /// Name of the extended attribute that shows where a file's blocks are, as JSON of a
 /// [`LocationReport`](millpond_client::LocationReport).
 pub const LOCATION_XATTR: &str = adapter::LOCATION;
 
+pub use kernel_cache::page_cache::PageCacheMode;
+pub use kernel_cache::passthrough::Passthrough;
 pub use latency::LatencyCounts;
-pub use logs::LogNames;
 pub use metrics::FuseMetrics;
-pub use mount_flags::{MountFlags, remount};
-pub use mounted::{MountError, MountStats, MountedFs, Unmounted};
-pub use options::MountOptions;
-pub use page_cache::PageCacheMode;
-pub use passthrough::Passthrough;
+pub use mounting::mount_flags::{MountFlags, remount};
+pub use mounting::mounted::{MountError, MountStats, MountedFs, Unmounted};
+pub use mounting::options::MountOptions;
+pub use mounting::{dead, kernel, mounted, mountinfo, options, preflight, session, unmount};
+pub use open_files::logs::LogNames;
 pub use quota::QUOTA_FILE;

@@ -12,8 +12,8 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 
+use crate::kernel_cache::passthrough::Passthrough;
 use crate::latency::{LatencyCounts, LatencyHistogram};
-use crate::passthrough::Passthrough;
 
 /// Counters, histograms and gauges of the FUSE requests. Made once per process and shared by its
 /// mounts.

@@ -2,13 +2,12 @@
 
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{Errno, FileHandle as KernelHandle, INodeNo};
-use millpond_client::{ClientError, Directory, Draft, FileHandle, FileSystem, Writer};
+use millpond_client::{ClientError, FileHandle, FileSystem};
 use millpond_proto::error::error_chain;
 use millpond_proto::{ErrorKind, Refusal};
 use parking_lot::Mutex;
@@ -17,30 +16,18 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::attr::AttrDefaults;
-use crate::caller;
+use crate::callers::writer_processes::{KilledWriters, ProcessIds};
+use crate::callers::{Callers, caller};
 use crate::control::Control;
-use crate::dir_cursor::DirCursor;
 use crate::errno::{errno_of, errno_of_refusal};
-use crate::failed_lookups::FailedLookups;
-use crate::failed_reads::FailedReads;
-use crate::handle_cache::HandleCache;
-use crate::handles::Handles;
-use crate::in_memory_dir::InMemoryDir;
-use crate::inode::{HandleGroup, InodeBinding, InodeTable, SharedInodes, VersionEnd};
-use crate::kept_locks::KeptLocks;
-use crate::kernel_listings::KernelListings;
-use crate::link_targets::LinkTargets;
-use crate::locks::FileLocks;
-use crate::logs::LogNames;
+use crate::inode::{InodeBinding, InodeTable, SharedInodes, VersionEnd};
+use crate::kernel_cache::KernelCache;
 use crate::metrics::FuseMetrics;
-use crate::notifier::KernelNotifier;
-use crate::options::MountOptions;
-use crate::page_cache::PageCache;
-use crate::passthrough::PassthroughFiles;
+use crate::mounting::options::MountOptions;
+use crate::open_files::{FuseFile, OpenFiles};
 use crate::quota::Quota;
-use crate::takeover::{HandleRecord, KernelOffer, SavedState, SessionGate};
+use crate::takeover::{KernelOffer, SavedState, SessionGate};
 use crate::volumes::Volumes;
-use crate::writer_processes::{KilledWriters, ProcessIds, WriterProcesses};
 
 /// The state that all requests of one mount share.
 #[derive(Debug)]
@@ -61,43 +48,14 @@ pub(crate) struct MountState {
     pub(crate) has_xattr: bool,
     /// The inodes that the kernel knows.
     pub(crate) inodes: SharedInodes,
-    /// Open files.
-    pub(crate) files: Handles<FuseFile>,
-    /// Processes of the threads that open, write and close files.
-    pub(crate) process_ids: ProcessIds,
-    /// Client handles of files that the kernel opened without a request.
-    pub(crate) handle_cache: HandleCache,
-    /// Cached targets of symbolic links.
-    pub(crate) link_targets: LinkTargets,
-    /// Errors of look-ups, for the requests that follow them.
-    pub(crate) failed_lookups: FailedLookups,
-    /// Recent read failures, for requests that repeat them.
-    pub(crate) failed_reads: FailedReads,
-    /// Open directories.
-    pub(crate) dirs: Handles<FuseDir>,
-    /// The directory listings that the kernel may have cached.
-    pub(crate) kernel_listings: KernelListings<Directory>,
+    pub(crate) open: OpenFiles,
+    pub(crate) kernel: KernelCache,
+    pub(crate) callers: Callers,
     /// The directory `.millpond`.
     pub(crate) control: Control,
-    /// True if the kernel sends lock requests. Otherwise it keeps all locks, for this host.
-    pub(crate) gets_locks: bool,
-    /// Locks that the coordinators keep, if they are to keep those of files outside volumes.
-    pub(crate) locks: Option<FileLocks>,
-    /// All other locks that the kernel sends.
-    pub(crate) kept_locks: KeptLocks,
-    /// A random number of this mount. It names files without a path in lock requests, together with
-    /// their inode numbers, so that two mounts never lock the same name by accident.
-    pub(crate) unnamed_lock_id: u64,
-    /// Decides which files bypass the kernel's page cache.
-    pub(crate) page_cache: PageCache,
-    /// Files that the kernel reads from the cache directory itself.
-    pub(crate) passthrough: PassthroughFiles,
     /// The limit on the size of all files; `None` if the mount has none.
     pub(crate) quota: Option<Arc<Quota>>,
     pub(crate) metrics: Arc<FuseMetrics>,
-    /// Sends invalidations to the kernel. Set right after the session is made, before its first
-    /// request.
-    pub(crate) notifier: OnceLock<KernelNotifier>,
     /// The state for the next process. `None` if the mount ends with this one.
     pub(crate) saved: Option<SavedState>,
     /// The version and the capabilities that the kernel has offered.
@@ -113,53 +71,7 @@ pub(crate) struct MountState {
     /// Held by the thread of the session that writes to the staging directory. `None` if the session
     /// has only one thread, which must not wait for a disk.
     pub(crate) disk_turn: Option<Mutex<()>>,
-    /// Decides which programs count as killed.
-    pub(crate) killed_writers: KilledWriters,
-    /// The names of files that are logs.
-    pub(crate) log_names: LogNames,
     runtime: Handle,
-}
-
-/// An open file: what one file handle of the kernel stands for.
-#[derive(Debug)]
-pub(crate) struct FuseFile {
-    pub(crate) ino: u64,
-    /// The stored version that the handle reads while the file has no draft. `None` for a handle
-    /// that was opened on a draft.
-    pub(crate) file: Option<Arc<FileHandle>>,
-    /// The draft that the handle reads and writes, if it was opened for writing or while the file
-    /// was being written.
-    pub(crate) draft: Option<Arc<Draft>>,
-    /// The client's write handle. `None` if the file was opened read-only.
-    pub(crate) writer: Option<Writer>,
-    /// The processes whose `close` uploads the file.
-    pub(crate) writer_processes: WriterProcesses,
-    /// State shared by all handles that are open on the inode.
-    pub(crate) group: Arc<HandleGroup>,
-    /// Set if the open has the kernel drop its cached pages, until the first request through this
-    /// handle. That request proves that the kernel has handled the answer to the open.
-    pub(crate) pages_unconfirmed: AtomicBool,
-    /// The handle in the shared records. Dropped last, so that no writer is ever saved without it.
-    pub(crate) record: HandleRecord,
-}
-
-impl FuseFile {
-    /// Returns the draft to read from, if the file is being written or was written since it was
-    /// opened.
-    pub(crate) fn draft(&self) -> Option<Arc<Draft>> {
-        let own = self.draft.as_ref().map(Arc::clone);
-        own.or_else(|| self.group.draft())
-    }
-}
-
-/// An open directory: what one directory handle of the kernel stands for.
-#[derive(Debug)]
-pub(crate) enum FuseDir {
-    /// Streams the listing from the store. The lock is held while a page is awaited. That costs
-    /// nothing, because the kernel sends the requests of one directory handle one after the other.
-    Stream(Box<tokio::sync::Mutex<DirCursor>>),
-    /// Reads a listing that is in memory.
-    InMemory(InMemoryDir),
 }
 
 impl MountState {
@@ -202,41 +114,29 @@ impl MountState {
         // Files of an earlier process may be passed through, also if this one has no cache directory.
         let may_have_files = fs.has_disk() || is_resumed;
         let wants_passthrough = options.passthrough && !options.kernel_opens && may_have_files;
-        let locks = options.locks.clone();
-        let locks = locks.map(|cluster| FileLocks::new(cluster, records.cloned()));
         let inodes = InodeTable::new(binding).with_root(&options.subtree);
-        let open_attr_ttl = match &locks {
+        let open_attr_ttl = match &options.locks {
             Some(_) => Duration::ZERO,
             None => fs.metadata_ttl().min(MAX_KERNEL_TTL),
         };
-        let failed_reads = FailedReads::new(fs.config().deadline);
         Self {
             open_attr_ttl,
             quota: Quota::find(&fs, &options.subtree),
-            gets_locks: locks.is_some() || has_volume,
-            locks,
-            kept_locks: KeptLocks::new(records.cloned()),
+            open: OpenFiles::new(options, saved.as_ref(), has_volume),
+            kernel: KernelCache::new(options.page_cache, wants_passthrough, fs.config().deadline),
+            callers: Callers {
+                process_ids: ProcessIds::default(),
+                killed_writers: KilledWriters::new(options.send_killed),
+            },
             volumes: Volumes::new(&fs, root, is_resumed),
-            unnamed_lock_id: std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0),
             fs,
             attr_defaults: AttrDefaults::new(options, started),
             kernel_opens: options.kernel_opens,
             read_only: options.read_only,
             has_xattr: options.xattr,
             inodes: SharedInodes::new(inodes, records.cloned()),
-            files: Handles::new(used_numbers + 1),
-            process_ids: ProcessIds::default(),
-            handle_cache: HandleCache::new(),
-            link_targets: LinkTargets::default(),
-            failed_reads,
-            failed_lookups: FailedLookups::default(),
-            dirs: Handles::new(used_numbers + 1),
-            kernel_listings: KernelListings::new(),
             control: Control::new(dir.to_owned(), options.clone(), used_numbers),
-            page_cache: PageCache::new(options.page_cache),
-            passthrough: PassthroughFiles::new(wants_passthrough),
             metrics,
-            notifier: OnceLock::new(),
             saved,
             kernel_offer: OnceLock::new(),
             gate: SessionGate::default(),
@@ -244,8 +144,6 @@ impl MountState {
             services: TaskTracker::new(),
             ending: CancellationToken::new(),
             disk_turn: (options.threads > 1).then(Mutex::default),
-            killed_writers: KilledWriters::new(options.send_killed),
-            log_names: options.log_names.clone(),
             runtime,
         }
     }
@@ -254,7 +152,7 @@ impl MountState {
     pub(crate) fn kernel_ttl(&self, valid: Duration) -> Duration {
         // With cluster locks the client forgets its metadata whenever it gets a lock that others
         // had. The kernel would not, so it caches nothing.
-        match self.locks {
+        match self.open.locks {
             Some(_) => Duration::ZERO,
             None => valid.min(MAX_KERNEL_TTL),
         }
@@ -366,7 +264,7 @@ impl MountState {
         if error.kind() != ErrorKind::Stale {
             let range = offset..offset + u64::from(size);
             let now = Instant::now();
-            self.failed_reads.note(ino, range, errno, tid, now);
+            self.kernel.failed_reads.note(ino, range, errno, tid, now);
         }
         errno
     }
@@ -374,9 +272,10 @@ impl MountState {
     /// Returns the open file `fh`. Fails with EIO if an earlier process had opened it and this one
     /// could not continue it.
     pub(crate) fn file(&self, fh: KernelHandle) -> Result<Arc<FuseFile>, Errno> {
-        self.files
+        self.open
+            .files
             .get(fh.0)
-            .ok_or_else(|| match self.files.is_inherited(fh.0) {
+            .ok_or_else(|| match self.open.files.is_inherited(fh.0) {
                 true => Errno::EIO,
                 false => Errno::EBADF,
             })
@@ -385,7 +284,7 @@ impl MountState {
     /// Reports whether an earlier process had opened the file `fh`, and this one could not continue
     /// it.
     pub(crate) fn is_lost(&self, fh: KernelHandle) -> bool {
-        self.files.is_inherited(fh.0) && self.files.get(fh.0).is_none()
+        self.open.files.is_inherited(fh.0) && self.open.files.get(fh.0).is_none()
     }
 
     /// Returns the path of `ino` in the namespace, or ESTALE if the inode is unknown.
@@ -398,7 +297,7 @@ impl Drop for MountState {
     /// Marks files that are still open as not closed by their programs, so that the client keeps
     /// their drafts and does not upload them.
     fn drop(&mut self) {
-        for open in self.files.all() {
+        for open in self.open.files.all() {
             if let Some(writer) = &open.writer {
                 writer.leave_open();
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use fuser::{Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
 
 use crate::access_log::PendingRecord;
-use crate::passthrough::KernelFile;
+use crate::kernel_cache::passthrough::KernelFile;
 
 /// The reply to one request. `D` is fuser's type for the call. Dropped unsent, it replies with EIO.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use millpond_client::FileSystem;
 use parking_lot::Mutex;
 
 use crate::inode::VolumeNumbers;
-use crate::kernel;
+use crate::mounting::kernel;
 
 /// The state of a mount that only volumes need.
 #[derive(Debug)]

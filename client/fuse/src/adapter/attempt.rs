@@ -14,8 +14,9 @@ use millpond_proto::{ErrorKind, Refusal};
 use super::close;
 use super::target_entry::TargetEntry;
 use super::xattr::XattrMode;
-use crate::caller::{self, RequestNumber};
-use crate::mount_state::{FuseFile, MountState};
+use crate::callers::caller::{self, RequestNumber};
+use crate::mount_state::MountState;
+use crate::open_files::FuseFile;
 use crate::takeover;
 
 /// One attempt at a request: its first, or a repeated one.
@@ -37,7 +38,7 @@ impl Attempt {
             .as_ref()
             .and_then(|saved| saved.take_unanswered(request))
         {
-            let open = mount.files.get(fh);
+            let open = mount.open.files.get(fh);
             if let Some(writer) = open.as_ref().and_then(|open| open.writer.as_ref()) {
                 takeover::hold_for_resent_requests(mount, vec![Writer::reopen(writer.draft())]);
             }

@@ -7,7 +7,7 @@ use millpond_client::ClientError;
 use tracing::Instrument;
 
 use super::read_only;
-use crate::caller;
+use crate::callers::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyEmpty;

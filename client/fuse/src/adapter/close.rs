@@ -8,10 +8,12 @@ use millpond_client::{ClientError, Draft};
 
 use super::changes::run_change;
 use super::{hard_links, volume};
+use crate::kernel_cache::invalidation;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{FuseFile, MountState};
+use crate::mount_state::MountState;
+use crate::open_files::FuseFile;
+use crate::open_files::logs;
 use crate::reply::ReplyEmpty;
-use crate::{invalidation, logs};
 
 /// Uploads the file and then answers the `close`. Answers at once if the handle cannot write, or if
 /// the process neither opened the file nor wrote to it.
@@ -19,9 +21,12 @@ pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: Re
     if mount.is_lost(fh) {
         return reply.error(Errno::EIO);
     }
-    let open = mount.files.get(fh.0);
+    let open = mount.open.files.get(fh.0);
     let counts = |open: &Arc<FuseFile>| {
-        open.writer.is_some() && open.writer_processes.includes(pid, &mount.process_ids)
+        open.writer.is_some()
+            && open
+                .writer_processes
+                .includes(pid, &mount.callers.process_ids)
     };
     let Some(open) = open.filter(counts) else {
         return reply.ok();
@@ -56,7 +61,12 @@ pub(super) async fn end_if_killed(
         .writer
         .as_ref()
         .filter(|writer| writer.is_replacement())?;
-    if !mount.killed_writers.includes(pid, &mount.ending).await {
+    if !mount
+        .callers
+        .killed_writers
+        .includes(pid, &mount.ending)
+        .await
+    {
         return None;
     }
     let death = open.writer_processes.death(writer.size());
@@ -104,7 +114,7 @@ async fn detach_if_given_up(mount: &Arc<MountState>, ino: u64, draft: &Draft) ->
 /// background; if that fails, only the log tells.
 pub(super) fn release(mount: &Arc<MountState>, fh: FileHandle, reply: ReplyEmpty) {
     let timer = mount.metrics.start(FuseOp::Release);
-    let orphan = mount.files.get(fh.0).and_then(|open| {
+    let orphan = mount.open.files.get(fh.0).and_then(|open| {
         let writer = open.writer.as_ref().filter(|writer| writer.is_orphaned())?;
         Some((open.ino, Arc::clone(writer.draft())))
     });
@@ -123,13 +133,13 @@ pub(super) fn release(mount: &Arc<MountState>, fh: FileHandle, reply: ReplyEmpty
 
 /// Removes the handle `fh` and takes it off the counts of its inode.
 pub(super) fn remove_handle(mount: &MountState, fh: u64) {
-    if let Some(open) = mount.files.remove(fh) {
+    if let Some(open) = mount.open.files.remove(fh) {
         let ino = open.ino;
         // Passthrough is released first. Otherwise another version could be opened on the inode
         // while the kernel still reads the old file.
-        mount.passthrough.count_release(ino);
+        mount.kernel.passthrough.count_release(ino);
         mount.inodes.lock().release(ino);
         drop(open);
-        mount.metrics.open_files.set(mount.files.len() as i64);
+        mount.metrics.open_files.set(mount.open.files.len() as i64);
     }
 }

@@ -12,9 +12,11 @@ use super::attempt::Attempt;
 use super::entry::KernelEntry;
 use super::{entry, open, setid_bits, volume};
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{FuseFile, MountState, log_failure};
+use crate::mount_state::{MountState, log_failure};
+use crate::mounting::session;
+use crate::open_files::FuseFile;
 use crate::reply::ReplyCreate;
-use crate::{session, takeover};
+use crate::takeover;
 
 /// A request to make a file, or to open the one that exists.
 #[derive(Debug)]
@@ -104,7 +106,7 @@ async fn create_file(
     let path = mount.inodes.lock().child_path(parent.0, &name);
     let path = path.ok_or(Errno::ESTALE)?;
     let mut exclusive = attempt.is_exclusive(mount, &path, flags);
-    if exclusive && mount.locks.is_some() {
+    if exclusive && mount.open.locks.is_some() {
         // Programs that share lock files between hosts must know at once who has made one.
         let made = mount.fs.make_file(&path, &attributes).await;
         let made = attempt.made(mount, &path, made).await;
@@ -136,7 +138,7 @@ async fn create_file(
         let ino = entry.attr.ino;
         let handle = Some(Writer::reopen(draft));
         if let Ok((opened, _)) = open::register_draft_open(mount, ino, Arc::clone(draft), handle) {
-            let passed = mount.passthrough.count_open(ino.0, || None);
+            let passed = mount.kernel.passthrough.count_open(ino.0, || None);
             if passed.is_none() {
                 return Ok((entry, valid, opened));
             }

@@ -21,7 +21,7 @@ pub(super) fn fallocate(
     (mode, keeps_setid_bits): (i32, bool),
     reply: ReplyEmpty,
 ) {
-    let open = mount.files.get(fh.0);
+    let open = mount.open.files.get(fh.0);
     let (Some(open), Some(draft)) = (open, written(mount, fh)) else {
         return reply.error(Errno::EBADF);
     };
@@ -61,6 +61,6 @@ pub(super) fn fallocate(
 
 /// Returns the draft that the handle `fh` may write.
 fn written(mount: &MountState, fh: FileHandle) -> Option<Arc<Draft>> {
-    let open = mount.files.get(fh.0)?;
+    let open = mount.open.files.get(fh.0)?;
     Some(Arc::clone(open.writer.as_ref()?.draft()))
 }

@@ -8,7 +8,8 @@ use millpond_client::ClientError;
 use super::changes::run_change;
 use super::{close, volume};
 use crate::control;
-use crate::mount_state::{FuseFile, MountState};
+use crate::mount_state::MountState;
+use crate::open_files::FuseFile;
 use crate::reply::ReplyEmpty;
 
 /// Uploads the file and has the store make it durable; for a directory, its names. Answers when
@@ -25,7 +26,7 @@ pub(super) fn fsync(
     if fh.is_some_and(|fh| mount.is_lost(fh)) {
         return reply.error(Errno::EIO);
     }
-    let open = fh.and_then(|fh| mount.files.get(fh.0));
+    let open = fh.and_then(|fh| mount.open.files.get(fh.0));
     let task = Arc::clone(mount);
     run_change(mount, "fsync", reply, async move {
         make_durable(&task, ino.0, open.as_deref()).await

@@ -7,7 +7,7 @@ use fuser::{Errno, FileAttr, INodeNo};
 use tracing::Instrument;
 
 use super::{entry, store_outage, version_switch, volume};
-use crate::caller;
+use crate::callers::caller;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::MountState;
 use crate::reply::ReplyAttr;
@@ -23,7 +23,7 @@ const STORE_WAIT: Duration = Duration::from_secs(1);
 ///   that continues it. Otherwise it has those from when it was opened.
 pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
     let timer = mount.metrics.start(FuseOp::Getattr);
-    if let Some(errno) = mount.failed_lookups.take(ino.0, caller::current()) {
+    if let Some(errno) = mount.kernel.failed_lookups.take(ino.0, caller::current()) {
         timer.finish(FuseOutcome::Error);
         return reply.error(errno);
     }

@@ -1,4 +1,4 @@
-//! Lock requests for [kept locks](crate::kept_locks): those of volumes, and those of other files on
+//! Lock requests for [kept locks](crate::open_files::kept_locks): those of volumes, and those of other files on
 //! a mount that has a volume and no cluster locks.
 //!
 //! Locks on a volume order writes. What was written is committed before others can get a lock, and
@@ -17,12 +17,14 @@ use tokio::time::{Instant, sleep};
 use super::lock_request::LockRequest;
 use super::setlk::CLOSE_GRACE;
 use super::{close, volume};
+use crate::callers::caller;
 use crate::inode::HandleGroup;
-use crate::kept_locks::{HeldLocks, SavedLocks};
-use crate::locks::{BOTH, FCNTL, FLOCK, LockFamilies};
-use crate::mount_state::{FuseFile, MountState, log_failure};
+use crate::kernel_cache::invalidation;
+use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseFile;
+use crate::open_files::kept_locks::{HeldLocks, SavedLocks};
+use crate::open_files::locks::{BOTH, FCNTL, FLOCK, LockFamilies};
 use crate::reply::ReplyEmpty;
-use crate::{caller, invalidation};
 
 /// Most separate locks of one file.
 const MAX_LOCKS: usize = 4096;
@@ -41,7 +43,7 @@ const LEASE_MARGIN: u32 = 10;
 
 /// Reports whether the locks of `ino` are kept here, and not by the coordinators.
 pub(super) fn keeps(mount: &MountState, ino: INodeNo) -> bool {
-    mount.locks.is_none() || mount.inodes.lock().is_numbered(ino.0)
+    mount.open.locks.is_none() || mount.inodes.lock().is_numbered(ino.0)
 }
 
 /// Returns a lock that conflicts with the wanted one, and whether a program on this mount holds it.
@@ -52,7 +54,7 @@ pub(super) async fn conflicting_lock(
     let kind = wanted.kind()?.ok_or(Errno::EINVAL)?;
     // `flock` has no such query.
     let lock = lock_of(wanted, LockFamily::Fcntl, kind)?;
-    let held = mount.kept_locks.held(wanted.ino.0);
+    let held = mount.open.kept_locks.held(wanted.ino.0);
     if let Some(found) = held.conflict(&lock) {
         return Ok(Some((found.clone(), true)));
     }
@@ -84,7 +86,7 @@ pub(super) async fn change_lock(
         .map(|it| lock_of(wanted, *it, kind))
         .collect::<Result<_, _>>()?;
     let taken = Box::pin(take(mount, &open, wanted, &locks, waits)).await;
-    mount.kept_locks.end_wait(wanted.owner);
+    mount.open.kept_locks.end_wait(wanted.owner);
     taken?;
     if let Err(errno) = Box::pin(show_stored_version(mount, &open)).await {
         // The program is told that it has no lock, so it would not release this one.
@@ -105,7 +107,7 @@ pub(super) fn flush(
 ) {
     let task = Arc::clone(mount);
     mount.run_to_end(async move {
-        if let Some(open) = task.files.get(fh.0) {
+        if let Some(open) = task.open.files.get(fh.0) {
             let unlock = |held: &mut HeldLocks| held.remove_owners(|known, _| known == owner);
             if let Err(errno) = commit_and_unlock(&task, &open, unlock).await {
                 return reply.error(errno);
@@ -120,15 +122,15 @@ pub(super) fn flush(
 pub(super) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle, reply: ReplyEmpty) {
     let is_its = move |_: u64, handle: u64| handle == fh.0;
     let finish = move |mount: &Arc<MountState>, reply| {
-        mount.kept_locks.forget_handle(fh.0);
+        mount.open.kept_locks.forget_handle(fh.0);
         close::release(mount, fh, reply);
     };
-    if !mount.kept_locks.has(ino.0, is_its) {
+    if !mount.open.kept_locks.has(ino.0, is_its) {
         return finish(mount, reply);
     }
     let task = Arc::clone(mount);
     mount.run_to_end(async move {
-        if let Some(open) = task.files.get(fh.0) {
+        if let Some(open) = task.open.files.get(fh.0) {
             // No program waits for the result, and a failure is logged.
             let _ = commit_and_unlock(&task, &open, |held| held.remove_owners(is_its)).await;
         }
@@ -140,11 +142,11 @@ pub(super) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle, rep
 pub(crate) fn resume_locks(mount: &Arc<MountState>, saved: Vec<(RecordId, SavedLocks)>) {
     for (id, locks) in saved {
         let (ino, handles) = (locks.0.ino, locks.0.handles.clone());
-        mount.kept_locks.resume(id, locks);
-        let lease = mount.kept_locks.lease(ino);
+        mount.open.kept_locks.resume(id, locks);
+        let lease = mount.open.kept_locks.lease(ino);
         for (_, fh) in handles {
-            let Some(open) = mount.files.get(fh) else {
-                mount.kept_locks.forget_handle(fh);
+            let Some(open) = mount.open.files.get(fh) else {
+                mount.open.kept_locks.forget_handle(fh);
                 continue;
             };
             if let Some(draft) = open.draft().filter(|draft| draft.inode().is_some()) {
@@ -168,7 +170,7 @@ fn lock_of(wanted: LockRequest, family: LockFamily, kind: LockKind) -> Result<Lo
 }
 
 fn check_not_lost(mount: &MountState, wanted: LockRequest) -> Result<(), Errno> {
-    match mount.kept_locks.is_lost(wanted.ino.0, wanted.fh.0) {
+    match mount.open.kept_locks.is_lost(wanted.ino.0, wanted.fh.0) {
         true => Err(Errno::EIO),
         false => Ok(()),
     }
@@ -188,7 +190,7 @@ fn families_of(
         Some(LockFamily::Flock) => FLOCK,
         Some(LockFamily::Fcntl) => FCNTL,
         None => {
-            let held = mount.kept_locks.held(wanted.ino.0).locks;
+            let held = mount.open.kept_locks.held(wanted.ino.0).locks;
             let has = |family| {
                 held.iter()
                     .any(|it| (it.owner, it.family) == (wanted.owner, family))
@@ -208,7 +210,13 @@ async fn collect_mapped_writes(mount: &Arc<MountState>, open: &FuseFile, wanted:
     let (ino, tid) = (open.ino, wanted.tid);
     let is_exclusive = |it: &Lock| (it.owner, it.kind) == (wanted.owner, LockKind::Exclusive);
     if open.draft().is_none_or(|draft| draft.inode().is_none())
-        || !mount.kept_locks.held(ino).locks.iter().any(is_exclusive)
+        || !mount
+            .open
+            .kept_locks
+            .held(ino)
+            .locks
+            .iter()
+            .any(is_exclusive)
     {
         return;
     }
@@ -228,7 +236,7 @@ async fn take(
     locks: &[Lock],
     waits: bool,
 ) -> Result<(), Errno> {
-    let kept = &mount.kept_locks;
+    let kept = &mount.open.kept_locks;
     let fcntl = locks.iter().find(|lock| lock.family == LockFamily::Fcntl);
     let is_flock = locks.iter().any(|lock| lock.family == LockFamily::Flock);
     let deadline = Instant::now()
@@ -279,7 +287,7 @@ async fn try_take(
     is_first: bool,
 ) -> Result<bool, Errno> {
     let _turn = open.group.lock_turn.lock().await;
-    let mut held = mount.kept_locks.held(open.ino);
+    let mut held = mount.open.kept_locks.held(open.ino);
     check_not_lost(mount, wanted)?;
     if locks.iter().any(|lock| held.conflict(lock).is_some())
         || (!is_first && test(mount, &held, locks).await?.is_some())
@@ -292,7 +300,7 @@ async fn try_take(
         return Err(Errno::ENOLCK);
     }
     let stored = store(mount, held, was_locked).await;
-    stored.inspect_err(|_| mount.kept_locks.lose(open.ino))
+    stored.inspect_err(|_| mount.open.kept_locks.lose(open.ino))
 }
 
 /// Commits what was written to `open`, if it is in a volume.
@@ -327,7 +335,7 @@ async fn unlock(
     remove: impl FnOnce(&mut HeldLocks) + Send,
 ) -> Result<(), Errno> {
     let _turn = open.group.lock_turn.lock().await;
-    let before = mount.kept_locks.held(open.ino);
+    let before = mount.open.kept_locks.held(open.ino);
     let mut held = before.clone();
     remove(&mut held);
     if held.locks.len() > MAX_LOCKS {
@@ -337,8 +345,8 @@ async fn unlock(
         return Ok(());
     }
     // The owners that have nothing left lose nothing.
-    mount.kept_locks.replace(held, true, None);
-    mount.kept_locks.lose(open.ino);
+    mount.open.kept_locks.replace(held, true, None);
+    mount.open.kept_locks.lose(open.ino);
     Ok(())
 }
 
@@ -354,7 +362,7 @@ async fn store(mount: &MountState, held: HeldLocks, was_locked: bool) -> Result<
             Err(error) => return Err(no_locks(&error)),
         }
     }
-    match mount.kept_locks.replace(held, was_locked, end) {
+    match mount.open.kept_locks.replace(held, was_locked, end) {
         true => Ok(true),
         false => Err(Errno::ENOLCK),
     }
@@ -387,7 +395,7 @@ async fn show_stored_version(mount: &Arc<MountState>, open: &FuseFile) -> Result
         .await
         .map_err(failed)?;
     invalidation::drop_attributes(mount, open.ino);
-    if let Some((draft, lease)) = open.draft().zip(mount.kept_locks.lease(open.ino)) {
+    if let Some((draft, lease)) = open.draft().zip(mount.open.kept_locks.lease(open.ino)) {
         draft.note_lease(&lease);
     }
     Ok(())
@@ -395,7 +403,7 @@ async fn show_stored_version(mount: &Arc<MountState>, open: &FuseFile) -> Result
 
 /// Renews the lease of the locks on `open` for as long as there are any, unless a task does so.
 fn keep_renewing(mount: &Arc<MountState>, open: &FuseFile) {
-    let (kept, ino) = (&mount.kept_locks, open.ino);
+    let (kept, ino) = (&mount.open.kept_locks, open.ino);
     let Some((ended, lease)) = kept.begin_renewals(ino).zip(kept.lease(ino)) else {
         return;
     };
@@ -410,9 +418,9 @@ fn keep_renewing(mount: &Arc<MountState>, open: &FuseFile) {
                 () = task.ending.cancelled() => return,
             }
             let _turn = group.lock_turn.lock().await;
-            let held = task.kept_locks.held(ino);
+            let held = task.open.kept_locks.held(ino);
             if !ended.is_cancelled() && store(&task, held, true).await == Ok(false) {
-                task.kept_locks.lose(ino);
+                task.open.kept_locks.lose(ino);
             }
         }
     });

@@ -8,8 +8,9 @@ use millpond_proto::{LockKind, LockRange};
 
 use super::hard_links;
 use crate::errno::errno_of_lock;
-use crate::locks::FileLocks;
-use crate::mount_state::{FuseFile, MountState};
+use crate::mount_state::MountState;
+use crate::open_files::FuseFile;
+use crate::open_files::locks::FileLocks;
 
 /// A request to take, release or test a lock.
 #[derive(Debug, Clone, Copy)]
@@ -48,8 +49,9 @@ impl LockRequest {
 /// Reports whether a lock that was taken through the handle is lost. Others may hold it by now, so
 /// nothing may be written through the handle.
 pub(super) fn is_lost(mount: &MountState, ino: INodeNo, fh: FileHandle) -> bool {
-    let locks = mount.locks.as_ref();
-    mount.kept_locks.is_lost(ino.0, fh.0) || locks.is_some_and(|locks| locks.is_lost(ino.0, fh.0))
+    let locks = mount.open.locks.as_ref();
+    mount.open.kept_locks.is_lost(ino.0, fh.0)
+        || locks.is_some_and(|locks| locks.is_lost(ino.0, fh.0))
 }
 
 /// Returns the locks of this mount and the open file. Fails if the owner has lost its locks on the
@@ -58,7 +60,7 @@ pub(super) fn locked_file(
     mount: &MountState,
     wanted: LockRequest,
 ) -> Result<(&FileLocks, Arc<FuseFile>), Errno> {
-    let locks = mount.locks.as_ref().ok_or(Errno::ENOSYS)?;
+    let locks = mount.open.locks.as_ref().ok_or(Errno::ENOSYS)?;
     let open = mount.file(wanted.fh)?;
     let holder = locks.holder(wanted.ino.0, wanted.owner);
     if holder.is_some_and(|holder| locks.lease_ended(&holder)) {
@@ -77,7 +79,7 @@ pub(super) fn lock_path(mount: &MountState, locks: &FileLocks, ino: INodeNo) -> 
             .is_some_and(|draft| draft.path().is_none());
         inodes.path(ino.0).filter(|_| !is_removed)
     });
-    path.unwrap_or_else(|| format!("#{}.{:x}", ino.0, mount.unnamed_lock_id))
+    path.unwrap_or_else(|| format!("#{}.{:x}", ino.0, mount.open.unnamed_lock_id))
 }
 
 /// Uploads what was written through the file, and merges it with what other lock holders wrote.

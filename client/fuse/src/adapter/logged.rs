@@ -8,8 +8,9 @@ use fuser::{FileHandle, INodeNo};
 
 use super::Adapter;
 use crate::access_log::{AccessRecord, PendingRecord};
+use crate::callers::caller;
+use crate::control;
 use crate::reply::Reply;
-use crate::{caller, control};
 
 /// The file that a request is about.
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +47,7 @@ impl Adapter {
             Subject::Inode(ino) => ((ino, None), None, None),
             Subject::Range(ino, offset, size) => ((ino, None), None, Some((offset, size))),
             Subject::OpenRange(fh, offset, size) => {
-                let ino = INodeNo(self.mount.files.get(fh.0)?.ino);
+                let ino = INodeNo(self.mount.open.files.get(fh.0)?.ino);
                 ((ino, None), None, Some((offset, size)))
             }
             Subject::Name((dir, name)) => ((dir, Some(name)), None, None),
@@ -59,7 +60,7 @@ impl Adapter {
         let time = SystemTime::now().duration_since(UNIX_EPOCH);
         let record = AccessRecord {
             time_us: time.unwrap_or_default().as_micros() as u64,
-            pid: self.mount.process_ids.process_of(caller::current()),
+            pid: self.mount.callers.process_ids.process_of(caller::current()),
             op: op.to_owned(),
             path: self.path_below_root(ino, name).unwrap_or_default(),
             to: to.and_then(|(dir, name)| self.path_below_root(dir, Some(name))),

@@ -10,7 +10,7 @@ use millpond_proto::FileId;
 
 use super::entry::{self, EntryReply, KernelEntry, Registered};
 use super::{store_outage, version_switch, volume};
-use crate::caller;
+use crate::callers::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyEntry;

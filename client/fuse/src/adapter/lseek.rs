@@ -17,7 +17,7 @@ pub(super) fn lseek(
     whence: i32,
     reply: ReplyLseek,
 ) {
-    let Some(open) = mount.files.get(fh.0) else {
+    let Some(open) = mount.open.files.get(fh.0) else {
         return reply.error(Errno::EBADF);
     };
     let Ok(offset) = u64::try_from(offset) else {

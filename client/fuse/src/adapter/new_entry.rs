@@ -15,7 +15,7 @@ use super::attempt::Attempt;
 use super::entry::{EntryReply, KernelEntry};
 use super::target_entry::TargetEntry;
 use super::{entry, link, read_only, volume};
-use crate::caller;
+use crate::callers::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyEntry;

@@ -10,15 +10,17 @@ use tracing::Instrument;
 use super::attempt::Attempt;
 use super::read_unopened::NO_HANDLE;
 use super::{read_only, version_switch, volume};
-use crate::caller::RequestNumber;
+use crate::callers::caller::RequestNumber;
+use crate::callers::writer_processes::WriterProcesses;
 use crate::inode::{CacheAdvice, Replaced};
+use crate::kernel_cache::invalidation;
+use crate::kernel_cache::page_cache::{OpenedVersion, is_usually_mapped};
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{FuseFile, MountState, log_failure};
-use crate::page_cache::{OpenedVersion, is_usually_mapped};
+use crate::mount_state::{MountState, log_failure};
+use crate::mounting::session;
+use crate::open_files::FuseFile;
 use crate::reply::ReplyOpen;
 use crate::takeover::{self, HandleRecord};
-use crate::writer_processes::WriterProcesses;
-use crate::{invalidation, session};
 
 /// Opens the current version of the file, or its draft if this mount is writing it.
 ///
@@ -76,8 +78,8 @@ pub(super) fn note_opener(
     (flags, pid): (OpenFlags, u32),
 ) {
     if let Some(writer) = &opened.writer {
-        opened.writer_processes = WriterProcesses::opened_by(pid, &mount.process_ids);
-        mount.log_names.apply(writer, flags);
+        opened.writer_processes = WriterProcesses::opened_by(pid, &mount.callers.process_ids);
+        mount.open.log_names.apply(writer, flags);
     }
 }
 
@@ -86,7 +88,7 @@ pub(super) fn note_opener(
 fn open_without_handle(mount: &MountState, ino: u64, by: (OpenFlags, u32), reply: ReplyOpen) {
     let bound = mount.inodes.lock().bound_version(ino);
     let file = bound.map(|(version, FileAttr { size, .. })| OpenedVersion { ino, version, size });
-    if (mount.page_cache).leaves_opens_to_kernel(file.map_or(0, |file| file.size)) {
+    if (mount.kernel.page_cache).leaves_opens_to_kernel(file.map_or(0, |file| file.size)) {
         // After ENOSYS the kernel opens files itself and sends no more `open`.
         return reply.error(Errno::ENOSYS);
     }
@@ -99,7 +101,7 @@ fn open_without_handle(mount: &MountState, ino: u64, by: (OpenFlags, u32), reply
 
 /// Decides whether `file` bypasses the page cache if it is opened `by` these flags and this thread.
 fn choose_for_version(mount: &MountState, file: OpenedVersion, by: (OpenFlags, u32)) -> bool {
-    mount.page_cache.open_version(file, by, || {
+    mount.kernel.page_cache.open_version(file, by, || {
         let inodes = mount.inodes.lock();
         (inodes.name_of(file.ino)).is_some_and(|(_, name)| is_usually_mapped(name))
     })
@@ -116,7 +118,7 @@ pub(super) fn choose_for_draft(
     let shared = &opened.group.is_direct;
     let has_others = mount.inodes.lock().has_several_handles(opened.ino);
     let others = has_others.then(|| shared.load(Ordering::Relaxed));
-    let is_direct = mount.page_cache.open_draft(flags, size, others);
+    let is_direct = mount.kernel.page_cache.open_draft(flags, size, others);
     shared.fetch_or(is_direct, Ordering::Relaxed);
     is_direct
 }
@@ -133,7 +135,7 @@ fn reply_opened(
     let (ino, writes) = (opened.ino, opened.writer.is_some());
     // The first open decides whether the inode is passed through. Later ones get the same answer,
     // until all handles are released.
-    let passed = mount.passthrough.count_open(
+    let passed = mount.kernel.passthrough.count_open(
         ino,
         // The content of a draft is not in the disk tier, and a file of a volume changes in place.
         || {
@@ -166,14 +168,16 @@ fn reply_opened(
         Some(passed) => {
             mount.metrics.passthrough_opens.inc();
             let mut flags = session::passed_flags(flags.0 & libc::O_DIRECT != 0);
-            flags.set(FopenFlags::FOPEN_NOFLUSH, !mount.gets_locks);
+            flags.set(FopenFlags::FOPEN_NOFLUSH, !mount.open.gets_locks);
             reply.opened_passthrough(fh, flags, &passed.kernel_file);
         }
         None => {
-            mount.metrics.set_passthrough(mount.passthrough.state());
+            mount
+                .metrics
+                .set_passthrough(mount.kernel.passthrough.state());
             // The kernel has to report each `close`, because that uploads the file or releases
             // locks.
-            let is_told = writes || mount.gets_locks;
+            let is_told = writes || mount.open.gets_locks;
             let flags = session::open_flags(keep_pages, is_told);
             reply.opened(fh, flags | session::direct_flag(is_direct));
         }
@@ -327,6 +331,6 @@ pub(super) fn confirm_open(mount: &MountState, open: &FuseFile) {
 
 /// Takes back an open that was counted but will not be answered with success.
 pub(super) fn undo_open(mount: &MountState, open: FuseFile) {
-    mount.passthrough.count_release(open.ino);
+    mount.kernel.passthrough.count_release(open.ino);
     mount.inodes.lock().release(open.ino);
 }

@@ -18,7 +18,7 @@ pub(super) async fn attach_drafts_below(mount: &MountState, ino: u64) {
         if !inodes.has_known_children(ino) {
             return;
         }
-        let open = mount.files.all().into_iter().map(|file| file.ino);
+        let open = mount.open.files.all().into_iter().map(|file| file.ino);
         open.filter(|at| inodes.is_below(*at, ino)).collect()
     };
     for reader in below {
@@ -36,7 +36,7 @@ pub(super) async fn attach_draft(mount: &MountState, ino: u64) {
             .flatten()
     };
     // The kernel continues to read files that it reads from the disk tier itself.
-    let Some(path) = path.filter(|_| !mount.passthrough.is_passed_through(ino)) else {
+    let Some(path) = path.filter(|_| !mount.kernel.passthrough.is_passed_through(ino)) else {
         return;
     };
     // If this fails, the readers keep their version, as far as its bytes can still be found.

@@ -9,10 +9,10 @@ use tracing::Instrument;
 
 use super::open::confirm_open;
 use super::read_unopened;
-use crate::caller;
+use crate::callers::caller;
+use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::MountState;
-use crate::page_cache::ReadKind;
 use crate::reply::ReplyData;
 
 /// Answers a read, through an open handle if the file has one.

@@ -10,10 +10,10 @@ use fuser::{FileHandle, INodeNo};
 
 use super::getattr::{open_attributes, refreshed_attributes};
 use super::read;
-use crate::invalidation;
+use crate::kernel_cache::invalidation;
+use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
-use crate::page_cache::ReadKind;
 use crate::reply::ReplyData;
 
 /// Answers a direct read.

@@ -13,10 +13,11 @@ use millpond_proto::ErrorKind;
 use tracing::Instrument;
 
 use super::version_switch;
+use crate::callers::caller;
+use crate::kernel_cache::invalidation;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyData;
-use crate::{caller, invalidation};
 
 /// The handle in reads of files that the kernel opened itself. Real handles start at 1.
 pub(super) const NO_HANDLE: FileHandle = FileHandle(0);
@@ -39,7 +40,7 @@ pub(super) fn read(
         size,
         tid: caller::current(),
     };
-    let Some(file) = mount.handle_cache.get(ino.0) else {
+    let Some(file) = mount.open.handle_cache.get(ino.0) else {
         return mount.run(read.open_and_read().instrument(span(offset, size)));
     };
     match file.try_read(offset, size) {
@@ -82,7 +83,7 @@ impl UnopenedRead {
     async fn read_from_client(self, mut file: Arc<ClientFile>) {
         let mut read = file.read(self.offset, self.size).await;
         if is_stale(&read) {
-            self.mount.handle_cache.remove(self.ino);
+            self.mount.open.handle_cache.remove(self.ino);
             // The version is gone from the store, but a later one may have the same bytes.
             if let Ok(later) = open_version(&self.mount, self.ino, self.size).await {
                 read = later.read(self.offset, self.size).await;
@@ -93,7 +94,7 @@ impl UnopenedRead {
             Ok(data) => self.succeed(&file, &data, FuseOutcome::Miss),
             Err(error) => {
                 if error.kind() == ErrorKind::Stale {
-                    self.mount.handle_cache.remove(self.ino);
+                    self.mount.open.handle_cache.remove(self.ino);
                     invalidation::expire_name(&self.mount, self.ino);
                 }
                 let Self {
@@ -115,9 +116,9 @@ impl UnopenedRead {
         self.mount.metrics.add_read_bytes(data.len());
         self.mount.note_read(self.ino, file, self.offset, data);
         let is_at_end = self.offset + u64::from(self.size) >= file.attr().size;
-        if is_at_end && !self.mount.page_cache.may_be_read_again(self.ino) {
+        if is_at_end && !self.mount.kernel.page_cache.may_be_read_again(self.ino) {
             // A program that has read the end of the file is usually done with it.
-            self.mount.handle_cache.remove(self.ino);
+            self.mount.open.handle_cache.remove(self.ino);
         }
         self.timer.finish(outcome);
         self.reply.data(data);
@@ -161,14 +162,14 @@ async fn open_version(
             Errno::ESTALE
         })?;
     }
-    if file.attr().size <= u64::from(size) && !mount.page_cache.may_be_read_again(ino) {
+    if file.attr().size <= u64::from(size) && !mount.kernel.page_cache.may_be_read_again(ino) {
         return Ok(file);
     }
     // Under the lock, because a handle of an earlier version would hide what was appended since.
     let inodes = mount.inodes.lock();
     let bound = inodes.bound_version(ino).map(|(version, _)| version);
     Ok(match bound == Some(file.file_id()) {
-        true => mount.handle_cache.insert(ino, file),
+        true => mount.open.handle_cache.insert(ino, file),
         false => file,
     })
 }

@@ -12,11 +12,12 @@ use millpond_client::{ClientError, Directory};
 use super::{entry, opendir, volume};
 use crate::attr::placeholder_attr;
 use crate::control;
-use crate::dir_cursor::{DirCursor, ListedEntry, is_listable};
-use crate::in_memory_dir::InMemoryDir;
 use crate::inode::{InodeTable, ROOT};
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{FuseDir, MountState, log_failure};
+use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseDir;
+use crate::open_files::dir_cursor::{DirCursor, ListedEntry, is_listable};
+use crate::open_files::in_memory_dir::InMemoryDir;
 use crate::reply::{ReplyDirectory, ReplyDirectoryPlus};
 
 /// Answers with the entries after `offset`, as many as fit. `op` tells the metrics which of the two
@@ -31,6 +32,7 @@ pub(super) fn readdir<L: DirReply>(
 ) {
     let timer = mount.metrics.start(op);
     let Some(dir) = mount
+        .open
         .dirs
         .get(fh.0)
         .or_else(|| opendir::inherit(mount, ino, fh))
@@ -43,7 +45,7 @@ pub(super) fn readdir<L: DirReply>(
     if let FuseDir::InMemory(whole) = &*dir
         && offset > 0
     {
-        let listing = whole.listing(&mount.kernel_listings);
+        let listing = whole.listing(&mount.kernel.listings);
         let reply = fill_from_listing(mount, (ino.0, fh), offset, (whole, &listing), reply);
         timer.finish(FuseOutcome::Hit);
         return reply.send();
@@ -114,14 +116,14 @@ async fn read_from_start<L: DirReply>(
     let Ok(path) = mount.path(ino) else {
         // Without a path there can be no newer listing. This is rare, as an open handle keeps its
         // inode known.
-        let listing = whole.listing(&mount.kernel_listings);
+        let listing = whole.listing(&mount.kernel.listings);
         return Ok((
             fill_from_listing(mount, (ino.0, fh), 0, (whole, &listing), reply),
             true,
         ));
     };
     match whole
-        .listing_from_start(&mount.kernel_listings, &mount.fs, &path)
+        .listing_from_start(&mount.kernel.listings, &mount.fs, &path)
         .await
     {
         Ok((listing, at_hand)) => {

@@ -36,7 +36,7 @@ async fn target_of(mount: &MountState, ino: INodeNo) -> Result<(Arc<str>, FuseOu
         let found = mount.fs.look_up(&path).await.map_err(failed)?;
         attr = Some(found.attr.ok_or(Errno::ENOENT)?);
     }
-    if let Some(target) = mount.link_targets.get(ino.0, attr.as_ref()) {
+    if let Some(target) = mount.kernel.link_targets.get(ino.0, attr.as_ref()) {
         return Ok((target, FuseOutcome::Hit));
     }
     let read = match &file {
@@ -44,6 +44,9 @@ async fn target_of(mount: &MountState, ino: INodeNo) -> Result<(Arc<str>, FuseOu
         None => mount.fs.read_link(&path),
     };
     let target: Arc<str> = read.await.map_err(failed)?.into();
-    mount.link_targets.insert(ino.0, attr, Arc::clone(&target));
+    mount
+        .kernel
+        .link_targets
+        .insert(ino.0, attr, Arc::clone(&target));
     Ok((target, FuseOutcome::Miss))
 }

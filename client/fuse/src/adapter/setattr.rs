@@ -8,11 +8,13 @@ use millpond_client::{AttributeChange, ClientError, Draft, Writer};
 use tracing::Instrument;
 
 use super::{entry, hard_links, open, open_readers, read_only, setid_bits, volume};
-use crate::caller::CallingUser;
+use crate::callers::caller;
+use crate::callers::caller::CallingUser;
+use crate::control;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
+use crate::quota;
 use crate::reply::ReplyAttr;
-use crate::{caller, control, quota};
 
 /// The attributes to change.
 #[derive(Debug)]
@@ -176,7 +178,7 @@ async fn truncate(
     if fh.is_some_and(|fh| mount.is_lost(fh)) {
         return Err(Errno::EIO);
     }
-    let open = fh.and_then(|fh| mount.files.get(fh.0));
+    let open = fh.and_then(|fh| mount.open.files.get(fh.0));
     if let Some(open) = &open
         && let Some(writer) = &open.writer
     {

@@ -10,8 +10,9 @@
 
 use millpond_client::{AttributeChange, ClientError, Draft};
 
+use crate::callers::caller;
+use crate::kernel_cache::invalidation;
 use crate::mount_state::MountState;
-use crate::{caller, invalidation};
 
 /// Returns `mode` without the bits that must be cleared, or `None` if it has none of them. A
 /// set-group-ID bit without execute permission for the group gives no rights and stays.

@@ -14,12 +14,14 @@ use tracing::Instrument;
 
 use super::kept_locks;
 use super::lock_request::{LockRequest, lock_path, locked_file, share_written};
+use crate::callers::caller;
 use crate::errno::errno_of_lock;
-use crate::locks::{BOTH, FCNTL, FLOCK, FileLocks, LockHolder};
+use crate::kernel_cache::invalidation;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{FuseFile, MountState, log_failure};
+use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseFile;
+use crate::open_files::locks::{BOTH, FCNTL, FLOCK, FileLocks, LockHolder};
 use crate::reply::ReplyEmpty;
-use crate::{caller, invalidation};
 
 /// Time that a non-blocking `flock` waits before it fails. The kernel reports that another
 /// descriptor was closed only after `close` has returned, so its lock may be released a moment

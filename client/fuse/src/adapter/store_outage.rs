@@ -57,7 +57,7 @@ pub(super) fn known_entry(
     if let Some(attr) = last {
         return Some((KernelEntry { attr, generation }, RETRY_AFTER));
     }
-    mount.failed_lookups.note(ino, tid, errno);
+    mount.kernel.failed_lookups.note(ino, tid, errno);
     // The kernel takes over the size at once, which matters only while the file is open.
     let (open, _) = getattr::open_attributes(mount, ino);
     let attr = open.unwrap_or_else(|| fuser::FileAttr {

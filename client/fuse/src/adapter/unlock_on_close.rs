@@ -6,8 +6,8 @@ use fuser::{FileHandle, INodeNo};
 
 use super::close;
 use super::lock_request::share_written;
-use crate::locks::LockHolder;
 use crate::mount_state::{MountState, log_failure};
+use crate::open_files::locks::LockHolder;
 use crate::reply::ReplyEmpty;
 
 /// Handles the `close` of a descriptor. Uploads what was written, and then releases all locks that
@@ -21,7 +21,7 @@ pub(super) fn flush(
 ) {
     // Does not match `flock` locks: their owner is an open file, not a process.
     let is_its = |holder: &LockHolder| holder.owner == owner;
-    let gone = match &mount.locks {
+    let gone = match &mount.open.locks {
         Some(locks) => locks.remove_holders(ino.0, is_its),
         None => Vec::new(),
     };
@@ -31,12 +31,15 @@ pub(super) fn flush(
             false => close::flush(mount, fh, pid, reply),
         };
     }
-    let open = mount.files.get(fh.0);
+    let open = mount.open.files.get(fh.0);
     let task = Arc::clone(mount);
     mount.spawn(async move {
         let sent = match &open {
             Some(open) => {
-                if open.writer_processes.includes(pid, &task.process_ids) {
+                if open
+                    .writer_processes
+                    .includes(pid, &task.callers.process_ids)
+                {
                     // `share_written` fails for the same reason.
                     let _ = close::end_if_killed(&task, open, pid).await;
                 }
@@ -45,7 +48,7 @@ pub(super) fn flush(
             None => Ok(()),
         };
         // Not before the upload: whoever gets the lock next must see what was written under it.
-        if let Some(locks) = &task.locks {
+        if let Some(locks) = &task.open.locks {
             locks.release_all(&gone).await;
         }
         match sent {
@@ -57,7 +60,7 @@ pub(super) fn flush(
 
 /// Releases the locks that were taken through the handle `fh`, whose last descriptor was closed.
 pub(super) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle) {
-    let Some(locks) = &mount.locks else {
+    let Some(locks) = &mount.open.locks else {
         return;
     };
     let gone = locks.remove_holders(ino.0, |holder| holder.fh == fh.0);
@@ -65,7 +68,7 @@ pub(super) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle) {
         return;
     }
     // Taken here, because `close::release` removes the handle from the table next.
-    let open = mount.files.get(fh.0);
+    let open = mount.open.files.get(fh.0);
     let task = Arc::clone(mount);
     mount.spawn(async move {
         if let Some(open) = &open
@@ -73,7 +76,7 @@ pub(super) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle) {
         {
             log_failure("close", &error);
         }
-        if let Some(locks) = &task.locks {
+        if let Some(locks) = &task.open.locks {
             locks.release_all(&gone).await;
         }
     });

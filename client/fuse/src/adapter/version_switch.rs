@@ -15,7 +15,7 @@ use millpond_proto::backoff::Backoff;
 use millpond_proto::{ErrorKind, FileId, FileVersion};
 
 use crate::inode::VersionEnd;
-use crate::invalidation;
+use crate::kernel_cache::invalidation;
 use crate::mount_state::MountState;
 
 /// The comparison also reads the appended bytes, up to this many in total: whoever follows the file
@@ -126,7 +126,7 @@ async fn try_switch(
     path: &str,
 ) -> Result<Option<VersionEnd>, ClientError> {
     // The kernel reads this file from the disk tier itself, and cannot be given another one.
-    if mount.passthrough.is_passed_through(ino) {
+    if mount.kernel.passthrough.is_passed_through(ino) {
         return Ok(None);
     }
     let Some(old) = OldVersion::of_inode(mount, ino) else {
@@ -151,8 +151,8 @@ async fn try_switch(
         inodes.begin_rebind(ino, version, &attr);
         inodes.expect_end(ino, end);
         // Opened again by its name, the file may have yet another version, which is gone before it is read.
-        mount.handle_cache.remove(ino);
-        mount.handle_cache.insert(ino, new);
+        mount.open.handle_cache.remove(ino);
+        mount.open.handle_cache.insert(ino, new);
     } else {
         // The store may have yet another version by now. Readers get only the one that was compared:
         // a later one may be another file, and be gone before they have read it.
@@ -262,7 +262,12 @@ impl OldVersion {
             }
             return Some(old);
         }
-        let handle = mount.files.all().into_iter().find(|open| open.ino == ino)?;
+        let handle = mount
+            .open
+            .files
+            .all()
+            .into_iter()
+            .find(|open| open.ino == ino)?;
         let file = handle.file.as_ref()?;
         Some(open(file.file_id(), file.attr()))
     }

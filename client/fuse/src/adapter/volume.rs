@@ -56,7 +56,7 @@ pub(super) fn directory(mount: &MountState, ino: u64) -> Option<FileRef> {
         (inodes.path(ino)?, inodes.is_numbered(ino))
     };
     mount.fs.volume_at(&path)?;
-    if mount.volumes.note_use() && !mount.gets_locks {
+    if mount.volumes.note_use() && !mount.open.gets_locks {
         tracing::warn!(
             path,
             "this volume was added after the mount was made, so its locks hold on this host only; \

@@ -11,10 +11,14 @@ use tracing::Instrument;
 use super::attempt::Attempt;
 use super::open::confirm_open;
 use super::{fsync, setid_bits};
+use crate::callers::caller;
+use crate::kernel_cache::invalidation;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{FuseFile, MountState, log_failure};
+use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseFile;
+use crate::open_files::logs;
+use crate::quota;
 use crate::reply::ReplyWrite;
-use crate::{caller, invalidation, logs, quota};
 
 /// Answers a write through an open handle.
 pub(super) fn write(
@@ -27,13 +31,16 @@ pub(super) fn write(
     reply: ReplyWrite,
 ) {
     let timer = mount.metrics.start(FuseOp::Write);
-    let open = mount.files.get(fh.0);
+    let open = mount.open.files.get(fh.0);
     let Some(open) = open.filter(|open| open.writer.is_some()) else {
         timer.finish(FuseOutcome::Error);
         return reply.error(Errno::EBADF);
     };
     confirm_open(mount, &open);
-    if open.writer_processes.note_writer(pid, &mount.process_ids) {
+    if open
+        .writer_processes
+        .note_writer(pid, &mount.callers.process_ids)
+    {
         open.save();
         if let Some(writer) = open.writer.as_ref().filter(|writer| !writer.is_log()) {
             logs::note_output(writer, open.ino, pid);

@@ -13,10 +13,11 @@ use millpond_proto::Refusal;
 
 use super::attempt::Attempt;
 use super::{hard_links, read_only, volume};
+use crate::callers::caller;
+use crate::control;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::{ReplyEmpty, ReplyXattr};
-use crate::{caller, control};
 
 /// The version of the object, as the store names it.
 const VERSION: &str = "user.millpond.version";

@@ -7,8 +7,8 @@ use millpond_client::Unsent;
 use millpond_proto::Member;
 use serde::{Deserialize, Serialize};
 
+use crate::kernel_cache::passthrough::Passthrough;
 use crate::mount_state::MountState;
-use crate::passthrough::Passthrough;
 
 /// The settings in effect. Options of stores are left out, because some of them are secrets.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -145,7 +145,7 @@ impl Config {
         let shown = &mount.control.options;
         let subtree = mount.inodes.lock().root().to_owned();
         let alone = client.coordinators.is_empty();
-        let passthrough_state = mount.passthrough.state();
+        let passthrough_state = mount.kernel.passthrough.state();
         let bypassed_nodes = mount.fs.stats().bypassed_nodes;
         let node = |member: &Member| {
             let choice = mount.fs.transport_to(member.id);
@@ -189,16 +189,17 @@ impl Config {
             .to_owned(),
             passthrough_off_because: (passthrough_state != Passthrough::Available).then(|| {
                 mount
+                    .kernel
                     .passthrough
                     .reason_off(client.disk.is_some())
                     .to_owned()
             }),
             process: std::process::id(),
             takeovers: mount.saved.as_ref().map(|saved| saved.takeovers),
-            page_cache: mount.page_cache.mode().to_string(),
-            page_cache_because: mount.page_cache.reason().map(str::to_owned),
+            page_cache: mount.kernel.page_cache.mode().to_string(),
+            page_cache_because: mount.kernel.page_cache.reason().map(str::to_owned),
             io_uring: false,
-            locks: if mount.locks.is_some() {
+            locks: if mount.open.locks.is_some() {
                 "cluster"
             } else {
                 "local"

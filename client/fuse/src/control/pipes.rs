@@ -36,7 +36,7 @@ use super::entry::{ControlEntry, DIRECTORY};
 use super::isolated_open::open_isolated;
 use super::refresh::{self, RefreshCounters};
 use crate::mount_state::MountState;
-use crate::mountinfo;
+use crate::mounting::mountinfo;
 
 /// The longest command for `record`, in bytes.
 const MAX_COMMAND: u64 = 4096;

@@ -23,7 +23,7 @@ pub(crate) struct HandleGroup {
     pub(crate) has_filled_pages: AtomicBool,
     /// Held while a request decides whether the handles switch to another version.
     pub(crate) switch_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Held while the [kept locks](crate::kept_locks) of the file are changed or renewed.
+    /// Held while the [kept locks](crate::open_files::kept_locks) of the file are changed or renewed.
     pub(crate) lock_turn: tokio::sync::Mutex<()>,
 }
 

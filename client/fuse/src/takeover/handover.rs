@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::SessionGate;
 use crate::mount_state::MountState;
-use crate::mounted::MountedFs;
+use crate::mounting::mounted::MountedFs;
 
 /// The reason why a mount cannot be handed over now. The message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +91,7 @@ fn check(mount: &MountState) -> Result<bool, HandoverRefused> {
     if !saved.records.is_complete() {
         return Err(HandoverRefused::Incomplete);
     }
-    if let Some(path) = mount.locks.as_ref().and_then(|locks| locks.any_held()) {
+    if let Some(path) = mount.open.locks.as_ref().and_then(|locks| locks.any_held()) {
         return Err(HandoverRefused::Locked { path });
     }
     if let Some(path) = mount.fs.drafts_bound_to_process().pop() {

@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 
-use crate::own_mount::is_connected;
+use crate::mounting::own_mount::is_connected;
 
 /// The descriptors that a supervisor keeps. Dropping the last copy ends the mount: programs then
 /// get ENOTCONN.

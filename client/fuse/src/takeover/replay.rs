@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::SessionGate;
 use crate::device_requests::DeviceRequests;
 use crate::inode::ROOT;
-use crate::options::MountOptions;
-use crate::{descriptors, session};
+use crate::mounting::descriptors;
+use crate::mounting::options::MountOptions;
+use crate::mounting::session;
 
 /// The protocol version and the capabilities in the kernel's first request.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

@@ -19,12 +19,12 @@ use super::{KeptMount, SavedState};
 use crate::adapter::{self, Adapter};
 use crate::device_requests::DeviceRequests;
 use crate::inode::OpenInode;
-use crate::invalidation;
+use crate::kernel_cache::invalidation;
+use crate::kernel_cache::notifier::KernelNotifier;
 use crate::mount_state::MountState;
-use crate::mounted::{self, MountError, MountedFs, SessionThread};
-use crate::notifier::KernelNotifier;
-use crate::options::MountOptions;
-use crate::own_mount::OwnMount;
+use crate::mounting::mounted::{self, MountError, MountedFs, SessionThread};
+use crate::mounting::options::MountOptions;
+use crate::mounting::own_mount::OwnMount;
 
 /// A mount whose process has ended, and which this one can continue.
 #[derive(Debug)]
@@ -120,19 +120,20 @@ async fn serve(
     let requests = DeviceRequests(Adapter::new(Arc::clone(&mount)));
     let (session, stand_in) = StandIn::greet(requests, saved.offer, options)?;
     // The process that has mounted may be of a release that did not ask for it.
-    (mount.page_cache).set_kernel_support(saved.offer.maps_direct_files());
+    (mount.kernel.page_cache).set_kernel_support(saved.offer.maps_direct_files());
     let kept = Some(Arc::new(kept));
     let _ = mount
+        .kernel
         .notifier
         .set(KernelNotifier::new(&session, kept.clone()));
-    mount.passthrough.set_connection(&connection);
+    mount.kernel.passthrough.set_connection(&connection);
     mount.gate.close();
     let session = SessionThread::spawn(session)?;
     stand_in.connect(&mount.gate, connection.as_fd())?;
 
     restore(&mount).await?;
     mount.gate.open();
-    let (inodes, open_files) = (mount.inodes.lock().len(), mount.files.len());
+    let (inodes, open_files) = (mount.inodes.lock().len(), mount.open.files.len());
     mount.metrics.inodes.set(inodes as i64);
     mount.metrics.open_files.set(open_files as i64);
     tracing::info!(mount = %dir.display(), inodes, open_files, "took the mount over");
@@ -150,7 +151,7 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
     };
     let open_inodes = mount.inodes.lock().restore(&saved.records)?;
     saved.restore_dirs()?;
-    if let Some(locks) = &mount.locks {
+    if let Some(locks) = &mount.open.locks {
         locks.restore(&saved.records)?;
     }
     let kept_locks = saved.records.read_all(RecordKind::KeptLocks)?;

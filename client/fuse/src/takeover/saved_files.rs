@@ -12,9 +12,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::SavedState;
-use crate::caller::RequestNumber;
-use crate::mount_state::{FuseFile, MountState};
-use crate::writer_processes::WriterProcesses;
+use crate::callers::caller::RequestNumber;
+use crate::callers::writer_processes::WriterProcesses;
+use crate::mount_state::MountState;
+use crate::open_files::FuseFile;
 
 /// An open file in the shared records.
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,7 +53,7 @@ pub(crate) fn add_file(
     request: RequestNumber,
     registration: Option<u32>,
 ) -> FileHandle {
-    let fh = mount.files.new_number();
+    let fh = mount.open.files.new_number();
     if let Some(saved) = &mount.saved {
         let opening = Opening {
             fh,
@@ -62,8 +63,8 @@ pub(crate) fn add_file(
         open.record = HandleRecord(Some((opening, Mutex::new(saved.records.empty_record()))));
         open.save();
     }
-    mount.files.insert_at(fh, open);
-    mount.metrics.open_files.set(mount.files.len() as i64);
+    mount.open.files.insert_at(fh, open);
+    mount.metrics.open_files.set(mount.open.files.len() as i64);
     FileHandle(fh)
 }
 
@@ -130,6 +131,7 @@ impl SavedState {
         };
         let backing = || file.as_ref()?.backing();
         mount
+            .kernel
             .passthrough
             .resume_open(ino, opening.registration, backing);
         let open = FuseFile {
@@ -143,7 +145,7 @@ impl SavedState {
             pages_unconfirmed: AtomicBool::new(false),
             record: HandleRecord(Some((opening, Mutex::new(record)))),
         };
-        mount.files.insert_at(opening.fh, open);
+        mount.open.files.insert_at(opening.fh, open);
         self.opened_by.lock().insert(opening.request, opening.fh);
         true
     }

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::kept::second_descriptor;
 use super::{KernelOffer, SavedState};
+use crate::kernel_cache::passthrough::Passthrough;
 use crate::mount_state::MountState;
-use crate::options::MountOptions;
-use crate::passthrough::Passthrough;
+use crate::mounting::options::MountOptions;
 
 /// The mount in the shared records.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ impl SavedState {
             resend: options.resend && offer.has_resend(),
             read_only: options.read_only,
             kernel_opens: mount.kernel_opens,
-            passthrough: mount.passthrough.state() != Passthrough::Off,
+            passthrough: mount.kernel.passthrough.state() != Passthrough::Off,
             has_cluster_locks: options.locks.is_some(),
             allow_other: options.allow_other,
             subtree: options.subtree.clone(),

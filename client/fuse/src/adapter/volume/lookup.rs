@@ -12,7 +12,7 @@ use super::{is_in_cluster, stale_names};
 use crate::adapter::entry::{self, EntryReply, KernelEntry};
 use crate::adapter::store_outage;
 use crate::attr::file_type;
-use crate::caller;
+use crate::callers::caller;
 use crate::metrics::FuseOutcome;
 use crate::mount_state::{MountState, log_failure};
 

@@ -14,7 +14,8 @@ use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::KernelEntry;
 use crate::adapter::open::{open_draft, open_stored};
 use crate::adapter::setid_bits;
-use crate::mount_state::{FuseFile, MountState, log_failure};
+use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseFile;
 
 /// Most times that `create` finds a name taken, and then free again.
 const MAX_CREATE_ATTEMPTS: u32 = 8;
@@ -133,7 +134,7 @@ pub(in crate::adapter) async fn create(
     let opened = Box::pin(opening).await.inspect_err(|_| {
         mount.inodes.lock().forget(ino, 1);
     })?;
-    mount.passthrough.count_open(ino, || None);
+    mount.kernel.passthrough.count_open(ino, || None);
     let (entry, mut valid) = names::new_entry(mount, ino, &child_path(dir, name), &attr).await;
     if mount
         .fs

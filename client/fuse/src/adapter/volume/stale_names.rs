@@ -14,7 +14,7 @@ use millpond_client::{Attr, ClientError, FileRef, LookupAnswer};
 use millpond_proto::ErrorKind;
 
 use super::directory;
-use crate::invalidation::{self, Name};
+use crate::kernel_cache::invalidation::{self, Name};
 use crate::mount_state::{MountState, log_failure};
 
 /// Time within which the kernel repeats a call that has found a file.

@@ -13,7 +13,7 @@ use super::{file_of, is_in_cluster};
 use crate::adapter::getattr::open_attributes;
 use crate::adapter::version_switch::PAGES_WAIT;
 use crate::inode::VersionEnd;
-use crate::invalidation;
+use crate::kernel_cache::invalidation;
 use crate::mount_state::MountState;
 
 /// Pause between two rounds over all open files.
@@ -152,7 +152,7 @@ pub(crate) async fn follow_open_files(mount: Arc<MountState>, mut ended: watch::
 
 /// Catches up with each open file whose last answer has expired, according to `valid_until`.
 async fn check_open_files(mount: &Arc<MountState>, valid_until: &mut HashMap<u64, Instant>) {
-    let open: HashSet<u64> = mount.files.all().iter().map(|file| file.ino).collect();
+    let open: HashSet<u64> = mount.open.files.all().iter().map(|file| file.ino).collect();
     valid_until.retain(|ino, until| open.contains(ino) && *until > Instant::now());
     for ino in open {
         let Some(file) = file_of(mount, ino).filter(|_| !valid_until.contains_key(&ino)) else {

@@ -14,7 +14,7 @@ use fuser::{LockOwner, OpenAccMode, OpenFlags};
 use millpond_proto::FileId;
 use parking_lot::Mutex;
 
-use crate::caller;
+use crate::callers::caller;
 use history::ReadHistory;
 
 /// Size in bytes from which on a file may bypass the page cache in mode `auto`.

@@ -5,8 +5,8 @@ use std::path::Path;
 use fuser::MountOption;
 use nix::mount::MsFlags;
 
-use crate::options::MountOptions;
-use crate::unmount::{UnmountError, find_ours};
+use crate::mounting::options::MountOptions;
+use crate::mounting::unmount::{UnmountError, find_ours};
 
 /// Flags of a mount, as in mount(8). `nosuid` and `nodev` are always set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -6,10 +6,10 @@ use millpond_client::ClusterLocks;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
-use crate::logs::LogNames;
+use crate::kernel_cache::page_cache::PageCacheMode;
 use crate::metrics::FuseMetrics;
-use crate::mount_flags::MountFlags;
-use crate::page_cache::PageCacheMode;
+use crate::mounting::mount_flags::MountFlags;
+use crate::open_files::logs::LogNames;
 
 /// Options for the appearance of a mount to its users (owners and modes where the store has none),
 /// for access to it, and for the kernel's use of it.
@@ -141,8 +141,8 @@ impl MountOptions {
             .take(512)
             .collect();
         match name.as_str() {
-            "" => crate::unmount::SOURCE_PREFIX.to_owned(),
-            name => format!("{}:{name}", crate::unmount::SOURCE_PREFIX),
+            "" => crate::mounting::unmount::SOURCE_PREFIX.to_owned(),
+            name => format!("{}:{name}", crate::mounting::unmount::SOURCE_PREFIX),
         }
     }
 }

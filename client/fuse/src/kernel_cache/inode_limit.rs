@@ -50,7 +50,7 @@ pub(crate) async fn enforce(mount: Arc<MountState>, mut ended: watch::Receiver<b
 
 /// Asks the kernel to forget so many inodes that the rest takes `bytes`. Blocks the thread.
 fn shrink_to(mount: &MountState, bytes: u64) -> io::Result<()> {
-    let Some(notifier) = mount.notifier.get() else {
+    let Some(notifier) = mount.kernel.notifier.get() else {
         return Ok(());
     };
     let (idle, excess) = {

@@ -4,9 +4,10 @@
 
 use fuser::{Config, FopenFlags, InitFlags, KernelConfig, MountOption, SessionACL};
 
-use crate::kernel_listings::ListingCaching;
-use crate::options::MountOptions;
-use crate::{kernel, kernel_readahead};
+use crate::kernel_cache::kernel_listings::ListingCaching;
+use crate::kernel_cache::kernel_readahead;
+use crate::mounting::kernel;
+use crate::mounting::options::MountOptions;
 
 /// Returns the mount options and the thread settings of the session.
 pub fn config(options: &MountOptions) -> Config {

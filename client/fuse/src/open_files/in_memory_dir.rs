@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use millpond_client::{ChangeMark, ClientError, Directory, FileSystem};
 use parking_lot::Mutex;
 
-use crate::kernel_listings::{KernelListings, ListingCaching};
+use crate::kernel_cache::kernel_listings::{KernelListings, ListingCaching};
 
 /// Cached listings are dropped from the kernel this long before they expire. Listings with less
 /// than twice this time left are not cached there.

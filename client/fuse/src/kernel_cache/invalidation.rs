@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::in_memory_dir::EXPIRY_MARGIN;
 use crate::inode::AffectedPath;
 use crate::mount_state::MountState;
+use crate::open_files::in_memory_dir::EXPIRY_MARGIN;
 
 /// Longest wait for the kernel to expire names that would otherwise show an old state.
 // It needs the lock of their directory. A call on this host may hold that while it waits for the
@@ -119,7 +119,7 @@ fn find_affected(mount: &Arc<MountState>, change: &PathChange) -> Vec<AffectedPa
 /// Has the kernel drop the attributes of the `affected` paths, and the listings that have them.
 /// Returns those whose names have to expire too.
 fn drop_attributes_of(mount: &MountState, mut affected: Vec<AffectedPath>) -> Vec<AffectedPath> {
-    let Some(notifier) = mount.notifier.get().filter(|_| !affected.is_empty()) else {
+    let Some(notifier) = mount.kernel.notifier.get().filter(|_| !affected.is_empty()) else {
         return Vec::new();
     };
     let mut directories = HashSet::new();
@@ -217,6 +217,7 @@ fn expire_names(mount: &Arc<MountState>, names: Vec<(Name, bool)>) -> JoinHandle
     // The kernel needs the lock of the directory, which look-ups in flight hold.
     mount.spawn_blocking(move || {
         if let Some(Err(error)) = task
+            .kernel
             .notifier
             .get()
             .map(|notifier| notifier.send(expire_all))
@@ -242,7 +243,7 @@ pub(crate) fn drop_range(
     let task = Arc::clone(mount);
     // The kernel needs the locks of the pages, which reads in flight hold.
     let notify = move || {
-        if let Some(notifier) = task.notifier.get()
+        if let Some(notifier) = task.kernel.notifier.get()
             && let Err(error) = notifier.send(|to| to.inval_inode(INodeNo(ino), offset, len))
         {
             tracing::debug!(%error, "the kernel did not drop pages");
@@ -270,7 +271,12 @@ pub(crate) fn drop_pages_and_extend(
         to.inval_inode(ino, 0, 0)
     };
     mount.spawn_blocking(move || {
-        if let Some(Err(error)) = task.notifier.get().map(|notifier| notifier.send(send)) {
+        if let Some(Err(error)) = task
+            .kernel
+            .notifier
+            .get()
+            .map(|notifier| notifier.send(send))
+        {
             tracing::debug!(%error, "the kernel did not drop pages");
         }
     })
@@ -281,7 +287,7 @@ pub(crate) fn drop_pages_and_extend(
 pub(crate) fn drop_attributes(mount: &MountState, ino: u64) {
     // Offset -1 stands for "attributes only". Unlike an invalidation of pages this takes no page
     // lock, so it cannot deadlock with a reader that waits for this thread.
-    if let Some(notifier) = mount.notifier.get()
+    if let Some(notifier) = mount.kernel.notifier.get()
         && let Err(error) = notifier.for_attributes().inval_inode(INodeNo(ino), -1, 0)
     {
         tracing::debug!(%error, "the kernel did not drop attributes");
@@ -293,13 +299,13 @@ pub(crate) fn drop_attributes(mount: &MountState, ino: u64) {
 pub(crate) fn drop_expiring_listings(mount: &Arc<MountState>) {
     let soon = Instant::now() + EXPIRY_MARGIN;
     let over = |listing: &Directory| listing.valid(soon).is_zero();
-    let dirs = mount.kernel_listings.open_dirs_where(over);
+    let dirs = mount.kernel.listings.open_dirs_where(over);
     if dirs.is_empty() {
         return;
     }
     let task = Arc::clone(mount);
     let notify = move || {
-        let Some(notifier) = task.notifier.get() else {
+        let Some(notifier) = task.kernel.notifier.get() else {
             return;
         };
         for ino in dirs {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use millpond_proto::LockFamily;
 
-use crate::proc_status::{bits, field};
+use crate::callers::proc_status::{bits, field};
 
 thread_local! {
     static CALLER: Cell<u32> = const { Cell::new(0) };

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::unmount::{Force, UnmountError, detach, find, is_ours};
+use crate::mounting::unmount::{Force, UnmountError, detach, find, is_ours};
 
 /// Returns the mount point of the Millpond mount at `dir` if its process has ended, without
 /// symbolic links. `None` if the process lives, or if nothing or something else is mounted there.

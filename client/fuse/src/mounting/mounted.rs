@@ -14,19 +14,24 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::adapter::Adapter;
+use crate::control;
 use crate::device_requests::DeviceRequests;
-use crate::in_memory_dir::EXPIRY_MARGIN;
+use crate::kernel_cache::inode_limit;
+use crate::kernel_cache::invalidation;
+use crate::kernel_cache::notifier::KernelNotifier;
+use crate::kernel_cache::passthrough::Passthrough;
 use crate::metrics::FuseOp;
-pub use crate::mount_error::MountError;
-use crate::mount_error::mount_error;
 use crate::mount_state::MountState;
-use crate::notifier::KernelNotifier;
-use crate::options::MountOptions;
-use crate::own_mount::OwnMount;
-use crate::passthrough::Passthrough;
+pub use crate::mounting::mount_error::MountError;
+use crate::mounting::mount_error::mount_error;
+use crate::mounting::mount_flags;
+use crate::mounting::options::MountOptions;
+use crate::mounting::own_mount::OwnMount;
+use crate::mounting::preflight;
+use crate::mounting::session;
+use crate::mounting::unmount::UnmountError;
+use crate::open_files::in_memory_dir::EXPIRY_MARGIN;
 use crate::takeover::{KeptMount, SavedState};
-use crate::unmount::UnmountError;
-use crate::{control, inode_limit, invalidation, mount_flags, preflight, session};
 
 /// A [`FileSystem`] mounted at a directory. Dropping it unmounts lazily, without waiting;
 /// [`MountedFs::unmount`] does so in order.
@@ -107,7 +112,7 @@ impl MountedFs {
             .map_err(|source| mount_error(&dir, source))?;
         let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
         let connection = Arc::new(connection);
-        mount.passthrough.set_connection(&connection);
+        mount.kernel.passthrough.set_connection(&connection);
         let own = OwnMount::new(&dir, &session).map_err(failed)?;
         let kept = match (&mount.saved, &own) {
             (Some(saved), Some(own)) => {
@@ -118,6 +123,7 @@ impl MountedFs {
         };
         // No request arrives before the session runs, so every request finds the notifier.
         let _ = mount
+            .kernel
             .notifier
             .set(KernelNotifier::new(&session, kept.clone()));
         let session = SessionThread::spawn(session).map_err(failed)?;
@@ -155,7 +161,7 @@ impl MountedFs {
             Arc::clone(&mount),
             ended.clone(),
         ));
-        if mount.locks.is_some() {
+        if mount.open.locks.is_some() {
             mount.spawn_service(watch_lost_locks(Arc::clone(&mount), ended.clone()));
         }
         if let Some(device) = own.as_ref().map(OwnMount::device) {
@@ -205,9 +211,9 @@ impl MountedFs {
             reads: mount.metrics.requests_of(FuseOp::Read),
             requests: mount.metrics.requests(),
             inodes: mount.inodes.lock().len(),
-            open_files: mount.files.len() + mount.handle_cache.len(),
-            open_dirs: mount.dirs.len(),
-            passthrough: mount.passthrough.state(),
+            open_files: mount.open.files.len() + mount.open.handle_cache.len(),
+            open_dirs: mount.open.dirs.len(),
+            passthrough: mount.kernel.passthrough.state(),
             passthrough_opens: mount.metrics.passthrough_opens.get(),
             io_uring: false,
         }
@@ -246,7 +252,7 @@ impl MountedFs {
             self.mount.services.close();
             let tasks = futures::future::join(self.mount.tasks.wait(), self.mount.services.wait());
             let _ = tokio::time::timeout(LAZY_END_TIMEOUT, tasks).await;
-            if let Some(locks) = &self.mount.locks {
+            if let Some(locks) = &self.mount.open.locks {
                 let _ = tokio::time::timeout(END_TIMEOUT, locks.cluster.close()).await;
             }
             // The session's thread lives as long as the mount has users, so joining it could block
@@ -326,7 +332,7 @@ async fn sweep_periodically(mount: Arc<MountState>, mut ended: watch::Receiver<b
         match tokio::time::timeout(SWEEP_INTERVAL, gone).await {
             Ok(_) => return,
             Err(_) => {
-                mount.handle_cache.remove_unused();
+                mount.open.handle_cache.remove_unused();
                 invalidation::drop_expiring_listings(&mount);
             }
         }
@@ -335,7 +341,7 @@ async fn sweep_periodically(mount: Arc<MountState>, mut ended: watch::Receiver<b
 
 /// Logs lost locks until the mount has ended.
 async fn watch_lost_locks(mount: Arc<MountState>, mut ended: watch::Receiver<bool>) {
-    if let Some(locks) = &mount.locks {
+    if let Some(locks) = &mount.open.locks {
         tokio::select! {
             _ = ended.wait_for(|ended| *ended) => {}
             () = locks.log_lost_locks() => {}

@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::dead::{answers_dead, is_dead};
-use crate::mounted::MountError;
-use crate::mountinfo;
-use crate::proc_status::has_sys_admin;
+use crate::callers::proc_status::has_sys_admin;
+use crate::mounting::dead::{answers_dead, is_dead};
+use crate::mounting::mounted::MountError;
+use crate::mounting::mountinfo;
 
 /// Checks that this process can open `/dev/fuse`.
 ///

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use fuser::{Notifier, Session};
 
-use crate::descriptors;
 use crate::device_requests::DeviceRequests;
+use crate::mounting::descriptors;
 
 /// The code of the notification that fuser lacks.
 const FUSE_NOTIFY_PRUNE: u32 = 9;

@@ -6,7 +6,7 @@ use fuser::OpenFlags;
 use glob::Pattern;
 use millpond_client::Writer;
 
-use crate::caller;
+use crate::callers::caller;
 
 /// Patterns for the names of files that are logs.
 #[derive(Debug, Clone)]

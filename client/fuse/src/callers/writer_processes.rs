@@ -13,7 +13,9 @@ use millpond_client::WriterDeath;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::{caller, descriptors, proc_status};
+use crate::callers::caller;
+use crate::callers::proc_status;
+use crate::mounting::descriptors;
 
 /// The processes that opened one handle or wrote through it.
 #[derive(Debug, Default)]

@@ -19,7 +19,7 @@ use fuser::{BackingId, InitFlags, KernelConfig};
 use millpond_client::Backing;
 use parking_lot::Mutex;
 
-use crate::proc_status::has_sys_admin;
+use crate::callers::proc_status::has_sys_admin;
 
 /// Tells if the kernel reads files of the cache directory itself, or why not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

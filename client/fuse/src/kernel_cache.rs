@@ -1,0 +1,69 @@
+//! Decides what the kernel caches, and keeps that current.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `invalidation`, `notifier` | tells the kernel to drop what it has cached |
+//! | `page_cache`, `kernel_readahead` | decides which files bypass the page cache; the kernel's readahead |
+//! | `passthrough` | files that the kernel reads from the cache directory itself |
+//! | `kernel_listings`, `link_targets` | directory listings that the kernel may cache; targets of symbolic links |
+//! | `inode_limit` | keeps the inodes within the memory limit |
+//! | `failed_lookups`, `failed_reads` | answer the requests that the kernel sends after a failure |
+
+pub(crate) mod failed_lookups;
+pub(crate) mod failed_reads;
+pub(crate) mod inode_limit;
+pub(crate) mod invalidation;
+pub(crate) mod kernel_listings;
+pub(crate) mod kernel_readahead;
+pub(crate) mod link_targets;
+pub(crate) mod notifier;
+pub(crate) mod page_cache;
+pub(crate) mod passthrough;
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use millpond_client::Directory;
+
+use failed_lookups::FailedLookups;
+use failed_reads::FailedReads;
+use kernel_listings::KernelListings;
+use link_targets::LinkTargets;
+use notifier::KernelNotifier;
+use page_cache::{PageCache, PageCacheMode};
+use passthrough::PassthroughFiles;
+
+/// The state by which one mount steers the kernel's caches.
+#[derive(Debug)]
+pub(crate) struct KernelCache {
+    /// The directory listings that the kernel may have cached.
+    pub(crate) listings: KernelListings<Directory>,
+    /// Cached targets of symbolic links.
+    pub(crate) link_targets: LinkTargets,
+    /// Errors of look-ups, for the requests that follow them.
+    pub(crate) failed_lookups: FailedLookups,
+    /// Recent read failures, for requests that repeat them.
+    pub(crate) failed_reads: FailedReads,
+    /// Decides which files bypass the kernel's page cache.
+    pub(crate) page_cache: PageCache,
+    /// Files that the kernel reads from the cache directory itself.
+    pub(crate) passthrough: PassthroughFiles,
+    /// Sends invalidations to the kernel. Set right after the session is made, before its first
+    /// request.
+    pub(crate) notifier: OnceLock<KernelNotifier>,
+}
+
+impl KernelCache {
+    /// Returns the state of a new mount, whose calls take at most `deadline`.
+    pub(crate) fn new(mode: PageCacheMode, wants_passthrough: bool, deadline: Duration) -> Self {
+        Self {
+            listings: KernelListings::new(),
+            link_targets: LinkTargets::default(),
+            failed_lookups: FailedLookups::default(),
+            failed_reads: FailedReads::new(deadline),
+            page_cache: PageCache::new(mode),
+            passthrough: PassthroughFiles::new(wants_passthrough),
+            notifier: OnceLock::new(),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The files and directories that programs have open, and their locks.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `handles`, `handle_cache` | open handles by number; files that the kernel opened without a request |
+//! | `dir_cursor`, `in_memory_dir` | open directories: streamed from the store, or listed in memory |
+//! | `locks`, `kept_locks` | locks that the coordinators keep; those that the mount or a volume keeps |
+//! | `logs` | decides which files are logs |
+
+pub(crate) mod dir_cursor;
+pub(crate) mod handle_cache;
+pub(crate) mod handles;
+pub(crate) mod in_memory_dir;
+pub(crate) mod kept_locks;
+pub(crate) mod locks;
+pub(crate) mod logs;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use millpond_client::{Draft, FileHandle, Writer};
+
+use crate::callers::writer_processes::WriterProcesses;
+use crate::inode::HandleGroup;
+use crate::mounting::options::MountOptions;
+use crate::takeover::{HandleRecord, SavedState};
+
+use dir_cursor::DirCursor;
+use handle_cache::HandleCache;
+use handles::Handles;
+use in_memory_dir::InMemoryDir;
+use kept_locks::KeptLocks;
+use locks::FileLocks;
+use logs::LogNames;
+
+/// Everything that is open on one mount.
+#[derive(Debug)]
+pub(crate) struct OpenFiles {
+    /// Open files.
+    pub(crate) files: Handles<FuseFile>,
+    /// Open directories.
+    pub(crate) dirs: Handles<FuseDir>,
+    /// Client handles of files that the kernel opened without a request.
+    pub(crate) handle_cache: HandleCache,
+    /// True if the kernel sends lock requests. Otherwise it keeps all locks, for this host.
+    pub(crate) gets_locks: bool,
+    /// Locks that the coordinators keep, if they are to keep those of files outside volumes.
+    pub(crate) locks: Option<FileLocks>,
+    /// All other locks that the kernel sends.
+    pub(crate) kept_locks: KeptLocks,
+    /// A random number of this mount. It names files without a path in lock requests, together with
+    /// their inode numbers, so that two mounts never lock the same name by accident.
+    pub(crate) unnamed_lock_id: u64,
+    /// The names of files that are logs.
+    pub(crate) log_names: LogNames,
+}
+
+impl OpenFiles {
+    /// Returns the state of a mount on which nothing is open. `has_volume` says that it shows a
+    /// formatted volume.
+    pub(crate) fn new(
+        options: &MountOptions,
+        saved: Option<&SavedState>,
+        has_volume: bool,
+    ) -> Self {
+        let first_number = saved.map_or(0, SavedState::used_numbers) + 1;
+        let records = saved.map(|saved| &saved.records);
+        let locks = options.locks.clone();
+        Self {
+            files: Handles::new(first_number),
+            dirs: Handles::new(first_number),
+            handle_cache: HandleCache::new(),
+            gets_locks: locks.is_some() || has_volume,
+            locks: locks.map(|cluster| FileLocks::new(cluster, records.cloned())),
+            kept_locks: KeptLocks::new(records.cloned()),
+            unnamed_lock_id: RandomState::new().hash_one(0),
+            log_names: options.log_names.clone(),
+        }
+    }
+}
+
+/// An open file: what one file handle of the kernel stands for.
+#[derive(Debug)]
+pub(crate) struct FuseFile {
+    pub(crate) ino: u64,
+    /// The stored version that the handle reads while the file has no draft. `None` for a handle
+    /// that was opened on a draft.
+    pub(crate) file: Option<Arc<FileHandle>>,
+    /// The draft that the handle reads and writes, if it was opened for writing or while the file
+    /// was being written.
+    pub(crate) draft: Option<Arc<Draft>>,
+    /// The client's write handle. `None` if the file was opened read-only.
+    pub(crate) writer: Option<Writer>,
+    /// The processes whose `close` uploads the file.
+    pub(crate) writer_processes: WriterProcesses,
+    /// State shared by all handles that are open on the inode.
+    pub(crate) group: Arc<HandleGroup>,
+    /// Set if the open has the kernel drop its cached pages, until the first request through this
+    /// handle. That request proves that the kernel has handled the answer to the open.
+    pub(crate) pages_unconfirmed: AtomicBool,
+    /// The handle in the shared records. Dropped last, so that no writer is ever saved without it.
+    pub(crate) record: HandleRecord,
+}
+
+impl FuseFile {
+    /// Returns the draft to read from, if the file is being written or was written since it was
+    /// opened.
+    pub(crate) fn draft(&self) -> Option<Arc<Draft>> {
+        let own = self.draft.as_ref().map(Arc::clone);
+        own.or_else(|| self.group.draft())
+    }
+}
+
+/// An open directory: what one directory handle of the kernel stands for.
+#[derive(Debug)]
+pub(crate) enum FuseDir {
+    /// Streams the listing from the store. The lock is held while a page is awaited. That costs
+    /// nothing, because the kernel sends the requests of one directory handle one after the other.
+    Stream(Box<tokio::sync::Mutex<DirCursor>>),
+    /// Reads a listing that is in memory.
+    InMemory(InMemoryDir),
+}
