@@ -145,7 +145,8 @@ pub fn run(
             peers.replace_identity(&grant.identity)?;
             tcp_identity.replace(&grant.identity)?;
         }
-        let ufs_context = UfsContext::new(ufs_metrics);
+        let mut ufs_context = UfsContext::new(ufs_metrics);
+        ufs_context.serves_clients = true;
         let mut ufs = UfsTable::new(ufs_context.clone());
         let others = millpond_write_back::Cluster::new(&watch, peers.clone());
         ufs.write_back = Some(write_back::open(&config, key, member, others).await?);

@@ -29,6 +29,9 @@ pub struct UfsContext {
     /// Set by a gateway. Local directories then take changes as an object store does: each is
     /// durable when it returns, and a file brings its directories along.
     pub serves_objects: Arc<AtomicBool>,
+    /// Set by a cache node. Each change of a local directory is then durable when it returns, since
+    /// the clients for which the node makes it cannot flush it later.
+    pub serves_clients: bool,
 }
 
 /// The layer that [`UfsContext::with_write_back`] installs.
@@ -76,6 +79,7 @@ impl UfsContext {
             in_flight: InFlightLimit::default(),
             write_back: None,
             serves_objects: Arc::default(),
+            serves_clients: false,
         }
     }
 
@@ -113,6 +117,7 @@ impl UfsContext {
             in_flight: InFlightLimit::default(),
             write_back: None,
             serves_objects: Arc::default(),
+            serves_clients: false,
         }
     }
 }

@@ -14,7 +14,7 @@
 //! | `disk`, `threads`, `quorum` | calls on disks that may fail or hang |
 //! | `settings`, `members`, `format`, `status` | the disks of a store, and their states |
 //! | `survey`, `read`, `walk`, `listing` | the current version of keys, and its bytes |
-//! | `lock`, `staged`, `change`, `upload` | changes |
+//! | `lock`, `staged`, `change`, `upload`, `joining` | changes |
 //! | `heal`, `sweep`, `pass`, `background` | repairs |
 //! | `backend`, `fault` | the interface of all object stores |
 
@@ -26,6 +26,7 @@ mod disk;
 mod fault;
 mod format;
 mod heal;
+mod joining;
 mod label;
 mod listing;
 mod lock;
@@ -171,6 +172,31 @@ impl ErasureStore {
         );
         *self.members.write() = Arc::clone(&members);
         members
+    }
+
+    /// Runs `call` with the known disks. If they are too few, or its result `is_doubtful`, it runs
+    /// again with those that have returned or were rebuilt since.
+    async fn with_members<T, F: Future<Output = Result<T, Fault>>>(
+        &self,
+        call: impl Fn(Arc<Members>) -> F,
+        is_doubtful: impl Fn(&T) -> bool,
+    ) -> Result<T, Fault> {
+        let known = self.members();
+        let result = call(Arc::clone(&known)).await;
+        let wants_more = match &result {
+            Ok(value) => is_doubtful(value),
+            Err(fault) => matches!(fault, Fault::TooFewDisks { .. }),
+        };
+        // Probing a drive that hangs would use up the time of the call.
+        let hangs = || self.settings.drives.iter().any(|it| it.threads.hangs());
+        if !wants_more || known.count_whole() == self.geometry.disks() || hangs() {
+            return result;
+        }
+        let now = Box::pin(self.refresh()).await;
+        match now.has_more_than(&known) {
+            true => call(now).await,
+            false => result,
+        }
     }
 
     /// Fails if too few disks are known to answer for anything to be read.

@@ -344,7 +344,11 @@ impl<L: UfsLayer> Ufs for L {
     }
 
     async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
-        let info = CallInfo::new(call.op(), path, CallCost::Light);
+        let cost = match call {
+            ObjectCall::MovePart(_) | ObjectCall::FinishJoin(_) => CallCost::MovesData,
+            _ => CallCost::Light,
+        };
+        let info = CallInfo::new(call.op(), path, cost);
         self.wrap_call(info, self.inner().object_call(path, call))
             .await
     }

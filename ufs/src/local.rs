@@ -22,6 +22,7 @@
 //!   flushing each would make a tree of many small files a hundred times slower.
 //! - In a process that [serves objects](crate::UfsContext::serves_objects), every change is flushed
 //!   before it returns, data before name, and a file has no name at all until it is complete.
+//!   A [cache node](crate::UfsContext::serves_clients) flushes in the same way.
 //! - The new file is another inode. It gets the mode, owner and extended attributes of the old one
 //!   unless others are given, as if the old file had been changed in place. Other names of the old
 //!   inode keep the old content. Writing in place would show half-written files to readers, and
@@ -48,7 +49,9 @@ mod followed_dir;
 mod fsync;
 mod headers;
 mod inode;
+mod joining;
 mod key_listing;
+mod leftovers;
 mod listing;
 mod long_headers;
 mod name_in_dir;
@@ -72,7 +75,7 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 use crate::context::UfsContext;
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
-use crate::local::root::Root;
+use crate::local::root::{Role, Root};
 use crate::local::upload::LocalUpload;
 use crate::metadata::Metadata;
 use crate::name::{self, UNFINISHED};
@@ -99,11 +102,12 @@ impl LocalUfs {
         context: &UfsContext,
     ) -> Result<Self, UfsError> {
         let (text, path) = (uri.to_string(), uri.root().to_owned());
-        let (serves_objects, syncs) = (
-            Arc::clone(&context.serves_objects),
-            options.flag("gateway_sync", true)?,
-        );
-        let open = move || Root::open(text, &path, serves_objects, syncs);
+        let role = Role {
+            serves_objects: Arc::clone(&context.serves_objects),
+            serves_clients: context.serves_clients,
+            syncs: options.flag("gateway_sync", true)?,
+        };
+        let open = move || Root::open(text, &path, role);
         let root = blocking(UfsOp::Open, &uri.to_string(), open).await?;
         Ok(Self {
             root: Arc::new(root),

@@ -325,6 +325,13 @@ impl ObjectWriter for Arc<MemoryStore> {
         Ok(())
     }
 
+    async fn delete_if(&self, key: &str, version: &FileVersion) -> Result<bool, UfsError> {
+        let (mut objects, condition) = (self.objects.write(), Condition::Version(version.clone()));
+        objects.check(UfsOp::Remove, key, &self.uri_of(key), &condition)?;
+        objects.by_key.remove(key);
+        Ok(true)
+    }
+
     async fn copy(
         &self,
         op: UfsOp,

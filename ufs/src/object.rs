@@ -52,8 +52,8 @@ use futures::StreamExt;
 use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 
 pub(crate) use backend::{
-    ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter, RawPage, RawUploads,
-    TagBackend,
+    ExtraHeaders, HeadResult, JoinBackend, ObjectBackend, ObjectMeta, ObjectWriter, RawPage,
+    RawUploads, TagBackend,
 };
 pub(crate) use call_log::is_throttled;
 pub(crate) use exact_length::check_length;

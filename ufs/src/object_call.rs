@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::ufs::Ufs;
+use crate::write::Condition;
 
 /// The headers of HTTP that every store keeps with an object.
 pub const STANDARD_HEADERS: [&str; 6] = [
@@ -204,6 +205,41 @@ pub enum ObjectCall {
     FormerVersion(FileVersion),
     /// Removes the object in one step if it has this version, and is `Stale` if it has another.
     RemoveIf(FileVersion),
+    /// Adds a part durably to the hidden file that is to become the object, and then removes the
+    /// part. Returns the position of the next one: [`ObjectAnswer::Count`]. May be repeated by any
+    /// process, and is `Busy` while another one works on that file.
+    MovePart(Box<PartMove>),
+    /// Makes the moved parts the object: [`ObjectAnswer::Info`], without headers. After a failure
+    /// they are still there.
+    FinishJoin(Box<JoinEnd>),
+}
+
+/// The argument of [`ObjectCall::MovePart`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartMove {
+    /// Path of the upload's list of the parts that are joined. It names the hidden file.
+    pub list: String,
+    /// 0 for the first part, and otherwise the answer for the part before.
+    pub position: u64,
+    /// Path of the part.
+    pub path: String,
+    /// Length of the part in bytes.
+    pub size: u64,
+    /// Version of the part.
+    pub version: FileVersion,
+}
+
+/// The argument of [`ObjectCall::FinishJoin`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinEnd {
+    /// The same as [`PartMove::list`].
+    pub list: String,
+    /// The lengths of the parts, in order.
+    pub sizes: Vec<u64>,
+    /// Headers of the object.
+    pub headers: ObjectHeaders,
+    /// Condition on the object that is replaced.
+    pub condition: Condition,
 }
 
 /// The result of an [`ObjectCall`].
@@ -244,6 +280,7 @@ impl ObjectCall {
             | Self::RemoveHidden
             | Self::RemoveIf(_) => UfsOp::Remove,
             Self::CopyHidden(_) => UfsOp::Copy,
+            Self::MovePart(_) | Self::FinishJoin(_) => UfsOp::Upload,
         }
     }
 }
@@ -266,6 +303,7 @@ macro_rules! answer_with {
 
 answer_with!((), ObjectAnswer::Done => ());
 answer_with!(ObjectInfo, ObjectAnswer::Info(info) => *info);
+answer_with!(u64, ObjectAnswer::Count(count) => count);
 answer_with!(ObjectTags, ObjectAnswer::Tags(tags) => tags);
 answer_with!(Versioning, ObjectAnswer::Versioning(state) => state);
 answer_with!(KeyBatch, ObjectAnswer::Keys(batch) => batch);
@@ -316,6 +354,7 @@ pub async fn answer_for_plain_files<U: Ufs + ?Sized>(
         }
         ObjectCall::ListKeys(_) => "listings of keys",
         ObjectCall::RemoveIf(_) => "conditional removals",
+        ObjectCall::MovePart(_) | ObjectCall::FinishJoin(_) => "moves of parts",
         _ => "versions",
     };
     Err(not_kept(call.op(), ufs.object_uri(path), missing))

@@ -6,10 +6,13 @@
 //! .millpond-uploads/ID/plan                 path and headers of the future file, as JSON
 //! .millpond-uploads/ID/NUMBER.TIME.LABEL    a part
 //! .millpond-uploads/ID/NUMBER               empty; on own disks, says that this part was sent
+//! .millpond-uploads/ID/joining.HASH         the parts that are [joined by moving](joining), as JSON
 //! ```
 //!
 //! The store's own uploads in parts cannot serve: local directories need the offset of each part,
 //! Azure has no upload ids, and encryption needs the parts in order.
+
+pub(crate) mod joining;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{UfsError, UfsOp};
@@ -35,8 +39,8 @@ pub const UPLOADS_DIR: &str = ".millpond-uploads";
 /// Name of the file with the [`UploadPlan`].
 const PLAN: &str = "plan";
 
-/// Most bytes that are read of a plan.
-const LONGEST_PLAN: u64 = 1 << 20;
+/// Most bytes that are read of a plan or a list of parts.
+const MAX_JSON_LEN: u64 = 16 << 20;
 
 /// Hexadecimal digits of an id. The first 12 are the upload's start in Unix milliseconds.
 const ID_LEN: usize = 44;
@@ -87,7 +91,7 @@ impl UploadPlan {
 }
 
 /// A part in the store.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredPart {
     /// The number that its sender gave it.
     pub number: u32,
@@ -184,24 +188,22 @@ impl SharedUpload {
     /// # Errors
     /// `Corrupt` if another program changed the file; the errors of [`Ufs::read`].
     pub fn plan(&self) -> BoxFuture<'_, Result<Option<UploadPlan>, UfsError>> {
-        Box::pin(async move {
-            let path = self.file(PLAN);
-            let read = async {
-                let metadata = self.ufs.stat(&path).await?;
-                let version = metadata.version.ok_or_else(|| self.damaged(&path))?;
-                read_to_bytes(
-                    &*self.ufs,
-                    &path,
-                    &version,
-                    0..metadata.size.min(LONGEST_PLAN),
-                )
-                .await
-            };
-            match read.await {
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-                json => serde_json::from_slice(&json?).map_err(|_| self.damaged(&path)),
-            }
-        })
+        Box::pin(self.read_json(PLAN))
+    }
+
+    /// Reads the upload's file `name`, if it exists.
+    async fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, UfsError> {
+        let path = self.file(name);
+        let read = async {
+            let metadata = self.ufs.stat(&path).await?;
+            let version = metadata.version.ok_or_else(|| self.damaged(&path))?;
+            let range = 0..metadata.size.min(MAX_JSON_LEN);
+            read_to_bytes(&*self.ufs, &path, &version, range).await
+        };
+        match read.await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            json => serde_json::from_slice(&json?).map_err(|_| self.damaged(&path)),
+        }
     }
 
     /// Returns the path to which the caller writes the part `number`. `label` must fit into a file
@@ -309,6 +311,15 @@ impl SharedUpload {
         Box::pin(async move {
             let mut parts = BTreeMap::<u32, StoredPart>::new();
             for UfsEntry { name, metadata } in entries(&*self.ufs, &self.dir()).await? {
+                // Parts that were moved have no files any more.
+                if joining::id_of(&name).is_some() {
+                    let listed: Option<Vec<StoredPart>> = self.read_json(&name).await?;
+                    for part in listed.unwrap_or_default() {
+                        if parts.get(&part.number).is_none_or(|it| it.sent < part.sent) {
+                            parts.insert(part.number, part);
+                        }
+                    }
+                }
                 let Some((number, sent, label)) = parse_part_name(&name) else {
                     continue;
                 };
@@ -348,7 +359,11 @@ impl SharedUpload {
             ignore_races(self.ufs.remove_member(&self.file(PLAN)).await)?;
             let parts = stream::iter(entries(&*self.ufs, &self.dir()).await?).map(Ok);
             let remove = |part: UfsEntry| async move {
-                ignore_races(self.ufs.remove_member(&self.file(&part.name)).await)
+                let path = self.file(&part.name);
+                if let Some(id) = joining::id_of(&part.name) {
+                    ignore_races(self.ufs.abort_upload(&path, id).await)?;
+                }
+                ignore_races(self.ufs.remove_member(&path).await)
             };
             parts
                 .try_for_each_concurrent(PARALLEL_REQUESTS, remove)

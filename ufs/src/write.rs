@@ -144,6 +144,10 @@ pub struct Attributes {
     /// [`Abilities::attributes`] keep these, too.
     #[serde(skip)]
     pub headers: Option<Box<ObjectHeaders>>,
+    /// Most directories that the file may [bring along](crate::UfsContext::serves_objects). The
+    /// write is `NotFound` if more are missing, as when its bucket was deleted.
+    #[serde(skip)]
+    pub max_new_dirs: Option<usize>,
 }
 
 /// A change of attributes. Those that are `None` stay as they are.

@@ -21,7 +21,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::access::rights::PathUse;
 use crate::listing::{ListQuery, ListedItem};
-use crate::objects::changes::NewObject;
+use crate::objects::changes::{NewObject, provide_bucket};
 use crate::objects::checksums::BodyChecksums;
 use crate::objects::conditions::WriteCondition;
 use crate::objects::copy::{CopyChanges, ObjectCopy};
@@ -223,6 +223,7 @@ impl Objects for ObjectService {
         };
         let served = Arc::clone(&self.0);
         let stored = self.0.finish(async move {
+            provide_bucket(&served, &path).await?;
             let stored = object.store(&served, &KeyPath::File(path.clone())).await?;
             Ok(entry(path, Some(&stored.facts)))
         });
@@ -291,6 +292,7 @@ impl Objects for ObjectService {
         };
         let served = Arc::clone(&self.0);
         let copied = self.0.finish(async move {
+            provide_bucket(&served, &to).await?;
             let stored = Box::pin(copy.run(&served, &KeyPath::File(to.clone()))).await?;
             Ok(entry(to, Some(&stored.facts)))
         });

@@ -26,6 +26,7 @@ mod error;
 mod files_api;
 mod grpc_api;
 mod listing;
+mod locks;
 mod objects;
 mod s3;
 mod served;

@@ -10,6 +10,7 @@ use millpond_proto::change::is_below;
 use millpond_proto::{MountId, MountPath, MountTable};
 use parking_lot::Mutex;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result};
+use tokio::sync::OwnedRwLockReadGuard;
 use tokio_util::task::TaskTracker;
 
 use crate::access::admission::Admission;
@@ -19,10 +20,11 @@ use crate::access::rights::{NEEDS_KEY, PathUse, Rights, denied};
 use crate::buckets::{Buckets, NoBucket};
 use crate::error::{invalid, is_missing, no_such_key, s3_error};
 use crate::listing::KeyListings;
+use crate::locks::NamedLocks;
+use crate::objects::directories::has_directories;
 use crate::objects::incoming::UploadSpace;
 use crate::objects::key_path::{KeyPath, is_name, join};
 use crate::objects::read::ObjectRead;
-use crate::s3::completion::RunningCompletions;
 use crate::s3::versions::VersionedMounts;
 use crate::server::memory::RequestMemory;
 
@@ -38,7 +40,10 @@ pub(crate) struct ServedFiles {
     pub(crate) versioned: VersionedMounts,
     /// The local directories in which an object was seen to keep its digest.
     pub(crate) keeps_digests: Mutex<BTreeSet<MountId>>,
-    pub(crate) completions: RunningCompletions,
+    /// By upload id. A repeated completion waits for the running one, so that it takes no room.
+    pub(crate) completions: NamedLocks,
+    /// By directory. Changes of objects share the lock of their bucket, and its deletion takes it alone.
+    pub(crate) bucket_locks: NamedLocks,
     /// The changes in progress.
     pub(crate) changes: TaskTracker,
 }
@@ -70,6 +75,35 @@ impl ServedFiles {
             Err(error) if !is_missing(&error) => Err(s3_error(error)),
             _ => Err(NoBucket::Unknown.into()),
         }
+    }
+
+    /// Returns the bucket that contains `path`, if clients can create and delete it.
+    pub(crate) fn bucket_above<'a>(&self, path: &'a str) -> Option<&'a str> {
+        self.buckets.child_with(path).filter(|dir| *dir != path)
+    }
+
+    /// Returns the number of directories between the file at `path` and its [bucket](Self::bucket_above).
+    pub(crate) fn max_new_dirs(&self, path: &str) -> Option<usize> {
+        let key = &path[self.bucket_above(path)?.len() + 1..];
+        Some(key.matches('/').count())
+    }
+
+    /// Keeps this gateway from deleting the bucket of `path`, so that a change cannot bring it back.
+    ///
+    /// # Errors
+    /// `NoSuchBucket` if it is gone from an object store. A file system refuses the change itself.
+    pub(crate) async fn hold_bucket(
+        &self,
+        path: &str,
+    ) -> S3Result<Option<OwnedRwLockReadGuard<()>>> {
+        let Some(bucket) = self.bucket_above(path) else {
+            return Ok(None);
+        };
+        let held = self.bucket_locks.get(bucket).read_owned().await;
+        if !has_directories(&self.fs, path).await {
+            self.require_bucket_of(path).await?;
+        }
+        Ok(Some(held))
     }
 
     /// Returns the scope of a request with `headers` that has proved to hold the access key `id`, or has none.

@@ -238,6 +238,7 @@ impl GatewayServer {
             versioned: VersionedMounts::new(fs.clone()),
             keeps_digests: Default::default(),
             completions: Default::default(),
+            bucket_locks: Default::default(),
             changes: server.connections.clone(),
             memory,
             fs,

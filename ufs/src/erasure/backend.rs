@@ -21,10 +21,12 @@ use crate::error::{UfsError, UfsOp};
 use crate::held::{HeldVersion, HeldVersions};
 use crate::metadata::Metadata;
 use crate::object::{
-    ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter, RawPage, RawUploads,
-    TagBackend, relative_batch, tags_from_header, tags_to_header,
+    ExtraHeaders, HeadResult, JoinBackend, ObjectBackend, ObjectMeta, ObjectWriter, RawPage,
+    RawUploads, TagBackend, relative_batch, tags_from_header, tags_to_header,
 };
-use crate::object_call::{KeyBatch, KeyQuery, KeyState, ObjectInfo, ObjectTags, STANDARD_HEADERS};
+use crate::object_call::{
+    JoinEnd, KeyBatch, KeyQuery, KeyState, ObjectInfo, ObjectTags, PartMove, STANDARD_HEADERS,
+};
 use crate::options::OptionSet;
 use crate::ufs::ByteStream;
 use crate::uri::UfsUri;
@@ -233,6 +235,10 @@ impl ObjectWriter for ErasureBackend {
         Some(self)
     }
 
+    fn joining(&self) -> Option<&dyn JoinBackend> {
+        Some(self)
+    }
+
     async fn describe(&self, key: &str) -> Result<Option<(ObjectMeta, ExtraHeaders)>, UfsError> {
         Ok(self
             .object(key)
@@ -355,6 +361,24 @@ impl ObjectWriter for ErasureBackend {
             .abort_upload(key, id)
             .await
             .map_err(self.failed(UfsOp::Upload, key))
+    }
+}
+
+#[async_trait]
+impl JoinBackend for ErasureBackend {
+    async fn move_part(&self, part: &PartMove) -> Result<u64, UfsError> {
+        let moved = self.store.move_part(part).await;
+        moved.map_err(self.failed(UfsOp::Upload, &part.path))
+    }
+
+    async fn finish_join(
+        &self,
+        key: &str,
+        extra: &ExtraHeaders,
+        end: &JoinEnd,
+    ) -> Result<ObjectMeta, UfsError> {
+        let joined = self.store.finish_join(Record::new(key, extra), end).await;
+        Ok(joined.map_err(self.failed(UfsOp::Upload, key))?.meta())
     }
 }
 

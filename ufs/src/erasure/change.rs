@@ -43,7 +43,7 @@ impl ErasureStore {
     }
 
     /// Replaces the object at `key` by a tombstone if `condition` holds. That goes as soon as all
-    /// disks have it.
+    /// disks have it, and until then is set aside.
     pub(super) async fn remove(&self, key: &str, condition: &Condition) -> Result<(), Fault> {
         let tombstone = Record {
             key: key.to_owned(),
@@ -102,6 +102,10 @@ impl ErasureStore {
     ) -> Result<Arc<Record>, Fault> {
         // The old shards stay open, so that their blocks are freed after the commit and not in it.
         let old = self.settle(&record.key, lock, true).await?;
+        // An earlier process has begun to commit the same joined parts.
+        if let Some(latest) = old.latest().filter(|latest| latest.id == staged.name) {
+            return Ok(Arc::clone(latest));
+        }
         check(condition, &old)?;
         let now = since_1970().as_nanos() as u64;
         record.id = staged.name;
@@ -133,8 +137,15 @@ impl ErasureStore {
         if missed.is_empty() && record.removed {
             self.erase(lock, &record.key).await;
         }
+        let waits = !missed.is_empty() && record.removed;
         self.mark_behind(missed).await;
-        committed.enough().map_err(Fault::with_unknown_outcome)?;
+        let committed = committed.enough().map_err(Fault::with_unknown_outcome)?;
+        if waits {
+            let files: Vec<_> = committed.done.into_iter().map(|(file, ())| file).collect();
+            let key = record.key.clone();
+            let set_aside = move |file: &Arc<DiskFile>| file.disk.set_aside(&key);
+            self.writing(0).each(&files, set_aside).await;
+        }
         Ok(record)
     }
 

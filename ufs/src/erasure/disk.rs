@@ -20,6 +20,9 @@ use super::tree;
 
 /// Directory with the tree of keys.
 pub(super) const OBJECTS: &str = "objects";
+/// Directory with a second tree, for tombstones that wait for a disk. Listings do not read it, and a
+/// file in [`OBJECTS`] hides the tombstone of its key. It is made when it is first needed.
+pub(super) const TOMBSTONES: &str = "tombstones";
 /// Directory with shards that are not committed, by id.
 pub(super) const STAGING: &str = "staging";
 /// Directory with the key of each unfinished upload, by id.
@@ -72,6 +75,10 @@ impl Disk {
         tree::shard_path(self.home.join(OBJECTS), key)
     }
 
+    pub(super) fn tombstone_path(&self, key: &str) -> PathBuf {
+        tree::shard_path(self.home.join(TOMBSTONES), key)
+    }
+
     /// Returns the path of the file for `id` in [`STAGING`] or [`UPLOADS`].
     pub(super) fn path_of(&self, dir: &str, id: u64) -> PathBuf {
         self.home.join(format!("{dir}/{id:016x}"))
@@ -93,29 +100,53 @@ impl Disk {
 
     /// Replaces the shard of `key` by the staged shard `id`, durably.
     pub(super) fn commit(&self, id: u64, key: &str) -> io::Result<()> {
-        let (from, to) = (self.path_of(STAGING, id), self.shard_path(key));
-        let dir = to.parent().unwrap_or(&to);
+        self.move_durably(&self.path_of(STAGING, id), &self.shard_path(key))?;
+        // One that stays is hidden, and goes with the key.
+        let _ = self.remove_at(&self.tombstone_path(key));
+        Ok(())
+    }
+
+    /// Moves the committed tombstone of `key` to [`TOMBSTONES`].
+    pub(super) fn set_aside(&self, key: &str) -> io::Result<()> {
+        let from = self.shard_path(key);
+        create_directory(&self.home.join(TOMBSTONES))?;
+        self.move_durably(&from, &self.tombstone_path(key))?;
+        self.remove_empty_above(&from);
+        Ok(())
+    }
+
+    fn move_durably(&self, from: &Path, to: &Path) -> io::Result<()> {
         for _ in 0..COMMIT_ATTEMPTS {
-            if if_present(fs::rename(&from, &to))?.is_some() {
-                return sync_directory(dir);
+            if if_present(fs::rename(from, to))?.is_some() {
+                return sync_directory(to.parent().unwrap_or(to));
             }
             from.metadata()?;
-            for dir in self.directories_above(&to).into_iter().rev() {
+            for dir in self.directories_above(to).into_iter().rev() {
                 if_present(create_directory(dir))?;
             }
         }
         Err(ErrorKind::NotFound.into())
     }
 
-    /// Removes the shard of `key`, and the directories that are empty then.
+    /// Removes the files of `key`, and the directories that are empty then.
     pub(super) fn remove(&self, key: &str) -> io::Result<()> {
+        self.remove_at(&self.tombstone_path(key))?;
         let path = self.shard_path(key);
         if_present(fs::remove_file(&path))?;
-        let _ = self
-            .directories_above(&path)
-            .into_iter()
-            .try_for_each(fs::remove_dir);
+        self.remove_empty_above(&path);
         Ok(())
+    }
+
+    fn remove_at(&self, path: &Path) -> io::Result<()> {
+        if if_present(fs::remove_file(path))?.is_some() {
+            self.remove_empty_above(path);
+        }
+        Ok(())
+    }
+
+    fn remove_empty_above(&self, shard: &Path) {
+        let mut dirs = self.directories_above(shard).into_iter();
+        let _ = dirs.try_for_each(fs::remove_dir);
     }
 
     /// Does the same as [`remove`](Self::remove), so that no power failure brings the shard back.
@@ -138,13 +169,12 @@ impl Disk {
         create_marker(path.parent().unwrap_or(&path), &name)
     }
 
-    /// Returns the directories between `shard` and [`OBJECTS`], innermost first.
+    /// Returns the directories between `shard` and the root of its tree, innermost first.
     fn directories_above<'a>(&self, shard: &'a Path) -> Vec<&'a Path> {
-        let root = self.home.join(OBJECTS);
         shard
             .ancestors()
             .skip(1)
-            .take_while(|dir| *dir != root)
+            .take_while(|dir| dir.parent() != Some(&self.home))
             .collect()
     }
 }

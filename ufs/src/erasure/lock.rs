@@ -32,7 +32,8 @@ impl ErasureStore {
         let (begun, timeout) = (Instant::now(), self.settings.timeout);
         let mut always_taken = u32::MAX;
         loop {
-            let answers = self.try_lock(format!("{index:03x}"), need).await.enough()?;
+            let try_lock = |_| async { self.try_lock(format!("{index:03x}"), need).await.enough() };
+            let answers = self.with_members(try_lock, |_| false).await?;
             let refused = answers.done.iter().filter(|(_, file)| file.is_none());
             let taken = refused.fold(0, |places, (disk, _)| places | 1 << disk.place);
             always_taken &= taken;

@@ -136,6 +136,20 @@ impl Members {
         self.states.iter().all(|disk| disk.state == DiskState::Ok)
     }
 
+    /// Returns the number of disks that hold a place and are not being rebuilt.
+    pub(super) fn count_whole(&self) -> usize {
+        self.disks.iter().filter(|disk| !disk.is_rebuilding).count()
+    }
+
+    /// Reports whether a disk has come, or was rebuilt, since the time of `before`.
+    pub(super) fn has_more_than(&self, before: &Self) -> bool {
+        let is_known = |disk: &Arc<Disk>| {
+            (before.disks.iter())
+                .any(|old| old.home == disk.home && (disk.is_rebuilding || !old.is_rebuilding))
+        };
+        !self.disks.iter().all(is_known)
+    }
+
     /// Returns the places that no disk holds.
     pub(super) fn vacant(&self) -> impl Iterator<Item = usize> {
         (0..self.label.places.len())

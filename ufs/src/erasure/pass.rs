@@ -183,7 +183,7 @@ impl ErasureStore {
         progress: &mut Progress,
         observer: Observer<'_>,
     ) -> Result<BTreeSet<usize>, Fault> {
-        let mut walk = Walk::new(self, "", progress.at.clone(), true).await?;
+        let mut walk = Walk::for_repair(self, progress.at.clone()).await?;
         let is_slow = plan.bandwidth.is_some();
         // A removal waits for a lock, which a key that is not polled meanwhile could hold.
         let parallel = if is_slow || plan.removes_lost {

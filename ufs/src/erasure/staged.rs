@@ -16,6 +16,7 @@ use super::ErasureStore;
 use super::code::Geometry;
 use super::disk::{Disk, DiskFile, create_staged, free_bytes, has_room};
 use super::fault::Fault;
+use super::members::Members;
 use super::quorum::Quorum;
 use super::read::Reader;
 use super::shard::{Extent, MAX_FOOTER, PageAddress, Record};
@@ -44,14 +45,38 @@ pub(super) struct Staged {
 impl Staged {
     /// Begins a new version on all disks that have room.
     pub(super) async fn new(store: &ErasureStore) -> Result<Self, Fault> {
-        let (disks, need) = (&store.members().disks, store.geometry.write_quorum());
-        Self::create(store, disks, need, None, has_room).await
+        Self::on_all(store, has_room).await
     }
 
     /// Begins a tombstone on all disks. It may take the room that is held back.
     pub(super) async fn for_tombstone(store: &ErasureStore) -> Result<Self, Fault> {
-        let (disks, need) = (&store.members().disks, store.geometry.write_quorum());
-        Self::create(store, disks, need, None, |_| true).await
+        Self::on_all(store, |_| true).await
+    }
+
+    async fn on_all(store: &ErasureStore, fits: fn(&StatVfs) -> bool) -> Result<Self, Fault> {
+        let need = store.geometry.write_quorum();
+        let create = |members: Arc<Members>| async move {
+            Self::create(store, &members.disks, need, None, fits).await
+        };
+        store.with_members(create, |_| false).await
+    }
+
+    /// Goes on with the `files` of the version `id` at the position `end`. They stay when this is
+    /// dropped.
+    pub(super) fn resume(
+        store: &ErasureStore,
+        id: u64,
+        files: Vec<Arc<DiskFile>>,
+        end: u64,
+    ) -> Self {
+        Self {
+            name: id,
+            id,
+            geometry: store.geometry,
+            quorum: store.writing(store.geometry.write_quorum()),
+            files: Mutex::new(files),
+            end: AtomicU64::new(end),
+        }
     }
 
     /// Begins further shards of `version` on `disks`.
@@ -185,6 +210,11 @@ impl Staged {
             true => self.each(|file| file.sync_data()).await,
             false => Ok(()),
         }
+    }
+
+    /// Makes all that was written durable.
+    pub(super) async fn sync(&self) -> Result<(), Fault> {
+        self.each(|file| file.sync_all()).await
     }
 
     /// Ends the shards with `record`, and makes them durable.

@@ -12,6 +12,7 @@ use super::code::Geometry;
 use super::disk::{Disk, DiskFile, STAGING, read_record};
 use super::fault::Fault;
 use super::lock::KeyLock;
+use super::members::Members;
 use super::shard::Record;
 
 /// The answer of one disk.
@@ -45,6 +46,14 @@ pub(super) enum Verdict {
 }
 
 impl Seen {
+    /// Examines the shard of `key`, or else its tombstone that was set aside.
+    fn of(disk: &Arc<Disk>, key: &str, keeps_file: bool) -> io::Result<Self> {
+        match Self::at(disk, &disk.shard_path(key), key, keeps_file)? {
+            Self::Absent => Self::at(disk, &disk.tombstone_path(key), key, keeps_file),
+            seen => Ok(seen),
+        }
+    }
+
     /// Examines the shard of `key` at `path`. The caller has to check that the disk is present.
     pub(super) fn at(
         disk: &Arc<Disk>,
@@ -232,15 +241,26 @@ impl ErasureStore {
         keys: Vec<String>,
         keeps_files: bool,
     ) -> Result<Vec<Survey>, Fault> {
+        let keys = Arc::<[String]>::from(keys);
+        let survey = |members| self.survey_on(members, Arc::clone(&keys), keeps_files);
+        let is_lost = |survey: &Survey| matches!(survey.verdict(), Verdict::Lost);
+        self.with_members(survey, |surveys| surveys.iter().any(is_lost))
+            .await
+    }
+
+    async fn survey_on(
+        &self,
+        members: Arc<Members>,
+        keys: Arc<[String]>,
+        keeps_files: bool,
+    ) -> Result<Vec<Survey>, Fault> {
         let mut surveys = Vec::new();
         surveys.resize_with(keys.len(), || Survey {
             geometry: self.geometry,
             answers: Vec::new(),
         });
         let examine = move |disk: &Arc<Disk>| {
-            let seen = keys
-                .iter()
-                .map(|key| Seen::at(disk, &disk.shard_path(key), key, keeps_files));
+            let seen = keys.iter().map(|key| Seen::of(disk, key, keeps_files));
             let seen: Vec<_> = seen.collect::<io::Result<_>>()?;
             if seen.iter().any(|seen| seen.record().is_none()) {
                 disk.check_present()?;
@@ -249,7 +269,7 @@ impl ErasureStore {
         };
         let answers = self
             .reading(self.geometry.data)
-            .each(&self.members().disks, examine)
+            .each(&members.disks, examine)
             .await;
         for (disk, all) in answers.enough()?.done {
             for (survey, seen) in surveys.iter_mut().zip(all) {

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use millpond_disk::LockableFile;
 
-use super::ErasureStore;
 use super::disk::{Disk, STAGING, UPLOADS, if_present, read_record};
 use super::fault::Fault;
 use super::survey::Verdict;
+use super::{ErasureStore, joining};
 
 /// Age below which an empty file stays, since its writer may be about to lock it.
 const MIN_EMPTY_AGE: Duration = Duration::from_secs(60);
@@ -50,6 +50,9 @@ impl ErasureStore {
 fn sweep_unsealed(disk: &Disk) -> io::Result<Vec<(u64, String)>> {
     let mut sealed = Vec::new();
     for name in disk.ids_in(STAGING)? {
+        if joining::is_open(disk, name) {
+            continue;
+        }
         let path = disk.path_of(STAGING, name);
         let Some(file) = if_present(File::open(&path))?.map(LockableFile::from) else {
             continue;

@@ -1,12 +1,13 @@
-//! The keys that any disk has a file for, in byte order. Tombstones are among them.
+//! The keys that any disk has a file for, in byte order. Tombstones may be among them.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::disk::{Disk, OBJECTS, if_present};
+use super::disk::{Disk, OBJECTS, TOMBSTONES, if_present};
 use super::fault::Fault;
+use super::members::Members;
 use super::{ErasureStore, tree};
 
 /// Fewest names of a directory that is cached.
@@ -55,6 +56,8 @@ pub(super) struct Walk<'a> {
     after: Option<String>,
     /// Directories are entered, and not returned as prefixes.
     is_flat: bool,
+    /// The tombstones that were set aside are included.
+    has_tombstones: bool,
     levels: Vec<Level>,
 }
 
@@ -76,9 +79,26 @@ impl<'a> Walk<'a> {
             store,
             after,
             is_flat,
+            has_tombstones: false,
             levels: Vec::new(),
         };
         walk.enter(prefix).await?;
+        Ok(walk)
+    }
+
+    /// Begins a walk through all keys that are greater than `after`, with all tombstones.
+    pub(super) async fn for_repair(
+        store: &'a ErasureStore,
+        after: Option<String>,
+    ) -> Result<Self, Fault> {
+        let mut walk = Self {
+            store,
+            after,
+            is_flat: true,
+            has_tombstones: true,
+            levels: Vec::new(),
+        };
+        walk.enter("").await?;
         Ok(walk)
     }
 
@@ -98,7 +118,16 @@ impl<'a> Walk<'a> {
     }
 
     async fn enter(&mut self, prefix: &str) -> Result<(), Fault> {
-        let (dir, names) = (tree::split(prefix).0, self.store.all_names(prefix).await?);
+        let (dir, mut names) = (tree::split(prefix).0, self.store.all_names(prefix).await?);
+        if self.has_tombstones {
+            let mut all = self.store.names_in(TOMBSTONES, prefix, usize::MAX).await?;
+            if !all.is_empty() {
+                all.extend_from_slice(&names);
+                all.sort();
+                all.dedup();
+                names = Arc::new(all);
+            }
+        }
         let is_passed = |name: &String, after: &str| match Entry::new(dir, name) {
             Entry::Prefix(below) if self.is_flat && after.starts_with(&below) => false,
             entry => entry.text() <= after,
@@ -154,13 +183,23 @@ impl ErasureStore {
 
     /// Returns about `most` names from each disk, sorted. If the result has fewer, it is complete.
     pub(super) async fn some_names(&self, prefix: &str, most: usize) -> Result<Vec<String>, Fault> {
+        self.names_in(OBJECTS, prefix, most).await
+    }
+
+    /// Does the same as [`some_names`](Self::some_names) in the tree `root` of the disks.
+    async fn names_in(
+        &self,
+        root: &'static str,
+        prefix: &str,
+        most: usize,
+    ) -> Result<Vec<String>, Fault> {
         let start = tree::split(prefix).1.to_owned();
         let read = move |path: &Path| {
             let mut names = tree::read_names(path, &start, most)?;
             names.sort_unstable();
             Ok(names)
         };
-        let mut lists = self.in_directory(prefix, read).await?;
+        let mut lists = self.in_directory(root, prefix, read).await?;
         lists.dedup_by(|a, b| a.1 == b.1);
         let mut names: Vec<_> = lists.into_iter().flat_map(|(_, names)| names).collect();
         names.sort();
@@ -169,7 +208,7 @@ impl ErasureStore {
     }
 
     async fn change_times(&self, prefix: &str) -> Result<ChangeTimes, Fault> {
-        self.in_directory(prefix, |path| {
+        self.in_directory(OBJECTS, prefix, |path| {
             if_present(path.metadata().and_then(|dir| dir.modified()))
         })
         .await
@@ -179,31 +218,31 @@ impl ErasureStore {
     /// answer have every key between them.
     async fn in_directory<T: Send + 'static>(
         &self,
+        root: &'static str,
         prefix: &str,
         job: impl Fn(&Path) -> io::Result<T> + Send + Sync + 'static,
     ) -> Result<Vec<(usize, T)>, Fault> {
         let dir = tree::split(prefix).0.to_owned();
-        let run = move |disk: &Arc<Disk>| {
-            let value = job(&tree::directory_path(disk.home.join(OBJECTS), &dir))?;
+        let run = Arc::new(move |disk: &Arc<Disk>| {
+            let value = job(&tree::directory_path(disk.home.join(root), &dir))?;
             disk.check_present().map(|()| (disk.place, value))
+        });
+        let ask = |members: Arc<Members>| {
+            let (quorum, run) = (self.reading(self.geometry.data), Arc::clone(&run));
+            let answers = quorum.each(&members.disks, move |disk| run(disk));
+            async move {
+                let answers = answers.await.enough()?;
+                let whole = answers.done.iter().filter(|(disk, _)| !disk.is_rebuilding);
+                match (whole.count(), self.geometry.witnesses()) {
+                    (have, need) if have < need => Err(Fault::TooFewDisks {
+                        have,
+                        need,
+                        failures: Vec::new(),
+                    }),
+                    _ => Ok(answers.values()),
+                }
+            }
         };
-        let answers = self
-            .reading(self.geometry.data)
-            .each(&self.members().disks, run)
-            .await
-            .enough()?;
-        let have = answers
-            .done
-            .iter()
-            .filter(|(disk, _)| !disk.is_rebuilding)
-            .count();
-        match self.geometry.witnesses() {
-            need if have < need => Err(Fault::TooFewDisks {
-                have,
-                need,
-                failures: Vec::new(),
-            }),
-            _ => Ok(answers.values()),
-        }
+        self.with_members(ask, |_| false).await
     }
 }

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
 use crate::local::failure::change_failure;
+use crate::local::leftovers::Note;
 use crate::local::name_in_dir::{NameInDir, proc_path};
 use crate::local::root::Root;
 use crate::local::{headers, inode};
@@ -96,12 +97,13 @@ pub(super) fn check(root: &Root, path: &str, attributes: &Attributes) -> Result<
 
 /// Gives a new file its attributes, and for those that are not given the ones of the file `old`
 /// that it replaces. Only attributes that were asked for cause errors.
+/// Returns the note of long headers, which the caller settles.
 pub(super) fn apply_to_new_file(
     root: &Root,
-    fd: BorrowedFd<'_>,
+    (path, fd): (&str, BorrowedFd<'_>),
     attributes: &Attributes,
     old: Option<(&Stat, BorrowedFd<'_>)>,
-) -> Result<(), Errno> {
+) -> Result<Option<Note>, Errno> {
     let stat = rustix::fs::fstat(fd)?;
     let mut owner_kept = true;
     if let Some((old, _)) = old {
@@ -126,9 +128,10 @@ pub(super) fn apply_to_new_file(
     for (name, value) in &attributes.xattrs {
         rustix::fs::fsetxattr(fd, name.as_str(), value, XattrFlags::empty())?;
     }
-    if let Some(headers) = &attributes.headers {
-        headers::apply_to_new_file(root, fd, &stat, headers)?;
-    }
+    let note = match &attributes.headers {
+        Some(headers) => headers::apply_to_new_file(root, (path, fd), &stat, headers)?,
+        None => None,
+    };
     let kept = old.map(|(old, _)| match owner_kept {
         true => old.st_mode & 0o7777,
         // A file with another owner must not keep the set-user-id and set-group-id bits: they would
@@ -140,7 +143,7 @@ pub(super) fn apply_to_new_file(
     if let Some(mode) = attributes.mode.or(kept) {
         rustix::fs::fchmod(fd, Mode::from_raw_mode(mode & 0o7777))?;
     }
-    Ok(())
+    Ok(note)
 }
 
 /// Gives a new directory, link or special file at `place` its attributes.
@@ -317,7 +320,6 @@ mod tests {
                 "file:///".into(),
                 dir.path().to_str().unwrap(),
                 Default::default(),
-                true,
             )
             .unwrap();
             for (mode, note) in [(0o444, "read-only"), (0o644, "writable")] {

@@ -1,11 +1,13 @@
 //! Flushing of files and names to the disk.
 
 use std::collections::HashMap;
+use std::os::fd::BorrowedFd;
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::fs::OFlags;
+use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
 use crate::local::failure::change_failure;
@@ -19,9 +21,16 @@ pub(super) struct SharedFlushes(Mutex<HashMap<(u64, u64), Arc<DirectoryFlushes>>
 /// The flushes of one directory, numbered from 1.
 #[derive(Debug, Default)]
 struct DirectoryFlushes {
-    begun: AtomicU64,
-    /// The number of the last one that has succeeded. Locked during a flush.
-    succeeded: Mutex<u64>,
+    counts: Mutex<FlushCounts>,
+    ended: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct FlushCounts {
+    begun: u64,
+    ended: u64,
+    /// The number of the last one that has succeeded.
+    succeeded: u64,
 }
 
 impl SharedFlushes {
@@ -32,20 +41,52 @@ impl SharedFlushes {
         flush: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
         let flushes = Arc::clone(self.0.lock().entry(dir).or_default());
-        let too_early = flushes.begun.load(Ordering::SeqCst);
-        let mut succeeded = flushes.succeeded.lock();
-        let mut result = Ok(());
-        if *succeeded <= too_early {
-            let number = flushes.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            result = flush().map(|()| *succeeded = number);
+        let mut counts = flushes.counts.lock();
+        let (too_early, mut result) = (counts.begun, Ok(()));
+        while counts.succeeded <= too_early && counts.ended < counts.begun {
+            flushes.ended.wait(&mut counts);
         }
-        drop(succeeded);
+        if counts.succeeded <= too_early {
+            counts.begun += 1;
+            result =
+                MutexGuard::unlocked(&mut counts, flush).map(|()| counts.succeeded = counts.begun);
+            counts.ended = counts.begun;
+            flushes.ended.notify_all();
+        }
+        drop(counts);
         let mut all = self.0.lock();
         drop(flushes);
         if all.get(&dir).is_some_and(|it| Arc::strong_count(it) == 1) {
             all.remove(&dir);
         }
         result
+    }
+}
+
+/// Tells, by device, which file systems are ext4 without a journal.
+#[derive(Debug, Default)]
+pub(super) struct Journals(Mutex<HashMap<u64, bool>>);
+
+impl Journals {
+    fn is_missing(&self, device: u64) -> bool {
+        *self.0.lock().entry(device).or_insert_with(|| {
+            let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+            let block = std::fs::read_link(format!("/sys/dev/block/{major}:{minor}"));
+            let task = block.ok().and_then(|block| {
+                let dir = Path::new("/sys/fs/ext4").join(block.file_name()?);
+                std::fs::read_to_string(dir.join("journal_task")).ok()
+            });
+            task.is_some_and(|task| task.trim() == "<none>")
+        })
+    }
+}
+
+/// Makes the link count of `file` durable, which has just got its first name. A journal does that
+/// with the directory. Without one, `fsck` would take the file for deleted.
+pub(super) fn sync_link_count(root: &Root, file: BorrowedFd<'_>) -> Result<(), Errno> {
+    match root.is_durable() && root.journals.is_missing(rustix::fs::fstat(file)?.st_dev) {
+        true => rustix::fs::fsync(file),
+        false => Ok(()),
     }
 }
 
@@ -71,6 +112,8 @@ pub(super) fn sync_inode(root: &Root, path: &str) -> Result<(), UfsError> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
     use super::*;
 
     #[test]

@@ -9,9 +9,10 @@ use rustix::fs::{OFlags, Stat, XattrFlags};
 use rustix::io::Errno;
 
 use super::failure::change_failure;
+use super::leftovers::Note;
 use super::name_in_dir::proc_path;
 use super::root::Root;
-use super::{LocalUfs, attributes, fsync, inode, key_listing, long_headers, names};
+use super::{LocalUfs, attributes, fsync, inode, joining, key_listing, long_headers, names};
 use crate::digest::{ContentDigest, DIGEST, etag_of_id};
 use crate::error::{UfsError, UfsOp};
 use crate::object_call::{
@@ -105,6 +106,8 @@ pub(super) async fn answer(
             let remove = move |root: &Root, path: &str| names::remove(root, path, Some(&version));
             ufs.run_checked(call.op(), path, remove).await?;
         }
+        ObjectCall::MovePart(part) => return joining::move_part(ufs, path, part).await,
+        ObjectCall::FinishJoin(end) => return joining::finish(ufs, path, end).await,
         call => return answer_for_plain_files(ufs, path, call).await,
     }
     Ok(ObjectAnswer::Done)
@@ -136,10 +139,10 @@ pub(super) fn are_on(fd: BorrowedFd<'_>) -> bool {
 /// file's final modification time.
 pub(super) fn apply_to_new_file(
     root: &Root,
-    fd: BorrowedFd<'_>,
+    (path, fd): (&str, BorrowedFd<'_>),
     stat: &Stat,
     headers: &ObjectHeaders,
-) -> Result<(), Errno> {
+) -> Result<Option<Note>, Errno> {
     let mut headers = headers.clone();
     let digest = headers.user.remove(DIGEST);
     let json = (headers != ObjectHeaders::default()).then(|| to_json(&headers));
@@ -154,8 +157,10 @@ pub(super) fn apply_to_new_file(
             XattrFlags::empty(),
         );
     }
-    match json.map_or(Ok(()), |json| long_headers::set(root, fd, Some(&json))) {
-        Err(Errno::OPNOTSUPP) if is_dispensable(&headers) => Ok(()),
+    match json.map_or(Ok(None), |json| {
+        long_headers::set(root, path, fd, Some(&json))
+    }) {
+        Err(Errno::OPNOTSUPP) if is_dispensable(&headers) => Ok(None),
         applied => applied,
     }
 }
@@ -244,13 +249,18 @@ async fn write(
             let at = proc_path(fd.as_fd());
             rustix::fs::setxattr(at, DIGEST_XATTR, &digest, XattrFlags::empty()).map_err(fail)?;
         }
-        long_headers::set(root, fd.as_fd(), json.as_deref()).map_err(fail)?;
+        let old = long_headers::note_own(root, path, fd.as_fd());
+        let new = long_headers::set(root, path, fd.as_fd(), json.as_deref()).map_err(fail)?;
         let stat = rustix::fs::fstat(&fd).map_err(fail)?;
         let _ = root.trust_version(&stat, inode::mtime(&stat));
-        match root.is_durable() {
-            true => fsync::sync_inode(root, path),
-            false => Ok(()),
+        // Otherwise a power failure could bring back the name of headers that are gone.
+        if root.is_durable() {
+            fsync::sync_inode(root, path)?;
         }
+        for note in old.iter().chain(&new) {
+            long_headers::settle(root, note, fd.as_fd(), true);
+        }
+        Ok(())
     })
     .await
 }

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use crate::error::{UfsError, UfsOp};
 use crate::local::name_in_dir::{NameInDir, is_directory};
 use crate::local::root::Root;
-use crate::local::{attributes, inode, long_headers, unnamed};
+use crate::local::{attributes, inode, leftovers, long_headers, unnamed};
 use crate::name::{unfinished_id, unfinished_name};
 use crate::write::{Attributes, RenameMode};
 
@@ -89,9 +89,11 @@ pub(super) fn remove(
     path: &str,
     version: Option<&FileVersion>,
 ) -> Result<(), UfsError> {
+    leftovers::sweep_if_due(root);
     let place = NameInDir::open_parent(root, UfsOp::Remove, path)?;
-    remove_entry(root, &place, || {
-        let _lock = version.and_then(|_| place.lock());
+    let lock = (version.is_some() || root.is_server()).then(|| place.lock());
+    remove_entry(root, path, &place, || {
+        let _lock = lock;
         if let Some(version) = version
             && inode::version(&place.stat_existing()?) != *version
         {
@@ -108,19 +110,26 @@ pub(super) fn remove(
     })
 }
 
-/// Removes the entry at `place` by `unlink`. A gateway makes that durable, and removes its headers.
-fn remove_entry(
+/// Takes the name `path`, which is at `place`, from its entry by `unlink`. A server makes that
+/// durable, and removes the entry's headers.
+pub(super) fn remove_entry(
     root: &Root,
+    path: &str,
     place: &NameInDir,
     unlink: impl FnOnce() -> Result<(), UfsError>,
 ) -> Result<(), UfsError> {
-    let entry = root.serves_objects().then(|| place.open(OFlags::PATH));
-    unlink()?;
-    place.sync_if_durable(root)?;
-    if let Some(Ok(entry)) = entry {
-        long_headers::remove_if_unlinked(root, entry.as_fd());
+    // The open entry also puts off the freeing of its blocks until the directory is unlocked.
+    let entry = root.is_server().then(|| place.open(OFlags::PATH).ok());
+    let entry = entry.as_ref().and_then(Option::as_ref).map(AsFd::as_fd);
+    let note = entry.and_then(|entry| long_headers::note_own(root, path, entry));
+    let unlinked = unlink();
+    if unlinked.is_ok() {
+        place.sync_if_durable(root)?;
     }
-    Ok(())
+    if let Some((entry, note)) = entry.zip(note) {
+        long_headers::settle(root, &note, entry, true);
+    }
+    unlinked
 }
 
 /// Creates an empty directory at `path`.
@@ -143,9 +152,10 @@ pub(super) fn create_dir(root: &Root, path: &str, attributes: &Attributes) -> Re
 /// Removes the empty directory at `path`. Unfinished uploads into it, which listings hide, prevent
 /// this.
 pub(super) fn remove_dir(root: &Root, path: &str) -> Result<(), UfsError> {
+    leftovers::sweep_if_due(root);
     let place = NameInDir::open_parent(root, UfsOp::RemoveDir, path)?;
     let unlink = || rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::REMOVEDIR);
-    remove_entry(root, &place, || {
+    remove_entry(root, path, &place, || {
         let removed = match unlink() {
             Err(Errno::NOTEMPTY | Errno::EXIST) if unnamed::remove_leftover(root, path) => unlink(),
             removed => removed,

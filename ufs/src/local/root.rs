@@ -14,11 +14,21 @@ use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersions;
 use crate::local::failure::failure;
 use crate::local::followed_dir::{FollowedDir, OpenDir};
-use crate::local::fsync::SharedFlushes;
+use crate::local::fsync::{Journals, SharedFlushes};
 use crate::local::inode;
 use crate::local::join;
+use crate::local::leftovers::SweepSchedule;
 use crate::metadata::Metadata;
 use crate::write::Space;
+
+/// The settings that decide how changes are made.
+#[derive(Debug, Default)]
+pub(super) struct Role {
+    pub(super) serves_objects: Arc<AtomicBool>,
+    pub(super) serves_clients: bool,
+    /// The option `gateway_sync`.
+    pub(super) syncs: bool,
+}
 
 /// The open root directory. Its functions block.
 #[derive(Debug)]
@@ -29,22 +39,17 @@ pub(super) struct Root {
     warned: Mutex<HashSet<String>>,
     /// Versions that this process created last, which can be trusted at once; bounded.
     trusted: Mutex<VecDeque<FileVersion>>,
-    serves_objects: Arc<AtomicBool>,
-    /// The option `gateway_sync`.
-    syncs: bool,
+    pub(super) role: Role,
+    pub(super) sweeps: SweepSchedule,
     pub(super) flushes: SharedFlushes,
+    pub(super) journals: Journals,
     /// The files of held versions, each with the number of names that it had.
     pub(super) held: HeldVersions<FileVersion, (OwnedFd, Option<u32>)>,
 }
 
 impl Root {
     /// Opens the directory at `path`.
-    pub(super) fn open(
-        uri: String,
-        path: &str,
-        serves_objects: Arc<AtomicBool>,
-        syncs: bool,
-    ) -> Result<Self, UfsError> {
+    pub(super) fn open(uri: String, path: &str, role: Role) -> Result<Self, UfsError> {
         let dir = FollowedDir::open(path).map_err(|errno| {
             let error = failure(errno, UfsOp::Open, uri.clone());
             match errno {
@@ -57,21 +62,27 @@ impl Root {
             dir,
             warned: Mutex::default(),
             trusted: Mutex::default(),
-            serves_objects,
-            syncs,
+            role,
+            sweeps: SweepSchedule::default(),
             flushes: SharedFlushes::default(),
+            journals: Journals::default(),
             held: HeldVersions::default(),
         })
     }
 
     /// Reports whether this process is a gateway.
     pub(super) fn serves_objects(&self) -> bool {
-        self.serves_objects.load(Ordering::Relaxed)
+        self.role.serves_objects.load(Ordering::Relaxed)
+    }
+
+    /// Reports whether this process is a gateway, or may make changes for one.
+    pub(super) fn is_server(&self) -> bool {
+        self.role.serves_clients || self.serves_objects()
     }
 
     /// Reports whether each change has to survive a power failure.
     pub(super) fn is_durable(&self) -> bool {
-        self.syncs && self.serves_objects()
+        self.role.syncs && self.is_server()
     }
 
     pub(super) fn uri(&self) -> &str {

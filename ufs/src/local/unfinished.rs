@@ -4,16 +4,16 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use millpond_disk::LockableFile;
 use millpond_proto::{ErrorKind, Refusal};
 use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags, Stat};
 use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
 use crate::local::failure::change_failure;
+use crate::local::leftovers::Note;
 use crate::local::name_in_dir::{NameInDir, is_directory};
 use crate::local::root::Root;
-use crate::local::{attributes, inode, long_headers, unnamed};
+use crate::local::{attributes, inode, leftovers, names, unnamed};
 use crate::metadata::{EntryKind, Metadata};
 use crate::name::{UNFINISHED, unfinished_id, unfinished_name};
 use crate::write::{Attributes, Condition};
@@ -27,6 +27,10 @@ pub(super) struct UnfinishedFile {
     uri: String,
     /// The place of that path, and the temporary name beside it. `None` if the file has no name.
     named: Option<(NameInDir, String)>,
+    /// An entry of the directory with the temporary name, if that is not the directory of the path.
+    elsewhere: Option<NameInDir>,
+    /// Lets a gateway find the temporary name after a crash.
+    note: Option<Note>,
     /// Id of the upload, which is part of the temporary name.
     id: String,
     op: UfsOp,
@@ -34,9 +38,16 @@ pub(super) struct UnfinishedFile {
 
 impl UnfinishedFile {
     /// Creates a temporary file for the file at `path`.
-    pub(super) fn create(root: &Root, op: UfsOp, path: &str) -> Result<Self, UfsError> {
-        if root.serves_objects()
-            && let Some(fd) = unnamed::create(root, op, path)
+    pub(super) fn create(
+        root: &Root,
+        op: UfsOp,
+        path: &str,
+        attributes: &Attributes,
+    ) -> Result<Self, UfsError> {
+        leftovers::sweep_if_due(root);
+        let is_object = root.serves_objects() || (root.is_server() && attributes.headers.is_some());
+        if is_object
+            && let Some(fd) = unnamed::create(root, op, path, max_new_dirs(root, attributes))
         {
             return Ok(Self::new(root, op, path, (fd, unfinished_id()), None));
         }
@@ -48,8 +59,13 @@ impl UnfinishedFile {
             // The process's umask and the directory's default ACL reduce this to the mode of a new
             // file for which none is given.
             let mode = Mode::from_raw_mode(0o666);
-            match rustix::fs::openat(place.dir(), name.as_str(), flags, mode) {
-                Ok(fd) => return Ok(Self::new(root, op, path, (fd, id), Some((place, name)))),
+            let note = is_object.then(|| Note::new(root, &id, path));
+            let created = rustix::fs::openat(place.dir(), name.as_str(), flags, mode);
+            match created.inspect_err(|_| note.iter().for_each(Note::remove)) {
+                Ok(fd) => {
+                    let file = Self::new(root, op, path, (fd, id), Some((place, name)));
+                    return Ok(Self { note, ..file });
+                }
                 // Another upload has the same random id, or a signal came. Both are tried again.
                 Err(Errno::EXIST | Errno::INTR) => {}
                 Err(errno) => return Err(place.fail(errno)),
@@ -68,6 +84,15 @@ impl UnfinishedFile {
         Ok(Self::new(root, op, path, file, Some((place, name))))
     }
 
+    /// Returns this file as one that is to get `path` instead, whose directory must exist.
+    pub(super) fn redirect(self, root: &Root, path: &str) -> Result<Self, UfsError> {
+        let place = NameInDir::open_parent(root, self.op, path)?;
+        let (elsewhere, name) = self.named.unzip();
+        let named = name.map(|name| (place, name));
+        let file = Self::new(root, self.op, path, (self.fd, self.id), named);
+        Ok(Self { elsewhere, ..file })
+    }
+
     fn new(
         root: &Root,
         op: UfsOp,
@@ -80,14 +105,16 @@ impl UnfinishedFile {
             path: path.to_owned(),
             uri: root.uri_of(path),
             named,
+            elsewhere: None,
+            note: None,
             id,
             op,
         }
     }
 
-    /// Reports whether the file can be [opened](Self::open) again.
-    pub(super) const fn has_name(&self) -> bool {
-        self.named.is_some()
+    /// Reports whether the file may be closed, and [opened](Self::open) again.
+    pub(super) const fn can_be_closed(&self) -> bool {
+        self.named.is_some() && self.note.is_none()
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
@@ -159,7 +186,8 @@ impl UnfinishedFile {
         // gets another time, so the version can be trusted at once.
         let mtime = attributes.mtime.unwrap_or_else(SystemTime::now);
         attributes::set_times(self.fd.as_fd(), attributes.atime, mtime).map_err(fail)?;
-        attributes::apply_to_new_file(root, self.fd.as_fd(), attributes, kept).map_err(fail)?;
+        let own = (&*self.path, self.fd());
+        let note = attributes::apply_to_new_file(root, own, attributes, kept).map_err(fail)?;
         let stamped = rustix::fs::fstat(&self.fd).map_err(fail)?;
         // The old file may have been flushed to the disk. A power failure must not replace it by a
         // new one that is not there yet.
@@ -167,52 +195,85 @@ impl UnfinishedFile {
             rustix::fs::fsync(&self.fd).map_err(fail)?;
         }
         let placed = match &self.named {
-            Some((place, name)) => (self.rename_into_place(place, name, condition))
-                .and_then(|()| place.sync_if_durable(root)),
-            None => self.link_into_place(root, condition),
+            Some((place, name)) => self.replace(root, place, attributes, condition, |_| {
+                self.rename_into_place(place, name, condition)
+            }),
+            None => self.link_into_place(root, place, attributes, condition),
         };
-        // A file without headers of its own takes over those of the old one.
-        let unused = match (&placed, &kept_fd) {
-            (Ok(()), old) => old.as_ref().filter(|_| attributes.headers.is_some()),
-            (Err(_), _) => Some(&self.fd),
-        };
-        if let Some(unused) = unused {
-            long_headers::remove_if_unlinked(root, unused.as_fd());
+        // After a failure the file may have its name or not, which the sweep finds out.
+        if placed.is_ok() {
+            note.iter().chain(&self.note).for_each(Note::remove);
         }
         placed?;
         let stat = rustix::fs::fstat(&self.fd).map_err(fail)?;
         Ok(root.trust_version(&stat, inode::mtime(&stamped)))
     }
 
-    /// Locks the directory of `place`, and checks a condition on the version once more under that lock.
+    /// Runs `rename`, which gives the file the name `place` and is told whether the directory is
+    /// locked. A condition on the version is checked once more under that lock.
     // Also locked without a condition: another process may be between the check of its condition and
     // its rename.
-    fn lock(
+    fn replace(
         &self,
+        root: &Root,
         place: &NameInDir,
+        attributes: &Attributes,
         condition: &Condition,
-    ) -> Result<Option<LockableFile>, UfsError> {
+        rename: impl FnOnce(bool) -> Result<(), Errno>,
+    ) -> Result<(), UfsError> {
         let lock = place.lock();
         if matches!(condition, Condition::Version(_)) {
             self.check(place.stat()?.as_ref(), condition)?;
         }
-        Ok(lock)
+        let rename = move || {
+            let renamed = rename(lock.is_some());
+            drop(lock);
+            renamed.map_err(|errno| self.fail(errno))
+        };
+        match attributes.headers {
+            Some(_) => names::remove_entry(root, &self.path, place, rename),
+            // The file has taken over the headers of the old one.
+            None => rename().and_then(|()| place.sync_if_durable(root)),
+        }
     }
 
-    /// Gives the file its first name, and makes the directories that it needs.
-    fn link_into_place(&self, root: &Root, condition: &Condition) -> Result<(), UfsError> {
-        let (may_replace, mut attempt) = (*condition != Condition::Absent, 1);
+    /// Gives the file its first name, and makes the directories that it needs. `opened` is its
+    /// place, if that exists.
+    fn link_into_place(
+        &self,
+        root: &Root,
+        mut opened: Option<&NameInDir>,
+        attributes: &Attributes,
+        condition: &Condition,
+    ) -> Result<(), UfsError> {
+        let (max_new, mut attempt) = (max_new_dirs(root, attributes), 1);
         loop {
-            let place = unnamed::make_parents(root, self.op, &self.path)?;
-            let lock = self.lock(&place, condition)?;
-            let linked = unnamed::link(self.fd(), &place, may_replace, lock.is_some());
-            drop(lock);
-            match linked {
-                Ok(()) => return place.sync_if_durable(root),
-                // The directory has just been removed with its last object.
-                Err(Errno::NOENT) if attempt < unnamed::MAX_ATTEMPTS => attempt += 1,
-                Err(errno) => return Err(self.fail(errno)),
+            let place = match opened.take() {
+                Some(place) => place,
+                None => &unnamed::make_parents(root, self.op, &self.path, max_new)?,
+            };
+            // A link replaces nothing, and so needs no lock.
+            let linked = match condition {
+                Condition::Version(_) => Err(Errno::EXIST),
+                Condition::Any | Condition::Absent => {
+                    unnamed::link(root, self.fd(), place, place.name())
+                }
+            };
+            let placed = match linked {
+                Ok(()) => place.sync_if_durable(root),
+                Err(Errno::EXIST) if *condition != Condition::Absent => {
+                    self.replace(root, place, attributes, condition, |is_locked| {
+                        unnamed::replace(root, self.fd(), place, is_locked)
+                    })
+                }
+                Err(errno) => Err(self.fail(errno)),
+            };
+            // The directory may just have been removed with its last object.
+            let is_gone = matches!(&placed, Err(error) if error.kind() == ErrorKind::NotFound);
+            if !is_gone || attempt == unnamed::MAX_ATTEMPTS {
+                return placed;
             }
+            attempt += 1;
         }
     }
 
@@ -222,23 +283,21 @@ impl UnfinishedFile {
         place: &NameInDir,
         from: &str,
         condition: &Condition,
-    ) -> Result<(), UfsError> {
-        let _lock = self.lock(place, condition)?;
+    ) -> Result<(), Errno> {
         let flags = match condition {
             Condition::Absent => RenameFlags::NOREPLACE,
             Condition::Any | Condition::Version(_) => RenameFlags::empty(),
         };
+        let old_dir = self.elsewhere.as_ref().unwrap_or(place).dir();
         let (dir, to) = (place.dir(), place.name());
-        match rustix::fs::renameat_with(dir, from, dir, to, flags) {
-            Ok(()) => Ok(()),
+        match rustix::fs::renameat_with(old_dir, from, dir, to, flags) {
             // The file system cannot refuse to replace a file in a rename. A hard link never
             // replaces one.
             Err(Errno::INVAL) if *condition == Condition::Absent => {
-                rustix::fs::linkat(dir, from, dir, to, AtFlags::empty())
-                    .map_err(|errno| self.fail(errno))?;
-                self.remove()
+                rustix::fs::linkat(old_dir, from, dir, to, AtFlags::empty())?;
+                rustix::fs::unlinkat(old_dir, from, AtFlags::empty())
             }
-            Err(errno) => Err(self.fail(errno)),
+            renamed => renamed,
         }
     }
 
@@ -266,7 +325,17 @@ impl UnfinishedFile {
 
     /// Removes the file. It is no error if the file is gone or has its final name.
     pub(super) fn remove(&self) -> Result<(), UfsError> {
-        (self.named.as_ref()).map_or(Ok(()), |(place, name)| remove(place, name))
+        (self.named.as_ref()).map_or(Ok(()), |(place, name)| remove(place, name))?;
+        self.note.iter().for_each(Note::remove);
+        Ok(())
+    }
+}
+
+/// Returns the most directories that a file with `attributes` may bring along.
+fn max_new_dirs(root: &Root, attributes: &Attributes) -> usize {
+    match root.serves_objects() {
+        true => attributes.max_new_dirs.unwrap_or(usize::MAX),
+        false => 0,
     }
 }
 

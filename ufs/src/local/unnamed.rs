@@ -10,6 +10,7 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
+use crate::local::fsync;
 use crate::local::name_in_dir::{NameInDir, proc_path};
 use crate::local::root::Root;
 use crate::name::{unfinished_id, unfinished_name};
@@ -18,23 +19,36 @@ use crate::name::{unfinished_id, unfinished_name};
 pub(super) const MAX_ATTEMPTS: usize = 16;
 
 /// Creates a file without a name in the nearest directory above `path` that exists. Returns `None`
-/// if that fails, as on file systems that have no such files.
-pub(super) fn create(root: &Root, op: UfsOp, path: &str) -> Option<OwnedFd> {
-    let mut dirs = path
-        .rmatch_indices('/')
-        .map(|(end, _)| &path[..end])
-        .chain([""]);
+/// if that fails, as on file systems that have no such files, or if more than `max_new` are missing.
+pub(super) fn create(root: &Root, op: UfsOp, path: &str, max_new: usize) -> Option<OwnedFd> {
+    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+    let dir = open_nearest_dir(root, op, path, max_new)?;
+    rustix::fs::openat(&dir, ".", flags, Mode::from_raw_mode(0o666)).ok()
+}
+
+/// Opens the nearest directory above `path` that exists, if at most `max_new` are missing.
+pub(super) fn open_nearest_dir(
+    root: &Root,
+    op: UfsOp,
+    path: &str,
+    max_new: usize,
+) -> Option<OwnedFd> {
+    let dirs = path.rmatch_indices('/').map(|(end, _)| &path[..end]);
     let open = |dir| match root.open_below(op, dir, OFlags::PATH | OFlags::DIRECTORY) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         opened => Some(opened),
     };
-    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    let dir = dirs.find_map(open)?.ok()?;
-    rustix::fs::openat(&dir, ".", flags, Mode::from_raw_mode(0o666)).ok()
+    let mut dirs = dirs.chain([""]).take(max_new.saturating_add(1));
+    dirs.find_map(open)?.ok()
 }
 
-/// Opens the directory of `path`, and makes it and those above it if they are missing.
-pub(super) fn make_parents(root: &Root, op: UfsOp, path: &str) -> Result<NameInDir, UfsError> {
+/// Opens the directory of `path`, and makes it and those above it if at most `max_new` are missing.
+pub(super) fn make_parents(
+    root: &Root,
+    op: UfsOp,
+    path: &str,
+    max_new: usize,
+) -> Result<NameInDir, UfsError> {
     let mut attempt = 1;
     loop {
         let dir = match (
@@ -42,9 +56,9 @@ pub(super) fn make_parents(root: &Root, op: UfsOp, path: &str) -> Result<NameInD
             path.rsplit_once('/'),
         ) {
             (Err(error), Some((dir, _)))
-                if error.kind() == ErrorKind::NotFound && attempt < MAX_ATTEMPTS =>
+                if error.kind() == ErrorKind::NotFound && max_new > 0 && attempt < MAX_ATTEMPTS =>
             {
-                make_parents(root, op, dir)?
+                make_parents(root, op, dir, max_new - 1)?
             }
             (opened, _) => return opened,
         };
@@ -57,20 +71,27 @@ pub(super) fn make_parents(root: &Root, op: UfsOp, path: &str) -> Result<NameInD
     }
 }
 
-/// Gives `file` the name `place`. If that is taken and it `may_replace`, it does so in one step.
-/// `is_locked` says that the caller holds the lock of the directory.
+/// Gives `file` the name `name` beside `place`, unless that is taken.
 pub(super) fn link(
+    root: &Root,
     file: BorrowedFd<'_>,
     place: &NameInDir,
-    may_replace: bool,
+    name: &str,
+) -> Result<(), Errno> {
+    let from = proc_path(file);
+    rustix::fs::linkat(CWD, &from, place.dir(), name, AtFlags::SYMLINK_FOLLOW)?;
+    fsync::sync_link_count(root, file)
+}
+
+/// Gives `file` the name `place` in one step, whatever has it now. `is_locked` says that the caller
+/// holds the lock of the directory.
+pub(super) fn replace(
+    root: &Root,
+    file: BorrowedFd<'_>,
+    place: &NameInDir,
     is_locked: bool,
 ) -> Result<(), Errno> {
-    let (from, dir) = (proc_path(file), place.dir());
-    let link = |name: &str| rustix::fs::linkat(CWD, &from, dir, name, AtFlags::SYMLINK_FOLLOW);
-    match link(place.name()) {
-        Err(Errno::EXIST) if may_replace => {}
-        linked => return linked,
-    }
+    let (dir, link) = (place.dir(), |name: &str| link(root, file, place, name));
     // A link replaces nothing, so the file needs another name for a moment.
     let interim = match is_locked {
         true => interim_name(),
@@ -87,7 +108,7 @@ pub(super) fn link(
     })
 }
 
-/// Removes the file that a crash within [`link`] has left in `dir`. Reports whether there was one.
+/// Removes the file that a crash within [`replace`] has left in `dir`. Reports whether there was one.
 pub(super) fn remove_leftover(root: &Root, dir: &str) -> bool {
     let path = format!("{dir}/{}", interim_name());
     NameInDir::open_parent(root, UfsOp::RemoveDir, &path).is_ok_and(|place| {

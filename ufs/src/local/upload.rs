@@ -30,7 +30,12 @@ pub(super) async fn put(
 ) -> Result<Metadata, UfsError> {
     let (uri, whole, at) = (root.uri_of(&path), Arc::clone(&root), path.clone());
     let known = blocking(UfsOp::Put, &uri, move || {
-        let file = Arc::new(UnfinishedFile::create(&whole, UfsOp::Put, &at)?);
+        let file = Arc::new(UnfinishedFile::create(
+            &whole,
+            UfsOp::Put,
+            &at,
+            &attributes,
+        )?);
         let cleanup = RemoveOnDrop::new(&file);
         file.write(0, &data)?;
         let known = file.finish(&whole, &attributes, &condition)?;
@@ -50,7 +55,8 @@ pub(super) async fn copy(
     let (uri, whole, at) = (root.uri_of(&from), Arc::clone(&root), to.clone());
     let known = blocking(UfsOp::Copy, &uri, move || {
         let source = CopySource::open(&whole, UfsOp::Copy, &from, OFlags::NOFOLLOW)?;
-        let file = Arc::new(UnfinishedFile::create(&whole, UfsOp::Copy, &at)?);
+        let plain = Attributes::default();
+        let file = Arc::new(UnfinishedFile::create(&whole, UfsOp::Copy, &at, &plain)?);
         let cleanup = RemoveOnDrop::new(&file);
         // File systems such as XFS and Btrfs share the blocks of both files, and copy nothing.
         if rustix::fs::ioctl_ficlone(file.fd(), &source.fd).is_err() {
@@ -75,8 +81,8 @@ pub(super) struct LocalUpload {
     path: String,
     id: String,
     attributes: Attributes,
-    /// The file, if it has no name. Otherwise it is opened for each call, and holds no descriptor.
-    unnamed: Mutex<Option<Arc<UnfinishedFile>>>,
+    /// The file, if it must stay open. Otherwise it is opened for each call, and holds no descriptor.
+    kept_open: Mutex<Option<Arc<UnfinishedFile>>>,
 }
 
 impl LocalUpload {
@@ -87,11 +93,12 @@ impl LocalUpload {
         attributes: Attributes,
     ) -> Result<Self, UfsError> {
         let (uri, whole, at) = (root.uri_of(&path), Arc::clone(&root), path.clone());
-        let create = move || UnfinishedFile::create(&whole, UfsOp::Upload, &at);
+        let given = attributes.clone();
+        let create = move || UnfinishedFile::create(&whole, UfsOp::Upload, &at, &given);
         let file = blocking(UfsOp::Upload, &uri, create).await?;
         Ok(Self {
             id: file.id().to_owned(),
-            unnamed: Mutex::new((!file.has_name()).then(|| Arc::new(file))),
+            kept_open: Mutex::new((!file.can_be_closed()).then(|| Arc::new(file))),
             root,
             path,
             attributes,
@@ -104,11 +111,11 @@ impl LocalUpload {
         work: impl FnOnce(&Root, &UnfinishedFile) -> Result<T, UfsError> + Send + 'static,
     ) -> Result<T, UfsError> {
         let (root, path, id) = (Arc::clone(&self.root), self.path.clone(), self.id.clone());
-        let unnamed = self.unnamed.lock().clone();
+        let kept_open = self.kept_open.lock().clone();
         blocking(
             UfsOp::Upload,
             &self.root.uri_of(&self.path),
-            move || match unnamed {
+            move || match kept_open {
                 Some(file) => work(&root, &file),
                 None => work(&root, &UnfinishedFile::open(&root, &path, &id)?),
             },
@@ -137,18 +144,8 @@ impl Upload for LocalUpload {
         range: Range<u64>,
     ) -> Result<(), UfsError> {
         let (path, version) = (path.to_owned(), version.clone());
-        self.with_file(move |root, file| {
-            let source = CopySource::open(root, UfsOp::Upload, &path, OFlags::empty())?;
-            if inode::version(&source.stat) != version {
-                return Err(source.error(ErrorKind::Stale, "the file changed"));
-            }
-            if range.end > source.size() {
-                return Err(source.error(ErrorKind::Invalid, "the bytes are beyond its end"));
-            }
-            source.copy_to(file, range, offset)?;
-            source.check()
-        })
-        .await
+        self.with_file(move |root, file| copy_range(root, (&path, &version), range, file, offset))
+            .await
     }
 
     async fn complete(&self, size: u64, condition: &Condition) -> Result<Metadata, UfsError> {
@@ -158,19 +155,41 @@ impl Upload for LocalUpload {
             file.finish(root, &attributes, &condition)
         });
         let (known, root) = (known.await?, Arc::clone(&self.root));
-        self.unnamed.lock().take();
+        self.kept_open.lock().take();
         inode::known_or_settled(known, root, UfsOp::Upload, self.path.clone()).await
     }
 
     async fn abort(&self) -> Result<(), UfsError> {
         let (root, path, id) = (Arc::clone(&self.root), self.path.clone(), self.id.clone());
-        let unnamed = self.unnamed.lock().take();
+        let kept_open = self.kept_open.lock().take();
         // Closing a file without a name frees its blocks, which may take long.
         blocking(UfsOp::Upload, &self.root.uri_of(&self.path), move || {
-            unnamed.map_or_else(|| unfinished::abort(&root, &path, &id), |_| Ok(()))
+            kept_open.map_or_else(
+                || unfinished::abort(&root, &path, &id),
+                |file| file.remove(),
+            )
         })
         .await
     }
+}
+
+/// Copies the bytes `range` of the file at `path` in `version` to `offset` of `file`.
+pub(super) fn copy_range(
+    root: &Root,
+    (path, version): (&str, &FileVersion),
+    range: Range<u64>,
+    file: &UnfinishedFile,
+    offset: u64,
+) -> Result<(), UfsError> {
+    let source = CopySource::open(root, UfsOp::Upload, path, OFlags::empty())?;
+    if inode::version(&source.stat) != *version {
+        return Err(source.error(ErrorKind::Stale, "the file changed"));
+    }
+    if range.end > source.size() {
+        return Err(source.error(ErrorKind::Invalid, "the bytes are beyond its end"));
+    }
+    source.copy_to(file, range, offset)?;
+    source.check()
 }
 
 /// An open file that is being copied.

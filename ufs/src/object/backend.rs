@@ -11,7 +11,7 @@ use millpond_proto::FileVersion;
 
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
-use crate::object_call::{KeyBatch, KeyQuery};
+use crate::object_call::{JoinEnd, KeyBatch, KeyQuery, PartMove};
 use crate::object_call::{ObjectTags, VersionPage, VersionQuery, Versioning};
 use crate::ufs::ByteStream;
 use crate::write::{Abilities, Condition, Space, UnfinishedUpload, Upload};
@@ -174,6 +174,11 @@ pub(crate) trait ObjectWriter: Debug + Send + Sync + 'static {
     async fn delete_if(&self, key: &str, version: &FileVersion) -> Result<bool, UfsError> {
         let _ = (key, version);
         Ok(false)
+    }
+
+    /// Returns the calls that join parts without room for a copy of them, if the store has those.
+    fn joining(&self) -> Option<&dyn JoinBackend> {
+        None
     }
 
     /// Copies the object `from`, of any size, to `key`, with its own headers or with `extra`.
@@ -358,4 +363,19 @@ impl RawPage {
         self.has_marker |= page.has_marker;
         self.next = page.next;
     }
+}
+
+/// The calls of a store that joins parts by moving them. The paths in their arguments are keys.
+#[async_trait]
+pub(crate) trait JoinBackend: Send + Sync {
+    /// Answers [`MovePart`](crate::object_call::ObjectCall::MovePart).
+    async fn move_part(&self, part: &PartMove) -> Result<u64, UfsError>;
+
+    /// Answers [`FinishJoin`](crate::object_call::ObjectCall::FinishJoin) for the object at `key`.
+    async fn finish_join(
+        &self,
+        key: &str,
+        extra: &ExtraHeaders,
+        end: &JoinEnd,
+    ) -> Result<ObjectMeta, UfsError>;
 }

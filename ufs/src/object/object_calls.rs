@@ -5,14 +5,14 @@ use millpond_proto::ErrorKind;
 use millpond_proto::FileVersion;
 use reqwest::header::{HeaderName, HeaderValue};
 
-use super::backend::{TagBackend, VersionBackend};
+use super::backend::{JoinBackend, TagBackend, VersionBackend};
 use super::{ExtraHeaders, ObjectBackend, ObjectTree, tags_to_header};
 use crate::digest::{ContentDigest, DIGEST, is_split};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::EntryKind;
 use crate::object::attributes::MOST_METADATA;
 use crate::object::{ObjectMeta, posix};
-use crate::object_call::{AES256, STORAGE_CLASS, STORE_ENCRYPTION, TAG_COUNT};
+use crate::object_call::{AES256, JoinEnd, PartMove, STORAGE_CLASS, STORE_ENCRYPTION, TAG_COUNT};
 use crate::object_call::{
     ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo, STANDARD_HEADERS, Versioning, not_kept,
 };
@@ -73,12 +73,47 @@ impl<B: ObjectBackend> ObjectTree<B> {
                     return Err(not_kept(op, self.object_uri(path), "conditional removals"));
                 }
             }
+            ObjectCall::MovePart(part) => {
+                let part = PartMove {
+                    list: self.key(op, &part.list)?,
+                    path: self.key(op, &part.path)?,
+                    ..PartMove::clone(part)
+                };
+                let next = self.joining(path)?.move_part(&part).await;
+                return next.map(ObjectAnswer::Count);
+            }
+            ObjectCall::FinishJoin(end) => return self.finish_join(path, end).await,
             ObjectCall::CheckHidden => self.check_hidden(path).await?,
             ObjectCall::PutMarker(headers) => self.put_marker_with(op, path, headers).await?,
             ObjectCall::RemoveMarker => self.writer().delete(op, &(key()? + "/")).await?,
             ObjectCall::RemoveVersion(id) => self.versions(op)?.remove_version(&key()?, id).await?,
         }
         Ok(ObjectAnswer::Done)
+    }
+
+    fn joining(&self, path: &str) -> Result<&dyn JoinBackend, UfsError> {
+        let missing = || not_kept(UfsOp::Upload, self.object_uri(path), "moves of parts");
+        self.writer().joining().ok_or_else(missing)
+    }
+
+    async fn finish_join(&self, path: &str, end: &JoinEnd) -> Result<ObjectAnswer, UfsError> {
+        let op = UfsOp::Upload;
+        let (key, list) = (self.key(op, path)?, self.key(op, &end.list)?);
+        let attributes = Attributes {
+            headers: Some(Box::new(end.headers.clone())),
+            ..Attributes::default()
+        };
+        let extra = self.file_headers(op, &key, &attributes).await?;
+        let (joining, end) = (
+            self.joining(path)?,
+            JoinEnd {
+                list,
+                ..end.clone()
+            },
+        );
+        let object = joining.finish_join(&key, &extra, &end).await?;
+        let info = ObjectInfo::plain(self.metadata_of(object, &extra));
+        Ok(ObjectAnswer::Info(Box::new(info)))
     }
 
     /// Adds `headers` to those of the new object at `key`.

@@ -98,8 +98,6 @@ async fn beyond_the_parity_reads_fail_and_never_give_the_older_version() {
         put(&*ufs, "f", &content(2, 1000)).await.unwrap();
         disks.bring_back();
         assert_eq!(disks.store().await.status().await.tolerated_failures, 0);
-        // An open store that has seen the disks go takes up to a second to see them come back.
-        let ufs = disks.ufs().await;
         disks.damage(2, damage, &mut random);
         assert_eq!(
             get(&*ufs, "f").await.unwrap_err().kind(),
@@ -306,6 +304,47 @@ async fn a_tombstone_stays_until_all_disks_have_it() {
 }
 
 #[tokio::test]
+async fn tombstones_are_kept_apart_from_what_listings_read() {
+    let (disks, data) = (Disks::formatted(2, 1).await, content(1, 10));
+    disks.unmount(0);
+    let ufs = disks.ufs().await;
+    for key in ["a/gone", "a/back"] {
+        put(&*ufs, key, &data).await.unwrap();
+        ufs.remove_member(key).await.unwrap();
+    }
+    let in_tree = |tree| {
+        let shards = disks.shards(1).into_iter();
+        shards
+            .filter(|it| it.to_str().unwrap().contains(tree))
+            .count()
+    };
+    assert_eq!((in_tree("/objects/"), in_tree("/tombstones/")), (0, 2));
+    put(&*ufs, "a/back", &data).await.unwrap();
+    assert_eq!((in_tree("/objects/"), in_tree("/tombstones/")), (1, 1));
+    disks.restore().await;
+    assert_eq!((in_tree("/objects/"), in_tree("/tombstones/")), (1, 0));
+    assert_has(&*ufs, "a/back", &data).await;
+}
+
+#[tokio::test]
+async fn an_open_store_uses_a_returning_disk_as_soon_as_it_needs_it() {
+    let (disks, data) = (Disks::formatted(2, 1).await, content(1, 10));
+    put(&*disks.ufs().await, "f", &data).await.unwrap();
+    for call in ["read", "list", "write"] {
+        disks.unmount(0);
+        let ufs = disks.ufs().await;
+        disks.bring_back();
+        disks.unmount(1);
+        match call {
+            "read" => assert_has(&*ufs, "f", &data).await,
+            "list" => assert_eq!(root_names(&*ufs).await, ["f"]),
+            _ => put(&*ufs, "f", &data).await.unwrap(),
+        }
+        disks.bring_back();
+    }
+}
+
+#[tokio::test]
 async fn disks_are_known_by_their_labels_and_strangers_are_left_alone() {
     let (disks, other) = (Disks::formatted(4, 2).await, Disks::formatted(4, 2).await);
     let (data, paths) = (content(1, 300_000), &disks.paths);
@@ -377,8 +416,6 @@ async fn a_store_in_use_scrubs_itself_and_rebuilds_a_new_disk() {
     })
     .await;
     disks.unmount(1);
-    // The store in use may learn a second later than `store` that the new disk is complete.
-    let ufs = disks.ufs().await;
     for key in keys {
         assert_has(&*ufs, &key, &data).await;
     }

@@ -12,12 +12,14 @@ use std::time::{Duration, Instant, SystemTime};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
+use millpond_ufs::object_call::{ObjectCall, ObjectHeaders, ObjectInfo};
 use millpond_ufs::{
     AttributeChange, Attributes, Condition, EntryKind, Metadata, RenameMode, Ufs, UfsContext,
     UfsEntry, open, read_to_bytes,
 };
 use rustix::fs::{CWD, Mode, mkfifoat};
 
+use super::joining::open_as_gateway;
 use super::support;
 
 #[tokio::test]
@@ -319,15 +321,8 @@ async fn a_file_that_just_changed_has_no_version_in_listings() {
 
 #[tokio::test]
 async fn a_gateway_leaves_no_trace_of_an_object_until_it_is_complete() {
-    let (dir, context) = (tempfile::tempdir().unwrap(), UfsContext::detached());
-    context
-        .serves_objects
-        .store(true, std::sync::atomic::Ordering::Relaxed);
-    let (uri, options) = (format!("file://{}", dir.path().display()), BTreeMap::new());
-    let (ufs, plain) = (
-        open(&uri, &options, context).await.unwrap(),
-        Attributes::default(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let (ufs, plain) = (open_as_gateway(dir.path()).await, Attributes::default());
     let upload = ufs.upload("a/b/f", &plain).await.unwrap();
     upload.part(0, 0, Bytes::from("old")).await.unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -354,6 +349,54 @@ async fn a_gateway_leaves_no_trace_of_an_object_until_it_is_complete() {
     crash();
     ufs.remove("a/b/f").await.unwrap();
     ufs.remove_dir("a/b").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_gateway_removes_what_a_killed_one_has_noted_but_nothing_that_is_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut headers = ObjectHeaders::default();
+    // More than any file system keeps in an extended attribute.
+    headers.user.insert("long".to_owned(), "x".repeat(70_000));
+    let long = Attributes {
+        headers: Some(Box::new(headers.clone())),
+        ..Attributes::default()
+    };
+    put(&*open_as_gateway(dir.path()).await, "kept", &long).await;
+    let at = |name: &str| dir.path().join(".millpond-headers").join(name);
+    let names = || {
+        let entries = std::fs::read_dir(at("")).unwrap();
+        let mut names =
+            Vec::from_iter(entries.map(|it| it.unwrap().file_name().into_string().unwrap()));
+        names.sort();
+        names
+    };
+    let [used] = &names()[..] else {
+        panic!("{:?}", names())
+    };
+    let temporary = dir.path().join(".millpond-unfinished-0123456789abcdef-new");
+    for file in [at("0-a"), at("0-b"), at("0-c"), temporary.clone()] {
+        std::fs::write(file, "x").unwrap();
+    }
+    for (subject, path) in [
+        (&**used, "kept"),
+        ("0-a", "kept"),
+        ("0-b", "gone"),
+        ("0-c", "running"),
+        ("0123456789abcdef", "new"),
+    ] {
+        std::fs::write(at(&format!("note.{subject}")), format!("{path}\0")).unwrap();
+    }
+    let running = std::fs::File::open(at("note.0-c")).unwrap();
+    rustix::fs::flock(&running, rustix::fs::FlockOperation::LockExclusive).unwrap();
+    let ufs = open_as_gateway(dir.path()).await;
+    put(&*ufs, "other", &Attributes::default()).await;
+    assert_eq!(names(), ["0-c", used, "note.0-c"]);
+    assert!(!temporary.exists());
+    let info = ufs.object_call("kept", &ObjectCall::Describe(None)).await;
+    assert_eq!(
+        ObjectInfo::try_from(info.unwrap()).unwrap().headers,
+        headers
+    );
 }
 
 async fn mount(root: &Path) -> Arc<dyn Ufs> {

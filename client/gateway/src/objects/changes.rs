@@ -49,23 +49,24 @@ impl NewObject {
         place: &KeyPath,
     ) -> S3Result<StoredObject> {
         let (fs, KeyPath::File(path)) = (&served.fs, place) else {
-            return self.store_marker(&served.fs, place.path()).await;
+            return self.store_marker(served, place.path()).await;
         };
         let for_store = self.condition.for_store(fs, path).await?;
         add_digest(&mut self.headers, &self.digest);
         let attributes = Attributes {
             headers: Some(Box::new(self.headers)),
+            max_new_dirs: served.max_new_dirs(path),
             ..Attributes::default()
         };
         let send = || Box::pin(fs.send_if(path, &attributes, &for_store, &self.source));
         let attr = NewPlace::of_put(fs, path, &self.condition)
             .await?
-            .write(fs, &self.condition, send)
+            .write(served, &self.condition, send)
             .await?;
         Ok(StoredObject::of(served, path, &attr, self.digest).await)
     }
 
-    async fn store_marker(mut self, fs: &FileSystem, path: &str) -> S3Result<StoredObject> {
+    async fn store_marker(mut self, served: &ServedFiles, path: &str) -> S3Result<StoredObject> {
         match self.source.size() {
             0 => {}
             size @ ..=MAX_MARKER_LEN => {
@@ -74,7 +75,7 @@ impl NewObject {
             }
             _ => return Err(is_marker()),
         }
-        put_marker(fs, path, self.headers).await?;
+        put_marker(served, path, self.headers).await?;
         Ok(StoredObject {
             facts: ObjectFacts::of_marker().with_etag(&self.digest.etag),
             digest: self.digest,
@@ -122,14 +123,14 @@ impl StoredObject {
 
 /// Writes the marker of the directory at `path`, which then exists.
 pub(crate) async fn put_marker(
-    fs: &FileSystem,
+    served: &ServedFiles,
     path: &str,
     headers: ObjectHeaders,
 ) -> S3Result<()> {
     let is_plain = headers.user.is_empty()
         && headers.tags.is_empty()
         && headers.standard.keys().all(|name| name == "content-type");
-    let call = ObjectCall::PutMarker(headers);
+    let (fs, call) = (&served.fs, ObjectCall::PutMarker(headers));
     let put = || async {
         match fs.object_call(path, &call).await {
             // In a file system without markers, the directory has to do.
@@ -141,8 +142,18 @@ pub(crate) async fn put_marker(
     };
     NewPlace::in_directory(fs, path)
         .await?
-        .write(fs, &WriteCondition::None, put)
+        .write(served, &WriteCondition::None, put)
         .await
+}
+
+/// Creates the bucket of `path` if it is missing, for the APIs that have no buckets.
+pub(crate) async fn provide_bucket(served: &ServedFiles, path: &str) -> S3Result<()> {
+    match served.bucket_above(path) {
+        Some(bucket) if attr_of(&served.fs, bucket).await?.is_none() => {
+            put_marker(served, bucket, ObjectHeaders::default()).await
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Removes the object at `place`. It is no error if there is none.

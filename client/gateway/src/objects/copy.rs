@@ -51,7 +51,7 @@ impl ObjectCopy {
             let (from, to) = (self.source.place.path(), to.path());
             let attr = NewPlace::of_file(fs, to)
                 .await?
-                .write(fs, &self.condition, || fs.copy(from, to))
+                .write(served, &self.condition, || fs.copy(from, to))
                 .await?;
             return Ok(StoredObject::of(served, to, &attr, digest).await);
         }

@@ -10,6 +10,7 @@ use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::object_call::{ObjectCall, ObjectHeaders};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
+use crate::buckets::NoBucket;
 use crate::error::{is_missing, s3_error};
 use crate::objects::conditions::WriteCondition;
 use crate::objects::source::UploadError;
@@ -21,6 +22,8 @@ const MAX_ATTEMPTS: usize = 16;
 /// The place of a new object.
 #[derive(Debug)]
 pub(crate) struct NewPlace<'a> {
+    /// The path of the object.
+    path: &'a str,
     /// The directory that the object needs.
     dir: &'a str,
     /// The paths that the caches will be wrong about afterwards, the outermost last.
@@ -34,10 +37,14 @@ impl<'a> NewPlace<'a> {
         match attr_of(fs, path).await?.filter(|attr| attr.is_dir()) {
             Some(attr) if is_inode(&attr) => Err(conflict(path, "directory")),
             Some(_) => Ok(Self {
+                path,
                 dir,
                 outdated: vec![path],
             }),
-            None => Self::in_directory(fs, dir).await,
+            None => Ok(Self {
+                path,
+                ..Self::in_directory(fs, dir).await?
+            }),
         }
     }
 
@@ -59,7 +66,11 @@ impl<'a> NewPlace<'a> {
         // The write itself announces its own directory.
         let above = ancestors(dir).into_iter().skip(1);
         let outdated = above.take_while(|dir| !is_known(dir)).collect();
-        Ok(Self { dir, outdated })
+        Ok(Self {
+            path,
+            dir,
+            outdated,
+        })
     }
 
     /// Does the same as [`of_file`](Self::of_file) for the marker of `dir`, or anything else in it.
@@ -79,13 +90,18 @@ impl<'a> NewPlace<'a> {
                 _ => outdated.push(dir),
             }
         }
-        Ok(Self { dir, outdated })
+        Ok(Self {
+            path: dir,
+            dir,
+            outdated,
+        })
     }
 
     /// Runs `write`, which has `condition`, so that the directories exist afterwards and all clients know it.
+    /// Fails with `NoSuchBucket` rather than make the bucket of an object.
     pub(crate) async fn write<T, E, F>(
         self,
-        fs: &FileSystem,
+        served: &ServedFiles,
         condition: &WriteCondition,
         write: impl Fn() -> F,
     ) -> S3Result<T>
@@ -93,6 +109,7 @@ impl<'a> NewPlace<'a> {
         F: Future<Output = Result<T, E>>,
         E: Into<UploadError>,
     {
+        let (fs, _bucket) = (&served.fs, served.hold_bucket(self.path).await?);
         let mut written = write().await.map_err(E::into);
         let mut made = Vec::new();
         for _ in 1..MAX_ATTEMPTS {
@@ -100,7 +117,7 @@ impl<'a> NewPlace<'a> {
             if !lacks_directory || !has_directories(fs, self.dir).await {
                 break;
             }
-            made.extend(make_directories(fs, self.dir).await?);
+            made.extend(make_directories(fs, self.dir, served.bucket_above(self.path)).await?);
             written = write().await.map_err(E::into);
         }
         if written.is_err() {
@@ -118,13 +135,20 @@ impl<'a> NewPlace<'a> {
     }
 }
 
-/// Makes `dir` and the directories above it. Returns those that were missing, the outermost first.
-async fn make_directories<'a>(fs: &FileSystem, dir: &'a str) -> S3Result<Vec<&'a str>> {
+/// Makes `dir` and the directories above it, but not `bucket`. Returns those that were missing, the outermost first.
+async fn make_directories<'a>(
+    fs: &FileSystem,
+    dir: &'a str,
+    bucket: Option<&str>,
+) -> S3Result<Vec<&'a str>> {
     let mut missing = Vec::new();
     for dir in ancestors(dir) {
         fs.refresh(dir, false).await.map_err(s3_error)?;
         if attr_of(fs, dir).await?.is_some() {
             break;
+        }
+        if Some(dir) == bucket {
+            return Err(NoBucket::Unknown.into());
         }
         missing.insert(0, dir);
     }

@@ -25,7 +25,7 @@ use crate::server::connections::READ_BUFFER;
 use crate::server::memory::{MemoryPool, SMALL_BODY};
 
 /// Most bytes of an object that waits in memory. Longer ones wait in a file.
-const MOST_IN_MEMORY: u64 = 256 << 10;
+pub(crate) const MOST_IN_MEMORY: u64 = 256 << 10;
 
 /// Most bytes of all objects that wait in memory. Further ones wait in files.
 const MEMORY_LIMIT: u64 = 16 << 20;

@@ -163,7 +163,7 @@ pub(super) async fn create(
         ));
     }
     put_marker(
-        &served.fs,
+        served,
         &scope.own_bucket(&input.bucket)?,
         ObjectHeaders::default(),
     )
@@ -181,7 +181,13 @@ pub(super) async fn delete(
         served.scope(&request).own_bucket(&request.input.bucket)?,
     );
     let not_empty = |message| Err(S3Error::with_message(S3ErrorCode::BucketNotEmpty, message));
-    if has_objects(served, &dir).await? {
+    // A request that is going to be refused must not hold up the writes to the bucket.
+    let lock = served.bucket_locks.get(&dir);
+    let alone = match has_objects(served, &dir).await? {
+        true => None,
+        false => Some(lock.write().await),
+    };
+    if alone.is_none() || has_objects(served, &dir).await? {
         return not_empty("The bucket has objects. Delete them first.");
     }
     if !is_created_by_clients(served, &dir) {

@@ -1,7 +1,7 @@
 //! The request of S3 that joins the parts of an upload. It may be repeated, at any gateway.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_ufs::digest::ContentDigest;
@@ -33,23 +33,6 @@ const MAX_SILENCE: Duration = Duration::from_secs(10);
 /// Fewest bytes of a part that is not the last, as in S3.
 const MIN_PART: u64 = 5 << 20;
 
-/// Lets a repeated completion wait for the running one, whose parts it must not take the room of.
-#[derive(Debug, Default)]
-pub(crate) struct RunningCompletions(
-    parking_lot::Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
-);
-
-impl RunningCompletions {
-    /// Returns the lock that the completions of the upload `id` share.
-    fn turn_of(&self, id: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut running = self.0.lock();
-        running.retain(|_, turn| turn.strong_count() > 0);
-        let turn = running.get(id).and_then(Weak::upgrade).unwrap_or_default();
-        running.insert(id.to_owned(), Arc::downgrade(&turn));
-        turn
-    }
-}
-
 /// A request to complete an upload.
 struct Completion {
     served: Arc<ServedFiles>,
@@ -78,9 +61,9 @@ pub(super) async fn complete(
         condition: WriteCondition::from_headers(&request.headers)?,
         input,
     };
-    let turn = served.completions.turn_of(&completion.input.upload_id);
+    let turn = served.completions.get(&completion.input.upload_id);
     let mut change = served.finish(async move {
-        let _turn = turn.lock().await;
+        let _turn = turn.write().await;
         match Box::pin(completion.join_parts()).await {
             // The first request may have ended the upload before this one, or during it.
             Err(error) => completion.earlier_outcome().await.ok_or(error),
@@ -107,9 +90,15 @@ impl Completion {
         add_digest(upload.headers_mut(), &digest);
         let for_store = self.condition.for_store(fs, path).await?;
         let place = NewPlace::of_file(fs, path).await?;
-        let attr = place
-            .write(fs, &self.condition, || upload.complete(&parts, &for_store))
-            .await?;
+        upload.limit_new_dirs(served.max_new_dirs(path));
+        let joined = place.write(served, &self.condition, || {
+            upload.complete(&parts, &for_store)
+        });
+        let attr = joined.await.map_err(|error| match error.code() {
+            // A part was replaced meanwhile, or moved for a completion with other parts.
+            S3ErrorCode::NoSuchKey => S3ErrorCode::InvalidPart.into(),
+            _ => error,
+        })?;
         Ok(self.output(
             StoredObject::of(served, path, &attr, digest).await,
             upload.headers_mut(),

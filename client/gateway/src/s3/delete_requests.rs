@@ -116,7 +116,7 @@ async fn delete(
     id: Option<String>,
     condition: DeleteCondition,
 ) -> S3Result<Option<String>> {
-    let fs = &served.fs;
+    let (fs, _bucket) = (&served.fs, served.hold_bucket(place.path()).await?);
     let id = versions::stored_id(fs, place.path(), id.as_deref()).await?;
     let is_latest_file = matches!(place, KeyPath::File(_)) && id.is_none();
     let is_refused = !condition.holds_for_all() && !is_latest_file;

@@ -16,6 +16,7 @@ use s3s::validation::NameValidation;
 use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Request, S3Result};
 
 use super::operations::Gateway;
+use super::write_requests::is_short_put;
 use super::{corrections, forms};
 use crate::access::admission::{CLOCK_SKEW, MAX_VALIDITY, check_date_of_version_2, check_signed};
 use crate::access::login::Login;
@@ -142,8 +143,12 @@ struct FirstChecks(Arc<ServedFiles>);
 impl S3Access for FirstChecks {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let operation = request.s3_op().name().to_owned();
-        // A read asks for its bucket only if it finds no object.
-        let needs_bucket = !matches!(&*operation, "CreateBucket" | "GetObject" | "HeadObject");
+        // A read asks for its bucket only if it finds no object, and a PUT only if it fails or is long.
+        let needs_bucket = match &*operation {
+            "CreateBucket" | "GetObject" | "HeadObject" => false,
+            "PutObject" => !is_short_put(request.method(), request.headers()),
+            _ => true,
+        };
         if let Some(progress) = request.extensions_mut().get::<Arc<RequestProgress>>() {
             progress.operation.get_or_init(|| operation);
         }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use hyper::header::CONTENT_LENGTH;
+use hyper::{HeaderMap, Method};
 use millpond_ufs::object_call::STANDARD_HEADERS;
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, PutObjectInput,
@@ -16,15 +18,34 @@ use crate::objects::checksums::{self, checksums_of, copy_checksums};
 use crate::objects::conditions::{ReadConditions, WriteCondition, copy_conditions};
 use crate::objects::copy::{CopyChanges, ObjectCopy};
 
-use crate::objects::headers::headers_of;
+use crate::objects::headers::{header_text, headers_of};
+use crate::objects::incoming::MOST_IN_MEMORY;
 use crate::objects::key_path::KeyPath;
 use crate::objects::read::ObjectRead;
 use crate::objects::source::ObjectSource;
 use crate::s3::unsupported::{check_new_object, refuse};
 use crate::served::{RequestScope, ServedFiles};
 
-/// Stores an object.
+/// Reports whether a request is a PUT whose body costs less to receive than a look at its bucket.
+pub(crate) fn is_short_put(method: &Method, headers: &HeaderMap) -> bool {
+    let len = header_text(headers, CONTENT_LENGTH).and_then(|len| len.parse::<u64>().ok());
+    method == Method::PUT && len.is_some_and(|len| len <= MOST_IN_MEMORY)
+}
+
+/// Stores an object. A missing bucket comes before all other reasons for a failure.
 pub(crate) async fn put_object(
+    served: &Arc<ServedFiles>,
+    request: S3Request<PutObjectInput>,
+) -> S3Result<PutObjectOutput> {
+    let bucket = served.scope(&request).bucket(&request.input.bucket);
+    let stored = receive_and_store(served, request).await;
+    if let (Err(_), Ok(bucket)) = (&stored, bucket) {
+        served.require_bucket_of(&bucket).await?;
+    }
+    stored
+}
+
+async fn receive_and_store(
     served: &Arc<ServedFiles>,
     mut request: S3Request<PutObjectInput>,
 ) -> S3Result<PutObjectOutput> {

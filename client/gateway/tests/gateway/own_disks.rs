@@ -27,6 +27,11 @@ struct Server {
 impl Server {
     /// Starts a gateway with the empty buckets `lab`, `open` and `other`.
     async fn start() -> Self {
+        Self::start_on(None).await
+    }
+
+    /// Does the same as [`start`](Self::start) on the store `uri`, if that is given.
+    async fn start_on(uri: Option<&str>) -> Self {
         init_crypto();
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("store")).unwrap();
@@ -36,7 +41,10 @@ impl Server {
             ..ClientConfig::default()
         };
         let (uri, registry) = (
-            format!("file://{}/store", dir.path().display()),
+            uri.map_or_else(
+                || format!("file://{}/store", dir.path().display()),
+                str::to_owned,
+            ),
             shared_registry(),
         );
         let fs = FileSystem::standalone(&uri, BTreeMap::new(), config, &registry);
@@ -139,6 +147,48 @@ async fn a_delete_spares_an_object_with_another_etag() {
         );
         assert_eq!(server.path("lab/d").exists(), stays);
     }
+    server.end().await;
+}
+
+#[tokio::test]
+async fn a_running_put_does_not_bring_back_its_bucket() {
+    for uri in [None, Some("memory:///deleted-bucket")] {
+        let server = Server::start_on(uri).await;
+        let mut put = TcpStream::connect(server.gateway.addr()).await.unwrap();
+        let head = "PUT /lab/d/k HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nx-access-key: ADMIN\r\n\
+            x-secret-key: 1\r\nexpect: 100-continue\r\ncontent-length: 300000\r\n\r\n";
+        put.write_all(head.as_bytes()).await.unwrap();
+        let mut invitation = [0; 12];
+        put.read_exact(&mut invitation).await.unwrap();
+        assert_eq!(&invitation, b"HTTP/1.1 100");
+        assert_eq!(server.ask("DELETE", "/lab", &[], b"").await.status, 204);
+        put.write_all(&vec![0; 300_000]).await.unwrap();
+        let mut response = String::new();
+        put.read_to_string(&mut response).await.unwrap();
+        assert!(response.contains("NoSuchBucket"), "{response}");
+        for (key, etag) in [
+            ("/lab/k", None),
+            ("/lab/d/", None),
+            ("/lab/k", Some(("if-match", "x"))),
+        ] {
+            let short = server.ask("PUT", key, etag.as_slice(), b"x").await;
+            assert_eq!(short.elements("Code"), ["NoSuchBucket"]);
+        }
+        assert_eq!(server.ask("HEAD", "/lab", &[], b"").await.status, 404);
+        server.end().await;
+    }
+}
+
+#[tokio::test]
+async fn a_key_has_1024_bytes_and_a_name_in_it_255() {
+    let server = Server::start().await;
+    let key = format!("/lab/{}kkkk", format!("{}/", "d".repeat(254)).repeat(4));
+    assert_eq!(server.ask("PUT", &key, &[], b"x").await.status, 200);
+    assert_eq!(server.ask("GET", &key, &[], b"").await.text(), "x");
+    let long_name = format!("/lab/{}", "k".repeat(256));
+    let refused = server.ask("PUT", &long_name, &[], b"x").await;
+    assert_eq!(refused.status, 400);
+    assert!(refused.text().contains("1 to 255 bytes"));
     server.end().await;
 }
 

@@ -346,6 +346,22 @@ impl ObjectWriter for AzureWriter {
         }
     }
 
+    async fn delete_if(&self, key: &str, version: &FileVersion) -> Result<bool, UfsError> {
+        let (op, condition) = (UfsOp::Remove, Condition::Version(version.clone()));
+        let request =
+            || self.with_condition(StoreRequest::new(Method::DELETE, op, key), &condition);
+        let removed = match self.send(request()?).await {
+            Err(refused) if refused.code == "SnapshotsPresent" => {
+                self.send(request()?.header("x-ms-delete-snapshots", "include"))
+                    .await
+            }
+            removed => removed,
+        };
+        removed
+            .map(|_| true)
+            .map_err(|refused| self.explain_refusal(refused, op, key, &condition))
+    }
+
     async fn copy(
         &self,
         op: UfsOp,

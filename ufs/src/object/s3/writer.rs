@@ -460,6 +460,18 @@ impl ObjectWriter for S3Writer {
         }
     }
 
+    async fn delete_if(&self, key: &str, version: &FileVersion) -> Result<bool, UfsError> {
+        let (op, condition) = (UfsOp::Remove, Condition::Version(version.clone()));
+        let request = StoreRequest::new(Method::DELETE, op, key);
+        let request = self.with_condition(request, &condition).await?;
+        match self.client.send(&request).await {
+            Ok(_) => Ok(true),
+            // A store may have conditions for writes alone.
+            Err(refused) if matches!(refused.status, 400 | 501) => Ok(false),
+            Err(refused) => Err(self.explain_refusal(refused, op, key, &condition)),
+        }
+    }
+
     async fn copy(
         &self,
         op: UfsOp,

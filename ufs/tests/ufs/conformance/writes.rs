@@ -82,6 +82,14 @@ pub(crate) async fn conditions_hold(store: &dyn Store) {
     upload.complete(4, &Condition::Absent).await.unwrap();
     assert!(read(&*ufs, "uploaded").await == b"data");
     assert!(unfinished(&*ufs).await.is_empty());
+    let remove_if = ObjectCall::RemoveIf;
+    let refused = ufs.object_call("new", &remove_if(first)).await.unwrap_err();
+    if refused.kind() != ErrorKind::Unsupported {
+        assert_eq!(refused.kind(), ErrorKind::Stale);
+        let current = remove_if(stat(&*ufs, "new").await.1);
+        ufs.object_call("new", &current).await.unwrap();
+        assert_eq!(kind(&*ufs, "new").await, Err(ErrorKind::NotFound));
+    }
 }
 
 /// Parts of an upload can be sent in any order and more than once, or be copied from a version of

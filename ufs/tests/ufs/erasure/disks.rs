@@ -23,7 +23,7 @@ pub(crate) struct Disks {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Damage {
+pub(crate) enum Damage {
     /// The mount point is empty, until [`Disks::bring_back`].
     Unmounted,
     /// The disk is a new one.
@@ -37,7 +37,7 @@ pub(super) enum Damage {
 }
 
 impl Damage {
-    pub(super) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 5] = [
         Self::Unmounted,
         Self::Wiped,
         Self::Flipped,
@@ -47,7 +47,7 @@ impl Damage {
 }
 
 impl Disks {
-    pub(super) fn empty(count: usize) -> Self {
+    pub(crate) fn empty(count: usize) -> Self {
         // In memory, thousands of syncs take no time.
         let dir = tempfile::tempdir_in("/dev/shm").ok().filter(|dir| {
             rustix::fs::statvfs(dir.path())
@@ -67,7 +67,7 @@ impl Disks {
         disks
     }
 
-    pub(super) async fn format(&self, parity: usize) -> Result<Vec<String>, UfsError> {
+    pub(crate) async fn format(&self, parity: usize) -> Result<Vec<String>, UfsError> {
         ErasureStore::format(URI, &self.options(), parity, &UfsContext::detached()).await
     }
 
@@ -87,17 +87,17 @@ impl Disks {
             .unwrap()
     }
 
-    pub(super) async fn ufs(&self) -> Arc<dyn Ufs> {
+    pub(crate) async fn ufs(&self) -> Arc<dyn Ufs> {
         self.open(&[]).await.unwrap()
     }
 
-    pub(super) async fn open(&self, extra: &[(&str, &str)]) -> Result<Arc<dyn Ufs>, UfsError> {
+    pub(crate) async fn open(&self, extra: &[(&str, &str)]) -> Result<Arc<dyn Ufs>, UfsError> {
         let mut options = self.options();
         options.extend(text_map(extra));
         open(URI, &options, UfsContext::detached()).await
     }
 
-    pub(super) async fn check(&self, mode: CheckMode) -> Progress {
+    pub(crate) async fn check(&self, mode: CheckMode) -> Progress {
         self.store()
             .await
             .check(mode, &mut |_, _| {})
@@ -106,7 +106,7 @@ impl Disks {
     }
 
     /// Brings back or replaces all disks, repairs the store, and asserts that no shard is bad.
-    pub(super) async fn restore(&self) -> Progress {
+    pub(crate) async fn restore(&self) -> Progress {
         self.bring_back();
         let store = self.store().await;
         store.replace(&self.paths).await.unwrap();
@@ -120,14 +120,14 @@ impl Disks {
         found
     }
 
-    pub(super) fn unmount(&self, place: usize) {
+    pub(crate) fn unmount(&self, place: usize) {
         let path = &self.paths[place];
         fs::rename(path, path.with_extension("away")).unwrap();
         fs::create_dir(path).unwrap();
     }
 
     /// Mounts the unmounted disks again. Fails if something was written to their mount points.
-    pub(super) fn bring_back(&self) {
+    pub(crate) fn bring_back(&self) {
         for path in self
             .paths
             .iter()
@@ -137,7 +137,7 @@ impl Disks {
         }
     }
 
-    pub(super) fn damage(&self, place: usize, damage: Damage, random: &mut StdRng) {
+    pub(crate) fn damage(&self, place: usize, damage: Damage, random: &mut StdRng) {
         let path = &self.paths[place];
         if matches!(damage, Damage::Unmounted | Damage::Wiped) {
             self.unmount(place);
@@ -165,14 +165,18 @@ impl Disks {
     }
 
     /// Returns the shard files on the disk `place`.
-    pub(super) fn shards(&self, place: usize) -> Vec<PathBuf> {
+    pub(crate) fn shards(&self, place: usize) -> Vec<PathBuf> {
         let mut files = files_below(&self.paths[place]);
-        files.retain(|file| file.to_str().unwrap().contains("/objects/"));
+        files.retain(|file| {
+            ["/objects/", "/tombstones/"]
+                .iter()
+                .any(|tree| file.to_str().unwrap().contains(tree))
+        });
         files
     }
 }
 
-pub(super) fn files_below(path: &Path) -> Vec<PathBuf> {
+pub(crate) fn files_below(path: &Path) -> Vec<PathBuf> {
     let Ok(entries) = path.read_dir() else {
         return vec![path.to_owned()];
     };
@@ -189,18 +193,18 @@ pub(crate) fn choices(disks: usize, count: usize) -> impl Iterator<Item = Vec<us
     masks.map(move |mask| (0..disks).filter(|place| mask >> place & 1 == 1).collect())
 }
 
-pub(super) fn content(seed: u64, len: usize) -> Bytes {
+pub(crate) fn content(seed: u64, len: usize) -> Bytes {
     millpond_s3_fixture::pattern(seed, 0, len)
 }
 
-pub(super) async fn put(ufs: &dyn Ufs, path: &str, data: &Bytes) -> Result<(), UfsError> {
+pub(crate) async fn put(ufs: &dyn Ufs, path: &str, data: &Bytes) -> Result<(), UfsError> {
     ufs.put(path, data.clone(), &Attributes::default(), &Condition::Any)
         .await
         .map(drop)
 }
 
 /// Returns the content of the file at `path`, or `None` if there is none.
-pub(super) async fn get(ufs: &dyn Ufs, path: &str) -> Result<Option<Bytes>, UfsError> {
+pub(crate) async fn get(ufs: &dyn Ufs, path: &str) -> Result<Option<Bytes>, UfsError> {
     match ufs.stat(path).await {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -210,14 +214,14 @@ pub(super) async fn get(ufs: &dyn Ufs, path: &str) -> Result<Option<Bytes>, UfsE
     }
 }
 
-pub(super) async fn assert_has(ufs: &dyn Ufs, path: &str, data: &Bytes) {
+pub(crate) async fn assert_has(ufs: &dyn Ufs, path: &str, data: &Bytes) {
     assert!(
         get(ufs, path).await.unwrap().as_ref() == Some(data),
         "wrong bytes in {path}"
     );
 }
 
-pub(super) async fn root_names(ufs: &dyn Ufs) -> Vec<String> {
+pub(crate) async fn root_names(ufs: &dyn Ufs) -> Vec<String> {
     let entries = ufs.list("").try_concat().await.unwrap();
     entries.into_iter().map(|entry| entry.name).collect()
 }

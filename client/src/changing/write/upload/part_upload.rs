@@ -1,6 +1,5 @@
 //! Files whose parts are sent by several clients, and joined in the store.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::change::is_below;
-use millpond_proto::{ErrorKind, PathChange, Refusal};
+use millpond_proto::{ErrorKind, PathChange};
 use millpond_ufs::Upload;
 use millpond_ufs::digest::MAX_WHOLE;
 use millpond_ufs::object_call::ObjectHeaders;
@@ -32,6 +31,7 @@ pub struct PartUpload {
     target: Target,
     shared: SharedUpload,
     plan: UploadPlan,
+    max_new_dirs: Option<usize>,
 }
 
 impl ChangeService {
@@ -64,6 +64,7 @@ impl ChangeService {
             target,
             shared,
             plan,
+            max_new_dirs: None,
         })
     }
 
@@ -86,6 +87,7 @@ impl ChangeService {
             target,
             shared,
             plan,
+            max_new_dirs: None,
         }))
     }
 
@@ -119,6 +121,7 @@ impl ChangeService {
                         target,
                         shared,
                         plan,
+                        max_new_dirs: None,
                     });
                 }
             }
@@ -146,6 +149,11 @@ impl PartUpload {
     /// Returns the headers of the future file. Changes count only for a completion through this value.
     pub fn headers_mut(&mut self) -> &mut ObjectHeaders {
         &mut self.plan.headers
+    }
+
+    /// Sets [`Attributes::max_new_dirs`] for a completion through this value.
+    pub const fn limit_new_dirs(&mut self, limit: Option<usize>) {
+        self.max_new_dirs = limit;
     }
 
     /// Returns the time at which the upload began.
@@ -195,7 +203,7 @@ impl PartUpload {
     }
 
     /// Replaces the file by `parts` in their order, if `condition` holds, and ends the upload. After an error, the
-    /// upload can be completed again, unless the store had so little room that parts were removed as they were joined.
+    /// upload can be completed again; only with the same parts if the store had so little room that it has moved them.
     ///
     /// # Errors
     /// The errors of [`FileSystem::send_if`](crate::FileSystem::send_if).
@@ -211,24 +219,20 @@ impl PartUpload {
                 .await?;
             let attributes = Attributes {
                 headers: Some(Box::new(self.plan.headers.clone())),
+                max_new_dirs: self.max_new_dirs,
                 ..Attributes::default()
             };
-            let mut joined = JoinedParts::new(&*target.ufs, parts);
+            let joined = JoinedParts::new(&*target.ufs, parts);
             let sending = async {
-                let mut copied = joined
-                    .join_as_sent(&self.service, &target, &attributes, condition)
-                    .await;
-                if matches!(&copied, Err(error) if matches!(error.refusal(), Some(Refusal::NoSpace | Refusal::Quota)))
-                    && is_on_own_disks(target.ufs.uri())
-                    && target.abilities.copy_parts
-                    // Parts must not be given up for an object that is going to be refused.
-                    && (*condition != Condition::Absent || target.ufs.stat(&target.below).await.is_err())
-                {
-                    joined.removes_parts = true;
-                    copied = joined
-                        .join_as_sent(&self.service, &target, &attributes, condition)
-                        .await;
-                }
+                let copied = joined.join_as_sent(&self.service, &target, &attributes, condition);
+                let copied = match copied.await {
+                    Err(error) => {
+                        let moved =
+                            (self.shared).join_by_moving(error, &self.plan, parts, condition);
+                        Box::pin(moved).await.map(Some)
+                    }
+                    copied => copied,
+                };
                 match copied.transpose() {
                     Some(copied) => copied.map_err(ClientError::from),
                     None => {
@@ -283,8 +287,6 @@ struct JoinedParts<'a> {
     /// The parts that are not empty, each with its offset.
     parts: Vec<(u64, &'a StoredPart)>,
     size: u64,
-    /// True if each part is removed when it has been copied, since the store has no room for both.
-    removes_parts: bool,
 }
 
 impl<'a> JoinedParts<'a> {
@@ -293,7 +295,6 @@ impl<'a> JoinedParts<'a> {
             ufs,
             parts: Vec::new(),
             size: 0,
-            removes_parts: false,
         };
         for part in parts.iter().filter(|part| part.size > 0) {
             joined.parts.push((joined.size, part));
@@ -346,20 +347,9 @@ impl<'a> JoinedParts<'a> {
         } else {
             PARALLEL_PARTS
         };
-        let (adding, mut order) = (&*upload, Vec::from_iter(0..self.parts.len()));
-        if self.removes_parts {
-            // If the longest part fits, all do. If not, none is removed.
-            order.sort_by_key(|number| Reverse(self.parts[*number].1.size));
-        }
-        let copy = |number: usize| async move {
-            self.add_to(adding, number, service).await?;
-            match self.removes_parts {
-                true => self.ufs.remove_member(&self.parts[number].1.path).await,
-                false => Ok(()),
-            }
-        };
+        let copy = |number| self.add_to(&*upload, number, service);
         let copied = async {
-            let copies = stream::iter(order).map(copy);
+            let copies = stream::iter(0..self.parts.len()).map(copy);
             copies
                 .buffer_unordered(parallel)
                 .try_collect::<()>()
