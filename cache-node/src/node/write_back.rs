@@ -14,7 +14,7 @@ use crate::server::NodeService;
 /// Shipping takes at most this fraction of `--memory`.
 const MEMORY_DIVISOR: u64 = 8;
 
-/// Finds the shards on the node's disk.
+/// Finds the shards and the last listings on the node's disk.
 pub(super) async fn open(
     config: &NodeConfig,
     key: Option<DiskKey>,
@@ -29,12 +29,13 @@ pub(super) async fn open(
     let shards = tokio::task::spawn_blocking(|| ShardStore::open(shards)).await?;
     let shards = shards
         .with_context(|| format!("cannot use the shards in {}", config.shard_dir.display()))?;
-    Ok(WriteBackNode::new(
-        me,
-        cluster,
-        shards,
-        config.memory.0 / MEMORY_DIVISOR,
-    ))
+    let node = WriteBackNode::new(me, cluster, shards, config.memory.0 / MEMORY_DIVISOR);
+    let listings = config.data_dir.join("listings");
+    let restore = move || {
+        node.keep_listings_in(listings);
+        node
+    };
+    Ok(tokio::task::spawn_blocking(restore).await?)
 }
 
 impl NodeHooks for NodeService {

@@ -231,7 +231,7 @@ async fn flush(cluster: &ClusterArgs, path: &str, limit: Option<Duration>) -> an
     let before = missed();
     let shipped = async {
         loop {
-            match log.ship_until(|log| log.high_water() >= head).await {
+            match log.ship_until(|log| log.has_shipped(head)).await {
                 Err(error) if limit.is_some() && error.kind().is_transient() => {
                     output::notice(error.to_string())
                 }

@@ -27,6 +27,7 @@ impl LogChange {
     /// Returns the first format of the Raft log that has this change.
     pub fn first_format(&self) -> u32 {
         match &self.op {
+            Some(LogOp::Refused { .. }) => 7,
             Some(op) if op.needs_format_6() => 6,
             _ => WRITE_BACK_FORMAT,
         }

@@ -262,6 +262,7 @@ const fn right_for(op: &LogOp) -> Right {
         LogOp::Claim { node, .. }
         | LogOp::Shipped { node, .. }
         | LogOp::GiveUp { node, .. }
+        | LogOp::Refused { node, .. }
         | LogOp::Adopt { node, .. } => Right::ActAsNode(*node),
         LogOp::Failed { .. } | LogOp::Moved { .. } => Right::Ship,
         LogOp::Discard(_) => Right::Change,

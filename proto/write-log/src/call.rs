@@ -130,6 +130,7 @@ impl WriteLog {
         // A renamed file may wait under both names.
         let contents = self.pending().filter_map(|it| it.content());
         let sizes: BTreeMap<_, _> = contents.map(|it| (it.id, it.size)).collect();
+        let oldest = self.ordinary().min_by_key(|it| it.first_number());
         LogStatus {
             mount: mount.path.to_string(),
             layout: mount
@@ -145,11 +146,13 @@ impl WriteLog {
             degraded,
             unreadable,
             is_full: self.is_full(),
-            oldest: self.pending().next().map(|record| OldestRecord {
-                number: record.number,
-                path: record.path.clone(),
-                age_ms: now_ms.saturating_sub(record.since_ms),
-            }),
+            oldest: oldest
+                .or_else(|| self.pending().next())
+                .map(|record| OldestRecord {
+                    number: record.number,
+                    path: record.path.clone(),
+                    age_ms: now_ms.saturating_sub(record.since_ms),
+                }),
             blocked: self.header.blocked.as_ref().map(|(_, cause)| cause.clone()),
             conflicts: self.header.conflicts,
         }

@@ -241,6 +241,7 @@ impl WriteLog {
             written_ms: self.header.is_format_6.then_some(now_ms),
             is_direct: false,
             is_contested: false,
+            deferred_from: None,
         }
     }
 

@@ -20,6 +20,7 @@
 //! | `order` | their place in the order, and the records that they make needless |
 //! | `format_5` | the same for entries of the Raft log's format 5 |
 //! | `rules` | the rules for shipping, repair and release |
+//! | `refusal` | the way past a file that the store refuses for good |
 //! | `call` | the calls to the coordinators, and the status |
 //! | `validation` | the checks of an operation before it is proposed |
 
@@ -30,6 +31,7 @@ mod layout;
 mod log;
 mod order;
 mod record;
+mod refusal;
 mod rules;
 #[cfg(test)]
 mod tests;

@@ -48,6 +48,9 @@ pub struct Record {
     /// True if an earlier record of its path, or of a directory above, has ended in a conflict.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_contested: bool,
+    /// The number that it got at its commit, if a refusal has moved it to the end of the log since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deferred_from: Option<u64>,
 }
 
 /// The effect of a record on its path.
@@ -149,6 +152,16 @@ impl Record {
     /// Reports whether the record has yet to be shipped.
     pub const fn is_pending(&self) -> bool {
         matches!(self.state, RecordState::Waiting | RecordState::Claimed(_))
+    }
+
+    /// Returns the number that the record got at its commit.
+    pub fn first_number(&self) -> u64 {
+        self.deferred_from.unwrap_or(self.number)
+    }
+
+    /// Reports whether the record reaches the store only after the record `number`.
+    pub fn follows(&self, number: u64) -> bool {
+        number <= self.after && !self.concurrent.contains(&number)
     }
 
     /// Reports whether the record says only that the store has changed, and not how.

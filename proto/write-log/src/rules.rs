@@ -114,6 +114,16 @@ pub enum LogOp {
     },
     /// Names the mark by which nodes recognise the store, unless it has one.
     MarkStore(u64),
+    /// Lets shipping go on without a file or directory that the store refuses for good. It waits at
+    /// the end of the log, or counts as a conflict if it was removed since. New in format 7.
+    Refused {
+        /// The record.
+        number: u64,
+        /// The holder of the claim.
+        node: NodeId,
+        /// The error, for operators.
+        cause: String,
+    },
 }
 
 impl LogOp {
@@ -126,6 +136,7 @@ impl LogOp {
                 | Self::GiveUp { .. }
                 | Self::Adopt { .. }
                 | Self::MarkStore(_)
+                | Self::Refused { .. }
         )
     }
 }
@@ -208,6 +219,11 @@ impl WriteLog {
                 node,
                 cause,
             } => self.give_up(*number, *revision, *node, cause.as_deref(), now_ms)?,
+            LogOp::Refused {
+                number,
+                node,
+                cause,
+            } => self.refuse(*number, *node, cause, now_ms)?,
             LogOp::Adopt { id, place, node } => {
                 require(self.with_content(*id).any(|it| it.shards().is_some()))?;
                 self.set_holder(*id, *place, *node);
@@ -307,7 +323,7 @@ impl WriteLog {
         Ok(())
     }
 
-    fn ship(
+    pub(crate) fn ship(
         &mut self,
         number: u64,
         node: NodeId,
@@ -532,7 +548,7 @@ fn can_claim(record: &Record, revision: u64, node: NodeId, now_ms: u64) -> bool 
     }
 }
 
-const fn require(holds: bool) -> Result<(), LogRefusal> {
+pub(crate) const fn require(holds: bool) -> Result<(), LogRefusal> {
     if holds {
         Ok(())
     } else {

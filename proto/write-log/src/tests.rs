@@ -3,6 +3,7 @@
 
 mod format_6;
 mod model;
+mod refusal;
 
 use millpond_proto::{FileVersion, NodeId};
 

@@ -53,6 +53,7 @@ impl LogOp {
                 left: Some(left), ..
             } => check_version(left),
             Self::Failed { cause, .. }
+            | Self::Refused { cause, .. }
             | Self::GiveUp {
                 cause: Some(cause), ..
             } => check_text("the cause of a failure", cause),

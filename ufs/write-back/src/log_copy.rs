@@ -37,9 +37,16 @@ const LONG_FILE: u64 = 1 << 20;
 /// Number of shipped files whose version in the store is remembered.
 const MAX_SHIPPED: u64 = 20_000;
 
-/// Least time that a change takes beside others while shipping is behind: less than a request to a
+/// Time for which a change waits for others while shipping is behind: less than a request to a
 /// distant store.
 const GATHER_TIME: Duration = Duration::from_millis(20);
+
+/// Least time between two calls of a kind while many changes are under way. A call costs more CPU
+/// than a small file, so each should serve several.
+const CALL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Number of changes under way from which they are many.
+const MANY: usize = 8;
 
 type QueuedOp = (LogOp, oneshot::Sender<Option<LogRefusal>>);
 
@@ -60,6 +67,8 @@ pub struct LogCopy {
     sending: tokio::sync::Mutex<()>,
     /// The number of changes that this process has [begun](Self::begin).
     writers: AtomicUsize,
+    /// The time at which the changes that gather are committed.
+    gathered: Mutex<Instant>,
 }
 
 /// A change between its beginning and its commit.
@@ -72,11 +81,18 @@ pub(crate) struct Begun<'a> {
 }
 
 impl Begun<'_> {
-    /// Lets other writers begin, if shipping is behind. Only changes that overlap are shipped
-    /// together, so very fast commits would form long chains.
+    /// Waits for other writers, if shipping is behind, and goes on with all of them. Only changes
+    /// that overlap are shipped together, so very fast commits would form long chains.
     pub(crate) async fn gather(&self) {
         if self.log.writers.load(Ordering::Relaxed) > 1 && self.log.read(WriteLog::is_crowded) {
-            sleep_until(self.at + GATHER_TIME).await;
+            let until = {
+                let mut gathered = self.log.gathered.lock();
+                if *gathered < Instant::now() {
+                    *gathered = self.at + GATHER_TIME;
+                }
+                *gathered
+            };
+            sleep_until(until).await;
         }
     }
 }
@@ -100,6 +116,7 @@ impl LogCopy {
             queued: Mutex::default(),
             sending: tokio::sync::Mutex::default(),
             writers: AtomicUsize::new(0),
+            gathered: Mutex::new(Instant::now()),
         }
     }
 
@@ -129,7 +146,20 @@ impl LogCopy {
     /// # Errors
     /// No coordinator leads.
     pub async fn refresh(&self) -> Result<u64> {
+        self.refresh_after(Duration::ZERO).await
+    }
+
+    /// Does the same, and lets `interval` pass between the last question and a new one.
+    async fn refresh_after(&self, interval: Duration) -> Result<u64> {
         let asked = Instant::now();
+        if !interval.is_zero() {
+            let last = *self.refreshed.lock().await;
+            sleep_until(
+                last.filter(|at| *at <= asked)
+                    .map_or(asked, |at| at + interval),
+            )
+            .await;
+        }
         let mut refreshed = self.refreshed.lock().await;
         if refreshed.is_none_or(|started| started <= asked) {
             let started = Instant::now();
@@ -141,7 +171,10 @@ impl LogCopy {
 
     /// Refreshes the copy for a change that follows all which were acknowledged before the call.
     pub(crate) async fn begin(&self) -> Result<Begun<'_>> {
-        let head = self.refresh().await?;
+        let head = match self.writers.load(Ordering::Relaxed) >= MANY {
+            true => self.refresh_after(CALL_INTERVAL).await?,
+            false => self.refresh().await?,
+        };
         self.writers.fetch_add(1, Ordering::Relaxed);
         Ok(Begun {
             log: self,
@@ -152,7 +185,15 @@ impl LogCopy {
 
     /// Waits a moment for the next change.
     pub(crate) async fn poll(&self) -> Result<()> {
+        if self.ships_many() {
+            sleep(CALL_INTERVAL).await;
+        }
         self.sync(None, POLL_MS, Instant::now()).await
+    }
+
+    /// Reports whether it is the turn of many records, so that the next ones wait in any case.
+    fn ships_many(&self) -> bool {
+        self.read(|log| log.pending().nth(MANY).is_some_and(|it| log.is_turn_of(it)))
     }
 
     /// Changes the log. The copy is up to date afterwards, also if `op` is refused.
@@ -187,12 +228,19 @@ impl LogCopy {
     /// changes. Returns its refusal; `None` if the call has failed, or its sender has given up.
     async fn change_in_batch(&self, op: LogOp, asked: Instant) -> Option<Option<LogRefusal>> {
         let (reply, mut answer) = oneshot::channel();
+        let is_shipper = !matches!(op, LogOp::Append(_));
         self.queued.lock().push((op, reply));
         let _sending = tokio::select! {
             biased;
             refusal = &mut answer => return refusal.ok(),
             sending = self.sending.lock() => sending,
         };
+        if is_shipper && self.ships_many() {
+            sleep(CALL_INTERVAL).await;
+        } else {
+            // Changes that have gathered wake together.
+            tokio::task::yield_now().await;
+        }
         let queued = std::mem::take(&mut *self.queued.lock());
         let wanted = queued.into_iter().filter(|(_, reply)| !reply.is_closed());
         let (ops, replies): (Vec<_>, Vec<_>) = wanted.unzip();
@@ -218,7 +266,7 @@ impl LogCopy {
     /// Shipping is blocked, or no coordinator leads.
     pub async fn flush(&self) -> Result<()> {
         let head = self.refresh().await?;
-        self.ship_until(|log| log.high_water() >= head).await
+        self.ship_until(|log| log.has_shipped(head)).await
     }
 
     /// Has the present records shipped without delay, and waits until `is_done` holds.
@@ -230,18 +278,22 @@ impl LogCopy {
             return Ok(());
         }
         self.change(LogOp::Hurry(u64::MAX)).await?;
+        // Later records that pass a refused one are no progress.
+        let head = self.read(|log| log.header().head);
+        let awaited = |log: &WriteLog| {
+            let present = log.pending().find(|it| it.first_number() <= head);
+            present.or_else(|| log.pending().next()).cloned()
+        };
         let progress = |log: &WriteLog| {
-            (
-                log.pending().next().map(|it| it.number),
-                log.header().failures,
-            )
+            let first = awaited(log).map(|it| it.first_number());
+            (first, log.header().failures)
         };
         let ((mut first, mut failures), mut since) = (self.read(progress), Instant::now());
         while !self.read(&is_done) {
             let now = self.read(progress);
             // A long file makes progress as long as its shipper renews the lease and reports no failure.
             let claim = self.read(|log| {
-                let first = log.pending().next()?;
+                let first = awaited(log)?;
                 first.content().filter(|it| it.size >= LONG_FILE)?;
                 first.claim().cloned()
             });

@@ -6,22 +6,27 @@
 //! | `lease` | a shipper's claim on one record |
 //! | `shipment` | the way of one record into the store, and conflicts with other programs |
 //! | `sending` | the upload of a file from its shards |
-//! | `refusals` | the test of whether the store refuses one change for good |
+//! | `refusals` | changes that the store refuses for good |
+//! | `times` | the order of the times that an object store gives to files |
+//! | `packing` | short shards that are synced together |
 //! | `repair` | shards that are lost, damaged, or under another node's name |
 //! | `upkeep` | the release of shards |
 //! | `listings` | the last listings of directories, for outages of the store |
 
 mod lease;
 mod listings;
+mod packing;
 mod refusals;
 mod repair;
 mod schedule;
 mod sending;
 mod shipment;
+mod times;
 mod upkeep;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -38,10 +43,12 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::listings::Listings;
+use self::packing::Packer;
 use self::refusals::Refusals;
 use self::schedule::give_up;
 use crate::cluster::NodeCall;
 use crate::failure::{Failure, Result, blocking};
+use crate::shards::store::ShortShard;
 use crate::shards::{FIRST_SLOT, ShardId, piece_digest};
 use crate::shared_dir::has_mark;
 use crate::{Cluster, LogCopy, ShardStore, log_of};
@@ -67,7 +74,10 @@ pub struct WriteBackNode {
     me: NodeId,
     cluster: Arc<Cluster>,
     shards: Arc<ShardStore>,
+    packer: Arc<Packer>,
     listings: Mutex<HashMap<MountId, Listings>>,
+    /// The directory with a file of listings for each mount.
+    listings_dir: OnceLock<PathBuf>,
     /// The stores that shippers have open.
     stores: Mutex<HashMap<MountId, Weak<dyn Ufs>>>,
     /// KiB that shipping may hold in memory, and the number of mounts that have a share of them.
@@ -97,7 +107,9 @@ impl WriteBackNode {
             me,
             cluster,
             shards: Arc::new(shards),
+            packer: Arc::default(),
             listings: Mutex::default(),
+            listings_dir: OnceLock::new(),
             stores: Mutex::default(),
             memory: (
                 (memory >> 10).clamp(1 << 10, 1 << 20) as u32,
@@ -155,7 +167,16 @@ impl WriteBackNode {
                 blocking(move || shards.seal(mount, id, &label, digest)).await?
             }
             NodeCall::Put(id, label) => {
-                let piece = piece()?;
+                let (piece, _under_way) = (piece()?, self.packer.enter());
+                let short = ShortShard {
+                    mount,
+                    id,
+                    label: label.clone(),
+                    piece: piece.bytes.clone(),
+                };
+                if self.put_in_pack(short).await {
+                    return Ok(Bytes::new());
+                }
                 let digest = piece_digest(FIRST_SLOT, &piece.checksums);
                 self.write_piece(mount, id, FIRST_SLOT, piece).await?;
                 blocking(move || shards.seal(mount, id, &label, digest)).await?;
@@ -242,9 +263,9 @@ impl WriteBackNode {
             }
             let shipped = wanted.values().flatten().count().max(1);
             self.memory.1.store(shipped as u32, Ordering::Relaxed);
-            self.listings
-                .lock()
-                .retain(|id, _| matches!(wanted.get(id), Some(Some(_))));
+            self.retain_listings(|id| {
+                routing.is_none() || matches!(wanted.get(&id), Some(Some(_)))
+            });
             self.stores
                 .lock()
                 .retain(|_, store| store.strong_count() > 0);

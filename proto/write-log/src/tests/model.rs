@@ -1,6 +1,7 @@
 //! Writers and shippers in a random order, compared with a map of files. Requests arrive late or
 //! twice, answers are lost, and shippers die between any two steps. Nodes leave, so that writers go
-//! to the store itself, and the store fails, so that readers have only the log.
+//! to the store itself, and the store fails, so that readers have only the log, or it refuses
+//! one file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +44,9 @@ struct World {
     is_store_down: bool,
     /// Too few nodes are in service for shards.
     lacks_nodes: bool,
+    /// The path that the store refuses, and the number of times that others have passed it.
+    refused: Option<&'static str>,
+    deferrals: u64,
 }
 
 impl World {
@@ -65,6 +69,8 @@ impl World {
             begun: BTreeSet::new(),
             is_store_down: false,
             lacks_nodes: false,
+            refused: (is_format_6 && seed.is_multiple_of(3)).then_some(PATHS[seed as usize % 5]),
+            deferrals: 0,
         }
     }
 
@@ -251,7 +257,17 @@ impl World {
             };
             return self.log.apply(&op, self.now_ms).unwrap();
         }
-        if self.published.insert(number) {
+        if self.refused == Some(&record.path) && !self.log.is_dispensable(&record) {
+            let cause = "denied".to_owned();
+            let op = LogOp::Refused {
+                number,
+                node,
+                cause,
+            };
+            self.deferrals += u64::from(self.log.apply(&op, self.now_ms).is_ok());
+            return;
+        }
+        if self.published.insert(record.first_number()) {
             self.publish(&record);
             self.begun.insert(record.commit);
             self.check_order(&record);
@@ -292,7 +308,14 @@ impl World {
                 || self.begun.contains(&commit)
                 || self.log.pending().all(|it| it.commit != commit)
         };
-        for path in PATHS {
+        // After a refusal, only a file in the root is sure to follow other directories.
+        let dir = match record.path.split_once('/') {
+            _ if self.deferrals == 0 => "",
+            Some((dir, _)) => dir,
+            None if record.change == Change::SetAttributes => &record.path,
+            None => "",
+        };
+        for path in PATHS.into_iter().filter(|path| path.starts_with(dir)) {
             let writes = |commit: u64| {
                 let records = &self.intents[commit as usize].append.commit.records;
                 records.iter().any(|it| it.path == path)
@@ -352,7 +375,7 @@ impl World {
 #[test]
 fn the_bucket_keeps_the_order_and_ends_equal_to_the_model() {
     let seeds = std::env::var_os("MILLPOND_TEST_SEEDS").and_then(|it| it.to_str()?.parse().ok());
-    let mut acknowledged = 0;
+    let (mut acknowledged, mut deferrals) = (0, 0);
     for seed in 0..seeds.unwrap_or(300) {
         println!("seed {seed}");
         let mut world = World::new(seed);
@@ -361,7 +384,8 @@ fn the_bucket_keeps_the_order_and_ends_equal_to_the_model() {
         }
         let snapshot = serde_json::to_vec(&world.log).unwrap();
         assert_eq!(world.log, serde_json::from_slice(&snapshot).unwrap());
-        world.is_store_down = false;
+        (world.is_store_down, world.refused) = (false, None);
+        deferrals += world.deferrals;
         for _ in 0..100 * world.log.backlog() {
             world.run_shipper();
         }
@@ -371,4 +395,5 @@ fn the_bucket_keeps_the_order_and_ends_equal_to_the_model() {
         acknowledged += world.model.len() as u64;
     }
     assert!(acknowledged > 10 * seeds.unwrap_or(300));
+    assert!(deferrals >= seeds.unwrap_or(300) / 100, "{deferrals}");
 }

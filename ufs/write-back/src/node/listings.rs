@@ -1,20 +1,24 @@
 //! The last listings of a mount's directories, with which saving goes on while the store is down.
 //!
 //! A node lists the first directories of a mount at its start, and later those that get records. It
-//! keeps them up to date from the shipped records.
+//! keeps them up to date from the shipped records, and on its disk for a restart during an outage.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use millpond_proto::MountId;
+use millpond_proto::wire::query::{decode, encode};
 use millpond_ufs::{Metadata, UfsEntry};
-use millpond_write_log::{Change, Record, RecordState, WriteLog, ancestors};
+use millpond_write_log::{Change, LogPosition, Record, RecordState, WriteLog, ancestors};
 use tokio::time::{Instant, sleep};
 
 use super::{Shipper, TICK, WriteBackNode};
 use crate::details::{Amendment, metadata_of, stored_version};
-use crate::failure::{Result, if_found};
+use crate::failure::{Result, blocking, if_found};
 use crate::overlay::{below, split};
 use crate::shared_dir::check_mark;
 
@@ -28,21 +32,63 @@ const MAX_TOTAL: usize = 50_000;
 /// Age at which a directory that gets a record is listed again.
 const MAX_AGE: Duration = Duration::from_secs(600);
 
+/// The first byte of a file with listings. A file with another is ignored.
+const FORMAT: u8 = 1;
+
+/// Pause after saving the listings, as a multiple of the time that it took.
+const SAVE_PAUSE: u32 = 50;
+
 type Entries = BTreeMap<String, Metadata>;
+
+/// A file with listings, as postcard: format, position of the log, high-water mark, directories.
+type Saved = (u8, LogPosition, u64, Vec<(String, Entries)>);
 
 /// The listings of one mount.
 #[derive(Debug, Default)]
 pub(super) struct Listings {
     /// The time of each listing, and its entries unless there were too many.
     dirs: BTreeMap<String, (Instant, Option<Entries>)>,
-    /// The revision and the high-water mark of the log up to which they are updated.
-    revision: u64,
+    /// The position and the high-water mark of the log up to which they are updated.
+    position: LogPosition,
     high_water: u64,
     /// Directories that have got records.
     used: BTreeSet<String>,
+    /// True if the disk has older listings.
+    is_unsaved: bool,
 }
 
 impl Listings {
+    fn to_bytes(&self) -> Result<Vec<u8>> {
+        let dirs = self.dirs.iter();
+        let dirs = dirs.filter_map(|(dir, (_, entries))| Some((dir, entries.as_ref()?)));
+        Ok(encode(&(
+            FORMAT,
+            self.position,
+            self.high_water,
+            Vec::from_iter(dirs),
+        ))?)
+    }
+
+    /// Returns saved listings. They are listed again as soon as the store answers.
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (FORMAT, position, high_water, dirs) = decode::<Saved>(bytes).ok()? else {
+            return None;
+        };
+        let at = Instant::now()
+            .checked_sub(MAX_AGE)
+            .unwrap_or_else(Instant::now);
+        Some(Self {
+            used: dirs.iter().map(|(dir, _)| dir.clone()).collect(),
+            dirs: dirs
+                .into_iter()
+                .map(|(dir, entries)| (dir, (at, Some(entries))))
+                .collect(),
+            position,
+            high_water,
+            is_unsaved: false,
+        })
+    }
+
     /// Returns the entries of `dir`, or only `name`: `Some(None)` if it does not exist, and `None`
     /// if that is not known.
     pub(super) fn entries(&self, dir: &str, name: Option<&str>) -> Option<Option<Vec<UfsEntry>>> {
@@ -72,6 +118,7 @@ impl Listings {
         if path.is_empty() {
             return;
         }
+        self.is_unsaved = true;
         if self.dirs.remove(path).is_some() {
             self.dirs.retain(|dir, _| below(path, dir).is_none());
         }
@@ -100,11 +147,17 @@ impl Listings {
     }
 
     fn follow(&mut self, log: &WriteLog) {
-        if log.header().low_water > self.high_water {
-            // Records were released unseen.
-            self.used.extend(std::mem::take(&mut self.dirs).into_keys());
+        let position = log.header().position;
+        if position.log == 0 {
+            return;
         }
-        let changed = log.changed_since(self.revision);
+        if position.log != self.position.log || log.header().low_water > self.high_water {
+            // Records were lost, or released unseen.
+            self.used.extend(std::mem::take(&mut self.dirs).into_keys());
+            self.position.revision = 0;
+        }
+        self.is_unsaved |= log.high_water() != self.high_water;
+        let changed = log.changed_since(self.position.revision);
         for record in changed.filter(|record| !record.is_upload_part()) {
             for dir in ancestors(&record.path).chain([""]) {
                 if !self.used.contains(dir) {
@@ -122,7 +175,7 @@ impl Listings {
                 later.into_iter().rev().for_each(|it| self.apply(it));
             }
         }
-        (self.revision, self.high_water) = (log.header().position.revision, log.high_water());
+        (self.position, self.high_water) = (position, log.high_water());
     }
 
     /// Notes the effect of a shipped `record`.
@@ -187,6 +240,45 @@ impl Listings {
 }
 
 impl WriteBackNode {
+    /// Keeps the last listings of stores in `dir`, and reads those that are there. It blocks.
+    pub fn keep_listings_in(&self, dir: PathBuf) {
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let mount = entry.file_name().to_str().and_then(|it| it.parse().ok());
+            let bytes = self.shards.read_file(&entry.path()).ok();
+            let listings = bytes.and_then(|bytes| Listings::from_bytes(&bytes));
+            self.listings
+                .lock()
+                .extend(mount.map(MountId).zip(listings));
+        }
+        self.listings_dir.get_or_init(|| dir);
+    }
+
+    fn listings_file(&self, mount: MountId) -> Option<PathBuf> {
+        Some(self.listings_dir.get()?.join(mount.0.to_string()))
+    }
+
+    /// Drops the listings of the mounts that are not `wanted`.
+    pub(super) fn retain_listings(&self, wanted: impl Fn(MountId) -> bool) {
+        self.listings.lock().retain(|mount, _| {
+            if let Some(file) = self.listings_file(*mount).filter(|_| !wanted(*mount)) {
+                let _ = fs::remove_file(file);
+            }
+            wanted(*mount)
+        });
+    }
+
+    /// Writes the listings of `mount` to the disk if they have changed.
+    async fn save_listings(&self, mount: MountId) -> Result<()> {
+        let bytes = self.with_listings(mount, |listings| {
+            std::mem::take(&mut listings.is_unsaved).then(|| listings.to_bytes())
+        });
+        let (Some(bytes), Some(file)) = (bytes.transpose()?, self.listings_file(mount)) else {
+            return Ok(());
+        };
+        let shards = Arc::clone(&self.shards);
+        blocking(move || shards.write_file(&file, &bytes)).await
+    }
+
     /// Runs `work` on the listings of `mount`, with all shipped records that this node knows.
     pub(super) fn with_listings<T>(
         &self,
@@ -234,7 +326,16 @@ impl Shipper {
                 }
             }
         };
-        tokio::join!(follow, list);
+        let save = async {
+            loop {
+                let began = Instant::now();
+                if let Err(error) = node.save_listings(mount).await {
+                    tracing::debug!(%error, "the last listings will not outlast a restart");
+                }
+                sleep((SAVE_PAUSE * began.elapsed()).clamp(TICK / 4, 10 * TICK)).await;
+            }
+        };
+        tokio::join!(follow, list, save);
     }
 
     /// Lists `dir` in the store, and returns its subdirectories.
@@ -267,7 +368,7 @@ impl Shipper {
                 ),
             );
             // Records that were shipped during the listing are applied again.
-            listings.revision = revision;
+            (listings.position.revision, listings.is_unsaved) = (revision, true);
             listings.trim();
         });
         Ok(subdirs)

@@ -1,15 +1,26 @@
-//! Tells a change that the store refuses for good from a store or node that can change nothing.
+//! Tells a change that the store refuses for good from a store or node that can change nothing, and
+//! keeps such a change from stopping the others.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_proto::{ErrorKind, Refusal};
-use millpond_ufs::{Attributes, Ufs};
+use millpond_ufs::{Attributes, Metadata, Ufs};
+use millpond_write_log::{Change, LogOp, Record, RecordState, WriteLog};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::failure::Failure;
+use super::Shipper;
+use super::schedule::cause_of;
+use super::shipment::{Shipment, is_expected};
+use crate::failure::{Failure, Result, if_found};
+use crate::overlay::{below, split};
+
+/// Most refused removals with which a later one is compared. Markers are removed first.
+const MAX_COMPARED: usize = 4;
 
 /// Time for which the refusals of a record must last. The other nodes try meanwhile.
 const REFUSAL_TIME: Duration = Duration::from_secs(5);
@@ -33,21 +44,124 @@ struct Recent {
     streak: Option<(u32, Instant)>,
 }
 
-impl Refusals {
-    /// Reports whether `error` is a refusal of the record `number` that has lasted, although `store`
-    /// has taken new files all the time. Each refusal costs a trial upload.
-    pub(super) async fn is_final(&self, store: &dyn Ufs, number: u64, error: &Failure) -> bool {
+impl Shipper {
+    /// Lets shipping go on without the record of `shipment`, if `error` is a refusal that has lasted
+    /// although the store has taken new files all the time. Each refusal costs a trial upload.
+    pub(super) async fn pass_if_refused(
+        &self,
+        shipment: &Shipment<'_>,
+        error: Failure,
+    ) -> Result<()> {
+        let (record, node) = (shipment.record, self.node.me);
         let is_refusal = matches!(
             error.kind(),
             ErrorKind::Denied | ErrorKind::Invalid | ErrorKind::Unsupported
         ) || error.refusal() == Some(Refusal::InUse);
-        if !is_refusal || !matches!(error, Failure::Store(_)) {
-            return false;
+        let (is_dispensable, is_first) = self.log.read(|log| {
+            let first = log.pending().next().map(|it| it.number);
+            let is_dispensable = log.is_turn_of(record) && log.is_dispensable(record);
+            (is_dispensable, first == Some(record.number))
+        });
+        if !is_refusal || !matches!(error, Failure::Store(_)) || !(is_dispensable || is_first) {
+            return Err(error);
         }
-        let is_writable = takes_files(store).await;
-        self.0.lock().note(number, is_writable, Instant::now())
+        let (is_writable, now) = (takes_files(&*self.store).await, Instant::now());
+        let (recent, key) = (&self.refusals.0, record.first_number());
+        let may_pass = match is_dispensable {
+            true => recent.lock().note(key, is_writable, now),
+            false => {
+                let has_lasted = recent.lock().has_lasted(key, is_writable, now);
+                has_lasted && self.log.read(|log| log.holds_up_others(record))
+            }
+        };
+        if !may_pass {
+            return Err(error);
+        }
+        // A long file is refused before it is claimed.
+        shipment.lease.renew().await?;
+        tracing::warn!(path = record.path, %error, "the store refuses a change for good: others go on");
+        let (number, cause) = (record.number, cause_of(node, record, &error));
+        let op = match record.change {
+            Change::Put(_) | Change::MakeDir => LogOp::Refused {
+                number,
+                node,
+                cause,
+            },
+            _ => LogOp::Shipped {
+                number,
+                node,
+                left: None,
+            },
+        };
+        self.log.change(op).await
     }
+}
 
+impl Shipment<'_> {
+    /// Reports whether the file `there`, which the record removes, has to stay: the store has kept
+    /// a later one that was removed before it, such as the `DONE` file of its checkpoint.
+    pub(super) async fn is_vouched_for(&self, there: &Metadata) -> Result<bool> {
+        let log = &self.shipper.log;
+        // The order in which a renamed directory's files appear: stores keep whole seconds, and
+        // markers are small.
+        let age = |path: &str, file: &Metadata| {
+            let number = log.read(|log| {
+                let mut puts = log.history(path).filter(|it| it.content().is_some());
+                let shipped = puts.find(|it| matches!(it.state, RecordState::Shipped(_)));
+                shipped.map(|it| it.first_number())
+            });
+            (number, file.mtime, Reverse(file.size))
+        };
+        for removal in log.read(|log| failed_removals(log, self.record)) {
+            if let Some(kept) = if_found(self.store.stat(&removal.path).await)?
+                && is_expected(&log.read(|log| log.expected(&removal)), &kept)
+                && age(&removal.path, &kept) > age(&self.record.path, there)
+            {
+                let (path, kept) = (&self.record.path, &removal.path);
+                tracing::warn!(
+                    path,
+                    kept,
+                    "a file stays, since the store keeps one that may rely on it"
+                );
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Returns the removals that the writer of `record` took for done, but that were given up: those in
+/// its directory, or in one above other than the root.
+fn failed_removals(log: &WriteLog, record: &Record) -> Vec<Arc<Record>> {
+    if log.header().conflicts == 0 {
+        return Vec::new();
+    }
+    let has_failed = |it: &&Arc<Record>| {
+        let is_near = || match split(&it.path).0 {
+            "" => !record.path.contains('/'),
+            dir => below(dir, &record.path).is_some(),
+        };
+        let is_deferred = || {
+            let mut later = log
+                .history(&it.path)
+                .take_while(|later| later.number > it.number);
+            later.any(|later| later.commit == it.commit)
+        };
+        matches!(it.change, Change::Remove | Change::RemoveMember)
+            && it.state == RecordState::Skipped
+            && record.written_ms.is_some_and(|at| at < it.since_ms)
+            && is_near()
+            && !is_deferred()
+    };
+    let earlier = log.records().take_while(|it| it.number <= record.after);
+    earlier
+        .filter(has_failed)
+        .take(MAX_COMPARED)
+        .cloned()
+        .collect()
+}
+
+impl Refusals {
     /// Notes that the store has made a change that could have been given up.
     pub(super) fn end_streak(&self) {
         self.0.lock().streak = None;
@@ -55,8 +169,8 @@ impl Refusals {
 }
 
 impl Recent {
-    /// Notes a refusal of the record `number`, and reports whether it is final.
-    fn note(&mut self, number: u64, is_writable: bool, now: Instant) -> bool {
+    /// Notes a refusal of the record `number`, and reports whether its refusals have lasted.
+    fn has_lasted(&mut self, number: u64, is_writable: bool, now: Instant) -> bool {
         if !is_writable {
             // When the store works again, its first refusal is not final.
             *self = Self::default();
@@ -65,9 +179,15 @@ impl Recent {
         self.series.retain(|_, (_, last)| now - *last < MEMORY);
         let (first, last) = self.series.entry(number).or_insert((now, now));
         *last = now;
+        now - *first >= REFUSAL_TIME
+    }
+
+    /// Notes a refusal of the dispensable record `number`, and reports whether it is final.
+    fn note(&mut self, number: u64, is_writable: bool, now: Instant) -> bool {
+        let has_lasted = self.has_lasted(number, is_writable, now);
         let streak = self.streak.filter(|(_, at)| now - *at < MEMORY);
         let streak = streak.map_or(0, |(count, _)| count);
-        let is_final = now - *first >= REFUSAL_TIME || streak >= STREAK;
+        let is_final = has_lasted || streak >= STREAK;
         if is_final {
             self.streak = Some((streak.saturating_add(1), now));
         }

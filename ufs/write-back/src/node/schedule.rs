@@ -65,7 +65,11 @@ impl Shipper {
                 });
                 let helpers = LazyCell::new(|| self.helpers(log, now_ms));
                 for record in log.pending().take(LOOKAHEAD) {
-                    if running.contains_key(&record.number) || !log.is_due(record, now_ms) {
+                    let claim = record.claim().filter(|claim| claim.holds(now_ms));
+                    if claim.is_some_and(|claim| claim.node != self.node.me)
+                        || running.contains_key(&record.number)
+                        || !log.is_due(record, now_ms)
+                    {
                         continue;
                     }
                     let is_long = record
@@ -78,6 +82,7 @@ impl Shipper {
                                 && (!is_long
                                     || running.values().filter(|it| **it).count() < MAX_UPLOADS)
                                 && can_start_ahead(log, record, is_long)
+                                && (!is_long || self.can_get_own_second(log, record))
                         }
                     };
                     let waited = stalled
@@ -228,8 +233,7 @@ pub(super) async fn give_up(log: &LogCopy, record: &Record, me: NodeId, failure:
     };
     let cause = failure.map(|error| {
         tracing::warn!(number, path = record.path, %error, "cannot ship a record yet");
-        let cause = format!("{me} cannot ship {}: {error}", record.path);
-        cause.chars().take(MAX_CAUSE).collect()
+        cause_of(me, record, error)
     });
     let op = LogOp::GiveUp {
         number,
@@ -239,6 +243,12 @@ pub(super) async fn give_up(log: &LogCopy, record: &Record, me: NodeId, failure:
     };
     // Otherwise the claim ends with its lease.
     let _ = log.change(op).await;
+}
+
+/// Returns the text by which `status` names the `error` of the node `me`.
+pub(super) fn cause_of(me: NodeId, record: &Record, error: &Failure) -> String {
+    let cause = format!("{me} cannot ship {}: {error}", record.path);
+    cause.chars().take(MAX_CAUSE).collect()
 }
 
 /// Reports whether `record` can be claimed, and its file be sent if it `is_long`, while earlier

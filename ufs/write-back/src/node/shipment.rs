@@ -53,42 +53,16 @@ impl Shipper {
         };
         let left = Box::pin(shipment.run()).await;
         shipment.abort_upload().await;
-        let number = record.number;
-        let is_dispensable = log.read(|log| is_dispensable(log, record));
         let left = match left {
-            Ok(Some(left)) if is_dispensable => {
-                self.refusals.end_streak();
-                Some(left)
-            }
-            Err(error) if is_dispensable => {
-                if !Box::pin(self.refusals.is_final(&*self.store, number, &error)).await {
-                    return Err(error);
-                }
-                // A long file is refused before it is claimed.
-                shipment.lease.renew().await?;
-                tracing::warn!(path = record.path, %error, "the store refuses a change for good: it counts as a conflict");
-                None
-            }
-            left => left?,
+            Ok(left) => left,
+            Err(error) => return Box::pin(self.pass_if_refused(&shipment, error)).await,
         };
+        if left.is_some() && log.read(|log| log.is_dispensable(record)) {
+            self.refusals.end_streak();
+        }
+        let number = record.number;
         log.change(LogOp::Shipped { number, node, left }).await
     }
-}
-
-/// Reports whether `record` holds up later ones, although no data is lost without it.
-fn is_dispensable(log: &WriteLog, record: &Record) -> bool {
-    let is_gone = || {
-        log.latest(&record.path)
-            .is_some_and(|it| it.change.is_removal())
-    };
-    log.is_turn_of(record)
-        && match &record.change {
-            // The next record may remove the only object with these bytes.
-            Change::Put(content) if content.source.is_some() && content.shards.is_none() => false,
-            // It was removed or renamed since. A new name is then shipped from the shards.
-            Change::Put(_) | Change::MakeDir => is_gone(),
-            _ => true,
-        }
 }
 
 impl Shipment<'_> {
@@ -103,7 +77,10 @@ impl Shipment<'_> {
             .filter(|it| !may_be_done && it.source.is_none() && part_len(it).is_some());
         // A record stays unclaimed while the store is down, so that a rename can still replace it.
         match long {
-            Some(content) => _ = self.begin_upload(&record.path, content).await?,
+            Some(content) => {
+                self.shipper.wait_for_own_second(record).await;
+                self.begin_upload(&record.path, content).await?;
+            }
             None => self.lease.renew().await?,
         }
         let work = async {
@@ -122,6 +99,9 @@ impl Shipment<'_> {
                 log.is_turn_of(record) || long.is_none() && log.header().blocked.is_some()
             };
             let _ = log.subscribe().wait_for(is_over).await;
+            if long.is_none() {
+                self.shipper.wait_for_own_second(record).await;
+            }
             // Meanwhile it may have been discarded, or have learnt the version of its source.
             let me = self.shipper.node.me;
             let now = log.read(|log| {
@@ -379,6 +359,7 @@ impl Shipment<'_> {
         let removal = match if_found(self.store.stat(path).await)? {
             None => return Ok(Some(Expected::Absent)),
             Some(there) if !is_expected(expected, &there) => return Ok(None),
+            Some(there) if Box::pin(self.is_vouched_for(&there)).await? => return Ok(None),
             Some(_) if self.record.change == Change::Remove => self.store.remove(path),
             Some(_) => self.store.remove_member(path),
         };
@@ -506,7 +487,7 @@ impl Shipment<'_> {
 }
 
 /// Reports whether the file or link `there` is the one that a record means to replace.
-fn is_expected(expected: &Expected, there: &Metadata) -> bool {
+pub(super) fn is_expected(expected: &Expected, there: &Metadata) -> bool {
     match (expected, &there.version) {
         _ if there.is_directory() => false,
         (Expected::Version(expected), Some(version)) => is_same_content(expected, version),

@@ -110,12 +110,13 @@ impl Ufs for WriteBackUfs {
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError> {
         let Some(id) = self.content_of(path, version).filter(|_| !range.is_empty()) else {
-            return self.store.read(path, version, range).await;
+            return self
+                .unless_bare(self.store.read(path, version, range).await)
+                .await;
         };
-        let pieces = self
-            .read_content(path, id, range)
-            .await
-            .map_err(self.error_of(UfsOp::Read, path))?;
+        let pieces = self.read_content(path, id, range).await;
+        let pieces = pieces.map_err(self.error_of(UfsOp::Read, path));
+        let pieces = self.unless_bare(pieces).await?;
         let uri = self.object_uri(path);
         Ok(pieces
             .map_err(move |failure| failure.of_call(UfsOp::Read, uri.clone()))
@@ -129,7 +130,8 @@ impl Ufs for WriteBackUfs {
         choose: RangeChooser<'_>,
     ) -> Result<Option<(Range<u64>, ByteStream)>, UfsError> {
         if self.content_of(path, version).is_none() {
-            return self.store.read_chosen(path, version, choose).await;
+            let read = self.store.read_chosen(path, version, choose).await;
+            return self.unless_bare(read).await;
         }
         choose_and_read(self, path, version, choose).await
     }
@@ -157,8 +159,8 @@ impl Ufs for WriteBackUfs {
     }
 
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {
-        self.with_fresh_log(UfsOp::ReadLink, path, self.link_target(path))
-            .await
+        let target = self.with_fresh_log(UfsOp::ReadLink, path, self.link_target(path));
+        self.unless_bare(target.await).await
     }
 
     async fn check_name(&self, path: &str) -> Result<(), UfsError> {

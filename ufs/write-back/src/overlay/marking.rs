@@ -1,10 +1,11 @@
-//! A writer's proof that it has the shared directory, and not the bare mount point.
+//! A host's proof that it has the shared directory, and not the bare mount point.
 
 use std::time::Duration;
 
 use futures::future::{join_all, ready};
 use millpond_proto::ErrorKind;
 use millpond_proto::wire::query::decode;
+use millpond_ufs::{UfsError, UfsOp};
 use millpond_write_log::LogOp;
 use tokio::time::timeout;
 
@@ -47,12 +48,47 @@ impl WriteBackUfs {
         let Some(id) = self.named_mark().filter(|id| marks.found != Some(*id)) else {
             return Ok(());
         };
-        match self.ask(has_mark(store, id), ready(Some(()))).await {
+        match self
+            .ask_unchecked(has_mark(store, id), ready(Some(())))
+            .await
+        {
             Answer::Store(Ok(true)) => marks.found = Some(id),
             Answer::Store(Ok(false)) => return Err(lacks_mark(store, id)),
             Answer::Store(Err(_)) | Answer::LastKnown(()) => {}
         }
         Ok(())
+    }
+
+    /// Fails if the store lacks the mark that the log names, since its answers would be wrong.
+    pub(super) async fn check_readable(&self) -> Result<(), UfsError> {
+        let (store, Some(id)) = (&*self.store, self.named_mark()) else {
+            return Ok(());
+        };
+        let has_it = Box::pin(has_mark(store, id)).await;
+        if has_it.unwrap_or_else(|error| error.kind() != ErrorKind::NotFound) {
+            return Ok(());
+        }
+        // The clients of a node ask their own share then. For other hosts the store is down.
+        let kind = match self.cluster.me() {
+            Some(_) => ErrorKind::Internal,
+            None => ErrorKind::Unavailable,
+        };
+        let cause = lacks_mark(store, id).to_string();
+        Err(UfsError::new(kind, UfsOp::Stat, store.uri(), cause))
+    }
+
+    /// Returns the result of a `read`, whose file may be missing only because the share is.
+    pub(super) async fn unless_bare<T>(&self, read: Result<T, UfsError>) -> Result<T, UfsError>
+    where
+        T: Send,
+    {
+        if read
+            .as_ref()
+            .is_err_and(|error| !error.kind().is_transient())
+        {
+            self.check_readable().await?;
+        }
+        read
     }
 
     fn named_mark(&self) -> Option<u64> {

@@ -33,6 +33,19 @@ impl WriteBackUfs {
         question: impl Future<Output = Result<T, UfsError>>,
         last_known: impl Future<Output = Option<K>>,
     ) -> Answer<T, K> {
+        let question = Box::pin(async {
+            self.check_readable().await?;
+            question.await
+        });
+        self.ask_unchecked(question, last_known).await
+    }
+
+    /// Does the same also if the store is the bare mount point of a share.
+    pub(super) async fn ask_unchecked<T: Send, K>(
+        &self,
+        question: impl Future<Output = Result<T, UfsError>>,
+        last_known: impl Future<Output = Option<K>>,
+    ) -> Answer<T, K> {
         let (mut question, mut failure) = (pin!(question), None);
         if !self.is_store_down() {
             let answer = timeout(ANSWER_TIMEOUT, &mut question).await;

@@ -9,16 +9,28 @@
 //!    8  its CRC32C; or the nonce (12 bytes) and the tag (16 bytes) of AES-256-GCM
 //! 4096  the piece, up to 1 MiB
 //! ```
+//!
+//! Short shards that arrive together share a *pack*, with a hard link for each. Its pieces follow
+//! their headers after 36 bytes.
+//!
+//! ```text
+//!    0  "MPP1"
+//!    4  length and CRC32C of the index, u32 little-endian each
+//!   12  the index as postcard: each shard, with the offsets of its two slots from the index's end
+//! ```
+//!
+//! The shards of `ec://` begin with "MPS1", too, but are another format.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::num::NonZeroU64;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use aws_lc_rs::aead::{Aad, LessSafeKey, Nonce};
 use bytes::Bytes;
 use millpond_disk::wait_for_room;
 use millpond_proto::checksum::crc32c;
-use millpond_proto::wire::query::decode;
+use millpond_proto::wire::query::{decode, encode};
 use millpond_proto::{ErrorKind, MountId};
 use rustix::fs::{Advice, fadvise};
 
@@ -36,6 +48,15 @@ const ENCRYPTED: &[u8] = b"MPE1";
 const NONCE: usize = 12;
 const TAG: usize = 16;
 
+const PACK: &[u8] = b"MPP1";
+
+/// Bytes before a pack's index, and before each of its pieces.
+const PACK_HEADER: usize = 12;
+const PIECE_HEADER: usize = 8 + NONCE + TAG;
+
+/// The shards of a pack, and the offsets of their slots.
+type PackIndex = Vec<(ShardId, [u64; 2])>;
+
 /// An open shard.
 #[derive(Debug)]
 pub(crate) struct ShardFile<'a> {
@@ -47,31 +68,11 @@ pub(crate) struct ShardFile<'a> {
 
 impl ShardFile<'_> {
     pub(crate) fn write(&self, slot: u64, piece: &[u8]) -> Result<()> {
-        let len = (piece.len() as u32).to_le_bytes();
-        let mut encrypted;
-        let (header, piece) = match self.key {
-            None => ([PLAIN, &len, &crc32c(piece).to_le_bytes()].concat(), piece),
-            Some(key) => {
-                let nonce: [u8; NONCE] = rand::random();
-                encrypted = piece.to_vec();
-                let tag = key.seal_in_place_separate_tag(
-                    Nonce::assume_unique_for_key(nonce),
-                    self.position(slot),
-                    &mut encrypted,
-                );
-                let tag = tag.map_err(|_| {
-                    Failure::new(ErrorKind::Internal, "a shard cannot be encrypted")
-                })?;
-                (
-                    [ENCRYPTED, &len, &nonce, tag.as_ref()].concat(),
-                    &*encrypted,
-                )
-            }
-        };
+        let (header, piece) = protect(self.key, self.id, slot, piece)?;
         let start = slot * (HEADER + PIECE);
         wait_for_room(|| {
             self.file.write_all_at(&header, start)?;
-            self.file.write_all_at(piece, start + HEADER)
+            self.file.write_all_at(&piece, start + HEADER)
         })?;
         if piece.len() as u64 == PIECE {
             // This starts the disk's work, so that the final sync is short. Dirty pages stay cached.
@@ -86,26 +87,20 @@ impl ShardFile<'_> {
     }
 
     pub(crate) fn read(&self, slot: u64) -> Result<Bytes> {
-        let damaged = || {
-            Failure::new(
-                ErrorKind::Corrupt,
-                "the shard is damaged, or encrypted with another key",
-            )
-        };
-        let start = slot * (HEADER + PIECE);
-        let mut header = [0; 8 + NONCE + TAG];
+        let (start, gap) = self.locate(slot)?;
+        let mut header = [0; PIECE_HEADER];
         self.file.read_exact_at(&mut header, start)?;
         let len = u32::from_le_bytes([header[4], header[5], header[6], header[7]]).min(PIECE as u32)
             as usize;
         let mut piece = vec![0; len + TAG];
-        self.file.read_exact_at(&mut piece[..len], start + HEADER)?;
+        self.file.read_exact_at(&mut piece[..len], start + gap)?;
         match (&header[..4], self.key) {
             (PLAIN, _) if header[8..12] == crc32c(&piece[..len]).to_le_bytes() => {}
             (ENCRYPTED, Some(key)) => {
                 let (nonce, tag) = header[8..].split_at(NONCE);
                 piece[len..].copy_from_slice(tag);
                 let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged())?;
-                key.open_in_place(nonce, self.position(slot), &mut piece)
+                key.open_in_place(nonce, position(self.id, slot), &mut piece)
                     .map_err(|_| damaged())?;
             }
             _ => return Err(damaged()),
@@ -118,10 +113,94 @@ impl ShardFile<'_> {
         Ok(decode(&self.read(0)?)?)
     }
 
-    /// Returns the data that binds an encrypted piece to its slot.
-    fn position(&self, slot: u64) -> Aad<String> {
-        Aad::from(format!("{}.{}.{slot}", self.id.content, self.id.place))
+    /// Reports whether the file is a pack, or other names may mean it.
+    pub(crate) fn is_shared(&self) -> Result<bool> {
+        let mut magic = [0; PACK.len()];
+        let is_pack = self.file.read_exact_at(&mut magic, 0).is_ok() && magic == PACK;
+        Ok(is_pack || self.file.metadata()?.nlink() > 1)
     }
+
+    /// Returns the offset of `slot`, and the distance of its piece from there.
+    fn locate(&self, slot: u64) -> Result<(u64, u64)> {
+        let mut header = [0; PACK_HEADER];
+        self.file.read_exact_at(&mut header, 0)?;
+        if !header.starts_with(PACK) {
+            return Ok((slot * (HEADER + PIECE), HEADER));
+        }
+        let len = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
+        let mut index = vec![0; len.min(PIECE as u32) as usize];
+        self.file.read_exact_at(&mut index, PACK_HEADER as u64)?;
+        if header[8..] != crc32c(&index).to_le_bytes() {
+            return Err(damaged());
+        }
+        let own = decode::<PackIndex>(&index)?
+            .into_iter()
+            .find(|it| it.0 == self.id);
+        let offset = own.and_then(|(_, slots)| slots.get(slot as usize).copied());
+        let start = (PACK_HEADER + index.len()) as u64 + offset.ok_or_else(damaged)?;
+        Ok((start, PIECE_HEADER as u64))
+    }
+}
+
+/// Returns the bytes of a pack with `shards`, each with its label and its only piece.
+pub(crate) fn pack<'a>(
+    key: Option<&LessSafeKey>,
+    shards: impl Iterator<Item = (ShardId, &'a Label, &'a [u8])>,
+) -> Result<Vec<u8>> {
+    let (mut index, mut slots) = (PackIndex::new(), Vec::new());
+    for (id, label, piece) in shards {
+        let mut offsets = [0; 2];
+        for (slot, bytes) in [&encode(label)?, piece].into_iter().enumerate() {
+            let (mut header, bytes) = protect(key, id, slot as u64, bytes)?;
+            header.resize(PIECE_HEADER, 0);
+            offsets[slot] = slots.len() as u64;
+            slots.extend_from_slice(&header);
+            slots.extend_from_slice(&bytes);
+        }
+        index.push((id, offsets));
+    }
+    let index = encode(&index)?;
+    let [len, checksum] = [index.len() as u32, crc32c(&index)].map(u32::to_le_bytes);
+    Ok([PACK, &len, &checksum, &index, &slots].concat())
+}
+
+/// Returns the header of a slot, and its `piece` as it is stored.
+fn protect<'a>(
+    key: Option<&LessSafeKey>,
+    id: ShardId,
+    slot: u64,
+    piece: &'a [u8],
+) -> Result<(Vec<u8>, Cow<'a, [u8]>)> {
+    let len = (piece.len() as u32).to_le_bytes();
+    let Some(key) = key else {
+        return Ok((
+            [PLAIN, &len, &crc32c(piece).to_le_bytes()].concat(),
+            piece.into(),
+        ));
+    };
+    let (nonce, mut encrypted): ([u8; NONCE], _) = (rand::random(), piece.to_vec());
+    let tag = key.seal_in_place_separate_tag(
+        Nonce::assume_unique_for_key(nonce),
+        position(id, slot),
+        &mut encrypted,
+    );
+    let tag = tag.map_err(|_| Failure::new(ErrorKind::Internal, "a shard cannot be encrypted"))?;
+    Ok((
+        [ENCRYPTED, &len, &nonce, tag.as_ref()].concat(),
+        encrypted.into(),
+    ))
+}
+
+/// Returns the data that binds an encrypted piece to its slot.
+fn position(id: ShardId, slot: u64) -> Aad<String> {
+    Aad::from(format!("{}.{}.{slot}", id.content, id.place))
+}
+
+fn damaged() -> Failure {
+    Failure::new(
+        ErrorKind::Corrupt,
+        "the shard is damaged, or encrypted with another key",
+    )
 }
 
 /// Returns the name of a sealed shard.

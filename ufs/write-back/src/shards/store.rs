@@ -1,11 +1,13 @@
 //! The shards on a node's disk. Nothing here is evicted: only the log releases a sealed shard. All
 //! calls that touch the disk block.
 
+mod packs;
+
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -17,8 +19,10 @@ use millpond_net::block_client::VerifiedData;
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::wire::query::encode;
 use millpond_proto::{ErrorKind, MountId};
+use millpond_write_log::WriteId;
 use parking_lot::Mutex;
 
+pub(crate) use self::packs::ShortShard;
 use super::file::{HEADER, ShardFile, UNSEALED, file_name, parse_name};
 use super::{Label, PIECE, ShardId, Stripe, piece_digest};
 use crate::failure::{Failure, Result};
@@ -28,6 +32,12 @@ pub(crate) const WRITER_LEASE: Duration = Duration::from_secs(60);
 
 /// Highest slot. It allows shards of 64 TiB.
 const MAX_SLOT: u64 = 1 << 26;
+
+/// The id in files that are no shards, and only have their format.
+const NO_SHARD: ShardId = ShardId {
+    content: WriteId(0),
+    place: 0,
+};
 
 /// The settings of a [`ShardStore`].
 #[derive(Debug)]
@@ -146,8 +156,9 @@ impl ShardStore {
         if let Ok(other) = self.get(mount, id) {
             self.delete(mount, id, &mut other.lock());
         }
+        let metadata = entry.metadata()?;
         let shard = Shard {
-            bytes: entry.metadata()?.blocks() * 512,
+            bytes: metadata.blocks() * 512 / metadata.nlink().max(1),
             touched: Instant::now(),
             is_inherited: true,
             stage,
@@ -335,10 +346,13 @@ impl ShardStore {
 
     /// Replaces a damaged piece of a sealed shard. Its other pieces may be the last good ones.
     pub(crate) fn mend(&self, mount: MountId, id: ShardId, slot: u64, piece: &[u8]) -> Result<()> {
-        let file = OpenOptions::new()
-            .write(true)
-            .open(self.path(mount, id, ""))?;
-        let file = self.shard_file(file, id);
+        let path = self.path(mount, id, "");
+        let file = self.shard_file(OpenOptions::new().read(true).write(true).open(path)?, id);
+        if file.is_shared()? {
+            // It has no other piece, and is rebuilt in a file of its own.
+            self.delete(mount, id, &mut self.get(mount, id)?.lock());
+            return Ok(());
+        }
         file.write(slot, piece)?;
         Ok(file.file.sync_data()?)
     }
@@ -376,6 +390,26 @@ impl ShardStore {
                 self.delete(mount, id, &mut shard);
             }
         }
+    }
+
+    /// Replaces the file at `path` with `bytes`, which get the checksums or encryption of shards.
+    pub(crate) fn write_file(&self, path: &Path, bytes: &[u8]) -> Result<()> {
+        let (dir, new) = (path.parent().unwrap_or(path), path.with_extension("new"));
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let file = self.shard_file(File::create(&new)?, NO_SHARD);
+        for (slot, piece) in (0..).zip(bytes.chunks(PIECE as usize)) {
+            file.write(slot, piece)?;
+        }
+        file.file.sync_data()?;
+        Ok(fs::rename(new, path)?)
+    }
+
+    /// Returns the bytes of a file from [`write_file`](Self::write_file).
+    pub(crate) fn read_file(&self, path: &Path) -> Result<Vec<u8>> {
+        let file = self.shard_file(File::open(path)?, NO_SHARD);
+        let slots = 0..file.file.metadata()?.len().div_ceil(HEADER + PIECE);
+        let pieces: Result<Vec<_>> = slots.map(|slot| file.read(slot)).collect();
+        Ok(pieces?.concat())
     }
 
     fn of_mount(&self, mount: MountId) -> Vec<(ShardId, SharedShard)> {
@@ -437,21 +471,18 @@ fn missing() -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use aws_lc_rs::aead::{AES_256_GCM, UnboundKey};
-    use millpond_write_log::WriteId;
 
     use super::*;
     use crate::shards::target::with_checksums;
 
-    const MOUNT: MountId = MountId(1);
+    pub(super) const MOUNT: MountId = MountId(1);
     const ID: ShardId = ShardId {
         content: WriteId(7),
         place: 0,
     };
 
-    fn open(dir: &Path, encrypts: bool) -> io::Result<ShardStore> {
+    pub(super) fn open(dir: &Path, encrypts: bool) -> io::Result<ShardStore> {
         let key =
             encrypts.then(|| LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &[1; 32]).unwrap()));
         ShardStore::open(ShardConfig {
@@ -467,16 +498,19 @@ mod tests {
         piece_digest(1, &piece.checksums)
     }
 
-    fn seal(store: &ShardStore, digest: u64) -> Result<()> {
-        let label = Label {
+    pub(super) fn label() -> Label {
+        Label {
             log: 1,
             term: 0,
             written_ms: 0,
             path: "f".to_owned(),
             layout: "2".parse().unwrap(),
             parts: vec![(6, 1)],
-        };
-        store.seal(MOUNT, ID, &label, digest)
+        }
+    }
+
+    fn seal(store: &ShardStore, digest: u64) -> Result<()> {
+        store.seal(MOUNT, ID, &label(), digest)
     }
 
     #[test]

@@ -100,6 +100,35 @@ fn a_node_that_dies_during_a_write_is_replaced_before_close_returns() {
 }
 
 #[test]
+fn small_files_of_many_writers_share_packs_and_survive_the_death_of_their_nodes() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.block_shipping();
+    let (dir, root, mut saved) = (pond.shard_dir(NODES[0]), pond.at(""), Tree::new());
+    wait_for("shards that share a file", || {
+        let names = (saved.len()..saved.len() + 64).map(|number| number.to_string());
+        let files = Tree::from_iter(names.map(|name| (name.clone(), content(&name, 5000))));
+        std::thread::scope(|scope| {
+            for (name, bytes) in &files {
+                scope.spawn(|| save(root.join(&**name), bytes).unwrap());
+            }
+        });
+        saved.extend(files);
+        let mut shards = fs::read_dir(&dir).unwrap().flatten();
+        shards.any(|it| {
+            it.metadata()
+                .is_ok_and(|it| std::os::unix::fs::MetadataExt::nlink(&it) > 1)
+        })
+    });
+    for node in &NODES[..2] {
+        pond.kill_node(node);
+    }
+    pond.start_node(NODES[0]);
+    pond.assert_ships(&saved);
+}
+
+#[test]
 fn damaged_shards_are_neither_read_nor_shipped() {
     let Some(mut pond) = Fixture::start(3, "2+1") else {
         return;

@@ -142,7 +142,7 @@ fn a_writer_without_the_share_is_refused_whether_it_comes_first_or_later() {
 }
 
 #[test]
-fn a_refused_file_blocks_shipping_only_until_it_is_renamed_or_removed() {
+fn a_refused_file_holds_up_the_root_only_until_it_is_renamed_or_removed() {
     if !rustix::process::geteuid().is_root() {
         return millpond_s3_fixture::skip("a directory of another user needs root");
     }
@@ -161,6 +161,88 @@ fn a_refused_file_blocks_shipping_only_until_it_is_renamed_or_removed() {
     let left = tree_of(&[("theirs/", b""), ("model", b"1"), ("later", b"2")]);
     assert_same(&stored(&store), &left);
     assert_eq!(pond.log()["conflicts"], 1);
+}
+
+#[test]
+fn other_directories_pass_a_refused_file_and_its_marker_waits_with_it() {
+    let Some((pond, store)) = start() else {
+        return;
+    };
+    for dir in ["step", "step/rank", "other"] {
+        fs::create_dir(pond.at(dir)).unwrap();
+    }
+    pond.flush();
+    // Without the right to search it, nodes cannot make it writable for a moment either.
+    chmod(store.join("step/rank"), 0o600);
+    for path in ["step/rank/model", "step/DONE", "latest"] {
+        pond.run(&["fs", "touch", &format!("/data/{path}")]);
+    }
+    for path in ["other/first", "other/second"] {
+        save(pond.at(path), b"1").unwrap();
+        wait_for(path, || store.join(path).exists());
+    }
+    pond.wait_for_log("records", 3);
+    assert!(!store.join("step/DONE").exists() && !store.join("latest").exists());
+    assert!(
+        pond.log()["blocked"]
+            .to_string()
+            .contains("step/rank/model")
+    );
+
+    chmod(store.join("step/rank"), 0o755);
+    pond.flush();
+    assert!(store.join("step/rank/model").exists() && store.join("latest").exists());
+    assert_eq!(pond.log()["conflicts"], 0);
+}
+
+#[test]
+fn a_marker_that_the_store_keeps_keeps_the_files_before_it() {
+    let Some((pond, store)) = start() else {
+        return;
+    };
+    fs::create_dir_all(pond.at("step/rank")).unwrap();
+    for path in ["step/rank/model", "step/DONE", "step/rank/later"] {
+        save(pond.at(path), b"1").unwrap();
+    }
+    pond.flush();
+    chmod(store.join("step"), 0o555);
+    for path in ["step/DONE", "step/rank/model", "step/rank/later"] {
+        pond.run(&["fs", "rm", &format!("/data/{path}")]);
+    }
+    pond.flush();
+    let left = Vec::from_iter(stored(&store).into_keys());
+    assert_eq!(
+        left,
+        ["step/", "step/DONE", "step/rank/", "step/rank/model"]
+    );
+    chmod(store.join("step"), 0o755);
+}
+
+#[test]
+fn nodes_without_the_share_do_not_answer_for_it() {
+    if !rustix::process::geteuid().is_root() {
+        return millpond_s3_fixture::skip("a mount namespace needs root");
+    }
+    let Some((mut pond, store)) = start() else {
+        return;
+    };
+    fs::write(store.join("earlier"), b"stored").unwrap();
+    let mut saved = pond.save_checkpoint("step");
+    saved.insert("earlier".into(), b"stored".into());
+    pond.flush();
+    let bare = pond.path("bare");
+    fs::create_dir(&bare).unwrap();
+    for node in &NODES[..2] {
+        let script = r#"mount --bind "$1" "$2" && shift 2 && exec "$@""#;
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", script, "sh"]);
+        command.args([bare.as_path(), store.as_path(), Path::new(MILLPOND)]);
+        pond.kill_node(node);
+        pond.start_node_by(node, command, &[]);
+    }
+    pond.wait_for_service(2);
+    pond.run(&["fs", "refresh", "/data"]);
+    assert_same(&read_tree(&pond.mount("reader")), &saved);
 }
 
 #[test]

@@ -75,6 +75,56 @@ fn saving_goes_on_while_the_store_refuses_everything() {
 }
 
 #[test]
+fn saving_goes_on_after_all_nodes_have_restarted_during_an_outage() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    let mut saved = pond.save_checkpoint("first");
+    pond.flush();
+    for node in &NODES[..2] {
+        let dir = pond.path(node).join("listings");
+        wait_for("the saved listings", || {
+            let mut files = fs::read_dir(&dir).into_iter().flatten().flatten();
+            files.any(|file| file.path().extension().is_none())
+        });
+    }
+    pond.store.faults().fail_all(503);
+    for node in &NODES[..2] {
+        pond.kill_node(node);
+    }
+    for node in &NODES[..2] {
+        pond.start_node(node);
+    }
+    pond.wait_for_service(2);
+    let other = pond.mount("other");
+    save(other.join("first/more"), b"1").unwrap();
+    saved.insert("first/more".into(), b"1".into());
+    saved.extend(pond.save_checkpoint("second"));
+    pond.assert_ships(&saved);
+}
+
+#[test]
+fn files_of_different_seconds_keep_their_order_in_time_when_their_records_are_gone() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.block_shipping();
+    let names = ["short", "also short", "long", "also long", "last"];
+    let second = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    for name in names {
+        let len = if name.ends_with("long") { 9 * MIB } else { 1 };
+        save(pond.at(name), &content(name, len)).unwrap();
+        let then = second();
+        wait_for("the next second", || second() > then);
+    }
+    pond.flush();
+    pond.release_records("2");
+    let reader = pond.mount("reader");
+    let times = names.map(|name| fs::metadata(reader.join(name)).unwrap().modified().unwrap());
+    assert!(times.is_sorted_by(|one, next| one < next), "{times:?}");
+}
+
+#[test]
 fn a_save_after_the_write_of_another_program_replaces_it() {
     let Some(pond) = Fixture::start(2, "2") else {
         return;
