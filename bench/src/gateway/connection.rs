@@ -1,6 +1,6 @@
 //! A persistent HTTP/1.1 connection that sends prepared requests. It costs little, so that the server is what is measured.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, IoSlice, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -50,9 +50,11 @@ impl HttpConnection {
 
     /// Sends the request `head` with `body`, and reads the response, which must have no body.
     pub(super) fn put(&mut self, head: &str, body: &[u8]) -> Result<()> {
-        self.stream
-            .get_mut()
-            .write_all(&[head.as_bytes(), body].concat())?;
+        let mut rest = &mut [IoSlice::new(head.as_bytes()), IoSlice::new(body)][..];
+        while !rest.is_empty() {
+            let written = self.stream.get_mut().write_vectored(rest)?;
+            IoSlice::advance_slices(&mut rest, written);
+        }
         let status = self.next_line()?;
         ensure!(
             status.starts_with("HTTP/1.1 200"),

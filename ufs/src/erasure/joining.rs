@@ -52,7 +52,13 @@ impl ErasureStore {
         let joined = (self.lock_joined(&part.list, part.position, is_first)).await?;
         let staged = Staged::resume(self, joined.id, joined.files.clone(), part.position);
         let moved = async {
-            staged.append_from(source, 0..part.size).await?;
+            if let Err(fault) = staged.append_from(source, 0..part.size).await {
+                // Half a part would only keep the disks full.
+                let len = joined.len;
+                let cut = move |file: &Arc<DiskFile>| file.set_len(file.metadata()?.len().min(len));
+                self.writing(0).each(&joined.files, cut).await;
+                return Err(fault);
+            }
             staged.sync().await?;
             self.remove(&part.path, &Condition::Any).await
         };

@@ -56,7 +56,9 @@ pub(super) async fn move_part(
         }
         joined.require(part.position)?;
         let from = (&*part.path, &part.version);
-        upload::copy_range(root, from, 0..part.size, file, part.position)?;
+        upload::copy_range(root, from, 0..part.size, file, part.position)
+            // Half a part would only keep the disk full.
+            .inspect_err(|_| drop(file.resize(joined.len)))?;
         // A hole at the end was not copied.
         file.resize(end.max(joined.len))?;
         if root.is_durable() {

@@ -45,7 +45,9 @@ impl UnfinishedFile {
         attributes: &Attributes,
     ) -> Result<Self, UfsError> {
         leftovers::sweep_if_due(root);
-        let is_object = root.serves_objects() || (root.is_server() && attributes.headers.is_some());
+        // A cache node knows the files of gateways by their headers.
+        let has_headers = (attributes.headers.as_ref()).is_some_and(|it| !it.is_only_write_id());
+        let is_object = root.serves_objects() || (root.is_server() && has_headers);
         if is_object
             && let Some(fd) = unnamed::create(root, op, path, max_new_dirs(root, attributes))
         {

@@ -119,10 +119,14 @@ where
     let begun = Instant::now();
     let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
     loop {
-        match call().await {
-            Err(error) if error.kind() == ErrorKind::Busy && begun.elapsed() < BUSY_TIMEOUT => {}
-            Err(error) if lacks_room(&error) && begun.elapsed() < ROOM_TIMEOUT => {}
-            ended => return ended,
+        let result = call().await;
+        let timeout = match &result {
+            Err(error) if lacks_room(error) => ROOM_TIMEOUT,
+            Err(error) if error.kind() == ErrorKind::Busy => BUSY_TIMEOUT,
+            _ => return result,
+        };
+        if begun.elapsed() > timeout {
+            return result;
         }
         sleep(backoff.fail().mul_f64(rand::random_range(0.5..1.0))).await;
     }
