@@ -9,6 +9,7 @@ use millpond_s3_fixture::{HttpReply, S3Client, mount_or_skip, pattern};
 use nix::mount::{MntFlags, umount2};
 use tempfile::TempDir;
 
+use super::support::cluster::Cluster;
 use super::support::mount_fixture::{MILLPOND, ready_line, succeeds};
 
 /// A gateway on disks of its own. It is killed, and they are unmounted, when this is dropped.
@@ -68,10 +69,16 @@ impl Server {
 
     /// Kills the gateway if one runs, and starts one on `uri`.
     fn start(&mut self, uri: &str) {
+        self.start_with(&[uri]);
+    }
+
+    /// Does the same as [`start`](Self::start) with `args` in place of the URI.
+    fn start_with(&mut self, args: &[&str]) {
         self.kill();
-        let mut command = self.command(&["gateway", uri, "--listen", "127.0.0.1:0", "--state-dir"]);
+        let mut command = self.command(&["gateway", "--listen", "127.0.0.1:0", "--state-dir"]);
         command
             .arg(self.dir.path().join("state"))
+            .args(args)
             .stdout(Stdio::piped());
         let mut gateway = command.spawn().unwrap();
         let addr = ready::field(&ready_line(&mut gateway), "listen")
@@ -168,7 +175,7 @@ async fn an_upload_in_parts_needs_little_more_room_than_its_size() {
     };
     server.ask("PUT", "/lab", b"").await;
     let content = pattern(1, 0, 30 << 20);
-    // A part that does not fit twice is refused before any other is given up.
+    // A part that does not fit twice is refused, and the part that was moved before it stays listed.
     let (first, long) = content.split_at(5 << 20);
     let (completion, listed) = server.upload("/lab/k", [first, long].into_iter()).await;
     assert_eq!(
@@ -199,20 +206,51 @@ async fn an_upload_in_parts_needs_little_more_room_than_its_size() {
 #[tokio::test]
 #[ignore = "long"]
 async fn what_was_acknowledged_survives_a_power_failure() {
+    check_power_failure("has_journal", None).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn what_was_acknowledged_survives_a_power_failure_without_a_journal() {
+    check_power_failure("^has_journal", None).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn what_a_cache_node_has_acknowledged_survives_a_power_failure() {
+    let mut cluster = Cluster::start(1, 10);
+    cluster.node("node", 0);
+    check_power_failure("has_journal", Some(&cluster)).await;
+}
+
+/// Cuts the power of ext4 with `feature`, which a gateway reaches itself or through the nodes of `cluster`.
+async fn check_power_failure(feature: &str, cluster: Option<&Cluster>) {
     let mut server = Server::new();
     let [image, left] =
         ["image", "left"].map(|name| format!("{}/{name}", server.dir.path().display()));
     File::create(&image).unwrap().set_len(64 << 20).unwrap();
     succeeds(
         &Command::new("mkfs.ext4")
-            .args(["-q", &image])
+            .args(["-q", "-O", feature, &image])
             .output()
             .unwrap(),
     );
-    let Some(disk) = server.mount(&["-o", "loop,commit=600", &image]) else {
+    let options = match feature {
+        "has_journal" => "loop,commit=600",
+        _ => "loop",
+    };
+    let Some(disk) = server.mount(&["-o", options, &image]) else {
         return;
     };
-    server.start(&format!("file://{}", disk.display()));
+    let uri = format!("file://{}", disk.display());
+    match cluster {
+        None => server.start(&uri),
+        Some(cluster) => {
+            let add = ["mounts", "add", "/s3", &uri, "--option", "nodes_only=true"];
+            succeeds(&cluster.command(&add));
+            server.start_with(&["--coordinator", &cluster.addrs[0], "--buckets-in", "/s3"]);
+        }
+    }
     let content = pattern(1, 0, 300_000);
     server.ask("PUT", "/lab", b"").await;
     let (completion, listed) = server
@@ -222,9 +260,23 @@ async fn what_was_acknowledged_survives_a_power_failure() {
         assert_eq!(server.ask("PUT", key, &content).await.status, 200);
     }
     server.ask("DELETE", "/lab/deleted", b"").await;
+    if feature != "has_journal" {
+        // Inodes share blocks, so only the last one is not flushed with a later one.
+        for key in (0..20)
+            .map(|n| format!("/lab/{n}"))
+            .chain(["/lab/a/b/kept".to_owned()])
+        {
+            server.ask("PUT", &key, &content).await;
+        }
+    }
 
     // The copy has what the disk was sent, and nothing that is only in the memory of its file system.
     fs::copy(&image, &left).unwrap();
+    let checked = Command::new("e2fsck")
+        .args(["-fy", &left])
+        .output()
+        .unwrap();
+    assert!(matches!(checked.status.code(), Some(0 | 1)), "{checked:?}");
     let disk = server.mount(&["-o", "loop", &left]).unwrap();
     server.start(&format!("file://{}", disk.display()));
     server.ask("POST", &completion, listed.as_bytes()).await;
