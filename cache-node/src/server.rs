@@ -133,9 +133,9 @@ impl BlockService for NodeService {
                 NodeOp::Probe => self.probe(&request, reply).await,
                 NodeOp::Stats => self.stats(reply).await,
                 NodeOp::Stat | NodeOp::List | NodeOp::Forget | NodeOp::Watch => {
-                    self.answer_path_query(caller, request, reply).await
+                    Box::pin(self.answer_path_query(caller, request, reply)).await
                 }
-                NodeOp::Store => self.call_store(caller, &request, reply).await,
+                NodeOp::Store => Box::pin(self.call_store(caller, &request, reply)).await,
                 NodeOp::Manage => Box::pin(self.manage(caller, request, reply)).await,
                 NodeOp::Batch => Box::pin(self.read_batch(caller, request, reply)).await,
                 NodeOp::Local | NodeOp::Put => {
@@ -193,7 +193,7 @@ impl NodeService {
                 Ok(None) => {}
                 Err(_) => return self.refuse(reply, RequestRefusal::out_of_memory()).await,
             }
-            let joined = match self.fill_job(&request, &range).await {
+            let joined = match Box::pin(self.fill_job(&request, &range)).await {
                 Ok(job) => self.fills.join(job).map_err(RequestRefusal::from),
                 Err(refusal) => Err(refusal),
             };
@@ -201,7 +201,7 @@ impl NodeService {
                 // The block has arrived since it was looked up above, so the next round finds it.
                 Ok(JoinedFill::Present) => {}
                 Ok(JoinedFill::Filling(reader)) => {
-                    return self.stream(&request, &range, reader, reply, true).await;
+                    return Box::pin(self.stream(&request, &range, reader, reply, true)).await;
                 }
                 Err(refusal) => return self.refuse(reply, refusal).await,
             }
@@ -257,9 +257,9 @@ impl NodeService {
         // Bytes that are arriving from the UFS count as present. The caller would only read them from there a second
         // time.
         match self.fills.join_ufs_read(&request.block) {
-            Some(reader) => self.stream(&request, &range, reader, reply, false).await,
-            None if may_fill(&request) && self.is_worth_filling(request.block).await => {
-                self.read(request, reply).await
+            Some(reader) => Box::pin(self.stream(&request, &range, reader, reply, false)).await,
+            None if may_fill(&request) && Box::pin(self.is_worth_filling(request.block)).await => {
+                Box::pin(self.read(request, reply)).await
             }
             None => reply.fail(ErrorKind::NotFound, "not held here").await,
         }

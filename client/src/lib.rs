@@ -105,3 +105,5 @@ pub use data::load::LoadSummary as Loaded;
 pub use metadata::listing::ListingPage as Page;
 #[doc(hidden)]
 pub use metadata::lookup::LookupAnswer as Found;
+#[doc(hidden)]
+pub use tasks::eager::start_here;

@@ -1,5 +1,8 @@
 //! The client's background tasks. They are tracked and cancelled together, and can be started from any thread.
 
+pub(crate) mod eager;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -11,7 +14,8 @@ use tokio_util::task::TaskTracker;
 #[derive(Debug, Clone)]
 pub(crate) struct Tasks {
     tracker: TaskTracker,
-    token: CancellationToken,
+    // Cloning a token takes a lock, and cloning an `Arc` does not.
+    token: Arc<CancellationToken>,
     runtime: Handle,
 }
 
@@ -20,29 +24,34 @@ impl Tasks {
     pub(crate) fn new() -> Self {
         Self {
             tracker: TaskTracker::new(),
-            token: CancellationToken::new(),
+            token: Arc::default(),
             runtime: Handle::current(),
         }
     }
 
     /// Runs `task` until it ends or the client shuts down. May be called on any thread.
     pub(crate) fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.start_boxed(Box::pin(task));
+        // Reads may be answered on any thread, and `tokio::spawn` panics on one that belongs to no runtime.
+        self.runtime.spawn(self.tracked(Box::pin(task)));
     }
 
-    /// Does the same as [`start`](Self::start) for a boxed task.
+    /// Does the same as [`start`](Self::start), but runs `task` on this thread until it has to wait.
+    /// The caller must hold no lock.
+    pub(crate) fn start_here(&self, task: impl Future<Output = ()> + Send + 'static) {
+        eager::start_here(&self.runtime, self.tracked(Box::pin(task)));
+    }
+
+    /// Returns `task`, which shutdown cancels and waits for.
     // With one type for all tasks, tokio's part is compiled once: it takes the compiler half a second for each type.
-    fn start_boxed(&self, task: BoxFuture<'static, ()>) {
-        let token = self.token.clone();
-        let task = async move {
+    fn tracked(&self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        let token = Arc::clone(&self.token);
+        Box::pin(self.tracker.track_future(async move {
             tokio::select! {
                 biased;
                 () = token.cancelled() => {}
                 () = task => {}
             }
-        };
-        // Reads may be answered on any thread, and `tokio::spawn` panics on one that belongs to no runtime.
-        self.tracker.spawn_on(task, &self.runtime);
+        }))
     }
 
     /// Tells all tasks to end. Does not wait.

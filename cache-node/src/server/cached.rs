@@ -37,6 +37,7 @@ impl NodeService {
     ) -> Result<Option<CachedRange>, NetError> {
         let (block, offset, len) = (&request.block, request.offset, request.len);
         if reply.takes_files()
+            && (reply.is_clear() || self.store.locate(block) == Tier::Disk)
             && let Some(range) = self.store.open_range(block, offset, len).await
         {
             return Ok(Some(CachedRange::File(range)));

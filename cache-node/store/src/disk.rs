@@ -60,7 +60,12 @@ pub use monitor::DiskAccess;
 pub use scrub::ScrubConfig;
 pub use shared_file::{FileRange, SharedFile};
 
-use block_dir::BlockDir;
+use block_dir::{BlockDir, FoundEntry};
+use files::ReadFrom;
+
+/// Most bytes that are read from the kernel's page cache on the thread of the caller, whose other
+/// tasks wait meanwhile.
+const MAX_READ_IN_PLACE: u32 = 1 << 20;
 
 /// Location and limits of a [`DiskTier`].
 #[derive(Debug, Clone)]
@@ -155,25 +160,35 @@ impl DiskTier {
     /// # Cancel safety
     /// Safe. A read that has started continues in the background.
     pub async fn read(&self, id: &BlockId, offset: u32, len: u32) -> Option<Hit> {
-        self.read_in_time(id, move |blocks, id| blocks.read(id, offset, len))
-            .await
+        let read = move |blocks: &BlockDir, id: &BlockId, found: &FoundEntry| {
+            let may_read = found.from == ReadFrom::Disk || len <= MAX_READ_IN_PLACE;
+            may_read.then(|| blocks.read(id, offset, len, found))?
+        };
+        self.read_cached_first(id, read).await
+    }
+
+    /// Tries `read` on the kernel's caches, which takes no other thread, and then on the disk.
+    /// Returns `None` if the tier lacks the block or the disk exceeds the read limit.
+    async fn read_cached_first<T: Send + 'static>(
+        &self,
+        id: &BlockId,
+        read: impl Fn(&BlockDir, &BlockId, &FoundEntry) -> Option<T> + Send + 'static,
+    ) -> Option<T> {
+        // Most misses end here, in memory. They must not wait for a thread behind slow reads.
+        let mut found = self.inner.blocks.find(id, ReadFrom::Cache)?;
+        if let Some(cached) = read(&self.inner.blocks, id, &found) {
+            return Some(cached);
+        }
+        found.from = ReadFrom::Disk;
+        let read = move |blocks: &BlockDir, id: &BlockId| read(blocks, id, &found);
+        Box::pin(self.read_within_limit(id, read)).await
     }
 
     /// Reads and verifies a whole block with its policy and expiry time. Returns `None` in the cases of
     /// [`read`](Self::read).
     pub(crate) async fn read_whole(&self, id: &BlockId) -> Option<Block> {
-        self.read_in_time(id, BlockDir::read_whole).await
-    }
-
-    /// Runs `read` on a blocking thread. Returns `None` if the tier lacks the block or the disk exceeds the read limit.
-    async fn read_in_time<T: Send + 'static>(
-        &self,
-        id: &BlockId,
-        read: impl FnOnce(&BlockDir, &BlockId) -> Option<T> + Send + 'static,
-    ) -> Option<T> {
-        // Most misses end here, in memory. They must not wait for a reading thread behind slow reads.
         match self.contains(id) {
-            true => self.read_within_limit(id, read).await,
+            true => self.read_within_limit(id, BlockDir::read_whole).await,
             false => None,
         }
     }
@@ -222,7 +237,8 @@ impl DiskTier {
 
     /// Does the same as [`read`](Self::read) on the calling thread, without a time limit.
     pub fn read_blocking(&self, id: &BlockId, offset: u32, len: u32) -> Option<Hit> {
-        self.inner.blocks.read(id, offset, len)
+        let blocks = &self.inner.blocks;
+        blocks.read(id, offset, len, &blocks.find(id, ReadFrom::Disk)?)
     }
 
     /// Writes a block and evicts others if there is no room. The outcome is counted.

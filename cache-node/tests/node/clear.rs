@@ -1,4 +1,4 @@
-//! Tests of reads over TCP without encryption, for which a node sends the files of its blocks.
+//! Tests of reads over TCP, for which a node sends the files of its blocks.
 
 use std::os::unix::fs::FileExt as _;
 
@@ -10,11 +10,11 @@ use millpond_proto::wire::frame::Tier;
 
 use super::one_node::{BLOCK, OneNode, id};
 
-/// Starts a node with tiers of these sizes, and a client that reads from it without encryption.
-async fn start(memory: u64, disk: u64) -> OneNode {
+/// Starts a node with tiers of these sizes, and a client that reads from it over TCP.
+async fn start(memory: u64, disk: u64, encryption: Encryption) -> OneNode {
     let config = BlockClientConfig {
         transport: Transport::Tcp,
-        encryption: Encryption::Off,
+        encryption,
         ..BlockClientConfig::default()
     };
     OneNode::start(memory, disk, config).await
@@ -22,7 +22,7 @@ async fn start(memory: u64, disk: u64) -> OneNode {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whole_pages_come_from_the_file_and_small_ranges_from_memory() {
-    let node = start(16 << 20, 64 << 20).await;
+    let node = start(16 << 20, 64 << 20, Encryption::Off).await;
     node.insert(0).await;
     let whole = BLOCK as u32;
     for (offset, len, tier) in [
@@ -48,9 +48,16 @@ async fn whole_pages_come_from_the_file_and_small_ranges_from_memory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_a_client_finds_damaged_is_dropped_by_the_node() {
-    let node = start(0, 64 << 20).await;
+    damage_files(Encryption::Off).await;
+    damage_files(Encryption::On).await;
+}
+
+async fn damage_files(encryption: Encryption) {
+    let node = start(0, 64 << 20, encryption).await;
     for index in 0..2 {
         node.insert(index).await;
+        // The node then has the file open.
+        assert_eq!(node.peek(index, 0, BLOCK as u32).await.unwrap(), Tier::Disk);
     }
     let mut options = std::fs::File::options();
     options.write(true);
@@ -59,7 +66,8 @@ async fn a_file_that_a_client_finds_damaged_is_dropped_by_the_node() {
     // No other source has the block, so the client gets an error and never wrong bytes.
     let missing = node.peek(0, 0, BLOCK as u32).await.unwrap_err();
     assert_eq!(missing.kind(), ErrorKind::NotFound, "{missing}");
-    assert_eq!(node.metrics.corrupt_pages.get(), 1);
+    // The damage is the disk's, and not the network's.
+    assert_eq!(node.metrics.corrupt_pages.get(), 0);
     assert_eq!(node.store.stats().corrupt, 1);
     assert!(!node.store.list().await.contains(&id(0)));
     // A file that is too short is found by the node itself.
@@ -70,6 +78,6 @@ async fn a_file_that_a_client_finds_damaged_is_dropped_by_the_node() {
         .unwrap();
     let missing = node.peek(1, 0, BLOCK as u32).await.unwrap_err();
     assert_eq!(missing.kind(), ErrorKind::NotFound, "{missing}");
-    assert_eq!(node.metrics.corrupt_pages.get(), 1);
+    assert_eq!(node.metrics.corrupt_pages.get(), 0);
     assert_eq!(node.store.stats().disk_blocks, 0);
 }

@@ -1,9 +1,7 @@
 //! The state of one mount, and how its requests run.
 
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{Errno, FileHandle as KernelHandle, INodeNo};
@@ -170,39 +168,16 @@ impl MountState {
         self.attr_defaults.directory_times.note_entry_change(ino);
     }
 
-    /// Runs a request that may have to wait. Polls it once on this thread, so that an answer from
-    /// memory needs no other thread, and spawns the rest as a task. The request is dropped if its
-    /// caller is killed.
+    /// Runs a request that may have to wait. It begins on this thread, so that an answer from memory
+    /// or a question to a node needs no other. The request is dropped if its caller is killed.
     pub(crate) fn run(&self, request: impl Future<Output = ()> + Send + 'static) {
-        if let Some(request) = self.poll_once(request) {
-            self.spawn(request);
-        }
+        self.run_to_end(caller::until_killed(caller::current(), Box::pin(request)));
     }
 
     /// Like [`run`](Self::run), for a request that must not stop half way: it continues when its
     /// caller is killed.
     pub(crate) fn run_to_end(&self, request: impl Future<Output = ()> + Send + 'static) {
-        if let Some(request) = self.poll_once(request) {
-            self.spawn_to_end(request);
-        }
-    }
-
-    /// Polls `request` once. Returns it if it has to wait, `None` if it has ended.
-    fn poll_once<F: Future<Output = ()> + Send + 'static>(
-        &self,
-        request: F,
-    ) -> Option<Pin<Box<F>>> {
-        let mut request = Box::pin(request);
-        // Timers and tasks of the request need a runtime, and this thread belongs to the FUSE
-        // session.
-        let _runtime = self.runtime.enter();
-        // Nobody has to be woken: a request that has to wait is polled again as soon as it is
-        // spawned.
-        let mut context = Context::from_waker(Waker::noop());
-        match request.as_mut().poll(&mut context) {
-            Poll::Ready(()) => None,
-            Poll::Pending => Some(request),
-        }
+        millpond_client::start_here(&self.runtime, Box::pin(self.tasks.track_future(request)));
     }
 
     /// Spawns a request that will have to wait. It is dropped if its caller is killed.

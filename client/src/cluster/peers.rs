@@ -340,11 +340,15 @@ impl NodeLatency {
 
     /// Returns the 95th percentile of the recorded times.
     fn p95(&self) -> Duration {
-        let mut sorted = self.micros.clone();
-        sorted.sort_unstable();
-        let rank = (sorted.len() * 95).div_ceil(100).saturating_sub(1);
-        let micros = sorted.get(rank).copied().unwrap_or_default();
-        Duration::from_micros(u64::from(micros))
+        // Each request asks for this under a lock, so only the few slowest are sorted.
+        let mut slowest = [0; RECENT / 20 + 1];
+        for &micros in &self.micros {
+            if micros > slowest[0] {
+                slowest[0] = micros;
+                slowest.sort_unstable();
+            }
+        }
+        Duration::from_micros(slowest[RECENT / 20 - self.micros.len() / 20].into())
     }
 }
 

@@ -340,10 +340,15 @@ impl DataService {
         let (service, file) = (Arc::clone(self), Arc::clone(file));
         let range = ticket.range();
         let part = PieceRange { piece, range };
-        self.cluster.tasks.start(async move {
-            fetch_ticket(&service, &file, part, ticket, mode, room.is_some()).await;
+        let is_ahead = room.is_some();
+        let fetching = async move {
+            fetch_ticket(&service, &file, part, ticket, mode, is_ahead).await;
             drop(room);
-        });
+        };
+        match is_ahead {
+            true => self.cluster.tasks.start(fetching),
+            false => self.cluster.tasks.start_here(fetching),
+        }
     }
 
     /// Cancels the read-ahead that only `streams` need.
@@ -474,7 +479,7 @@ async fn fetch_part(
     let hops = &service.cluster.hops;
     hops.add(Hop::ClientMemory, started - asked);
     let on_disk = match &service.disk {
-        Some(disk) => disk.read(file.id, part.in_file()).await,
+        Some(disk) => Box::pin(disk.read(file.id, part.in_file())).await,
         None => None,
     };
     let (data, origin) = match on_disk {
@@ -549,10 +554,8 @@ async fn fetch_with_retries(
                 recursive: false,
             };
             // The owners forget the old version first: clients that hear of the change ask them again.
-            service
-                .metadata
-                .forget_at_owners(&change, file.mount, &file.below)
-                .await;
+            let metadata = &service.metadata;
+            Box::pin(metadata.forget_at_owners(&change, file.mount, &file.below)).await;
             service.metadata.publish(change);
         }
         corrupt_answers += u32::from(error.kind() == ErrorKind::Corrupt);

@@ -83,7 +83,9 @@ impl LocalMemory {
         let here = tier.extents(&piece.id).to_vec();
         let mut gaps = tier.gaps(&piece.id, range);
         let more = gaps.iter().map(|gap| gap.end - gap.start).sum();
-        if more > 0 && tier.completes(&piece.id, more, piece.len) {
+        // A record that arrives in several requests is one use of the piece, however long it is.
+        let continues = |gap: &Range<u32>| here.iter().any(|e| e.range().end == gap.start);
+        if more > 0 && !gaps.iter().any(continues) && tier.completes(&piece.id, more, piece.len) {
             let all = tier.gaps(&piece.id, 0..piece.len);
             if let (Some(first), Some(last)) = (all.first(), all.last()) {
                 // One range, even if part of it is in memory: another request would cost more than these bytes.

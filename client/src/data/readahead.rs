@@ -123,6 +123,7 @@ impl Streams {
         size: u64,
         bounds: impl Fn(u64) -> WindowLimits,
     ) -> ReadAdvice {
+        let is_whole_file = offset == 0 && len >= size;
         let size = size.min(self.end);
         let bounds = &FileLimits { size, bounds };
         let end = offset.saturating_add(len).min(size);
@@ -131,6 +132,10 @@ impl Streams {
         }
         self.clock += 1;
         self.bytes_read += end - offset;
+        // Each stream takes a share of the memory for read-ahead, and nothing follows this read.
+        if is_whole_file && self.forward.is_empty() {
+            return ReadAdvice::default();
+        }
         let read = offset..end;
         if let Some(noted) = self.continue_forward(&read, bounds) {
             return noted;

@@ -278,8 +278,7 @@ impl FileHandle {
                 let total = u64::from(len).min(self.file.size - offset) as usize;
                 let spans = [first, second].into_iter().chain(spans);
                 let mut whole = BytesMut::with_capacity(total);
-                self.gather(spans, &mut whole, mode, deadline, &mut counted)
-                    .await?;
+                Box::pin(self.gather(spans, &mut whole, mode, deadline, &mut counted)).await?;
                 whole.freeze()
             }
         };
@@ -354,7 +353,7 @@ impl FileHandle {
         }
         let Some(stream) = noted.stream else {
             return FetchMode {
-                isolated: true,
+                isolated: offset > 0 || u64::from(len) < self.file.size,
                 holder: None,
             };
         };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::Either;
 use quinn::{ReadError, ReadExactError, RecvStream, SendStream, VarInt, WriteError};
 
-use crate::tcp::{TcpReceiveHalf, TcpSendHalf};
+use crate::tcp::{TcpMode, TcpReceiveHalf, TcpSendHalf};
 
 /// The sending direction of a request.
 #[derive(Debug)]
@@ -72,11 +72,11 @@ impl SendHalf {
         }
     }
 
-    /// Reports whether the connection has no encryption. Only then can [`write_file`](Self::write_file) be used.
-    pub(crate) const fn is_clear(&self) -> bool {
+    /// Reports whether an answer of `len` bytes may be sent by [`write_file`](Self::write_file).
+    pub(crate) const fn takes_file(&self, len: u32) -> bool {
         match self {
             Self::Quic(_) => false,
-            Self::Tcp(sending) => sending.is_clear(),
+            Self::Tcp(sending) => sending.mode().takes_file(len),
         }
     }
 
@@ -88,7 +88,7 @@ impl SendHalf {
         most: usize,
     ) -> Result<(), SendError> {
         match self {
-            Self::Quic(_) => Err(lost("an encrypted connection takes no files")),
+            Self::Quic(_) => Err(lost("QUIC takes no files")),
             Self::Tcp(sending) => Ok(sending.write_file(file, offset, most).await?),
         }
     }
@@ -139,8 +139,13 @@ impl ReceiveHalf {
     pub(crate) const fn is_clear(&self) -> bool {
         match self {
             Self::Quic(_) => false,
-            Self::Tcp(receiving) => receiving.is_clear(),
+            Self::Tcp(receiving) => matches!(receiving.mode(), TcpMode::Clear),
         }
+    }
+
+    /// Reports whether a node may send an answer of `len` bytes without verifying them.
+    pub(crate) const fn may_be_unverified(&self, len: u32) -> bool {
+        matches!(self, Self::Tcp(receiving) if receiving.mode().takes_file(len))
     }
 
     /// Sets the number of bytes that [`chunk`](Self::chunk) has to return. Over QUIC the end of the stream tells it.

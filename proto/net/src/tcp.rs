@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use millpond_proto::wire::frame::{CLEAR_ALPN, NodeOp};
+use millpond_proto::wire::frame::{CLEAR_ALPN, NodeOp, UNVERIFIED_ALPN};
 use quinn::Endpoint;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
@@ -69,6 +69,38 @@ impl std::str::FromStr for Encryption {
 // none of them may change anything, or tell more than the content of blocks.
 pub(crate) const fn may_be_clear(op: NodeOp) -> bool {
     matches!(op, NodeOp::Read | NodeOp::Peek)
+}
+
+/// The way in which a connection carries data, as agreed in its handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TcpMode {
+    /// Encrypted, and verified by the node.
+    Verified,
+    /// Encrypted, and only the client verifies long ranges.
+    Unverified,
+    /// Not encrypted.
+    Clear,
+}
+
+impl TcpMode {
+    /// Returns the mode that the selected application `protocol` stands for.
+    fn of(protocol: Option<&[u8]>) -> Self {
+        match protocol {
+            Some(CLEAR_ALPN) => Self::Clear,
+            Some(UNVERIFIED_ALPN) => Self::Unverified,
+            _ => Self::Verified,
+        }
+    }
+
+    /// Reports whether a node may send `len` bytes straight from their file, and leave their check
+    /// to the client. With encryption that saves time only for long ranges.
+    pub(crate) const fn takes_file(self, len: u32) -> bool {
+        match self {
+            Self::Verified => false,
+            Self::Unverified => len >= 256 << 10,
+            Self::Clear => true,
+        }
+    }
 }
 
 /// A TCP port for block requests.
@@ -175,8 +207,9 @@ fn server_settings(
     encryption: Encryption,
 ) -> Result<rustls::ServerConfig, NetError> {
     let mut config = tls::tcp_server_config(identity)?;
+    // In the first place, because the server's order decides among those that a client offers.
+    config.alpn_protocols.insert(0, UNVERIFIED_ALPN.to_vec());
     if encryption == Encryption::Off {
-        // In the first place, because the server's order decides between the protocols that a client offers.
         config.alpn_protocols.insert(0, CLEAR_ALPN.to_vec());
     }
     Ok(config)

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use millpond_proto::NodeId;
-use millpond_proto::wire::frame::ALPN;
+use millpond_proto::wire::frame::{ALPN, UNVERIFIED_ALPN};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::pem::PemObject;
@@ -293,6 +293,7 @@ pub fn client_config(identity: &TlsIdentity) -> Result<QuicClientConfig, NetErro
 /// Like [`client_config`].
 pub fn tcp_client_config(identity: &TlsIdentity) -> Result<rustls::ClientConfig, NetError> {
     let mut tls = client_config_for(identity, ALPN)?;
+    tls.alpn_protocols.push(UNVERIFIED_ALPN.to_vec());
     tls.enable_secret_extraction = true;
     Ok(tls)
 }

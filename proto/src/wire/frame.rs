@@ -54,6 +54,10 @@ pub const ALPN: &[u8] = b"millpond/1";
 /// leave TLS after the handshake, and the same frames follow on the plain TCP connection.
 pub const CLEAR_ALPN: &[u8] = b"millpond/1-clear";
 
+/// The protocol that a client offers beside [`ALPN`] over TCP, to say that it tells the node about
+/// damaged pages. A node that selects it sends long ranges without verifying them.
+pub const UNVERIFIED_ALPN: &[u8] = b"millpond/1-unverified";
+
 /// The frame version that this release sends and accepts.
 pub const VERSION: u8 = 1;
 

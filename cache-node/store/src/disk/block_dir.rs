@@ -20,7 +20,7 @@ use crate::stats::{AtomicCounter, DiskCounters};
 
 use super::DiskConfig;
 use super::codec::BlockCodec;
-use super::files::{DiskFiles, OpenBlockFile};
+use super::files::{DiskFiles, OpenBlockFile, ReadFrom};
 use super::format::{self, BlockReadError};
 use super::index::{BlockEntry, BlockFileState, BlockIndex, EvictedBlocks};
 use super::layout::BlockPaths;
@@ -58,6 +58,13 @@ pub(super) struct BlockDir {
     found_expiries: Mutex<Vec<(SystemTime, BlockId)>>,
 }
 
+/// A block that is about to be read.
+#[derive(Debug)]
+pub(super) struct FoundEntry {
+    pub(super) entry: Arc<BlockEntry>,
+    pub(super) from: ReadFrom,
+}
+
 impl BlockDir {
     /// Locks the directory and finds the blocks in it.
     pub(super) fn open(config: DiskConfig) -> Result<Self, DiskError> {
@@ -71,7 +78,7 @@ impl BlockDir {
         let blocks = Self {
             layout,
             codec,
-            files: DiskFiles::new(config.faults),
+            files: DiskFiles::new(monitor.dir(), config.faults),
             monitor,
             counters: DiskCounters::default(),
             cluster: config.cluster,
@@ -101,26 +108,23 @@ impl BlockDir {
         self.monitor.admits(DiskAccess::Read) && self.index.is_ready(id)
     }
 
-    /// Returns the entry of a complete block and counts that as a use. Removes an expired block and returns `None`.
-    fn look_up(&self, id: &BlockId) -> Option<Arc<BlockEntry>> {
-        let entry = self.index.get_ready(id)?;
-        if has_expired(entry.expires_at) {
-            self.remove_counted(id, Some(&entry), &self.counters.removed);
-            return None;
-        }
-        Some(entry)
-    }
-
-    /// Does the same as [`look_up`](Self::look_up), but returns `None` while reads bypass the disk.
-    pub(super) fn look_up_readable(&self, id: &BlockId) -> Option<Arc<BlockEntry>> {
-        let admitted = self.monitor.admits(DiskAccess::Read);
-        admitted.then(|| self.look_up(id)).flatten()
+    /// Finds a complete block for a read `from` there, and counts that as a use. Returns `None`
+    /// while reads bypass the disk. Never waits.
+    pub(super) fn find(&self, id: &BlockId, from: ReadFrom) -> Option<FoundEntry> {
+        let is_admitted = self.monitor.admits(DiskAccess::Read);
+        let entry = is_admitted.then(|| self.index.get_ready(id))??;
+        Some(FoundEntry { entry, from })
     }
 
     /// Removes the block if its expiry time has passed.
     pub(super) fn remove_expired(&self, id: &BlockId) {
-        // The look-up itself removes an expired block.
-        let _ = self.look_up(id);
+        if let Some(entry) = self
+            .index
+            .get_ready(id)
+            .filter(|it| has_expired(it.expires_at))
+        {
+            self.remove_counted(id, Some(&entry), &self.counters.removed);
+        }
     }
 
     /// Returns the blocks with an expiry time that were found when the directory was opened. A second call returns
@@ -129,63 +133,77 @@ impl BlockDir {
         std::mem::take(&mut *self.found_expiries.lock())
     }
 
-    /// Reads and verifies a range of a block. Returns `None` if that is not possible. Drops a damaged block.
-    pub(super) fn read(&self, id: &BlockId, offset: u32, len: u32) -> Option<Hit> {
-        let entry = self.look_up_readable(id)?;
-        if u64::from(offset) + u64::from(len) > u64::from(entry.len) {
-            return None;
-        }
-        self.read_file(id, &entry, |file| {
-            self.codec.read(&file, id, entry.len, offset, len)
+    /// Reads and verifies a range of a block. Returns `None` if that is not possible.
+    pub(super) fn read(
+        &self,
+        id: &BlockId,
+        offset: u32,
+        len: u32,
+        found: &FoundEntry,
+    ) -> Option<Hit> {
+        self.read_file(id, found, |file, entry| {
+            if u64::from(offset) + u64::from(len) > u64::from(entry.len) {
+                return Ok(None);
+            }
+            self.codec.read(&file, id, entry.len, offset, len).map(Some)
         })
     }
 
     /// Reads and verifies a whole block with its policy and expiry time. Returns `None` if that is not possible. Drops
     /// a damaged block.
     pub(super) fn read_whole(&self, id: &BlockId) -> Option<Block> {
-        let entry = self.look_up_readable(id)?;
-        let hit = self.read_file(id, &entry, |file| {
-            self.codec.read(&file, id, entry.len, 0, entry.len)
-        })?;
-        Some(Block {
-            data: hit.data,
-            checksums: hit.checksums.into(),
-            policy: entry.policy,
-            demand: Demand::default(),
-            expires_at: entry.expires_at,
+        self.read_file(id, &self.find(id, ReadFrom::Disk)?, |file, entry| {
+            let hit = self.codec.read(&file, id, entry.len, 0, entry.len)?;
+            Ok(Some(Block {
+                data: hit.data,
+                checksums: hit.checksums.into(),
+                policy: entry.policy,
+                demand: Demand::default(),
+                expires_at: entry.expires_at,
+            }))
         })
     }
 
     /// Opens the file of a block and reads the checksums of its pages. Does not read the pages. Returns `None` if that
     /// is not possible.
-    pub(super) fn open_file(&self, id: &BlockId) -> Option<SharedFile> {
-        let entry = self.look_up_readable(id)?;
-        self.read_file(id, &entry, |file| {
+    pub(super) fn open_file(&self, id: &BlockId, found: &FoundEntry) -> Option<SharedFile> {
+        self.read_file(id, found, |file, entry| {
             let checksums = format::read_checksums(&file, id, entry.len)?;
-            Ok(SharedFile {
+            Ok(Some(SharedFile {
                 file: file.into_file(),
                 start: 0,
                 len: entry.len,
                 checksums,
-            })
+            }))
         })
     }
 
-    /// Opens the block's file and returns the result of `read`. Reports the outcome to the breaker. Drops the block if
-    /// it is damaged or unreadable, and returns `None`.
+    /// Opens the block's file and returns the result of `read`.
+    ///
+    /// A read from the disk reports its outcome to the breaker, and drops a block that is damaged
+    /// or unreadable. A read from the cache that fails has no effect, and never waits.
     pub(super) fn read_file<T>(
         &self,
         id: &BlockId,
-        entry: &Arc<BlockEntry>,
-        read: impl FnOnce(OpenBlockFile<'_>) -> Result<T, BlockReadError>,
+        FoundEntry { entry, from }: &FoundEntry,
+        read: impl FnOnce(OpenBlockFile<'_>, &Arc<BlockEntry>) -> Result<Option<T>, BlockReadError>,
     ) -> Option<T> {
-        let operation = self.monitor.start(DiskAccess::Read);
+        if has_expired(entry.expires_at) {
+            if *from == ReadFrom::Disk {
+                self.remove_counted(id, Some(entry), &self.counters.removed);
+            }
+            return None;
+        }
         let path = self.layout.block_path(id);
+        if *from == ReadFrom::Cache {
+            return read(self.files.open_cached(&path)?, entry).ok()?;
+        }
+        let operation = self.monitor.start(DiskAccess::Read);
         let opened = self.files.open(&path).map_err(BlockReadError::from);
-        match opened.and_then(read) {
+        match opened.and_then(|file| read(file, entry)) {
             Ok(result) => {
                 operation.succeeded();
-                Some(result)
+                result
             }
             // The block was evicted between the look-up and the read.
             Err(_) if entry.state() != BlockFileState::Ready => None,

@@ -4,14 +4,15 @@ use std::fmt;
 use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io::{self, Write as _};
 use std::num::NonZeroU64;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use rustix::buffer::spare_capacity;
-use rustix::fs::Advice;
-use rustix::io::Errno;
+use rustix::fs::{Advice, CWD, Mode, OFlags, ResolveFlags};
+use rustix::io::{Errno, ReadWriteFlags};
 
 /// A file operation, as named to [`DiskFaults`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -54,7 +55,20 @@ pub trait DiskFaults: fmt::Debug + Send + Sync + 'static {
 #[derive(Debug, Default)]
 pub(super) struct DiskFiles {
     faults: Option<Arc<dyn DiskFaults>>,
+    /// True if opening a file whose name is cached never waits.
+    opens_from_cache: bool,
 }
+
+/// The sources that a read may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadFrom {
+    /// Only the kernel's caches, so that it never waits. Any other read fails.
+    Cache,
+    Disk,
+}
+
+/// The types (statfs(2)) of ext4, XFS, Btrfs and F2FS. Others may ask a server at each open.
+const LOCAL_FILE_SYSTEMS: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010];
 
 /// An open file. Its operations pass through the injected faults, too.
 #[derive(Debug)]
@@ -62,11 +76,33 @@ pub(super) struct OpenBlockFile<'a> {
     files: &'a DiskFiles,
     path: &'a Path,
     file: File,
+    from: ReadFrom,
 }
 
 impl DiskFiles {
-    pub(super) const fn new(faults: Option<Arc<dyn DiskFaults>>) -> Self {
-        Self { faults }
+    /// Returns the operations on files in `dir`.
+    pub(super) fn new(dir: &Path, faults: Option<Arc<dyn DiskFaults>>) -> Self {
+        let kind = rustix::fs::statfs(dir).map(|found| found.f_type as u32);
+        let is_local = kind.is_ok_and(|kind| LOCAL_FILE_SYSTEMS.contains(&kind));
+        Self {
+            // Injected faults stand for a disk that has to be asked.
+            opens_from_cache: is_local && faults.is_none(),
+            faults,
+        }
+    }
+
+    /// Opens a file for reads from the kernel's caches. Returns `None` if that might wait.
+    pub(super) fn open_cached<'a>(&'a self, path: &'a Path) -> Option<OpenBlockFile<'a>> {
+        if !self.opens_from_cache {
+            return None;
+        }
+        // Updating the access time may wait for the journal.
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOATIME;
+        let file = rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED);
+        Some(OpenBlockFile {
+            from: ReadFrom::Cache,
+            ..self.opened(path, file.ok()?.into())
+        })
     }
 
     /// Opens a file for reading.
@@ -121,6 +157,7 @@ impl DiskFiles {
             files: self,
             path,
             file,
+            from: ReadFrom::Disk,
         }
     }
 
@@ -137,6 +174,9 @@ impl OpenBlockFile<'_> {
     /// Reads exactly `len` bytes at `offset`. Returns `None` if the file ends before.
     pub(super) fn read(&self, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
         self.files.before(FileOp::Read, self.path)?;
+        if self.from == ReadFrom::Cache {
+            return read_cached(&self.file, offset, len).map(Some);
+        }
         // Not zeroed first: blocks are large, and each byte is about to be overwritten.
         let mut buffer = Vec::with_capacity(len);
         while buffer.len() < len {
@@ -187,6 +227,9 @@ impl OpenBlockFile<'_> {
     /// Does the same as [`read_ahead`], and tells the kernel first that all bytes will be needed.
     pub(super) fn read_ahead(&self, offset: u64, len: u32) -> io::Result<bool> {
         self.files.before(FileOp::Read, self.path)?;
+        if self.from == ReadFrom::Cache {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
         // Without this advice, the kernel reads less at a time.
         let all = NonZeroU64::new(u64::from(len));
         let _ = rustix::fs::fadvise(&self.file, offset, all, Advice::WillNeed);
@@ -201,14 +244,60 @@ impl OpenBlockFile<'_> {
     }
 }
 
-/// Reports whether the byte at `offset` is in the kernel's page cache. `false` if the kernel cannot tell. Never waits
-/// for the disk.
-pub(super) fn is_in_memory(file: &File, offset: u64) -> bool {
-    let mut byte = [0];
-    let mut parts = [io::IoSliceMut::new(&mut byte)];
-    // With this flag a read fails at once unless the page is cached.
-    let nowait = rustix::io::ReadWriteFlags::NOWAIT;
-    rustix::io::preadv2(file, &mut parts, offset, nowait) == Ok(1)
+/// Reports whether the `len` bytes at `offset` are in the kernel's page cache. `false` if the kernel
+/// cannot tell. Never waits for the disk.
+pub(super) fn is_cached(file: &File, offset: u64, len: u32) -> bool {
+    let has_arrived = |at| {
+        let mut byte = [0];
+        let mut parts = [io::IoSliceMut::new(&mut byte)];
+        rustix::io::preadv2(file, &mut parts, at, ReadWriteFlags::NOWAIT) == Ok(1)
+    };
+    // Pages that the disk is still filling are counted too. Older kernels do not count: there the
+    // ends stand for the rest, since pages that were used together are dropped together.
+    let last = offset + u64::from(len) - 1;
+    !lacks_pages(file, offset, len.into()) && has_arrived(offset) && has_arrived(last)
+}
+
+/// Reports whether the page cache is known to lack a part of the range. Linux tells since 6.5.
+// Ask this before a read with `RWF_NOWAIT`. In newer kernels such a read starts the disk if it
+// fails, so that the next one finds single pages of a cold range.
+#[allow(unsafe_code, reason = "rustix does not have cachestat(2)")]
+fn lacks_pages(file: &File, offset: u64, len: u64) -> bool {
+    /// The same on all architectures that Millpond runs on.
+    const SYS_CACHESTAT: libc::c_long = 451;
+    let (range, mut counts) = ([offset, len], [0_u64; 5]);
+    // SAFETY: the arrays have the layouts of `cachestat_range` and `cachestat`.
+    let (result, page) = unsafe {
+        let (fd, counts) = (file.as_raw_fd(), counts.as_mut_ptr());
+        let result = libc::syscall(SYS_CACHESTAT, fd, range.as_ptr(), counts, 0);
+        (result, libc::sysconf(libc::_SC_PAGESIZE) as u64)
+    };
+    result == 0 && counts[0] < (offset + len).div_ceil(page) - offset / page
+}
+
+/// Returns exactly `len` bytes at `offset` if the kernel's page cache has them. Never waits.
+#[allow(
+    unsafe_code,
+    reason = "rustix reads with flags only into zeroed memory"
+)]
+fn read_cached(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    if lacks_pages(file, offset, len as u64) {
+        return Err(io::ErrorKind::WouldBlock.into());
+    }
+    let mut buffer = Vec::<u8>::with_capacity(len);
+    let part = libc::iovec {
+        iov_base: buffer.as_mut_ptr().cast(),
+        iov_len: len,
+    };
+    let (fd, offset) = (file.as_raw_fd(), offset as libc::off_t);
+    // SAFETY: the buffer has room for `len` bytes, and gets that length only if all were written.
+    unsafe {
+        if libc::preadv2(fd, &raw const part, 1, offset, libc::RWF_NOWAIT) != len as isize {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        buffer.set_len(len);
+    }
+    Ok(buffer)
 }
 
 /// Reads `len` bytes from `offset` of a file into the kernel's page cache, and waits until they are there. Returns

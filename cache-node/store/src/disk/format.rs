@@ -32,6 +32,10 @@ const MAGIC: &[u8; 8] = b"MPBLOCK1";
 /// Bytes after the page checksums.
 const FOOTER_LEN: usize = 40;
 
+/// Longer ranges are read without the footer, so that their buffers have the sizes that the
+/// allocator keeps.
+const MAX_READ_WITH_FOOTER: usize = 256 << 10;
+
 /// Unit in bytes in which file systems allocate space.
 pub(super) const ALLOCATION_UNIT: u64 = 4096;
 
@@ -153,12 +157,21 @@ pub(super) fn read(
     offset: u32,
     len: u32,
 ) -> Result<Hit, BlockReadError> {
-    let checksums = read_checksums(file, id, block_len)?;
     let first_page = offset / PAGE_SIZE;
     let end_page = page_count(offset + len).max(first_page);
     let start = u64::from(first_page) * u64::from(PAGE_SIZE);
     let end = (u64::from(end_page) * u64::from(PAGE_SIZE)).min(u64::from(block_len));
-    let pages = read_exact(file, start, end.saturating_sub(start) as usize)?;
+    let pages_len = end.saturating_sub(start) as usize;
+    // The footer follows the last page, so a small file takes one system call.
+    let (pages, checksums) = if end == u64::from(block_len) && pages_len < MAX_READ_WITH_FOOTER {
+        let mut pages = read_exact(file, start.min(end), pages_len + footer_len(block_len))?;
+        let checksums = parse_footer(&pages[pages_len..], id, block_len)?;
+        pages.truncate(pages_len);
+        (pages, checksums)
+    } else {
+        let checksums = read_checksums(file, id, block_len)?;
+        (read_exact(file, start, pages_len)?, checksums)
+    };
     let expected = &checksums[first_page as usize..end_page as usize];
     for (page, expected) in pages.chunks(PAGE_SIZE as usize).zip(expected) {
         if crc32c(page) != *expected {
@@ -216,8 +229,18 @@ pub(super) fn read_checksums(
     id: &BlockId,
     block_len: u32,
 ) -> Result<Vec<u32>, BlockReadError> {
-    let sums_len = page_count(block_len) as usize * 4;
-    let footer = read_exact(file, u64::from(block_len), sums_len + FOOTER_LEN)?;
+    let footer = read_exact(file, u64::from(block_len), footer_len(block_len))?;
+    parse_footer(&footer, id, block_len)
+}
+
+/// Returns the length of everything that follows the data of a block.
+const fn footer_len(block_len: u32) -> usize {
+    (file_len(block_len as u64) - block_len as u64) as usize
+}
+
+/// Does the same as [`read_checksums`] with a `footer` that was read.
+fn parse_footer(footer: &[u8], id: &BlockId, block_len: u32) -> Result<Vec<u32>, BlockReadError> {
+    let sums_len = footer.len() - FOOTER_LEN;
     let (covered, sum) = footer.split_at(sums_len + FOOTER_LEN - 4);
     if crc32c(covered).to_le_bytes() != *sum {
         return Err(BlockReadError::Damaged(

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use super::DiskTier;
 use super::block_dir::BlockDir;
-use super::files::{DiskFiles, is_in_memory};
+use super::files::{DiskFiles, is_cached};
 use super::format::BlockReadError;
 use super::monitor::DiskAccess;
 use super::scan;
@@ -183,7 +183,7 @@ impl BlockDir {
     fn verify_file(&self, id: &BlockId, read: &mut u64) -> Result<(), BlockReadError> {
         let path = self.layout.block_path(id);
         let file = self.files.open(&path)?;
-        let was_in_memory = is_in_memory(file.file(), 0);
+        let was_in_memory = is_cached(file.file(), 0, 1);
         let verified = self.codec.verify(&file, id, read);
         if !was_in_memory {
             // The file was not cached before, so no reader needs it in memory. The scrub must not displace what readers

@@ -10,8 +10,8 @@ use millpond_proto::BlockId;
 use millpond_proto::checksum::{PAGE_SIZE, page_count};
 
 use super::DiskTier;
-use super::block_dir::BlockDir;
-use super::files::{is_in_memory, read_ahead};
+use super::block_dir::{BlockDir, FoundEntry};
+use super::files::{is_cached, read_ahead};
 use super::format::{self, BlockReadError};
 use super::index::BlockEntry;
 use super::monitor::DiskAccess;
@@ -62,8 +62,7 @@ impl DiskTier {
         if !self.inner.blocks.codec.is_plain() {
             return None;
         }
-        self.read_in_time(id, |blocks, id| blocks.open_file(id))
-            .await
+        self.read_cached_first(id, BlockDir::open_file).await
     }
 
     /// Opens the file of a block, reads `len` bytes from `offset` into the kernel's page cache, and counts that as a
@@ -86,15 +85,11 @@ impl DiskTier {
         if len == 0 || !offset.is_multiple_of(PAGE_SIZE) || !self.inner.blocks.codec.is_plain() {
             return None;
         }
-        let opened = match self.inner.blocks.reopen_range(id, offset, len) {
-            Some(opened) => opened,
-            None => {
-                let open = move |blocks: &BlockDir, id: &BlockId| {
-                    blocks.open_range(id, offset, len, must_be_cached)
-                };
-                self.read_in_time(id, open).await?
-            }
+        let open = move |blocks: &BlockDir, id: &BlockId, found: &FoundEntry| {
+            (blocks.reopen_range(id, (offset, len), found))
+                .or_else(|| blocks.open_range(id, (offset, len), must_be_cached, found))
         };
+        let opened = self.read_cached_first(id, open).await?;
         Some(FileRange {
             opened,
             start: u64::from(offset),
@@ -107,17 +102,18 @@ impl DiskTier {
 }
 
 impl BlockDir {
-    /// Returns the file of a block that is still open from an earlier request, and counts that as a use. `None` unless
-    /// the whole range is in the kernel's page cache. Never waits for the disk.
-    fn reopen_range(&self, id: &BlockId, offset: u32, len: u32) -> Option<Arc<OpenedBlock>> {
+    /// Returns the file of a block that is still open from an earlier request. `None` unless the
+    /// whole range is in the kernel's page cache. Never waits for the disk.
+    fn reopen_range(
+        &self,
+        id: &BlockId,
+        (offset, len): (u32, u32),
+        FoundEntry { entry, .. }: &FoundEntry,
+    ) -> Option<Arc<OpenedBlock>> {
         let opened = self.open_files.get(id)?;
-        let end = end_of_pages(&opened.entry, offset, len)?;
-        // A look-up would remove the file of an expired block.
-        if has_expired(opened.entry.expires_at) || !is_cached(&opened.file, offset, end) {
-            return None;
-        }
-        let entry = self.look_up_readable(id)?;
-        Arc::ptr_eq(&entry, &opened.entry).then_some(opened)
+        let is_current = Arc::ptr_eq(entry, &opened.entry) && !has_expired(entry.expires_at);
+        let is_usable = is_current && has_whole_pages(entry, offset, len);
+        (is_usable && is_cached(&opened.file, offset.into(), len)).then_some(opened)
     }
 
     /// Opens the file of a block, and reads whole pages of it into the kernel's page cache. Returns `None` in the cases
@@ -125,14 +121,15 @@ impl BlockDir {
     fn open_range(
         &self,
         id: &BlockId,
-        offset: u32,
-        len: u32,
+        (offset, len): (u32, u32),
         must_be_cached: bool,
+        found: &FoundEntry,
     ) -> Option<Arc<OpenedBlock>> {
-        let entry = self.look_up_readable(id)?;
-        let end = end_of_pages(&entry, offset, len)?;
-        let opened = self.read_file(id, &entry, |file| {
-            let is_cached = is_cached(file.file(), offset, end);
+        let opened = self.read_file(id, found, |file, entry| {
+            if !has_whole_pages(entry, offset, len) {
+                return Ok(None);
+            }
+            let is_cached = is_cached(file.file(), offset.into(), len);
             if must_be_cached && !is_cached {
                 return Ok(None);
             }
@@ -146,30 +143,21 @@ impl BlockDir {
                     Err(error) => return Err(error.into()),
                 }
             }
-            Ok(Some((file.into_file(), checksums)))
-        });
-        let (file, checksums) = opened.flatten()?;
-        let opened = Arc::new(OpenedBlock {
-            file,
-            checksums,
-            entry,
-        });
+            Ok(Some(Arc::new(OpenedBlock {
+                file: file.into_file(),
+                checksums,
+                entry: Arc::clone(entry),
+            })))
+        })?;
         self.open_files.keep(id, Arc::clone(&opened));
         Some(opened)
     }
 }
 
-/// Returns the end of a range of whole pages; `None` if it exceeds the block or ends within a page.
-fn end_of_pages(entry: &BlockEntry, offset: u32, len: u32) -> Option<u32> {
-    let end = offset.checked_add(len).filter(|end| *end <= entry.len)?;
-    (end == entry.len || end.is_multiple_of(PAGE_SIZE)).then_some(end)
-}
-
-/// Reports whether the bytes from `offset` to `end` are in the kernel's page cache.
-fn is_cached(file: &File, offset: u32, end: u32) -> bool {
-    // The kernel drops pages in the order of their last use, and these were used together. So if both ends of the range
-    // are there, the rest is, too.
-    is_in_memory(file, u64::from(offset)) && is_in_memory(file, u64::from(end - 1))
+/// Reports whether a range ends with the block, or with one of its pages.
+fn has_whole_pages(entry: &BlockEntry, offset: u32, len: u32) -> bool {
+    let ends_a_page = |end: u32| end < entry.len && end.is_multiple_of(PAGE_SIZE);
+    (offset.checked_add(len)).is_some_and(|end| end == entry.len || ends_a_page(end))
 }
 
 impl FileRange {

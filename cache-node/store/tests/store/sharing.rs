@@ -127,6 +127,27 @@ async fn whole_pages_can_be_sent_from_the_file() {
 }
 
 #[tokio::test]
+async fn a_range_that_was_opened_is_sent_without_waiting_for_the_disk() {
+    // The usual place of temporary files may be in memory.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (tier, id, mib) = (open(dir.path(), 16 << 20), id(1, 0), 1 << 20);
+    tier.write_blocking(id, &block(&id, 4 << 20));
+    let file = std::fs::File::open(block_files(dir.path()).remove(0)).unwrap();
+    file.sync_all().unwrap();
+    let mut bytes = vec![0; mib as usize];
+    for offset in (0..4).map(|n| n * mib).cycle().take(16) {
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        let range = tier.open_range(&id, offset, mib, false).await.unwrap();
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        let mut parts = [std::io::IoSliceMut::new(&mut bytes)];
+        let read = rustix::io::preadv2(range.file(), &mut parts, range.start, flags);
+        // Some file systems cannot tell.
+        let is_cached = read == Ok(mib as usize) || read == Err(rustix::io::Errno::OPNOTSUPP);
+        assert!(is_cached, "{offset}: {read:?}");
+    }
+}
+
+#[tokio::test]
 async fn the_space_of_a_removed_block_is_free_when_nobody_sends_it() {
     let dir = tempfile::tempdir().unwrap();
     let tier = open(dir.path(), 1 << 20);

@@ -46,7 +46,7 @@ pub(super) fn open(
     let request = async move {
         let opened = match (volume::file_of(&task, ino.0), writes) {
             (Some(file), _) => Box::pin(volume::open(&task, (ino.0, &file), writes, pid)).await,
-            (None, true) => open_for_writing(&task, ino).await,
+            (None, true) => Box::pin(open_for_writing(&task, ino)).await,
             (None, false) => open_for_reading(&task, ino).await,
         };
         match opened {
@@ -186,8 +186,13 @@ fn reply_opened(
 
 /// Opens the stored version of the file, or its draft.
 async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseFile, Errno> {
-    let path = mount.path(ino)?;
-    let written = mount.inodes.lock().draft(ino.0);
+    let (path, written) = {
+        let inodes = mount.inodes.lock();
+        (
+            inodes.path(ino.0).ok_or(Errno::ESTALE)?,
+            inodes.draft(ino.0),
+        )
+    };
     let written = written.filter(|draft| draft.is_changed());
     let written = written.or_else(|| mount.fs.draft(&path));
     if let Some(draft) = written {
@@ -196,7 +201,15 @@ async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
     let failed = |error| log_failure("open", &error);
     let mut file = mount.fs.open(&path).await.map_err(failed)?;
     for _ in 0..version_switch::ATTEMPTS {
-        version_switch::switch_or_detach(mount, ino.0, file.file_id()).await;
+        if !mount.inodes.lock().has_other_version(ino.0, file.file_id()) {
+            break;
+        }
+        Box::pin(version_switch::switch_or_detach(
+            mount,
+            ino.0,
+            file.file_id(),
+        ))
+        .await;
         let is_outdated = {
             let inodes = mount.inodes.lock();
             // An inode that was detached keeps its version, and cannot be opened any more.
@@ -206,7 +219,7 @@ async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
             break;
         }
         // The inode has switched to a version that is newer than `file`.
-        file = mount.fs.open(&path).await.map_err(failed)?;
+        file = Box::pin(mount.fs.open(&path)).await.map_err(failed)?;
     }
     open_stored(mount, ino, file)
 }
@@ -218,13 +231,15 @@ pub(super) fn open_stored(
     file: Arc<FileHandle>,
 ) -> Result<FuseFile, Errno> {
     let attr = mount.attr_defaults.file_attr(ino.0, file.attr());
-    let (opened, group) = {
-        let mut inodes = mount.inodes.lock();
-        let opened = inodes.open(ino.0, file.file_id(), attr);
-        (opened, inodes.handle_group(ino.0))
-    };
+    let mut inodes = mount.inodes.lock();
+    let opened = inodes.open(ino.0, file.file_id(), attr);
     let opened = opened.map_err(|Replaced| Errno::ESTALE)?;
-    drop_stale_attributes(mount, ino, opened);
+    let group = inodes.handle_group(ino.0);
+    let has_stale_attributes = inodes.must_drop_attributes(ino.0, opened.refresh_attributes);
+    drop(inodes);
+    if has_stale_attributes {
+        invalidation::drop_attributes(mount, ino.0);
+    }
     Ok(FuseFile {
         ino: ino.0,
         file: Some(file),
@@ -278,7 +293,9 @@ pub(super) fn open_draft(
     writer: Option<Writer>,
 ) -> Result<FuseFile, Errno> {
     let (open, opened) = register_draft_open(mount, ino, draft, writer)?;
-    drop_stale_attributes(mount, ino, opened);
+    if (mount.inodes.lock()).must_drop_attributes(ino.0, opened.refresh_attributes) {
+        invalidation::drop_attributes(mount, ino.0);
+    }
     Ok(open)
 }
 
@@ -307,13 +324,6 @@ pub(super) fn register_draft_open(
         record: HandleRecord::default(),
     };
     Ok((open, opened))
-}
-
-/// Has the kernel drop the attributes of `ino` if they belong to another version than was opened.
-fn drop_stale_attributes(mount: &MountState, ino: INodeNo, opened: CacheAdvice) {
-    if (mount.inodes.lock()).must_drop_attributes(ino.0, opened.refresh_attributes) {
-        invalidation::drop_attributes(mount, ino.0);
-    }
 }
 
 /// Notes that the kernel has handled the answer to this open, because a request through the handle

@@ -61,7 +61,7 @@ pub(super) fn read(
         // A read that started before the write may return either version. If the old one is gone,
         // the draft is read instead.
         let read = match (read, open.group.draft()) {
-            (Err(_), Some(draft)) => draft.read(offset, size).await,
+            (Err(_), Some(draft)) => Box::pin(draft.read(offset, size)).await,
             (read, _) => read.inspect(|data| task.note_read(open.ino, &file, offset, data)),
         };
         match read {
@@ -76,7 +76,7 @@ pub(super) fn read(
             }
         }
     };
-    mount.spawn(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
+    mount.run(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
 }
 
 /// Answers a read of a file that is being written.

@@ -45,7 +45,7 @@ pub(super) fn read(
     };
     match file.try_read(offset, size) {
         Some(data) => read.succeed(&file, &data, FuseOutcome::Hit),
-        None => mount.spawn(read.read_from_client(file).instrument(span(offset, size))),
+        None => mount.run(read.read_from_client(file).instrument(span(offset, size))),
     }
 }
 

@@ -34,7 +34,7 @@ pub struct MountOptions {
     /// The name that `df` and `mount` show after `millpond:`, such as the URI of the store.
     pub fs_name: String,
     /// Threads that read requests from the kernel and answer those that need no waiting, 1 to 64.
-    /// Default: the number of CPUs, but 2 to 4.
+    /// Default: 2 to 4, and on hosts with more than 12 CPUs a third of them, up to 32.
     pub threads: usize,
     /// The kernel's readahead for one sequential reader in KiB, set after mounting if this process
     /// may. 0 keeps the kernel's default of 128 KiB. Default: 128.
@@ -105,7 +105,8 @@ impl Default for MountOptions {
             umask: 0,
             allow_other: false,
             fs_name: String::new(),
-            threads: cpus.clamp(2, 4),
+            // Each takes about 10,000 small files a second.
+            threads: cpus.clamp(2, 4).max(cpus / 3).min(32),
             read_ahead_kb: 128,
             kernel_opens: false,
             read_only: true,

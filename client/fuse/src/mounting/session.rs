@@ -77,8 +77,10 @@ pub fn negotiate(config: &mut KernelConfig) {
     }
     // The kernel may lower these values; any result works.
     let _ = config.set_max_write(MAX_REQUEST);
-    let _ = config.set_max_background(MAX_BACKGROUND);
-    let _ = config.set_congestion_threshold(MAX_BACKGROUND * 3 / 4);
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let in_flight = (cpus * BACKGROUND_PER_CPU).clamp(64, 1024) as u16;
+    let _ = config.set_max_background(in_flight);
+    let _ = config.set_congestion_threshold(in_flight / 4 * 3);
 }
 
 /// Has the kernel send lock requests, which it otherwise handles itself.
@@ -153,5 +155,6 @@ pub fn raise_read_ahead(device: (u32, u32), options: &MountOptions) {
 /// crosses a block boundary.
 pub const MAX_REQUEST: u32 = 1 << 20;
 
-/// The most background requests, such as readahead, that the kernel has in flight.
-const MAX_BACKGROUND: u16 = 64;
+/// The most background requests for each CPU that the kernel has in flight. Nearly every read into
+/// the page cache is one.
+const BACKGROUND_PER_CPU: usize = 4;

@@ -73,7 +73,7 @@ fn a_program_that_has_streamed_much_bypasses_the_cache_until_it_reads_a_file_aga
         return;
     };
     let long = File::create(store.path().join("long")).unwrap();
-    long.set_len(520 << 20).unwrap();
+    long.set_len(136 << 20).unwrap();
     let (mut long, mut buffer) = (File::open(rig.path("long")).unwrap(), vec![0; MIB]);
     while long.read(&mut buffer).unwrap() > 0 {}
     let _used = hold(&rig);

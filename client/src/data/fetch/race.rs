@@ -210,6 +210,7 @@ impl<'a> Race<'a> {
                 return Err(self.verdict.take().unwrap_or_else(untold));
             }
             let alarm = self.alarm.as_ref().map(|alarm| alarm.at);
+            let alarm = alarm.filter(|at| *at <= self.deadline);
             tokio::select! {
                 // An answer that has arrived counts before an alarm that is due at the same time.
                 biased;
@@ -231,12 +232,13 @@ impl<'a> Race<'a> {
                     RaceEvent::Ufs(Err(error)) => self.ufs_failed(error),
                 },
                 answer = probe_answer(&mut self.alarm) => self.probe_answered(answer),
-                () = sleep_until(alarm.unwrap_or(self.deadline)), if alarm.is_some() => {
+                // One timer serves both, since all timers of a process share a lock.
+                () = sleep_until(alarm.unwrap_or(self.deadline)) => {
+                    if alarm.is_none() {
+                        let late = self.service.cluster.timeout_error("reading", &self.file.path);
+                        return Err(self.verdict.take().unwrap_or(late));
+                    }
                     self.alarm_due();
-                }
-                () = sleep_until(self.deadline) => {
-                    let late = self.service.cluster.timeout_error("reading", &self.file.path);
-                    return Err(self.verdict.take().unwrap_or(late));
                 }
             }
         }

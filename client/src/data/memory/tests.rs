@@ -172,6 +172,23 @@ fn a_piece_that_is_read_in_many_places_is_fetched_whole() {
     assert_eq!(read(12 * 65536, 4096), []);
 }
 
+#[test]
+fn a_record_that_is_read_in_several_steps_does_not_fetch_its_piece() {
+    let memory = LocalMemory::new(8 << 20);
+    let piece = Piece {
+        id: id(0),
+        offset: 0,
+        len: MIB,
+        start: 0,
+    };
+    for step in (1..12).map(|n| n << 16..(n + 1) << 16) {
+        let gaps = memory.find_gaps(&piece, step.clone()).gaps;
+        assert!(gaps.iter().eq([&step]), "{gaps:?}");
+        memory.insert(id(0), step.start, zeros(1 << 16), Origin::Ufs, None);
+        assert!(memory.read(&id(0), step).is_some());
+    }
+}
+
 /// Makes 20,000 random reads of a page in a file of `pieces` MiB, with a tier of 32 MiB. Returns the
 /// pages that were fetched, and the reads that had to wait among the last 1,000.
 fn read_random_pages(pieces: u64) -> (u32, u32) {

@@ -17,6 +17,12 @@ fn note(streams: &mut Streams, offset: u64, len: u64, size: u64) -> ReadAdvice {
     streams.note(offset, len, size, |_| BOUNDS)
 }
 
+#[test]
+fn a_file_that_is_read_at_once_takes_no_share_of_the_memory_for_streams() {
+    let advice = Streams::new(0).note(0, 128 * KIB, 112 * KIB, |_| unreachable!("it has joined"));
+    assert_eq!(advice, ReadAdvice::default());
+}
+
 /// Pages of a file that were fetched, each at most once.
 #[derive(Default)]
 struct Pages(BTreeSet<u64>);

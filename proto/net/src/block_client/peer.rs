@@ -22,7 +22,7 @@ use super::{BlockClient, BlockClientConfig, ClientState, PeerAddr, local};
 use crate::NetError;
 use crate::metrics::BlockClientMetrics;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf};
-use crate::tcp::Encryption;
+use crate::tcp::{Encryption, may_be_clear};
 
 /// The connections and the circuit breaker of one peer at one address.
 pub(super) struct PeerState {
@@ -171,7 +171,8 @@ impl PeerState {
         input: ResponseInput,
         deadline: Instant,
     ) -> Response {
-        let repetition = input.recv.is_clear().then(|| EncryptedRepetition {
+        let is_unverified = may_be_clear(request.op) && input.recv.may_be_unverified(request.len);
+        let repetition = is_unverified.then(|| EncryptedRepetition {
             client: BlockClient {
                 shared: Arc::clone(shared),
             },

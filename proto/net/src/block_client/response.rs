@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use millpond_proto::BlockId;
-use millpond_proto::checksum::{PagePiece, piece_count};
+use millpond_proto::checksum::{PAGE_SIZE, PagePiece, piece_count};
 use millpond_proto::wire::frame::{FrameError, NodeOp, NodeRequest, ResponseHead};
 use tokio::time::Instant;
 use tracing::debug;
@@ -61,13 +61,12 @@ pub(super) struct IncomingData {
     pub(super) deadline: Instant,
     /// Longest gap between two chunks.
     pub(super) stall_timeout: Duration,
-    /// `None` if the data are encrypted.
+    /// `None` if the data are encrypted, and the node has verified them.
     pub(super) repetition: Option<EncryptedRepetition>,
 }
 
-/// A request whose data arrive without encryption. If they are damaged, it is repeated with encryption.
-// A node sends such data without looking at them. For an encrypted answer it reads and verifies them, so it notices a
-// damaged block, and drops it. Data that were changed on the way arrive unchanged then, too.
+/// A request whose data a node may send without looking at them. If they are damaged, it is repeated
+/// with encryption, so that data which were changed on the way arrive unchanged.
 #[derive(Debug)]
 pub(super) struct EncryptedRepetition {
     pub(super) client: BlockClient,
@@ -127,8 +126,11 @@ impl Response {
             ResponseBody::Complete(_) => None,
         };
         let mut result = self.receive().await;
-        if let (Err(NetError::Corrupt { .. }), Some(repetition)) = (&result, repetition) {
-            result = repetition.read_data(&peer).await;
+        if let (&Err(NetError::Corrupt { page, .. }), Some(repetition)) = (&result, repetition) {
+            result = repetition.read_data(&peer, page).await;
+        }
+        if matches!(result, Err(NetError::Corrupt { .. })) {
+            peer.metrics().corrupt_pages.inc();
         }
         peer.metrics().request_ended(op, CallOutcome::of(&result));
         result
@@ -158,14 +160,11 @@ impl Response {
         let failed = |error| match error {
             AssemblyError::TooLong => wrong_trailer(),
             AssemblyError::TooShort => peer.malformed(FrameError::Short),
-            AssemblyError::Corrupt(page) => {
-                peer.metrics().corrupt_pages.inc();
-                NetError::Corrupt {
-                    node: peer.node(),
-                    block: self.block,
-                    page,
-                }
-            }
+            AssemblyError::Corrupt(page) => NetError::Corrupt {
+                node: peer.node(),
+                block: self.block,
+                page,
+            },
         };
         let mut assembly = assemble(self.offset, self.head.data_len);
         while let Some(received) = incoming.receive_into(&mut assembly, peer).await? {
@@ -183,7 +182,7 @@ impl IncomingData {
     const fn transport(&self) -> DataTransport {
         match &self.input.recv {
             ReceiveHalf::Quic(_) => DataTransport::Quic,
-            ReceiveHalf::Tcp(receiving) if receiving.is_clear() => DataTransport::TcpClear,
+            tcp if tcp.is_clear() => DataTransport::TcpClear,
             ReceiveHalf::Tcp(_) => DataTransport::Tcp,
         }
     }
@@ -207,15 +206,32 @@ impl IncomingData {
 }
 
 impl EncryptedRepetition {
-    /// Repeats the request over an encrypted connection to `peer`, and receives its data.
+    /// Repeats the request over an encrypted connection to `peer`, whose answer had the damaged
+    /// `page`, and receives its data.
     // Boxed, so that reading undamaged data needs no room for it.
     fn read_data<'a>(
         &'a self,
         peer: &'a Arc<PeerState>,
+        page: u32,
     ) -> BoxFuture<'a, Result<VerifiedData, NetError>> {
         Box::pin(async move {
             let (shared, request) = (&self.client.shared, &self.request);
             debug!(node = %peer.node(), block = %request.block, "asking again for damaged data");
+            // A node verifies the page of a single byte, and drops the block if that is damaged.
+            let one_byte = NodeRequest {
+                op: NodeOp::Peek,
+                offset: page * PAGE_SIZE,
+                len: 1,
+                cached_only: true,
+                ..request.clone()
+            };
+            let asked = peer.request_with(shared, &one_byte, Encryption::On, self.deadline);
+            // The node counts damage on its disk. If its copy is sound, the way is at fault.
+            if let Ok(response) = asked.await
+                && response.receive().await.is_ok()
+            {
+                peer.metrics().corrupt_pages.inc();
+            }
             let asked = peer.request_with(shared, request, Encryption::On, self.deadline);
             asked.await?.receive().await
         })

@@ -174,6 +174,7 @@ impl<S: BlockService> RequestStream<S> {
             effort: NodeEffort::default(),
             op: request.map(|request| request.op),
             offset: request.map_or(0, |request| request.offset),
+            len: request.map_or(0, |request| request.len),
             epoch: self.shared.service.epoch(),
             owners: 0,
             closed: Arc::clone(&self.closed),

@@ -43,6 +43,7 @@ pub(super) struct ReplyContext {
     /// The operation; `None` if the request could not be read.
     pub(super) op: Option<NodeOp>,
     pub(super) offset: u32,
+    pub(super) len: u32,
     pub(super) epoch: Epoch,
     /// Number of owners that serve the block, see [`ResponseHead::owners`].
     pub(super) owners: u8,
@@ -87,10 +88,15 @@ impl Reply {
         &mut self.context.effort
     }
 
-    /// Reports whether the response can take its data from a file, as [`head_of_file`](Self::head_of_file) does. That
-    /// needs a connection without encryption.
+    /// Reports whether the response can take its data from a file, as
+    /// [`head_of_file`](Self::head_of_file) does. That needs TCP, and with encryption a long range.
     pub const fn takes_files(&self) -> bool {
-        self.stream.send.is_clear()
+        self.stream.send.takes_file(self.context.len)
+    }
+
+    /// Reports whether the kernel sends a file by itself, which costs less than sending from memory.
+    pub const fn is_clear(&self) -> bool {
+        self.stream.send.takes_file(0)
     }
 
     /// Returns a token that is cancelled when the caller's connection has ended.
@@ -165,7 +171,7 @@ impl Reply {
     }
 
     /// Starts a successful response with `data_len` bytes from `tier`, all of which [`ReplyBody::file`] will send. No
-    /// memory is reserved for them, because they never are in this process.
+    /// memory is reserved for them, because they do not wait in this process.
     ///
     /// # Errors
     /// Fails when the caller is gone.
@@ -274,7 +280,7 @@ impl ReplyBody {
         Ok(())
     }
 
-    /// Sends the next `len` bytes from a file, beginning at `offset`. The kernel sends them from its page cache. Where
+    /// Sends the next `len` bytes from a file, beginning at `offset`. They come from the page cache. Where
     /// they are not there, the calling thread waits for the disk, so read them before.
     ///
     /// # Errors

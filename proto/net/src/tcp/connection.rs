@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio_util::sync::CancellationToken;
 
+use super::TcpMode;
 use super::records::RETIRE_AFTER;
 use super::socket::{SMALL_WRITE, SocketReader, SocketWriter};
 
@@ -31,7 +32,7 @@ pub(crate) struct TcpConnection {
     writing: Arc<Mutex<SocketWriter>>,
     /// Set when a request did not read or write all its bytes. The next request could not find its beginning then.
     broken: Arc<AtomicBool>,
-    is_clear: bool,
+    mode: TcpMode,
 }
 
 #[derive(Debug)]
@@ -43,19 +44,19 @@ struct BufferedReader {
 
 impl TcpConnection {
     /// Returns the connection with these directions.
-    pub(super) fn new(socket: SocketReader, writer: SocketWriter) -> Self {
-        let (buffer, is_clear) = (BytesMut::new(), writer.is_clear());
+    pub(super) fn new(socket: SocketReader, writer: SocketWriter, mode: TcpMode) -> Self {
+        let buffer = BytesMut::new();
         Self {
             reading: Arc::new(Mutex::new(BufferedReader { socket, buffer })),
             writing: Arc::new(Mutex::new(writer)),
             broken: Arc::default(),
-            is_clear,
+            mode,
         }
     }
 
     /// Reports whether the connection has no encryption.
     pub(crate) const fn is_clear(&self) -> bool {
-        self.is_clear
+        matches!(self.mode, TcpMode::Clear)
     }
 
     /// Reports whether a client can keep the connection for another request.
@@ -82,7 +83,7 @@ impl TcpConnection {
             ended: CancellationToken::new(),
             is_whole: false,
             broken: Arc::clone(&self.broken),
-            is_clear: self.is_clear,
+            mode: self.mode,
         };
         Some((sending, self.idle_input()?))
     }
@@ -93,7 +94,7 @@ impl TcpConnection {
             half: Arc::clone(&self.reading).try_lock_owned().ok()?,
             left: 0,
             broken: Arc::clone(&self.broken),
-            is_clear: self.is_clear,
+            mode: self.mode,
         })
     }
 }
@@ -107,13 +108,12 @@ pub(crate) struct TcpSendHalf {
     ended: CancellationToken,
     is_whole: bool,
     broken: Arc<AtomicBool>,
-    is_clear: bool,
+    mode: TcpMode,
 }
 
 impl TcpSendHalf {
-    /// Reports whether the connection has no encryption.
-    pub(crate) const fn is_clear(&self) -> bool {
-        self.is_clear
+    pub(crate) const fn mode(&self) -> TcpMode {
+        self.mode
     }
 
     /// Sends `bytes`. Set `more` if other bytes follow at once; then small writes are combined.
@@ -131,8 +131,7 @@ impl TcpSendHalf {
     /// Sends up to `most` bytes of `file` from `offset` on, and advances `offset` behind them.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the file ends at `offset`; `Unsupported` unless the connection is in the
-    /// [clear](Self::is_clear).
+    /// `UnexpectedEof` if the file ends at `offset`.
     pub(crate) async fn write_file(
         &mut self,
         file: &File,
@@ -178,13 +177,12 @@ pub(crate) struct TcpReceiveHalf {
     /// Bytes of this request that have not been read yet.
     left: u64,
     broken: Arc<AtomicBool>,
-    is_clear: bool,
+    mode: TcpMode,
 }
 
 impl TcpReceiveHalf {
-    /// Reports whether the connection has no encryption.
-    pub(crate) const fn is_clear(&self) -> bool {
-        self.is_clear
+    pub(crate) const fn mode(&self) -> TcpMode {
+        self.mode
     }
 
     /// Sets the number of bytes that [`chunk`](Self::chunk) and [`read_into`](Self::read_into) have to return.

@@ -10,12 +10,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use millpond_proto::wire::frame::CLEAR_ALPN;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::TcpMode;
 use super::connection::TcpConnection;
 use super::records::{HEADER_LEN, RecordKey, RecordReader, RecordSealer, body_len};
 use super::socket::{SocketReader, SocketWriter};
@@ -36,10 +36,10 @@ pub(crate) async fn connect(
 ) -> io::Result<TcpConnection> {
     let mut tls = ClientConnection::new(config, name).map_err(invalid)?.into();
     shake_hands(&mut tls, &mut socket).await?;
-    let is_clear = tls.alpn_protocol() == Some(CLEAR_ALPN);
+    let mode = TcpMode::of(tls.alpn_protocol());
     let (mut reader, writer) = encrypted_halves(tls, socket)?;
-    if !is_clear {
-        return Ok(TcpConnection::new(reader, writer));
+    if mode != TcpMode::Clear {
+        return Ok(TcpConnection::new(reader, writer, mode));
     }
     match reader.read_u8().await {
         Ok(READY) => leave_tls(reader, writer),
@@ -63,10 +63,10 @@ pub(crate) async fn accept(
     let mut tls = ServerConnection::new(config).map_err(invalid)?.into();
     shake_hands(&mut tls, &mut socket).await?;
     let caller = identity_in_chain(tls.peer_certificates()).map_err(invalid)?;
-    let is_clear = tls.alpn_protocol() == Some(CLEAR_ALPN);
+    let mode = TcpMode::of(tls.alpn_protocol());
     let (reader, mut writer) = encrypted_halves(tls, socket)?;
-    if !is_clear {
-        return Ok((TcpConnection::new(reader, writer), caller));
+    if mode != TcpMode::Clear {
+        return Ok((TcpConnection::new(reader, writer, mode), caller));
     }
     writer.send(&mut BytesMut::new(), &[READY], false).await?;
     Ok((leave_tls(reader, writer)?, caller))
@@ -116,7 +116,11 @@ fn encrypted_halves(
 fn leave_tls(reader: SocketReader, writer: SocketWriter) -> io::Result<TcpConnection> {
     let early = || invalid("the peer sent bytes before it left TLS");
     let reader = reader.into_clear().ok_or_else(early)?;
-    Ok(TcpConnection::new(reader, writer.into_clear()))
+    Ok(TcpConnection::new(
+        reader,
+        writer.into_clear(),
+        TcpMode::Clear,
+    ))
 }
 
 /// Returns the error for a failed handshake.

@@ -8,7 +8,8 @@
 
 use std::cell::RefCell;
 use std::fmt;
-use std::io;
+use std::fs::File;
+use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -36,8 +37,14 @@ const MAX_BODY: usize = MAX_DATA + 256;
 /// Bytes that sealing adds to the data: header, content type and tag.
 const OVERHEAD: usize = HEADER_LEN + 1 + TAG_LEN;
 
-/// Length of a buffer in bytes: eight full records, and room for a head and the checksums.
-const BUFFER_LEN: usize = 8 * (MAX_DATA + OVERHEAD) + 4096;
+/// Length of a full record in bytes.
+const MAX_RECORD: usize = MAX_DATA + OVERHEAD;
+
+/// Number of full records in a buffer.
+const RECORDS: usize = 8;
+
+/// Length of a buffer in bytes, with room for a head and the checksums.
+const BUFFER_LEN: usize = RECORDS * MAX_RECORD + 4096;
 
 /// The most unused buffers that a thread keeps.
 const MAX_SPARE: usize = 4;
@@ -174,18 +181,45 @@ impl RecordSealer {
             let Some(record) = self.buffer.borrow().get_mut(self.len..end) else {
                 break;
             };
-            let [high, low] = ((record.len() - HEADER_LEN) as u16).to_be_bytes();
-            let header = [DATA, 3, 3, high, low];
-            record[..HEADER_LEN].copy_from_slice(&header);
-            let context = (self.key.next_nonce(), &header[..]);
-            (self
-                .key
-                .key
-                .seal(context, (now, DATA), &mut record[HEADER_LEN..]))
-            .ok_or_else(|| invalid("a record cannot be sealed"))?;
+            let (header, body) = write_header(record);
+            let context = (self.key.next_nonce(), header);
+            (self.key.key.seal(context, (now, DATA), body)).ok_or_else(cannot_seal)?;
             (self.len, data) = (end, later);
         }
         Ok(data)
+    }
+
+    /// Reads up to `most` bytes of `file` at `offset` straight into new records, and seals them
+    /// there. Returns their number: 0 if there is no room.
+    ///
+    /// # Errors
+    /// `UnexpectedEof` if the file ends at `offset`.
+    pub(super) fn seal_file(&mut self, file: &File, offset: u64, most: usize) -> io::Result<usize> {
+        let free = &mut self.buffer.borrow()[self.len..];
+        let (mut places, mut left) = ([(); RECORDS].map(|()| IoSliceMut::new(&mut [])), most);
+        for (place, record) in places.iter_mut().zip(free.chunks_exact_mut(MAX_RECORD)) {
+            let len = left.min(MAX_DATA);
+            (*place, left) = (
+                IoSliceMut::new(&mut record[HEADER_LEN..][..len]),
+                left - len,
+            );
+        }
+        if left == most {
+            return Ok(0);
+        }
+        let read = rustix::io::retry_on_intr(|| rustix::io::preadv(file, &mut places, offset))?;
+        if read == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        for (start, record) in (0..read).step_by(MAX_DATA).zip(free.chunks_mut(MAX_RECORD)) {
+            let len = MAX_DATA.min(read - start);
+            let (header, body) = write_header(&mut record[..len + OVERHEAD]);
+            body[len] = DATA;
+            let context = (self.key.next_nonce(), header);
+            (self.key.key.seal_in_place(context, body)).ok_or_else(cannot_seal)?;
+            self.len += len + OVERHEAD;
+        }
+        Ok(read)
     }
 
     /// Returns the records that are to be sent.
@@ -261,6 +295,10 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
     }
 
     /// Opens the next record, which has `len` bytes: to `into` if the key can, or else where it is.
+    #[allow(
+        unsafe_code,
+        reason = "zeroing the destination first would cost 4 % of a read"
+    )]
     fn open(&mut self, len: usize, into: Option<&mut ReadBuf<'_>>) -> io::Result<()> {
         let start = self.sealed.start;
         self.sealed.start += len;
@@ -271,10 +309,16 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
             (Some(into), AeadKey::AwsLc(key)) => {
                 // The content type lands behind the data, where the next record overwrites it.
                 let (text, tag) = body.split_at(body.len() - TAG_LEN);
-                let out = into.initialize_unfilled_to(text.len());
                 let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(header));
-                (key.open_separate_gather(nonce, aad, text, tag, out)).map_err(|_| forged())?;
-                let len = data_len(out)?;
+                // SAFETY: the cipher hands `out` to C, which only writes it: all of it, if it
+                // succeeds. Nothing reads it before.
+                let len = unsafe {
+                    let out = into.unfilled_mut()[..text.len()].assume_init_mut();
+                    (key.open_separate_gather(nonce, aad, text, tag, out)).map_err(|_| forged())?;
+                    let len = data_len(out)?;
+                    into.assume_init(len);
+                    len
+                };
                 into.advance(len);
             }
             (_, key) => {
@@ -334,6 +378,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordReader<S> {
         }
         read
     }
+}
+
+/// Writes the header of a `record` of data. Returns it, and the rest of the record.
+fn write_header(record: &mut [u8]) -> (&[u8], &mut [u8]) {
+    let (header, body) = record.split_at_mut(HEADER_LEN);
+    let [high, low] = (body.len() as u16).to_be_bytes();
+    header.copy_from_slice(&[DATA, 3, 3, high, low]);
+    (header, body)
+}
+
+fn cannot_seal() -> io::Error {
+    invalid("a record cannot be sealed")
 }
 
 /// Returns the number of bytes that follow the record's `header`.
@@ -417,6 +473,31 @@ mod tests {
             }
         }
         wire
+    }
+
+    #[test]
+    fn the_records_of_a_file_have_its_bytes_after_those_that_were_sealed_before() {
+        let data: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
+        let mut file = tempfile::tempfile().unwrap();
+        io::Write::write_all(&mut file, &data).unwrap();
+        for (head, range) in [(32, 0..300_000), (8000, 5..131_077), (1, 299_999..300_000)] {
+            for of_ring in [false, true] {
+                let (mut sealer, mut wire) = (RecordSealer::new(key(of_ring)), Vec::new());
+                assert!(sealer.seal(&data[..head]).unwrap().is_empty());
+                let mut at = range.start;
+                while at < range.end {
+                    at += sealer.seal_file(&file, at as u64, range.end - at).unwrap();
+                    wire.extend_from_slice(sealer.sealed());
+                    sealer.clear();
+                }
+                let (opened, error) = open(&wire[..], 70_001);
+                assert!(
+                    error.is_none() && opened == [&data[..head], &data[range.clone()]].concat()
+                );
+                let beyond = sealer.seal_file(&file, 300_000, 1).unwrap_err();
+                assert_eq!(beyond.kind(), io::ErrorKind::UnexpectedEof);
+            }
+        }
     }
 
     /// Returns the first record of a connection, with any `content`: data, their type, and padding.

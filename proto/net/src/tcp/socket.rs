@@ -80,10 +80,6 @@ impl SocketWriter {
         }
     }
 
-    pub(super) const fn is_clear(&self) -> bool {
-        self.sealer.is_none()
-    }
-
     /// Returns the number of TLS records that were sent.
     pub(super) fn records(&self) -> u64 {
         self.sealer.as_ref().map_or(0, RecordSealer::records)
@@ -106,22 +102,28 @@ impl SocketWriter {
         Ok(())
     }
 
-    /// Sends up to `most` bytes of `file` from `offset` on, and advances `offset` behind them. The kernel sends its own
-    /// copy of the file, and this thread waits for the disk if there is none.
+    /// Sends up to `most` bytes of `file` from `offset` on, and advances `offset` behind them. Other
+    /// bytes must follow. This thread waits for the disk if the kernel has not cached them.
     ///
     /// # Errors
-    /// - `UnexpectedEof` if the file ends at `offset`.
-    /// - `Unsupported` on an encrypted connection.
+    /// `UnexpectedEof` if the file ends at `offset`.
     pub(super) async fn send_file(
         &mut self,
         file: &File,
         offset: &mut u64,
         most: usize,
     ) -> io::Result<()> {
-        if !self.is_clear() {
-            return Err(io::ErrorKind::Unsupported.into());
-        }
         let socket: &TcpStream = self.socket.as_ref();
+        if let Some(sealer) = &mut self.sealer {
+            match sealer.seal_file(file, *offset, most)? {
+                0 => {
+                    send_all(socket, [sealer.sealed(), &[]], true).await?;
+                    sealer.clear();
+                }
+                sealed => *offset += sealed as u64,
+            }
+            return Ok(());
+        }
         let send = || Ok(sendfile(socket, file, Some(&mut *offset), most)?);
         match socket.async_io(Interest::WRITABLE, send).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),

@@ -72,16 +72,35 @@ impl AeadKey {
                 let (body, rest) = out.split_at_mut(data.len());
                 (key.seal_out_of_place_scatter(nonce, aad, data, body, &[last], rest)).ok()
             }
-            Self::Ring(key) => {
-                let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
-                let (body, rest) = out.split_at_mut(data.len() + 1);
-                body[..data.len()].copy_from_slice(data);
-                body[data.len()] = last;
-                let tag = key.seal_in_place_separate_tag(nonce, ring::aead::Aad::from(aad), body);
-                rest.copy_from_slice(tag.ok()?.as_ref());
-                Some(())
+            Self::Ring(_) => {
+                out[..data.len()].copy_from_slice(data);
+                out[data.len()] = last;
+                self.seal_in_place((nonce, aad), out)
             }
         }
+    }
+
+    /// Seals the text in `record`, which ends with room for the tag.
+    pub(crate) fn seal_in_place(
+        &self,
+        (nonce, aad): ([u8; NONCE_LEN], &[u8]),
+        record: &mut [u8],
+    ) -> Option<()> {
+        let (text, tag) = record.split_last_chunk_mut::<TAG_LEN>()?;
+        match self {
+            Self::AwsLc(key) => {
+                let (nonce, aad) = (lc::Nonce::assume_unique_for_key(nonce), lc::Aad::from(aad));
+                let sealed = key.seal_in_place_separate_tag(nonce, aad, text);
+                tag.copy_from_slice(sealed.ok()?.as_ref());
+            }
+            Self::Ring(key) => {
+                let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
+                let sealed =
+                    key.seal_in_place_separate_tag(nonce, ring::aead::Aad::from(aad), text);
+                tag.copy_from_slice(sealed.ok()?.as_ref());
+            }
+        }
+        Some(())
     }
 
     /// Opens `sealed`, which ends with its tag, where it is. Returns the text.

@@ -11,7 +11,7 @@ use millpond_net::metrics::{DataTransport, TransportLabels};
 use millpond_net::tcp::Encryption;
 use millpond_net::tls::{self, PeerRole, TlsIdentity};
 use millpond_proto::wire::frame::{
-    CLEAR_ALPN, NodeOp, NodeRequest, RESPONSE_HEADER_LEN, ResponseHead, Tier,
+    ALPN, CLEAR_ALPN, NodeOp, NodeRequest, RESPONSE_HEADER_LEN, ResponseHead, Tier,
 };
 use millpond_proto::{ClusterId, ErrorKind};
 use parking_lot::Mutex;
@@ -137,6 +137,7 @@ async fn data_are_in_the_clear_only_if_both_ends_want_that() {
             let request = read(offset, len);
             let response = client.inner.request(&peer, &request, deadline_in(60_000));
             let response = response.await.unwrap();
+            let tier = if len >= 256 << 10 { Tier::Disk } else { tier };
             assert_eq!(response.head.tier, tier, "{transport:?}");
             let data = response.read_data().await.unwrap();
             assert!(data.bytes == whole.slice(offset as usize..(offset + len) as usize));
@@ -178,6 +179,26 @@ async fn plain_socket(ca: &ClusterCa, node: &Node) -> TcpStream {
     let mut stream = connecting.await.unwrap();
     stream.read_u8().await.unwrap();
     stream.into_inner().0
+}
+
+#[tokio::test]
+async fn an_older_client_gets_only_data_that_the_node_has_verified() {
+    let ca = ca();
+    let node = permitting(&ca, INTACT);
+    let now = tls::tcp_client_config(&ca.issue(PeerRole::Client).unwrap()).unwrap();
+    let mut older = now.clone();
+    older.alpn_protocols = vec![ALPN.to_vec()];
+    for (settings, tier) in [(now, Tier::Disk), (older, Tier::Memory)] {
+        let socket = TcpStream::connect(node.addr).await.unwrap();
+        let name = ServerName::try_from(NODE.to_string()).unwrap();
+        let connecting = TlsConnector::from(Arc::new(settings)).connect(name, socket);
+        let mut stream = connecting.await.unwrap();
+        let request = read(0, 256 << 10).encode().unwrap();
+        stream.write_all(&request).await.unwrap();
+        let mut head = [0; RESPONSE_HEADER_LEN];
+        stream.read_exact(&mut head).await.unwrap();
+        assert_eq!(ResponseHead::decode(&head).unwrap().tier, tier);
+    }
 }
 
 #[tokio::test]
@@ -262,5 +283,6 @@ async fn damaged_data_are_requested_again_with_encryption() {
     let data = client.read(&node.peer(), 0, LEN).await.unwrap();
     assert!(data.bytes == content(LEN as usize));
     assert_eq!(client.metrics.corrupt_pages.get(), 1);
-    assert_eq!(received(&client, DataTransport::Tcp), u64::from(LEN));
+    // With the byte by which the node was made to verify the page.
+    assert_eq!(received(&client, DataTransport::Tcp), u64::from(LEN) + 1);
 }

@@ -212,7 +212,13 @@ impl Service {
                 body.file(&file, offset, request.len).await?;
                 body.finish(&sums).await
             }
-            Behaviour::File(_) => reply.send(Tier::Memory, data, &sums).await,
+            Behaviour::File(state) => {
+                // A node that verifies the damaged page fetches the block again.
+                if state == FileState::Damaged && request.offset >> 16 == 70_000 >> 16 {
+                    *self.behaviour.lock() = Behaviour::File(FileState::Intact);
+                }
+                reply.send(Tier::Memory, data, &sums).await
+            }
             Behaviour::TooMuch => {
                 let data = content(request.len as usize + 1);
                 let sums = page_checksums(&data);

@@ -2,7 +2,8 @@
 //!
 //! A process that moves pieces of up to 1 MiB between threads leaves holes in glibc's arenas. With the default
 //! settings, a mount with 200 MiB of data in use took up to 360 MiB; with those of [`tune`] it takes 230 MiB. jemalloc
-//! 5.3 took 285 to 333 MiB and mimalloc 2.0 324 to 397 MiB, for the same CPU time.
+//! 5.3 took 285 to 333 MiB and mimalloc 2.0 324 to 397 MiB, for the same CPU time. With small files,
+//! mimalloc saves less than runs scatter.
 #![allow(
     unsafe_code,
     reason = "glibc's allocator is set and asked through C functions"
@@ -48,7 +49,8 @@ pub fn resident() -> Option<Resident> {
 ///
 /// - Allocations of 256 KiB or more become mappings of their own, which are unmapped when they are freed.
 /// - At most 32,768 such mappings exist, half of what Linux allows a process (`vm.max_map_count`).
-/// - There are two arenas instead of eight per CPU, so that threads can reuse each other's freed memory.
+/// - There is an arena for every eight CPUs, and at least two, so that threads can reuse each other's
+///   freed memory. Each has a lock.
 pub fn tune() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     for (parameter, value) in [
@@ -56,7 +58,10 @@ pub fn tune() {
         // of that size then leave holes in its arenas.
         (libc::M_MMAP_THRESHOLD, MAPPED as i32),
         (libc::M_MMAP_MAX, 32 << 10),
-        (libc::M_ARENA_MAX, 2),
+        (
+            libc::M_ARENA_MAX,
+            std::thread::available_parallelism().map_or(2, |cpus| (cpus.get() as i32 / 8).max(2)),
+        ),
         (libc::M_TRIM_THRESHOLD, 1 << 20),
     ] {
         // SAFETY: mallopt only stores numbers of the allocator's own, under its own lock; it

@@ -15,7 +15,7 @@ use std::ops::Range;
 use super::OpenedVersion;
 
 /// Bytes that a program reads in order before it counts as streaming.
-const MIN_STREAMED: u64 = 512 << 20;
+const MIN_STREAMED: u64 = 128 << 20;
 
 /// Most bytes by which a request of a stream misses the end of the one before. The kernel's threads
 /// overtake each other.
