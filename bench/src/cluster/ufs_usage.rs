@@ -56,16 +56,19 @@ impl UfsUsage {
         match ScrapedMetrics::scrape(admin) {
             Ok(metrics) => Ok(Self::of(&metrics)),
             // A scenario may have killed the node on purpose.
-            Err(error) if is_connection_refused(&error) => Ok(Self::default()),
+            Err(error) if has_ended(&error) => Ok(Self::default()),
             Err(error) => Err(error),
         }
     }
 }
 
-/// Reports whether nothing listens at the address of a request that failed with `error`.
-fn is_connection_refused(error: &anyhow::Error) -> bool {
+/// Reports whether a request failed with `error` because its process has ended, before or during it.
+fn has_ended(error: &anyhow::Error) -> bool {
     let cause = error.downcast_ref::<io::Error>().map(io::Error::kind);
-    cause == Some(io::ErrorKind::ConnectionRefused)
+    matches!(
+        cause,
+        Some(io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)
+    )
 }
 
 impl AddAssign for UfsUsage {

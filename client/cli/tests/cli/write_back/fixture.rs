@@ -130,6 +130,16 @@ impl Fixture {
         self.json(&["write-back", "status", "/data"])[0].take()
     }
 
+    /// Waits until `nodes` have the listings on their disks with which saving goes on in an outage.
+    pub(super) fn wait_for_saved_listings(&self, nodes: &[&str]) {
+        for dir in nodes.iter().map(|node| self.path(node).join("listings")) {
+            wait_for("the saved listings", || {
+                let mut files = fs::read_dir(&dir).into_iter().flatten().flatten();
+                files.any(|file| file.path().extension().is_none())
+            });
+        }
+    }
+
     pub(super) fn wait_for_log(&self, field: &str, value: u64) {
         wait_for(&format!("{field} of the log to be {value}"), || {
             self.log()[field] == value

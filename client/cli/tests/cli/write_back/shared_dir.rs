@@ -89,6 +89,7 @@ fn nothing_is_shipped_into_the_bare_mount_point() {
     };
     save(pond.at("first"), b"1").unwrap();
     pond.flush();
+    pond.wait_for_saved_listings(&NODES[..2]);
     let share = pond.path("share");
     fs::rename(&store, &share).unwrap();
     fs::create_dir(&store).unwrap();

@@ -81,13 +81,7 @@ fn saving_goes_on_after_all_nodes_have_restarted_during_an_outage() {
     };
     let mut saved = pond.save_checkpoint("first");
     pond.flush();
-    for node in &NODES[..2] {
-        let dir = pond.path(node).join("listings");
-        wait_for("the saved listings", || {
-            let mut files = fs::read_dir(&dir).into_iter().flatten().flatten();
-            files.any(|file| file.path().extension().is_none())
-        });
-    }
+    pond.wait_for_saved_listings(&NODES[..2]);
     pond.store.faults().fail_all(503);
     for node in &NODES[..2] {
         pond.kill_node(node);
