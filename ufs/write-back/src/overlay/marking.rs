@@ -91,7 +91,7 @@ impl WriteBackUfs {
         read
     }
 
-    fn named_mark(&self) -> Option<u64> {
+    pub(super) fn named_mark(&self) -> Option<u64> {
         self.log.read(|log| log.header().store_mark)
     }
 

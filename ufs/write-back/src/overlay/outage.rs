@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::WriteBackUfs;
 use crate::cluster::NodeCall;
+use crate::shared_dir::has_mark;
 
 /// Time without an answer after which the store counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -83,13 +84,13 @@ impl WriteBackUfs {
         if running.as_ref().is_some_and(|probe| !probe.is_finished()) {
             return;
         }
-        let store = Arc::clone(&self.store);
+        let (store, mark) = (Arc::clone(&self.store), self.named_mark());
         tracing::warn!(
             store = store.uri(),
             "the store does not answer: write-back goes on with its last listings"
         );
         *running = Some(self.cluster.spawn(async move {
-            while is_down(&*store).await {
+            while is_down(&*store).await || is_bare(&*store, mark).await {
                 sleep(PROBE_PAUSE).await;
             }
             tracing::info!(store = store.uri(), "the store answers again");
@@ -114,6 +115,14 @@ impl WriteBackUfs {
             }
         }
         None
+    }
+}
+
+/// Reports whether `store` lacks the `mark` of its share.
+async fn is_bare(store: &dyn Ufs, mark: Option<u64>) -> bool {
+    match mark {
+        Some(id) => matches!(has_mark(store, id).await, Ok(false)),
+        None => false,
     }
 }
 
