@@ -8,18 +8,15 @@ from pathlib import Path
 
 import millpond
 import pytest
-from processes import free_ports
-from servers import Cluster
+from servers import LakeCluster
+from testkit.processes import free_ports, isolate_environment
 
 _numbers = itertools.count()
 
 
 def pytest_sessionstart() -> None:
-    # No program may use the settings of the user, or ask the metadata service of a cloud or any other host.
-    for name in list(os.environ):
-        if name != "MILLPOND_BIN_DIR" and (name.startswith(("AWS_", "MILLPOND_")) or name.upper().endswith("_PROXY")):
-            del os.environ[name]
-    os.environ.update(AWS_EC2_METADATA_DISABLED="true", RAY_USAGE_STATS_ENABLED="0")
+    isolate_environment()
+    os.environ["RAY_USAGE_STATS_ENABLED"] = "0"
     # The offline mode of `datasets` would refuse all URLs.
     os.environ.update(HF_ENDPOINT=f"http://127.0.0.1:{free_ports(1)[0]}", HF_UPDATE_DOWNLOAD_COUNTS="0")
 
@@ -30,20 +27,20 @@ def is_quick(pytestconfig: pytest.Config) -> bool:
 
 
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LakeCluster]:
     with ExitStack() as cleanup:
-        yield Cluster(cleanup, tmp_path_factory.mktemp("cluster"))
+        yield LakeCluster(cleanup, tmp_path_factory.mktemp("cluster"))
 
 
 @pytest.fixture
-def own_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def own_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LakeCluster]:
     """A cluster whose processes the test may stop."""
     with ExitStack() as cleanup:
-        yield Cluster(cleanup, tmp_path_factory.mktemp("cluster"))
+        yield LakeCluster(cleanup, tmp_path_factory.mktemp("cluster"))
 
 
 @pytest.fixture
-def url(cluster: Cluster) -> str:
+def url(cluster: LakeCluster) -> str:
     """An empty directory in the object store."""
     directory = f"{cluster.url}/{next(_numbers)}"
     millpond.makedirs(directory)
@@ -51,10 +48,10 @@ def url(cluster: Cluster) -> str:
 
 
 @pytest.fixture(scope="session")
-def local_mount(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> tuple[str, Path]:
+def local_mount(cluster: LakeCluster, tmp_path_factory: pytest.TempPathFactory) -> tuple[str, Path]:
     """The URL of a mount whose store is a local directory, and that directory."""
     directory = tmp_path_factory.mktemp("store")
-    return cluster.add_mount("local", f"file://{directory}"), directory
+    return cluster.add_store("local", f"file://{directory}"), directory
 
 
 @pytest.fixture(params=["url", "local path"])

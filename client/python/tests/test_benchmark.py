@@ -5,12 +5,11 @@ import subprocess
 import sys
 
 import pytest
-from processes import run
-from servers import PROGRAMS
+from testkit.processes import program, run
 
 pytest.importorskip("torch")
 
-BENCH = (PROGRAMS / "millpond-bench", "python", "--quick", "--runs=1", "--json")
+BENCH = (program("millpond-bench"), "python", "--quick", "--runs=1", "--json")
 
 
 @pytest.mark.timeout(900)

@@ -6,9 +6,9 @@ from typing import Any
 
 import millpond
 import pytest
-from processes import wait_until
 from scripts import MIB, noise, run_python, write_script
-from servers import Cluster
+from servers import LakeCluster
+from testkit.processes import wait_until
 
 torch = pytest.importorskip("torch")
 
@@ -84,7 +84,7 @@ def test_the_way_to_a_gpu_gives_the_same_tensors(
 
 
 def test_cached_tensors_are_mapped_and_can_be_changed_in_one_process_alone(
-    cluster: Cluster, url: str, tensors: dict[str, Any]
+    cluster: LakeCluster, url: str, tensors: dict[str, Any]
 ) -> None:
     def is_mapped(tensor: Any) -> bool:
         lines = [line for line in Path("/proc/self/maps").read_text().splitlines() if str(cluster.dir) in line]

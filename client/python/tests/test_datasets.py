@@ -11,9 +11,9 @@ from typing import Any
 
 import millpond
 import pytest
-from processes import wait_until
 from scripts import noise
-from servers import Cluster
+from servers import LakeCluster
+from testkit.processes import wait_until
 
 torch = pytest.importorskip("torch")
 
@@ -68,7 +68,9 @@ def make(kind: str, directory: str) -> Dataset:
 
 
 @pytest.fixture(scope="module", params=["files", "tar", "parquet"])
-def both(request: pytest.FixtureRequest, cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> list[Dataset]:
+def both(
+    request: pytest.FixtureRequest, cluster: LakeCluster, tmp_path_factory: pytest.TempPathFactory
+) -> list[Dataset]:
     """The same data set in the cache and on the local disk."""
     return [
         make(request.param, root) for root in (f"{cluster.url}/{request.param}", str(tmp_path_factory.mktemp("set")))
@@ -76,7 +78,7 @@ def both(request: pytest.FixtureRequest, cluster: Cluster, tmp_path_factory: pyt
 
 
 @pytest.fixture(scope="module")
-def files(cluster: Cluster) -> Dataset:
+def files(cluster: LakeCluster) -> Dataset:
     return make("files", f"{cluster.url}/numbers")
 
 
@@ -181,7 +183,7 @@ def test_a_state_of_another_order_is_refused(files: Dataset) -> None:
         DataLoader(IterableDataset(files, batch_size=4), 8)
 
 
-def test_the_sampler_has_the_nodes_fetch_the_next_files_and_no_others(cluster: Cluster, url: str) -> None:
+def test_the_sampler_has_the_nodes_fetch_the_next_files_and_no_others(cluster: LakeCluster, url: str) -> None:
     for number in range(40):
         cluster.write_to_store(f"{url}/{number:02}", noise(1000, number))
     dataset = FileDataset(url)
@@ -189,13 +191,13 @@ def test_the_sampler_has_the_nodes_fetch_the_next_files_and_no_others(cluster: C
     running = iter(PrefetchSampler(dataset, ahead=10_000))
     next(running)
     wait_until(lambda: cluster.cached_bytes(url) == 10_000)
-    cluster.store_requests()
+    cluster.store.take_requests()
     assert [sample["data"] for sample in dataset.__getitems__(order[:10])] == [noise(1000, at) for at in order[:10]]
-    assert cluster.store_requests()["requests"] == 0
+    assert cluster.store.take_requests()["requests"] == 0
     assert cluster.cached_bytes(url) == 10_000
 
 
-def test_a_replaced_file_is_read_anew_but_a_replaced_shard_is_an_error(cluster: Cluster, url: str) -> None:
+def test_a_replaced_file_is_read_anew_but_a_replaced_shard_is_an_error(cluster: LakeCluster, url: str) -> None:
     # Without a cluster, no node keeps the old version.
     direct, options = cluster.in_store(url)
     cluster.write_to_store(f"{url}/0.tar", tar_of({"a.cls": b"1"}))
@@ -208,7 +210,7 @@ def test_a_replaced_file_is_read_anew_but_a_replaced_shard_is_an_error(cluster: 
     assert failure.value.errno == errno.ESTALE
 
 
-def test_a_subclass_keeps_its_own_samples(files: Dataset, cluster: Cluster) -> None:
+def test_a_subclass_keeps_its_own_samples(files: Dataset, cluster: LakeCluster) -> None:
     class Labelled(FileDataset):
         def __getitem__(self, index: int) -> int:
             return int(super().__getitem__(index)["name"][0])

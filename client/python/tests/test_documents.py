@@ -8,7 +8,7 @@ from pathlib import Path
 import millpond
 import pytest
 from scripts import noise, run_python, write_script
-from servers import Cluster
+from servers import LakeCluster
 
 pytest.importorskip("torch")
 
@@ -37,7 +37,7 @@ def test_the_examples_in_docstrings_give_what_they_show(url: str, tmp_path: Path
     run_python(write_script(tmp_path, DOCSTRINGS), url)
 
 
-def test_the_examples_of_the_manual_run_as_typed(cluster: Cluster, url: str, tmp_path: Path) -> None:
+def test_the_examples_of_the_manual_run_as_typed(cluster: LakeCluster, url: str, tmp_path: Path) -> None:
     for number in range(70):
         millpond.write(f"{url}/train/{number % 2}/{number}.bin", noise(256, number))
     examples = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)

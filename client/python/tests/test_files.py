@@ -13,13 +13,13 @@ from pathlib import Path
 
 import millpond
 import pytest
-from processes import wait_until
 from scripts import MIB, noise, run_python, write_script
-from servers import Cluster
+from servers import LakeCluster
+from testkit.processes import wait_until
 
 
 @pytest.mark.parametrize("size", [0, 1, 65_537, MIB, 9 * MIB + 3])
-def test_every_way_of_reading_gives_the_bytes_in_the_store(cluster: Cluster, url: str, size: int) -> None:
+def test_every_way_of_reading_gives_the_bytes_in_the_store(cluster: LakeCluster, url: str, size: int) -> None:
     data, file = noise(size), f"{url}/file"
     cluster.write_to_store(file, data)
     ranges = [(0, size), (size, 5), (size + 9, 1)]
@@ -81,11 +81,11 @@ def test_any_writable_buffer_can_be_read_into(url: str) -> None:
         millpond.readinto(f"{url}/file", memoryview(growing)[::2])
 
 
-def mapped_block_files(cluster: Cluster) -> int:
+def mapped_block_files(cluster: LakeCluster) -> int:
     return Path("/proc/self/maps").read_text().count(str(cluster.dir))
 
 
-def test_a_view_maps_the_files_of_the_nodes_until_it_is_dropped(cluster: Cluster, url: str) -> None:
+def test_a_view_maps_the_files_of_the_nodes_until_it_is_dropped(cluster: LakeCluster, url: str) -> None:
     file, data = f"{url}/file", noise(9 * MIB)
     millpond.write(file, data)
     millpond.load(file)
@@ -104,7 +104,7 @@ def test_a_view_maps_the_files_of_the_nodes_until_it_is_dropped(cluster: Cluster
     assert mapped_block_files(cluster) == 0
 
 
-def test_a_damaged_block_on_this_host_is_never_handed_out(own_cluster: Cluster) -> None:
+def test_a_damaged_block_on_this_host_is_never_handed_out(own_cluster: LakeCluster) -> None:
     file, data = f"{own_cluster.url}/file", noise(2 * MIB)
     millpond.write(file, data)
     millpond.load(file)
@@ -118,7 +118,7 @@ def test_a_damaged_block_on_this_host_is_never_handed_out(own_cluster: Cluster) 
     assert millpond.read(file) == data
 
 
-def test_a_reader_keeps_its_version_and_a_whole_read_gets_the_new_one(cluster: Cluster, url: str) -> None:
+def test_a_reader_keeps_its_version_and_a_whole_read_gets_the_new_one(cluster: LakeCluster, url: str) -> None:
     file = f"{url}/file"
     cluster.write_to_store(file, b"old")
     with millpond.open(file, "rb") as opened:
@@ -183,7 +183,7 @@ def test_wrong_arguments_leave_a_file_as_it_is(url: str) -> None:
 
 
 @pytest.mark.parametrize("size", [10, 10 * MIB])
-def test_an_exception_while_writing_keeps_the_old_file(cluster: Cluster, url: str, size: int) -> None:
+def test_an_exception_while_writing_keeps_the_old_file(cluster: LakeCluster, url: str, size: int) -> None:
     def fail_while_writing(path: str) -> None:
         with millpond.open(path, "wb") as opened:
             opened.write(bytes(size))
@@ -269,15 +269,17 @@ def test_a_reader_can_be_pickled_and_says_where_it_is(url: str) -> None:
             opened.fileno()
 
 
-def test_load_and_read_many_show_their_progress(cluster: Cluster, url: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_load_and_read_many_show_their_progress(
+    cluster: LakeCluster, url: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     paths = [f"{url}/{number:02}" for number in range(20)]
     for number, path in enumerate(paths):
         millpond.write(path, noise(1000, number))
     assert millpond.load(f"{url}/{{00..09}}", progress=True) == millpond.LoadSummary(10, 10_000, 10, 0)
     assert millpond.load(f"{url}/[!0]?").fetched_blocks == 10
-    cluster.store_requests()
+    cluster.store.take_requests()
     assert millpond.read_many(reversed(paths), progress=True) == [noise(1000, number) for number in range(19, -1, -1)]
-    assert cluster.store_requests()["gets"] == 0
+    assert cluster.store.take_requests()["gets"] == 0
     shown = capsys.readouterr().err
     assert "Loading: 100%" in shown
     assert "Reading: 100%" in shown

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import millpond
 import pytest
-from processes import free_ports
 from scripts import run_python
-from servers import Cluster
+from servers import LakeCluster
+from testkit.processes import free_ports
 
 pytest.importorskip("torch")
 pytestmark = pytest.mark.long
@@ -17,7 +17,7 @@ Seen = dict[str, dict[int, list[int]]]
 
 
 @pytest.fixture(scope="module")
-def data(cluster: Cluster) -> str:
+def data(cluster: LakeCluster) -> str:
     import pyarrow.parquet
 
     for number in SAMPLES:

@@ -13,7 +13,8 @@ import millpond
 import pytest
 from fsspec.callbacks import Callback
 from scripts import MIB, noise
-from servers import Cluster, frozen
+from servers import LakeCluster
+from testkit.processes import frozen
 
 
 @pytest.fixture
@@ -21,7 +22,7 @@ def fs() -> Any:
     return fsspec.filesystem("millpond")
 
 
-def test_paths_become_urls_again(cluster: Cluster, url: str) -> None:
+def test_paths_become_urls_again(cluster: LakeCluster, url: str) -> None:
     fs, path = fsspec.url_to_fs(url)
     fs.pipe(f"{path}/a b/1%2F.txt", b"text")
     [found] = fs.glob(f"{path}/**/*.txt")
@@ -43,7 +44,7 @@ def test_info_has_size_time_and_a_version(fs: Any, url: str) -> None:
     assert (fs.du(url), fs.cat_file(file, -2), fs.cat_file(file, 1, -1), fs.tail(file, 1)) == (3, b"wo", b"w", b"o")
 
 
-def test_a_refresh_shows_changes_that_were_made_in_the_store(cluster: Cluster, url: str) -> None:
+def test_a_refresh_shows_changes_that_were_made_in_the_store(cluster: LakeCluster, url: str) -> None:
     fs = fsspec.filesystem("millpond", metadata="immutable")
     assert fs.ls(url) == []
     cluster.write_to_store(f"{url}/file", b"", is_announced=False)
@@ -51,7 +52,7 @@ def test_a_refresh_shows_changes_that_were_made_in_the_store(cluster: Cluster, u
     assert len(fs.ls(url, refresh=True)) == 1
 
 
-def test_coroutines_run_at_once_and_can_be_cancelled(cluster: Cluster, url: str) -> None:
+def test_coroutines_run_at_once_and_can_be_cancelled(cluster: LakeCluster, url: str) -> None:
     async def main() -> None:
         fs = fsspec.filesystem("millpond", asynchronous=True)
         files = {f"{url}/{number}": noise(1000, number) for number in range(30)}
@@ -111,16 +112,16 @@ def test_an_instance_works_after_a_fork_and_after_pickling(fs: Any, url: str) ->
     assert read_with(pickle.loads(pickle.dumps(fs)), f"{url}/file") == b"text"
 
 
-def test_store_urls_go_through_the_cluster_that_mounts_them(cluster: Cluster, url: str) -> None:
+def test_store_urls_go_through_the_cluster_that_mounts_them(cluster: LakeCluster, url: str) -> None:
     cluster.write_to_store(f"{url}/file", data := noise(1000))
     with fsspec.open(f"{cluster.in_store(url)[0]}/file", coordinator=cluster.address) as file:
         assert file.read() == data
     assert cluster.cached_bytes(url) == 1000
 
 
-def test_store_urls_take_the_options_of_s3fs(cluster: Cluster, url: str) -> None:
+def test_store_urls_take_the_options_of_s3fs(cluster: LakeCluster, url: str) -> None:
     millpond.write(f"{url}/file", b"text")
-    store = cluster.store_options
+    store = cluster.store.options
     keys = {"key": store["access_key_id"], "secret": store["secret_access_key"]}
     fs = fsspec.filesystem("millpond+s3", **keys, client_kwargs={"endpoint_url": store["endpoint"]})
     assert fs.cat(f"{cluster.in_store(url)[0]}/file") == b"text"

@@ -8,7 +8,7 @@ import fsspec
 import pytest
 from fsspec.tests import abstract
 from other_stores import mount_azurite, mount_seaweedfs
-from servers import Cluster
+from servers import LakeCluster
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -17,10 +17,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 @pytest.fixture(scope="module")
-def root(request: pytest.FixtureRequest, cluster: Cluster) -> Any:
+def root(request: pytest.FixtureRequest, cluster: LakeCluster) -> Any:
     """A file system, and the path of a directory in it."""
     if request.param == "millpond+s3":
-        return fsspec.url_to_fs("millpond+s3://data/alone", **cluster.store_options)
+        return fsspec.url_to_fs("millpond+s3://data/alone", **cluster.store.options)
     urls = {
         "object store": lambda: cluster.url,
         "local store": lambda: request.getfixturevalue("local_mount")[0],

@@ -16,8 +16,8 @@ from pathlib import Path
 import fsspec
 import millpond
 import pytest
-from processes import wait_until
 from scripts import MIB, run_python, write_script
+from testkit.processes import wait_until
 
 Then = Callable[[], object]
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import fsspec
 import millpond
 import pytest
-from processes import require, run
 from scripts import run_python, write_script
-from servers import Cluster
+from servers import LakeCluster
+from testkit.processes import require, run
 
 pandas = pytest.importorskip("pandas")
 numpy = pytest.importorskip("numpy")
@@ -20,7 +20,7 @@ TOTAL = sum(range(1000))
 
 
 @pytest.fixture(params=["address", "host name", "millpond+s3"])
-def table(request: pytest.FixtureRequest, cluster: Cluster, url: str) -> Iterator[str]:
+def table(request: pytest.FixtureRequest, cluster: LakeCluster, url: str) -> Iterator[str]:
     """A directory with two Parquet files, by each form of URL."""
     for half in (0, 1):
         FRAME[half * 500 :][:500].to_parquet(f"{url}/table/{half}.parquet", index=False)
@@ -137,11 +137,11 @@ def test_h5py_polars_webdataset_and_numpy_by_url(url: str, tmp_path: Path) -> No
 RAY = """
     import contextlib, pathlib, subprocess, sys
     import fsspec, ray
-    from servers import Cluster
+    from servers import LakeCluster
 
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     with contextlib.ExitStack() as cleanup:
-        cluster = Cluster(cleanup, pathlib.Path(sys.argv[1]))
+        cluster = LakeCluster(cleanup, pathlib.Path(sys.argv[1]))
         fs = fsspec.filesystem("millpond", coordinator=cluster.address.replace("127.0.0.1", "localhost"))
         ray.init(num_cpus=2, include_dashboard=False, _node_ip_address="127.0.0.1")
         ray.data.range(1000).write_parquet("millpond:///data/table", filesystem=fs)

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import millpond
 import pytest
-from processes import free_ports, wait_until
 from scripts import MIB, noise, run_python, write_script
-from servers import Cluster, frozen
+from servers import LakeCluster
+from testkit.processes import free_ports, frozen, wait_until
 
 FORKS = """
     import glob, multiprocessing, os, sys, threading, warnings, zlib
@@ -116,7 +116,7 @@ WAITS = """
 """
 
 
-def test_ctrl_c_ends_any_call_and_other_threads_run_meanwhile(cluster: Cluster, url: str, tmp_path: Path) -> None:
+def test_ctrl_c_ends_any_call_and_other_threads_run_meanwhile(cluster: LakeCluster, url: str, tmp_path: Path) -> None:
     cluster.write_to_store(f"{url}/file", noise(MIB))
     command = [sys.executable, str(write_script(tmp_path, WAITS)), url]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as child:
@@ -135,7 +135,7 @@ def test_ctrl_c_ends_any_call_and_other_threads_run_meanwhile(cluster: Cluster, 
     assert not millpond.exists(f"{url}/new")
 
 
-def test_a_silent_store_is_a_timeout_error(cluster: Cluster, url: str) -> None:
+def test_a_silent_store_is_a_timeout_error(cluster: LakeCluster, url: str) -> None:
     options = millpond.Options(timeout=0.5)
     assert millpond.exists(url, options=options)
     with frozen(cluster.store), pytest.raises(TimeoutError) as failure:
@@ -150,14 +150,14 @@ def test_an_absent_coordinator_is_a_connection_error() -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_reads_go_on_without_nodes_and_workers_start_without_a_coordinator(own_cluster: Cluster) -> None:
+def test_reads_go_on_without_nodes_and_workers_start_without_a_coordinator(own_cluster: LakeCluster) -> None:
     file, data = f"{own_cluster.url}/file", noise(12 * MIB)
     millpond.write(file, data)
     with millpond.open(file, "rb") as opened:
         assert opened.read(MIB) == data[:MIB]
         own_cluster.nodes[0].child.kill()
         own_cluster.nodes[1].stop()
-        own_cluster.coordinator.child.kill()
+        own_cluster.coordinators[0].child.kill()
         assert opened.read() == data[MIB:]
     if (child := os.fork()) == 0:
         try:
@@ -167,10 +167,10 @@ def test_reads_go_on_without_nodes_and_workers_start_without_a_coordinator(own_c
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_calls_with_other_options_need_no_coordinator(own_cluster: Cluster, tmp_path: Path) -> None:
+def test_calls_with_other_options_need_no_coordinator(own_cluster: LakeCluster, tmp_path: Path) -> None:
     millpond.write(file := f"{own_cluster.url}/file", b"found")
     assert millpond.read(file, options=millpond.Options(nodes_only=True)) == b"found"
-    own_cluster.coordinator.child.kill()
+    own_cluster.coordinators[0].child.kill()
     for node in own_cluster.nodes:
         node.child.kill()
     assert millpond.read(file, options=millpond.Options(timeout=20)) == b"found"
@@ -181,19 +181,19 @@ def test_calls_with_other_options_need_no_coordinator(own_cluster: Cluster, tmp_
 @pytest.mark.parametrize("flags", [("--disk-capacity=0",), ("--disk-capacity=1GiB", "--encrypt-disks")], ids=str)
 def test_nodes_without_plain_files_serve_copies(tmp_path: Path, flags: tuple[str, ...]) -> None:
     with ExitStack() as cleanup:
-        cluster = Cluster(cleanup, tmp_path, 1, flags)
+        cluster = LakeCluster(cleanup, tmp_path, 1, flags)
         millpond.write(file := f"{cluster.url}/file", data := noise(5 * MIB))
         millpond.load(file)
-        cluster.store_requests()
+        cluster.store.take_requests()
         assert millpond.view(file, 7) == data[7:]
-        assert cluster.store_requests()["gets"] == 0
+        assert cluster.store.take_requests()["gets"] == 0
 
 
 @pytest.mark.parametrize("transport", ["quic", "tcp"])
 def test_blocks_come_through_the_network_with_a_token(
-    cluster: Cluster, url: str, tmp_path: Path, transport: str
+    cluster: LakeCluster, url: str, tmp_path: Path, transport: str
 ) -> None:
-    (token := tmp_path / "token").write_text(cluster.command("token", "create", "--role=client"))
+    (token := tmp_path / "token").write_text(cluster.millpond("token", "create", "--role=client"))
     millpond.write(f"{url}/file", data := noise(9 * MIB))
     millpond.load(url)
     options = millpond.Options(
@@ -204,7 +204,7 @@ def test_blocks_come_through_the_network_with_a_token(
     assert millpond.stats().nodes - before.nodes == len(data)
 
 
-def test_variables_name_the_cluster(cluster: Cluster, url: str, tmp_path: Path) -> None:
+def test_variables_name_the_cluster(cluster: LakeCluster, url: str, tmp_path: Path) -> None:
     millpond.write(f"{url}/file", b"found")
     paths = url.replace(cluster.address, ""), cluster.in_store(url)[0]
     script = write_script(tmp_path, f"import millpond\nprint([millpond.read(path + '/file') for path in {paths}])")
@@ -212,19 +212,19 @@ def test_variables_name_the_cluster(cluster: Cluster, url: str, tmp_path: Path) 
 
 
 def test_a_store_that_the_cluster_lacks_is_read_directly_with_a_warning(
-    cluster: Cluster, caplog: pytest.LogCaptureFixture
+    cluster: LakeCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    options = millpond.Options(coordinator=cluster.address, store=cluster.store_options)
+    options = millpond.Options(coordinator=cluster.address, store=cluster.store.options)
     with caplog.at_level(logging.WARNING, "millpond"):
         millpond.write("millpond+s3://data/lakeside/file", b"direct", options=options)
         wait_until(lambda: millpond.exists("millpond+s3://data/lakeside", options=options) and caplog.messages)
     assert "the cluster has no mount of s3://data/" in caplog.text
     assert not millpond.exists(f"{cluster.url}/side/file")
-    assert cluster.store_options["secret_access_key"] not in repr(options)
+    assert cluster.store.options["secret_access_key"] not in repr(options)
 
 
-def test_wrong_keys_of_a_store_are_a_permission_error(cluster: Cluster) -> None:
-    options = millpond.Options(store={**cluster.store_options, "secret_access_key": "wrong"})
+def test_wrong_keys_of_a_store_are_a_permission_error(cluster: LakeCluster) -> None:
+    options = millpond.Options(store={**cluster.store.options, "secret_access_key": "wrong"})
     with pytest.raises(PermissionError) as failure:
         millpond.read("millpond+s3://data/lake/file", options=options)
     assert failure.value.errno == errno.EACCES
@@ -251,9 +251,9 @@ LATER_CALLS = """
 """
 
 
-def test_a_program_needs_its_token_only_once(cluster: Cluster, url: str, tmp_path: Path) -> None:
+def test_a_program_needs_its_token_only_once(cluster: LakeCluster, url: str, tmp_path: Path) -> None:
     millpond.write(file := f"{url}/file", b"found")
-    text = cluster.command("token", "create", "--role=client", "--uses=1")
+    text = cluster.millpond("token", "create", "--role=client", "--uses=1")
     (token := tmp_path / "token").write_text(text)
     script = write_script(tmp_path, LATER_CALLS)
     assert run_python(script, file, token, tmp_path / "state") == "b'found'\n"
@@ -264,10 +264,10 @@ def test_a_program_needs_its_token_only_once(cluster: Cluster, url: str, tmp_pat
 
 @pytest.mark.long
 def test_the_identity_of_one_cluster_does_not_lead_there_from_another(
-    cluster: Cluster, own_cluster: Cluster, tmp_path: Path
+    cluster: LakeCluster, own_cluster: LakeCluster, tmp_path: Path
 ) -> None:
     for number, each in enumerate((cluster, own_cluster)):
-        (token := tmp_path / str(number)).write_text(each.command("token", "create", "--role=client"))
+        (token := tmp_path / str(number)).write_text(each.millpond("token", "create", "--role=client"))
         assert millpond.exists(each.url, options=millpond.Options(token_file=token))
     with pytest.raises(OSError, match=own_cluster.address):
         millpond.exists(own_cluster.url, options=millpond.Options(token_file=tmp_path / "0"))

@@ -10,9 +10,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from processes import Process
 from scripts import noise, run_python, write_script
-from servers import PROGRAMS, Cluster
+from servers import LakeCluster
+from testkit.processes import Process, program
 
 pytest.importorskip("huggingface_hub")
 
@@ -61,10 +61,10 @@ def hub() -> Iterator[tuple[str, Counter[str]]]:
 @pytest.mark.long
 @pytest.mark.parametrize("attributes", ["full", "off"])
 def test_three_processes_on_two_hosts(
-    cluster: Cluster, hub: tuple[str, Counter[str]], tmp_path: Path, attributes: str
+    cluster: LakeCluster, hub: tuple[str, Counter[str]], tmp_path: Path, attributes: str
 ) -> None:
     name = f"hub-{attributes}"
-    cluster.add_mount(name, f"s3://data/{name}", posix_attributes=attributes, **cluster.store_options)
+    cluster.add_store(name, f"s3://data/{name}", posix_attributes=attributes, **cluster.store.options)
     endpoint, downloads = hub
     script = write_script(tmp_path, DOWNLOAD)
 
@@ -77,7 +77,7 @@ def test_three_processes_on_two_hosts(
         for host in "ab":
             (tmp_path / host / "mount").mkdir(parents=True)
             flags = ("--locks=cluster", "--state-dir=state", "--memory-limit=256MiB")
-            mount = (PROGRAMS / "millpond", "mount", f"{cluster.address}/{name}", "mount", *flags)
+            mount = (program("millpond"), "mount", f"{cluster.address}/{name}", "mount", *flags)
             Process(cleanup, tmp_path / host, *mount).ready()
         sums = [hashlib.sha256(data).hexdigest() for data in FILES.values()]
         assert list(pool.map(download, "aab")) == [sums] * 3

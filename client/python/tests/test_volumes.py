@@ -7,26 +7,26 @@ from pathlib import Path
 import fsspec
 import millpond
 import pytest
-from processes import run
 from scripts import MIB, noise, run_python, write_script
-from servers import PROGRAMS, Cluster
+from servers import LakeCluster
+from testkit.processes import program, run
 
 
 @pytest.fixture
 def uri(tmp_path: Path) -> Iterator[str]:
     """A new volume, which must be intact after the test."""
     uri = f"volume+file://{tmp_path}/volume"
-    run(PROGRAMS / "millpond", "format", uri)
+    run(program("millpond"), "format", uri)
     yield uri
     millpond.disconnect()
-    run(PROGRAMS / "millpond", "fsck", "--read-data", uri)
+    run(program("millpond"), "fsck", "--read-data", uri)
 
 
 @pytest.fixture(params=["alone", "cluster"])
 def volume(request: pytest.FixtureRequest, uri: str, tmp_path: Path) -> str:
     if request.param == "alone":
         return f"millpond+{uri}"
-    return str(request.getfixturevalue("cluster").add_mount(tmp_path.name, uri))
+    return str(request.getfixturevalue("cluster").add_store(tmp_path.name, uri))
 
 
 @pytest.mark.parametrize("size", [100, 9 * MIB])
@@ -60,15 +60,15 @@ def test_a_save_that_fails_leaves_the_old_state(volume: str) -> None:
     assert millpond.read(f"{volume}/old") == b"old"
 
 
-def test_a_volume_in_a_bucket_has_the_same_files_by_each_url(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_volume_in_a_bucket_has_the_same_files_by_each_url(cluster: LakeCluster, tmp_path: Path) -> None:
     uri = "volume+s3://data/volumes/home"
-    flags = [f"--option={key}={value}" for key, value in cluster.store_options.items()]
-    run(PROGRAMS / "millpond", "format", uri, "--database", tmp_path / "db", *flags)
-    direct = millpond.Options(store=cluster.store_options)
+    flags = [f"--option={key}={value}" for key, value in cluster.store.options.items()]
+    run(program("millpond"), "format", uri, "--database", tmp_path / "db", *flags)
+    direct = millpond.Options(store=cluster.store.options)
     millpond.write(f"millpond+{uri}/file", data := noise(MIB), options=direct)
-    url = cluster.add_mount("home", uri, **cluster.store_options)
+    url = cluster.add_store("home", uri, **cluster.store.options)
     assert fsspec.filesystem("millpond").cat(f"{url}/file") == data
-    through_nodes = millpond.Options(store=cluster.store_options, coordinator=cluster.address)
+    through_nodes = millpond.Options(store=cluster.store.options, coordinator=cluster.address)
     millpond.load(url)
     before = millpond.stats()
     assert millpond.read(f"millpond+{uri}/file", options=through_nodes) == data
@@ -80,11 +80,11 @@ def test_links_to_directories_are_followed(uri: str, tmp_path: Path) -> None:
     millpond.write(f"millpond+{uri}/step-1/model", b"weights")
     millpond.disconnect()
     (mount := tmp_path / "mount").mkdir()
-    run(PROGRAMS / "millpond", "mount", "--background", "--state-dir", tmp_path / "state", uri, mount)
+    run(program("millpond"), "mount", "--background", "--state-dir", tmp_path / "state", uri, mount)
     try:
         (mount / "latest").symlink_to("step-1")
     finally:
-        run(PROGRAMS / "millpond", "umount", mount)
+        run(program("millpond"), "umount", mount)
     assert millpond.read(f"millpond+{uri}/latest/model") == b"weights"
 
 

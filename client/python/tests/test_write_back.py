@@ -7,7 +7,8 @@ from pathlib import Path
 import millpond
 import pytest
 from scripts import run_python, write_script
-from servers import Cluster, frozen
+from servers import LakeCluster
+from testkit.processes import frozen
 
 CHECKPOINT = """
     import sys
@@ -37,20 +38,20 @@ CHECKPOINT = """
 def test_two_ranks_save_while_the_store_is_down_and_another_client_restores(tmp_path: Path) -> None:
     pytest.importorskip("torch")
     with ExitStack() as cleanup:
-        cluster = Cluster(cleanup, tmp_path, nodes=3)
-        cluster.command("mounts", "update", "/data", "--option=write_back=2+1")
+        cluster = LakeCluster(cleanup, tmp_path, nodes=3)
+        cluster.millpond("mounts", "update", "/data", "--option=write_back=2+1")
         script, url = write_script(tmp_path, CHECKPOINT), f"{cluster.url}/run/step-1"
         # Nodes need one listing of the mount from before the outage.
         millpond.disconnect()
         millpond.write(f"{cluster.url}/config", b"{}")
-        cluster.command("write-back", "flush", "/data")
+        cluster.millpond("write-back", "flush", "/data")
         with frozen(cluster.store):
             run_python(script, "save", url, tmp_path / "meeting", GLOO_SOCKET_IFNAME="lo")
             run_python(script, "load", url)
-            [log] = json.loads(cluster.command("write-back", "status", "--json"))
+            [log] = json.loads(cluster.millpond("write-back", "status", "--json"))
             assert log["bytes"] > 24_000_000
 
-        cluster.command("write-back", "flush", "/data", "--timeout=2m")
+        cluster.millpond("write-back", "flush", "/data", "--timeout=2m")
         stored, options = cluster.in_store(url)
         names = millpond.listdir(stored, options=options)
         assert names == [".metadata", "__0_0.distcp", "__1_0.distcp"]
