@@ -8,21 +8,13 @@ from contextlib import ExitStack
 
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
-from processes import require
+from testkit.processes import isolate_environment, require
 
-from cluster import HOSTILE, MIB, Cluster, Store
+from cluster import HOSTILE, MIB, WebCluster
 from fleet import Fleet
 from tab import Tab
 
-# No program may use the settings of the user, or ask the metadata service of a cloud.
-for name in list(os.environ):
-    if (
-        name.startswith("AWS_")
-        or name in ("MILLPOND_TOKEN_FILE", "MILLPOND_COORDINATOR")
-        or name.upper().endswith("_PROXY")
-    ):
-        del os.environ[name]
-os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+isolate_environment()
 expect.set_options(timeout=30_000)
 
 
@@ -39,7 +31,7 @@ def open_tab(browser: Browser, cleanup: ExitStack) -> Iterator[Callable[..., Tab
     """Opens views of the dashboard. The tabs close before the test's own cluster ends."""
     tabs = []
 
-    def open_view(cluster: Cluster, view: str, role: str | None = "operator", is_remote: bool = False) -> Tab:
+    def open_view(cluster: WebCluster, view: str, role: str | None = "operator", is_remote: bool = False) -> Tab:
         page = browser.new_page(extra_http_headers={"X-Forwarded-For": "127.0.0.1"} if is_remote else {})
         tab = Tab(page, cluster.admins[0])
         tabs.append(tab)
@@ -63,21 +55,20 @@ def cleanup() -> Iterator[ExitStack]:
 
 
 @pytest.fixture(scope="session")
-def empty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def empty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebCluster]:
     """A coordinator without nodes, mounts and jobs."""
     with ExitStack() as cleanup:
-        yield Cluster(cleanup, tmp_path_factory.mktemp("empty"))
+        yield WebCluster(cleanup, tmp_path_factory.mktemp("empty"))
 
 
 @pytest.fixture(scope="session")
-def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebCluster]:
     """Three nodes, with hostile text wherever users can put it. Job 1 is done, and job 2 has failed."""
     with ExitStack() as cleanup:
-        cluster = Cluster(cleanup, tmp_path_factory.mktemp("small"))
+        cluster = WebCluster(cleanup, tmp_path_factory.mktemp("small"))
         cluster.start_nodes("east", "west", HOSTILE)
-        store = Store(cluster)
-        store.put([f"{part}/{number}" for part in ("train", "test") for number in range(4)], os.urandom(MIB))
-        cluster.add_mount("/data", "s3://data", **store.options, price_per_gb=1000)
+        cluster.put_objects([f"{part}/{number}" for part in ("train", "test") for number in range(4)], os.urandom(MIB))
+        cluster.add_mount("/data", "s3://data", **cluster.store.options, price_per_gb=1000)
         cluster.add_directory(f"/{HOSTILE}", {f"{HOSTILE}/file": 1000})
         assert cluster.run_job("load", "/data/train", f"/{HOSTILE}", pin=True)["state"] == "done"
         assert cluster.run_job("load", f"/{HOSTILE}/missing")["state"] == "failed"
@@ -85,10 +76,10 @@ def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="session")
-def large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebCluster]:
     """200 simulated nodes, of which 8 have a failing disk, and 60 jobs that never end."""
     with ExitStack() as cleanup:
-        cluster = Cluster(cleanup, tmp_path_factory.mktemp("large"))
+        cluster = WebCluster(cleanup, tmp_path_factory.mktemp("large"))
         cluster.add_directory("/data", {})
         Fleet(cluster, 200)
         for number in range(60):

@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import grpc
-from processes import run, wait_until
+from testkit.processes import run, wait_until
 
-from cluster import HOSTILE, Cluster
+from cluster import HOSTILE, WebCluster
 
 GIB = 1 << 30
 CLIENTS = 300
@@ -18,7 +18,7 @@ CLIENTS = 300
 class Fleet:
     """Nodes that hold no data. They answer each measurement as if it had stopped at its limit of files."""
 
-    def __init__(self, cluster: Cluster, size: int) -> None:
+    def __init__(self, cluster: WebCluster, size: int) -> None:
         self.size, self.stopped = size, threading.Event()
         self.messages, services = grpc.protos_and_services("control.proto")
         channel = cluster.cleanup.enter_context(

@@ -7,19 +7,19 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from cluster import HOSTILE, MIB, Cluster
+from cluster import HOSTILE, MIB, WebCluster
 from tab import VIEWS, Tab
 
 OpenTab = Callable[..., Tab]
 
 
 @pytest.fixture
-def own(cleanup: ExitStack, tmp_path: Path) -> Cluster:
+def own(cleanup: ExitStack, tmp_path: Path) -> WebCluster:
     """A coordinator for one test."""
-    return Cluster(cleanup, tmp_path)
+    return WebCluster(cleanup, tmp_path)
 
 
-def test_the_token_decides_what_is_shown(open_tab: OpenTab, small: Cluster) -> None:
+def test_the_token_decides_what_is_shown(open_tab: OpenTab, small: WebCluster) -> None:
     tab = open_tab(small, "Mounts", role=None, is_remote=True)
     expect(tab.main).to_contain_text("s3://data")
     for view in ("Mounts", "Usage", "Jobs"):
@@ -53,7 +53,7 @@ def test_the_token_decides_what_is_shown(open_tab: OpenTab, small: Cluster) -> N
     expect(tab.main).to_contain_text("Sign in with")
 
 
-def test_nodes_are_cordoned_and_drained_by_keyboard_alone(open_tab: OpenTab, own: Cluster) -> None:
+def test_nodes_are_cordoned_and_drained_by_keyboard_alone(open_tab: OpenTab, own: WebCluster) -> None:
     own.start_nodes("a", "b")
     tab = open_tab(own, "Overview", role=None)
     keyboard, node = tab.page.keyboard, tab.row("Nodes", "node-2")
@@ -92,10 +92,10 @@ def test_nodes_are_cordoned_and_drained_by_keyboard_alone(open_tab: OpenTab, own
     press("Drain node-2")
     press("Drain")
     expect(node).to_contain_text("left")
-    assert own.nodes[2].child.wait(30) == 0
+    assert own.nodes[1].child.wait(30) == 0
 
 
-def test_a_job_waits_is_cancelled_fails_and_is_retried(open_tab: OpenTab, own: Cluster) -> None:
+def test_a_job_waits_is_cancelled_fails_and_is_retried(open_tab: OpenTab, own: WebCluster) -> None:
     store = own.add_directory("/data", {"here": 1000})
     tab = open_tab(own, "Mounts")
     expect(tab.main).to_contain_text("no cache node is in service")
@@ -121,7 +121,7 @@ def test_a_job_waits_is_cancelled_fails_and_is_retried(open_tab: OpenTab, own: C
     expect(job.get_by_role("button")).to_have_count(0)
 
 
-def test_paths_are_loaded_pinned_unpinned_and_freed(open_tab: OpenTab, own: Cluster) -> None:
+def test_paths_are_loaded_pinned_unpinned_and_freed(open_tab: OpenTab, own: WebCluster) -> None:
     own.start_nodes("a", "b")
     odd = f"/data/{HOSTILE}#?+%41"
     own.add_directory("/data", {"plain": MIB, f"{odd.removeprefix('/data/')}/file": MIB})
@@ -169,7 +169,7 @@ def test_paths_are_loaded_pinned_unpinned_and_freed(open_tab: OpenTab, own: Clus
     expect(tab.main).to_contain_text("No path is pinned")
 
 
-def test_a_banner_shows_while_the_coordinator_is_away(open_tab: OpenTab, own: Cluster) -> None:
+def test_a_banner_shows_while_the_coordinator_is_away(open_tab: OpenTab, own: WebCluster) -> None:
     own.start_nodes("a")
     own.api("operator").post("nodes/1/cordon")
     tab = open_tab(own, "Nodes")

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 from openapi_spec_validator import validate
-from processes import wait_until
+from testkit.processes import wait_until
 
 from api import DASHBOARD, Api
-from cluster import Cluster
+from cluster import WebCluster
 
 PUBLIC = ["cluster", "nodes", "mounts", "ring", "openapi.json"]
 FOR_VIEWERS = ["jobs", "jobs/1", "pins", "usage", "write-back", "cached?path=/data/train"]
@@ -21,14 +21,14 @@ def statuses(api: Api, method: str, routes: list[str]) -> set[int]:
     return {api.call(method, route).status for route in routes}
 
 
-def test_the_description_is_valid_and_has_all_routes(empty: Cluster) -> None:
+def test_the_description_is_valid_and_has_all_routes(empty: WebCluster) -> None:
     document = empty.api().get("openapi.json")
     validate(document)
     routes = re.findall(r'\.route\(\s*"(.*?)"', (DASHBOARD.parent / "src/web.rs").read_text())
     assert {re.sub(r"\{id\}/\w+", "{id}/{action}", path) for path in document["paths"]} == set(routes)
 
 
-def test_the_coordinator_serves_the_present_files(empty: Cluster) -> None:
+def test_the_coordinator_serves_the_present_files(empty: WebCluster) -> None:
     for file in (path for kind in ("html", "css", "js", "svg") for path in DASHBOARD.rglob(f"*.{kind}")):
         answer = empty.api().fetch("GET", f"/{file.relative_to(DASHBOARD)}")
         assert answer.text == file.read_text(), f"list {file.name} in src/web/assets.rs, and build the coordinator"
@@ -55,7 +55,7 @@ def test_answers_match_the_description(request: pytest.FixtureRequest, size: str
     ],
 )
 def test_each_role_has_the_rights_of_the_command_line(
-    small: Cluster, role: str | None, look: set[int], change: set[int]
+    small: WebCluster, role: str | None, look: set[int], change: set[int]
 ) -> None:
     api = small.api(role)
     assert statuses(api, "GET", PUBLIC) == {200}
@@ -65,7 +65,7 @@ def test_each_role_has_the_rights_of_the_command_line(
         assert api.get("session") == {"may_inspect": True, "may_change": role == "operator"}
 
 
-def test_a_wrong_token_gives_no_rights(small: Cluster) -> None:
+def test_a_wrong_token_gives_no_rights(small: WebCluster) -> None:
     token = small.token("operator")
     secret = token.split(".")[2]
     for wrong, status in (("nonsense", 401), (token.replace(secret, secret[::-1]), 403)):
@@ -77,7 +77,7 @@ def test_a_wrong_token_gives_no_rights(small: Cluster) -> None:
 @pytest.mark.parametrize(
     "headers", [{"Host": "cache.example"}, {"Host": "localhost.example"}, {"Forwarded": "for=unknown"}]
 )
-def test_a_request_for_another_host_needs_a_token(small: Cluster, headers: dict[str, str]) -> None:
+def test_a_request_for_another_host_needs_a_token(small: WebCluster, headers: dict[str, str]) -> None:
     api = Api(small.admins[0], headers=headers)
     assert api.get("session") == {"may_inspect": False, "may_change": False}
     assert statuses(api, "GET", FOR_VIEWERS) == statuses(api, "POST", FOR_OPERATORS) == {401}
@@ -85,7 +85,7 @@ def test_a_request_for_another_host_needs_a_token(small: Cluster, headers: dict[
     assert statuses(api, "GET", FOR_VIEWERS) == {200}
 
 
-def test_no_answer_has_a_secret(small: Cluster) -> None:
+def test_no_answer_has_a_secret(small: WebCluster) -> None:
     secrets = re.findall(r"(?:access_key_id|secret_access_key)=(\S+)", (small.dir / "store/log").read_text())
     assert len(secrets) == 2
     secrets.append(small.token("operator").split(".")[2])
@@ -95,7 +95,7 @@ def test_no_answer_has_a_secret(small: Cluster) -> None:
         assert "Access-Control-Allow-Origin" not in answer.headers
 
 
-def test_wrong_requests_name_their_fault(small: Cluster) -> None:
+def test_wrong_requests_name_their_fault(small: WebCluster) -> None:
     load = {"kind": "load", "paths": ["/data"]}
     cases: list[tuple[str, object, int, str]] = [
         ("POST jobs", b"{", 400, "not valid"),
@@ -128,13 +128,13 @@ def test_wrong_requests_name_their_fault(small: Cluster) -> None:
         assert answer.status == status and reason in answer.json["error"], f"{request}: {answer.status} {answer.text}"
 
 
-def test_a_measurement_stops_at_its_limit(small: Cluster) -> None:
+def test_a_measurement_stops_at_its_limit(small: WebCluster) -> None:
     report = small.api().get("cached?path=/data&max_files=3")
     assert (report["files"], report["complete"]) == (3, False)
 
 
 def test_a_follower_answers_like_the_leader_and_reports_its_loss(cleanup: ExitStack, tmp_path: Path) -> None:
-    cluster = Cluster(cleanup, tmp_path, coordinators=3)
+    cluster = WebCluster(cleanup, tmp_path, coordinators=3)
     cluster.start_nodes("a")
     cluster.add_directory("/data", {"train/file": 1000})
     [leader] = (member["address"] for member in cluster.api().get("cluster")["coordinators"] if member["leads"])

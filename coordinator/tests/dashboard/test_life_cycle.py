@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from playwright.sync_api import Locator, expect
-from processes import run, wait_until
+from testkit.processes import run, wait_until
 
-from cluster import MIB, Cluster, Store
+from cluster import MIB, WebCluster
 from tab import Tab
 
 SLOW_DISK = Path(__file__).parents[3] / "client/cli/tests/cli/support/slow_disk.c"
@@ -41,11 +41,10 @@ def test_a_data_set_is_loaded_while_a_node_dies_read_without_the_store_diagnosed
 ) -> None:
     switch, library, content = tmp_path / "slow", tmp_path / "slow.so", os.urandom(MIB // 2)
     run("cc", "-shared", "-fPIC", SLOW_DISK, "-o", library)
-    cluster = Cluster(cleanup, tmp_path, death_timeout="4s")
+    cluster = WebCluster(cleanup, tmp_path, death_timeout="4s")
     cluster.start_nodes("a", "b", "c", environment=(f"LD_PRELOAD={library}", f"SLOW_DISK_SWITCH={switch}"))
-    store = Store(cluster)
-    store.put(FILES, content)
-    cluster.add_mount("/data", "s3://data", **store.options, cache_profile="dataset")
+    cluster.put_objects(FILES, content)
+    cluster.add_mount("/data", "s3://data", **cluster.store.options, cache_profile="dataset")
     tab = open_tab(cluster, "Mounts", role=None)
     tab.sign_in(cluster.token("operator"))
     mount = tab.row("Mounts", "/data")
@@ -58,7 +57,7 @@ def test_a_data_set_is_loaded_while_a_node_dies_read_without_the_store_diagnosed
     expect(job).to_contain_text(re.compile(r"running.*MiB of 24.0 MiBFiles\d+ of 48Rate[\d.]+ MiB/sTime left\d"))
     tab.check_width("running")
     [runner] = re.findall(r"on node-(\d)", job.inner_text())
-    cluster.nodes[int(runner)].child.kill()
+    cluster.nodes[int(runner) - 1].child.kill()
     shares = follow_to_the_end(job)
     assert shares == sorted(shares) and 0 < shares[0] < shares[-1] == 1
     expect(job).to_contain_text(re.compile("done.*24.0 MiB of 24.0 MiBFiles48 of 48.*attempt 2"))
@@ -68,9 +67,9 @@ def test_a_data_set_is_loaded_while_a_node_dies_read_without_the_store_diagnosed
     expect(mount).to_contain_text("100 % cached24.0 MiB of 24.0 MiB, 48 of 48 files")
 
     point = cluster.mount("/data", "--label=job=epoch")
-    store.count_requests()
+    cluster.store.take_requests()
     assert all((point / name).read_bytes() == content for name in FILES)
-    assert store.count_requests() == 0
+    assert cluster.store.take_requests()["requests"] == 0
     tab.go("Usage")
     tab.button("By client").click()
     for column, value in (("Read", "24.0 MiB"), ("Missed", "0 %"), ("From store", "0 B")):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 from playwright.sync_api import expect
 
-from cluster import HOSTILE, HOSTILE_AS_SHOWN, Cluster
+from cluster import HOSTILE, HOSTILE_AS_SHOWN, WebCluster
 from fleet import CLIENTS
 from tab import VIEWS, Tab
 
@@ -25,7 +25,7 @@ def check_views(tab: Tab, name: str, expected: dict[str, list[str]]) -> None:
         tab.check_width(f"{name}-{view}")
 
 
-def test_without_nodes_each_view_says_what_is_missing(open_tab: OpenTab, empty: Cluster) -> None:
+def test_without_nodes_each_view_says_what_is_missing(open_tab: OpenTab, empty: WebCluster) -> None:
     expected = {
         "Overview": ["1 problem", "No cache node is in service", "0 of 0", "leader"],
         "Nodes": ["cache-node --join"],
@@ -37,7 +37,7 @@ def test_without_nodes_each_view_says_what_is_missing(open_tab: OpenTab, empty: 
     check_views(open_tab(empty, "Overview"), "empty", expected)
 
 
-def test_three_nodes_are_shown_and_hostile_text_stays_text(open_tab: OpenTab, small: Cluster) -> None:
+def test_three_nodes_are_shown_and_hostile_text_stays_text(open_tab: OpenTab, small: WebCluster) -> None:
     expected = {
         "Overview": ["The cluster is healthy", "3 of 3", "of 768.0 MiB"],
         "Nodes": ["3 of 3 nodes", "east", HOSTILE_AS_SHOWN],
@@ -62,7 +62,7 @@ def test_three_nodes_are_shown_and_hostile_text_stays_text(open_tab: OpenTab, sm
     tab.check_width("small-dialog")
 
 
-def test_hostile_labels_and_prefixes_stay_text(open_tab: OpenTab, small: Cluster) -> None:
+def test_hostile_labels_and_prefixes_stay_text(open_tab: OpenTab, small: WebCluster) -> None:
     (small.mount(f"/{HOSTILE}", f"--label=job={HOSTILE}") / HOSTILE / "file").read_bytes()
     tab = open_tab(small, "Usage")
     for table, name in (("client", f"job={HOSTILE_AS_SHOWN}"), ("prefix", f"/{HOSTILE_AS_SHOWN}/{HOSTILE_AS_SHOWN}")):
@@ -72,7 +72,7 @@ def test_hostile_labels_and_prefixes_stay_text(open_tab: OpenTab, small: Cluster
 
 
 @pytest.mark.long
-def test_200_nodes_are_shown(open_tab: OpenTab, large: Cluster) -> None:
+def test_200_nodes_are_shown(open_tab: OpenTab, large: WebCluster) -> None:
     expected = {
         "Overview": ["8 problems", "A disk of node-25 fails", "3 more", "200 of 200"],
         "Nodes": ["200 of 200 nodes", "node-200", "disk fails"],
@@ -103,7 +103,7 @@ def test_200_nodes_are_shown(open_tab: OpenTab, large: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_filter_order_focus_and_scroll_position_survive_polls(open_tab: OpenTab, large: Cluster) -> None:
+def test_filter_order_focus_and_scroll_position_survive_polls(open_tab: OpenTab, large: WebCluster) -> None:
     tab = open_tab(large, "Nodes")
     tab.button("Served").click()
     expect(tab.rows("Nodes").first).to_contain_text("node-200")
@@ -120,7 +120,7 @@ def test_filter_order_focus_and_scroll_position_survive_polls(open_tab: OpenTab,
     expect(tab.rows("Nodes").first).to_contain_text("node-199")
 
 
-def test_polls_measure_nothing_and_keep_the_input(open_tab: OpenTab, small: Cluster) -> None:
+def test_polls_measure_nothing_and_keep_the_input(open_tab: OpenTab, small: WebCluster) -> None:
     tab = open_tab(small, "Mounts")
     expect(tab.row("Mounts", "/data")).to_contain_text("% cached")
     tab.row("Mounts", "/data").locator("summary").click()
@@ -133,7 +133,7 @@ def test_polls_measure_nothing_and_keep_the_input(open_tab: OpenTab, small: Clus
     assert all(url.endswith("max_files=200000") for url in measured)
 
 
-def test_names_roles_and_contrast_are_accessible_in_both_themes(open_tab: OpenTab, small: Cluster) -> None:
+def test_names_roles_and_contrast_are_accessible_in_both_themes(open_tab: OpenTab, small: WebCluster) -> None:
     tab = open_tab(small, "Overview")
     for view in VIEWS:
         tab.go(view)

@@ -7,12 +7,12 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from cluster import HOSTILE, HOSTILE_AS_SHOWN, Cluster
+from cluster import HOSTILE, HOSTILE_AS_SHOWN, WebCluster
 from tab import Tab
 
 
 def test_a_backlog_is_shown_with_its_age(open_tab: Callable[..., Tab], cleanup: ExitStack, tmp_path: Path) -> None:
-    cluster = Cluster(cleanup, tmp_path)
+    cluster = WebCluster(cleanup, tmp_path)
     cluster.start_nodes("east", "west")
     cluster.add_directory("/ckpt", {}, write_back=2)
     tab = open_tab(cluster, "Mounts")
@@ -21,7 +21,7 @@ def test_a_backlog_is_shown_with_its_age(open_tab: Callable[..., Tab], cleanup: 
 
     (cluster.mount("/ckpt") / HOSTILE).write_bytes(bytes(1000))
     # Shipping would begin after two seconds.
-    for node in cluster.nodes.values():
+    for node in cluster.nodes:
         node.child.kill()
     [backlog] = cluster.api().get("write-back")
     assert (backlog["bytes"], backlog["oldest"]["path"]) == (1000, HOSTILE)
