@@ -9,7 +9,7 @@ import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
-from processes import Process, run
+from testkit.processes import Process, run
 
 from control_plane import HOSTS, SERVICE_ADDRESS, ControlPlane, eventually
 from images import PAUSE

@@ -5,14 +5,13 @@ import os
 import secrets
 import ssl
 import subprocess
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any, TypeVar
 
-from processes import Process, free_ports, require, run
+from testkit.processes import Process, free_ports, require, run, wait_until
 
 from manifests import Object
 
@@ -22,18 +21,9 @@ HOSTS = ["host-1", "host-2", "host-3"]
 SERVICE_ADDRESS = "10.202.0.1"
 
 
-def program(name: str) -> Path:
-    """Returns the path of one of Millpond's programs."""
-    return Path(os.environ["MILLPOND_BIN_DIR"]) / name
-
-
 def eventually(what: str, condition: Callable[[], T | None], seconds: float = 300) -> T:
-    """Returns the first true value of `condition`."""
-    deadline = time.monotonic() + seconds
-    while not (value := condition()):
-        assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
-        time.sleep(0.5)
-    return value
+    """Returns the first true value of `condition`. Kubernetes is slow, and each look at it may start a program."""
+    return wait_until(condition, what, seconds, pause=0.5)
 
 
 class Refused(Exception):

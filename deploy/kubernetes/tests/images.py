@@ -7,9 +7,7 @@ import shutil
 import tarfile
 from pathlib import Path
 
-from processes import run
-
-from control_plane import program
+from testkit.processes import program, run
 
 PAUSE = "pause:test"
 TOOLS = ["sh", "bash", "cat", "dd", "df", "find", "head", "install", "ls", "sha256sum", "sleep", "test", "wc"]

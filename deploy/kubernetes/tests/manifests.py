@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from processes import run
+from testkit.processes import run
 
 KUBERNETES = Path(__file__).resolve().parent.parent
 REPOSITORY = KUBERNETES.parent.parent

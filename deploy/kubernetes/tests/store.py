@@ -1,16 +1,15 @@
 """An S3 store that the pods of the test cluster reach."""
 
-import signal
 import socket
 import socketserver
 import threading
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from processes import Process, run
+from testkit.processes import program, run
+from testkit.stores import S3Store
 
 from cluster import ROUTER
-from control_plane import eventually, program
 
 PORT = 9000
 ENDPOINT = f"http://{ROUTER}:{PORT}"
@@ -37,8 +36,8 @@ class Store:
     """The bucket `data`, until `cleanup` is closed."""
 
     def __init__(self, cleanup: ExitStack, directory: Path) -> None:
-        self.process = Process(cleanup, directory, program("millpond-s3-fixture"), PORT)
-        self.options = self.process.ready() | {"endpoint": ENDPOINT}
+        self.server = S3Store(cleanup, directory, PORT)
+        self.options = self.server.options | {"endpoint": ENDPOINT}
         relay = socketserver.ThreadingTCPServer((ROUTER, PORT), Relay)
         relay.daemon_threads = True
         cleanup.enter_context(relay)
@@ -54,7 +53,4 @@ class Store:
 
     def take_reads(self) -> int:
         """Returns the number of reads of objects since the last call."""
-        reports = len(self.process.lines("requests="))
-        self.process.child.send_signal(signal.SIGUSR1)
-        [line] = eventually("the store's counters", lambda: self.process.lines("requests=")[reports:])
-        return int(dict(word.split("=") for word in line.split())["gets"])
+        return self.server.take_requests()["gets"]

@@ -9,9 +9,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from processes import Process, free_ports, run
+from testkit.cluster import Cluster
+from testkit.processes import free_ports, program
 
-from control_plane import ControlPlane, Refused, eventually, program
+from control_plane import ControlPlane, Refused, eventually
 from manifests import CHART, EXAMPLES, KUBERNETES, Object, find, helm_template, kustomize, parse, pod_templates
 
 SECRETS = "/api/v1/namespaces/millpond/secrets"
@@ -45,16 +46,15 @@ class Installation:
     """The bootstrap job's command with its service account, and three coordinators for it."""
 
     def __init__(self, cleanup: ExitStack, directory: Path, api: ControlPlane, job: Object) -> None:
-        self.cleanup, self.directory, self.api = cleanup, directory, api
+        self.cleanup, self.api = cleanup, api
         pod = job["spec"]["template"]["spec"]
         self.command = [word for word in pod["containers"][0]["command"][1:] if not word.startswith("--ttl")]
         self.command += account_flags(api, pod["serviceAccountName"])
-        self.addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
-        self.coordinators = ",".join(self.addresses)
+        self.cluster = Cluster(cleanup, directory, coordinators=3)
 
     def start_job(self, *flags: str) -> subprocess.Popen[str]:
         command = [str(program("millpond")), *self.command, *flags]
-        environment = {"MILLPOND_COORDINATOR": self.coordinators}
+        environment = {"MILLPOND_COORDINATOR": self.cluster.address}
         job = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self.cleanup.enter_context(job)
         self.cleanup.callback(job.kill)
@@ -65,12 +65,7 @@ class Installation:
 
     def start_coordinators(self) -> None:
         """Waits for their Secret, as the kubelet does."""
-        secret = self.directory / "group.secret"
-        secret.write_text(eventually("the secret", lambda: self.secrets().get("millpond-group")))
-        secret.chmod(0o600)
-        for number, address in enumerate(self.addresses):
-            flags = [f"--listen={address}", f"--peers={self.coordinators}", f"--secret-file={secret}", "--admin=none"]
-            Process(self.cleanup, self.directory / str(number), program("coordinator"), "--data-dir=data", *flags)
+        self.cluster.start_coordinators(eventually("the secret", lambda: self.secrets().get("millpond-group")))
 
     def set_up(self) -> None:
         job = self.start_job()
@@ -81,12 +76,9 @@ class Installation:
         stored = {item["metadata"]["name"]: item["data"] for item in self.api.items(SECRETS)}
         return {name: base64.b64decode(*data.values()).decode() for name, data in stored.items()}
 
-    def millpond(self, *words: object) -> str:
-        return run(program("millpond"), *words, f"--coordinator={self.coordinators}")
-
     def valid_tokens(self) -> dict[str, str]:
         """Returns the roles of the cluster's tokens by their ids."""
-        return {token["id"]: token["role"] for token in json.loads(self.millpond("token", "ls", "--json"))}
+        return {token["id"]: token["role"] for token in json.loads(self.cluster.millpond("token", "ls", "--json"))}
 
     def stored_tokens(self) -> dict[str, str]:
         """Returns the roles that the names of the Secrets promise, by the ids of their tokens."""
@@ -191,7 +183,7 @@ def test_a_run_completes_one_that_was_killed(installation: Installation) -> None
 def test_tokens_that_are_revoked_damaged_or_old_are_replaced(installation: Installation) -> None:
     installation.set_up()
     node, client, operator = installation.stored_tokens()
-    installation.millpond("token", "revoke", node)
+    installation.cluster.millpond("token", "revoke", node)
     installation.api.call("PATCH", f"{SECRETS}/millpond-client-token", {"stringData": {"token": "nonsense"}})
     installation.api.call("DELETE", f"{SECRETS}/millpond-operator-token")
     assert "millpond-node-token renewed" in installation.run_job("--ttl=1h")

@@ -6,9 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from processes import Process, run
-
-from control_plane import program
+from testkit.cluster import Cluster
 
 
 @pytest.mark.parametrize(
@@ -21,23 +19,21 @@ from control_plane import program
 def test_a_node_leaves_in_order(flags: list[str], peer_lives: bool, logged: str, tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()
     (tmp_path / "store/file").write_bytes(random.randbytes(200 << 16))
-    common = ["--data-dir=data", "--listen=127.0.0.1:0", "--admin=none"]
     with ExitStack() as cleanup:
         # A dead node stays in the view, as when the coordinators are stopped with the nodes.
-        settings = ["--block-size=64KiB", "--death-timeout=1h"]
-        address = Process(cleanup, tmp_path / "c", program("coordinator"), *common, *settings).ready()["listen"]
-        node = [program("cache-node"), *common, f"--join={address}", "--memory=64MiB", "--local-socket=off"]
-        leaving = Process(cleanup, tmp_path / "leaving", *node, "--drain-on-exit", *flags)
+        cluster = Cluster(cleanup, tmp_path, "--block-size=64KiB", "--death-timeout=1h")
+        cluster.start_coordinators()
+        node = ["--memory=64MiB", "--local-socket=off"]
+        leaving = cluster.start_node(*node, "--drain-on-exit", *flags)
         leaving.ready()
-        peer = Process(cleanup, tmp_path / "peer", *node)
+        peer = cluster.start_node(*node)
         peer.ready()
-        store = (tmp_path / "store").as_uri()
-        run(program("millpond"), "mounts", "add", "/data", store, f"--coordinator={address}")
-        run(program("millpond"), "load", "/data", "--wait", f"--coordinator={address}")
+        cluster.add_mount("/data", (tmp_path / "store").as_uri())
+        cluster.millpond("load", "/data", "--wait")
         if not peer_lives:
             peer.child.kill()
         leaving.child.terminate()
         assert leaving.child.wait(90) == 0
         assert logged in leaving.log.read_text()
-        nodes = json.loads(run(program("millpond"), "node", "ls", "--json", f"--coordinator={address}"))
+        nodes = json.loads(cluster.millpond("node", "ls", "--json"))
         assert nodes[0]["state"] == "left"

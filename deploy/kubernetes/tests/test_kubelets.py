@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from processes import require
+from testkit.processes import require
 
 from cluster import own_cgroups
 from control_plane import Refused, eventually

@@ -10,9 +10,8 @@ from pathlib import Path
 
 import kubernetes_validate
 import pytest
-from processes import run
+from testkit.processes import program, run
 
-from control_plane import program
 from manifests import (
     CHART,
     EXAMPLES,
