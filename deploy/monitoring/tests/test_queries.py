@@ -13,10 +13,10 @@ from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from processes import Process, free_ports, require, run, wait_until
+from testkit.processes import Process, free_ports, program, require, run, wait_until
 
 MONITORING = Path(__file__).parents[1]
-MILLPOND = Path(os.environ["MILLPOND_BIN_DIR"]) / "millpond"
+MILLPOND = program("millpond")
 GRAFANA_VARIABLES = {"$instance": ".+", "$__rate_interval": "1m", "$__range": "1h"}
 
 # These have no series before their first event, which a healthy cluster may never have.

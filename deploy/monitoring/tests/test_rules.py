@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from processes import run
+from testkit.processes import run
 
 MONITORING = Path(__file__).parents[1]
 
