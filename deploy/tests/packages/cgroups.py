@@ -4,7 +4,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from processes import run, wait_until
+from testkit.processes import run, wait_until
 
 
 class Cgroups:

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from processes import run
+from testkit.processes import run
 
 from machine import REPOSITORY, Machine
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from processes import Process, wait_until
+from testkit.processes import Process, wait_until
 
 from cgroups import Cgroups
 

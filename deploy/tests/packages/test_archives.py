@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from processes import run
+from testkit.processes import run
 
 from checks import check_commands, check_dev
 from machine import REPOSITORY, Machine

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from processes import require
+from testkit.processes import require
 
 from checks import check_dev, finish_reader, start_reader
 from machine import REPOSITORY, Machine
