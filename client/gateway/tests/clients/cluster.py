@@ -1,7 +1,5 @@
 """A coordinator, a node with encrypted disks, and two gateways: a process of its own, and the node's with HTTPS."""
 
-import os
-import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -11,65 +9,49 @@ import boto3
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
+from testkit.cluster import FREE_PORT, Cluster
+from testkit.processes import Process, program, run, wait_until
 
-from processes import Process, run, wait_until
-
-PROGRAMS = Path(os.environ["MILLPOND_BIN_DIR"])
 ORIGIN = "https://app.example"
-FREE_PORT = ("--listen=127.0.0.1:0", "--admin=none")
 
 
-class Cluster:
+class GatewayCluster(Cluster):
     def __init__(self, cleanup: ExitStack, directory: Path) -> None:
-        self.cleanup, self.dir = cleanup, directory
-        self.store = self.start("store", "millpond-s3-fixture")
-        self.coordinator = self.start(
-            "coordinator", "coordinator", *FREE_PORT, "--data-dir=data", "--death-timeout=30s"
-        ).ready()["listen"]
+        super().__init__(cleanup, directory, "--death-timeout=30s")
+        self.start_coordinators()
         self.certificate, self.keyset = directory / "tls.pem", directory / "keys.json"
         subject = ("-subj", "/CN=gateway", "-addext", "subjectAltName=IP:127.0.0.1")
         run("openssl", "req", "-x509", "-nodes", *subject, "-keyout", directory / "tls.key", "-out", self.certificate)
-        run(PROGRAMS / "millpond", "keys", "create", self.keyset)
-        self.start_node()
+        run(program("millpond"), "keys", "create", self.keyset)
+        self.start_serving_node()
         self.url = self.start_gateway("gateway", f"--cors-origin={ORIGIN}", "--domain=s3.example")[1]
-        self.address = self.url.removeprefix("http://")
+        self.gateway_address = self.url.removeprefix("http://")
         self.key = self.new_key()
 
-    def start(self, name: str, program: str, *flags: object) -> Process:
-        return Process(self.cleanup, self.dir / name, PROGRAMS / program, *flags)
-
-    def start_node(self) -> None:
-        cache = ("--data-dir=data", "--memory=128MiB", "--disk-capacity=2GiB", "--encrypt-disks")
+    def start_serving_node(self) -> None:
+        cache = ("--memory=128MiB", "--disk-capacity=2GiB", "--encrypt-disks")
         gateway = ("--s3-listen=127.0.0.1:0", "--s3-tls-certificate=../tls.pem", "--s3-tls-key=../tls.key")
-        self.node = self.start("node", "cache-node", "--join", self.coordinator, *FREE_PORT, *cache, *gateway)
+        self.node = self.start_node(*cache, *gateway, name="node")
         self.node_url = "https://" + self.node.ready()["s3"]
 
     def start_gateway(self, name: str, *flags: str) -> tuple[Process, str]:
-        own = (*FREE_PORT, "--state-dir=state", "--coordinator", self.coordinator)
-        gateway = self.start(name, "millpond", "gateway", *own, *flags)
+        own = (*FREE_PORT, "--state-dir=state", "--coordinator", self.address)
+        gateway = self.start(name, program("millpond"), "gateway", *own, *flags)
         return gateway, "http://" + gateway.ready()["listen"]
 
-    def mount(self, name: str, path: str) -> Path:
-        point = self.dir / name / "mnt"
-        point.mkdir(parents=True)
-        self.start(name, "millpond", "mount", self.coordinator + path, point, "--state-dir=state").ready()
-        return point
-
-    def millpond(self, command: str, *flags: object) -> str:
-        return run(PROGRAMS / "millpond", command, "--coordinator", self.coordinator, *flags)
-
     def new_key(self, *flags: str) -> str:
-        return self.millpond("token", "create", "--role=s3", *flags).strip()
+        return self.new_token("s3", *flags)
 
-    def add_mount(self, name: str, uri: str, **options: object) -> None:
-        self.millpond("mounts", "add", f"/{name}", uri, *(f"--option={key}={value}" for key, value in options.items()))
+    def add_store(self, name: str, uri: str, **options: object) -> None:
+        """Serves a store as the bucket `name`."""
+        self.add_mount(f"/{name}", uri, **options)
         both = self.client(), self.client(self.node_url)
         wait_until(lambda: all(s3.list_buckets(Prefix=name)["Buckets"] for s3 in both))
 
     def add_bucket(self, name: str, **options: object) -> None:
         """Serves the keys `name/…` of the test store as the bucket `name`."""
         self.store_client().put_object(Bucket="data", Key=f"{name}/")
-        self.add_mount(name, f"s3://data/{name}", **self.store.ready(), **options)
+        self.add_store(name, f"s3://data/{name}", **self.store.options, **options)
 
     def client(self, url: str = "", key: str = "", **config: object) -> Any:
         access, secret = (key or self.key).split(":")
@@ -79,17 +61,8 @@ class Cluster:
         return boto3.client("s3", endpoint_url=url or self.url, verify=str(self.certificate), config=settings, **keys)
 
     def store_client(self) -> Any:
-        store = self.store.ready()
+        store = self.store.options
         return self.client(store["endpoint"], f"{store['access_key_id']}:{store['secret_access_key']}")
-
-    def store_requests(self) -> dict[str, int]:
-        """Returns the requests to the test store since the last call, by kind."""
-        before = len(self.store.lines("requests="))
-        self.store.child.send_signal(signal.SIGUSR1)
-        wait_until(lambda: len(self.store.lines("requests=")) > before)
-        return {
-            kind: int(count) for kind, count in (word.split("=") for word in self.store.lines("requests=")[-1].split())
-        }
 
 
 def read(s3: Any, bucket: str, key: str, **parameters: object) -> bytes:

@@ -1,6 +1,5 @@
 """The cluster of all tests, and one bucket for each kind of store."""
 
-import base64
 import os
 import random
 from collections.abc import Iterator
@@ -9,29 +8,27 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from testkit.processes import isolate_environment
+from testkit.stores import start_azurite, start_seaweedfs
 
-from cluster import Cluster
-from processes import Process, free_ports, is_listening, require, run, wait_until
+from cluster import GatewayCluster
 
 
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayCluster]:
     directory = tmp_path_factory.mktemp("cluster")
-    # No program may use the settings of the user, or ask the metadata service of a cloud.
-    for name in list(os.environ):
-        if name.startswith(("AWS_", "RCLONE_", "MILLPOND_")) or name.upper().endswith("_PROXY"):
-            del os.environ[name]
-    os.environ.update(HOME=str(directory), AWS_EC2_METADATA_DISABLED="true", AWS_DEFAULT_REGION="us-east-1")
+    isolate_environment()
+    os.environ.update(HOME=str(directory), AWS_DEFAULT_REGION="us-east-1")
     # A repeated request would hide a failure.
     os.environ["AWS_MAX_ATTEMPTS"] = "1"
     with ExitStack() as cleanup:
-        cluster = Cluster(cleanup, directory)
+        cluster = GatewayCluster(cleanup, directory)
         os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"] = cluster.key.split(":")
         yield cluster
 
 
 @pytest.fixture
-def s3(cluster: Cluster) -> Any:
+def s3(cluster: GatewayCluster) -> Any:
     return cluster.client()
 
 
@@ -41,54 +38,38 @@ def bucket(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="session")
-def plain(cluster: Cluster) -> str:
+def plain(cluster: GatewayCluster) -> str:
     cluster.add_bucket("plain")
     return "plain"
 
 
 @pytest.fixture(scope="session")
-def sealed(cluster: Cluster) -> str:
+def sealed(cluster: GatewayCluster) -> str:
     cluster.add_bucket("sealed", encryption=cluster.keyset, encrypt_names="true", bind_to="path", compression="zstd")
     return "sealed"
 
 
 @pytest.fixture(scope="session")
-def local(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> str:
-    cluster.add_mount("local", f"file://{tmp_path_factory.mktemp('local')}")
+def local(cluster: GatewayCluster, tmp_path_factory: pytest.TempPathFactory) -> str:
+    cluster.add_store("local", f"file://{tmp_path_factory.mktemp('local')}")
     return "local"
 
 
 @pytest.fixture(scope="session")
-def versioned(cluster: Cluster) -> str:
-    """Serves a bucket of SeaweedFS with versions. SeaweedFS takes its key from the environment."""
-    require("weed")
-    names = [f"{server}.port{kind}" for server in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
-    ports = free_ports(len(names))
-    flags = [f"-{name}={port}" for name, port in zip(names, ports, strict=True)]
-    flags += ["-dir=.", "-ip=127.0.0.1", "-master.telemetry=false", "-master.peers=none", "-volume.max=32"]
-    flags += ["-s3", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
-    server = Process(cluster.cleanup, cluster.dir / "weed", "weed", "-logtostderr", "server", *flags)
-    cluster.cleanup.callback(server.child.kill)
-    wait_until(lambda: is_listening(ports[0]))
-    url = f"http://127.0.0.1:{ports[0]}"
+def versioned(cluster: GatewayCluster) -> str:
+    """Serves a bucket of SeaweedFS with versions."""
+    access, secret = cluster.key.split(":")
+    options = start_seaweedfs(cluster.cleanup, cluster.dir / "weed", access, secret)
+    url = options["endpoint"]
     cluster.client(url).create_bucket(Bucket="history")
     cluster.client(url).put_bucket_versioning(Bucket="history", VersioningConfiguration={"Status": "Enabled"})
-    access, secret = cluster.key.split(":")
-    cluster.add_mount("versioned", "s3://history", endpoint=url, access_key_id=access, secret_access_key=secret)
+    cluster.add_store("versioned", "s3://history", **options)
     return "versioned"
 
 
 @pytest.fixture(scope="session")
-def azure(cluster: Cluster) -> str:
-    require("azurite-blob")
-    [port], key = free_ports(1), base64.b64encode(b"the key of the test").decode()
-    os.environ["AZURITE_ACCOUNTS"] = f"test:{key}"
-    flags = ("--blobPort", port, "--silent", "--disableTelemetry", "--skipApiVersionCheck")
-    cluster.cleanup.callback(Process(cluster.cleanup, cluster.dir / "azure", "azurite-blob", *flags).child.kill)
-    wait_until(lambda: is_listening(port))
-    url = f"http://127.0.0.1:{port}/test"
-    run("rclone", "mkdir", f":azureblob,account=test,key='{key}',endpoint='{url}':blobs")
-    cluster.add_mount("azure", "az://blobs", endpoint=url, account="test", access_key=key)
+def azure(cluster: GatewayCluster) -> str:
+    cluster.add_store("azure", "az://blobs", **start_azurite(cluster.cleanup, cluster.dir / "azure"))
     return "azure"
 
 

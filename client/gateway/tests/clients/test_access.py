@@ -13,12 +13,12 @@ from botocore import UNSIGNED
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
+from testkit.processes import run, wait_until
 
-from cluster import ORIGIN, Cluster, curl, keys, read, refused
-from processes import run, wait_until
+from cluster import ORIGIN, GatewayCluster, curl, keys, read, refused
 
 
-def test_a_key_has_its_rights_until_it_is_revoked(cluster: Cluster, s3: Any, plain: str, local: str) -> None:
+def test_a_key_has_its_rights_until_it_is_revoked(cluster: GatewayCluster, s3: Any, plain: str, local: str) -> None:
     s3.put_object(Bucket=plain, Key="guarded", Body=b"x")
     key = cluster.new_key("--mount=/plain", "--read-only")
     for reader in (cluster.client(key=key), cluster.client(cluster.node_url, key)):
@@ -41,14 +41,14 @@ def test_a_key_has_its_rights_until_it_is_revoked(cluster: Cluster, s3: Any, pla
         read(cluster.client(key=key), plain, "guarded")
 
 
-def test_a_client_that_is_still_sending_learns_why_it_was_refused(cluster: Cluster, plain: str) -> None:
-    with closing(HTTPConnection(cluster.address, timeout=60)) as connection:
+def test_a_client_that_is_still_sending_learns_why_it_was_refused(cluster: GatewayCluster, plain: str) -> None:
+    with closing(HTTPConnection(cluster.gateway_address, timeout=60)) as connection:
         for _ in range(2):
             connection.request("PUT", f"/{plain}/refused", bytes(16 << 20))
             assert b"AccessDenied" in connection.getresponse().read()
 
 
-def test_anonymous_requests_read_only_public_mounts(cluster: Cluster, s3: Any, plain: str) -> None:
+def test_anonymous_requests_read_only_public_mounts(cluster: GatewayCluster, s3: Any, plain: str) -> None:
     cluster.add_bucket("public", anonymous_read="true")
     s3.put_object(Bucket="public", Key="k", Body=b"x")
     anonymous = cluster.client(signature_version=UNSIGNED)
@@ -69,7 +69,7 @@ def test_a_wrong_clock_is_named(s3: Any, plain: str, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("signature", ["s3v4", "s3"])
-def test_presigned_urls_and_forms(cluster: Cluster, plain: str, tmp_path: Path, signature: str) -> None:
+def test_presigned_urls_and_forms(cluster: GatewayCluster, plain: str, tmp_path: Path, signature: str) -> None:
     s3, at, file = cluster.client(signature_version=signature), {"Bucket": plain, "Key": "by url"}, tmp_path / "f.txt"
     file.write_text("hello")
     upload = s3.generate_presigned_url("put_object", at)
@@ -87,7 +87,7 @@ def test_presigned_urls_and_forms(cluster: Cluster, plain: str, tmp_path: Path, 
     assert read(s3, plain, f"{signature}/f.txt") == b"hello"
 
 
-def test_signed_chunks_are_verified_with_their_trailer(cluster: Cluster, s3: Any, plain: str) -> None:
+def test_signed_chunks_are_verified_with_their_trailer(cluster: GatewayCluster, s3: Any, plain: str) -> None:
     headers = {
         "x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER",
         "x-amz-decoded-content-length": "5",
@@ -121,26 +121,26 @@ def test_signed_chunks_are_verified_with_their_trailer(cluster: Cluster, s3: Any
     assert read(s3, plain, "chunked") == b"hello"
 
 
-def test_curl_signs_over_http_2(cluster: Cluster, plain: str) -> None:
+def test_curl_signs_over_http_2(cluster: GatewayCluster, plain: str) -> None:
     signed = ("--aws-sigv4", "aws:amz:us-east-1:s3", "-u", cluster.key, "--cacert", cluster.certificate)
     request = (*signed, f"-Hx-amz-content-sha256: {hashlib.sha256().hexdigest()}", f"{cluster.node_url}/plain/never")
     assert "XAmzContentSHA256Mismatch" in curl(*request, "-XPUT", "-dnot empty")[1]
     assert curl(*request, "--head")[0] == 404
 
 
-def test_virtual_hosts_and_cors(cluster: Cluster, s3: Any, plain: str) -> None:
+def test_virtual_hosts_and_cors(cluster: GatewayCluster, s3: Any, plain: str) -> None:
     s3.put_object(Bucket=plain, Key="hosted", Body=b"x")
     hosted = cluster.client("http://s3.example", s3={"addressing_style": "virtual"})
     url = hosted.generate_presigned_url("get_object", {"Bucket": plain, "Key": "hosted"})
     assert url.startswith("http://plain.s3.example/hosted")
-    request = ("-i", "--connect-to", f"::{cluster.address}", url)
+    request = ("-i", "--connect-to", f"::{cluster.gateway_address}", url)
     for method in ("GET", "OPTIONS"):
         status, text = curl(*request, "-X", method, f"-HOrigin: {ORIGIN}")
         assert status == 200 and f"access-control-allow-origin: {ORIGIN}" in text
     assert curl(*request, "-XOPTIONS", "-HOrigin: https://other.example")[0] == 403
 
 
-def test_files_are_read_over_plain_http(cluster: Cluster, s3: Any, plain: str) -> None:
+def test_files_are_read_over_plain_http(cluster: GatewayCluster, s3: Any, plain: str) -> None:
     etag = s3.put_object(Bucket=plain, Key="web/a b", Body=b"0123456789")["ETag"]
     s3.put_object(Bucket=plain, Key="web/d/x")
     key, url = f"-HAuthorization: Bearer {cluster.key}", f"{cluster.url}/v1/files/plain/web"
@@ -153,8 +153,8 @@ def test_files_are_read_over_plain_http(cluster: Cluster, s3: Any, plain: str) -
     assert json.loads(curl(key, f"{url}?after=a+b")[1])["entries"] == [{"name": "d", "type": "directory"}]
 
 
-def test_grpc_has_reflection_and_health(cluster: Cluster, plain: str) -> None:
-    assert '"SERVING"' in run("grpcurl", "-plaintext", cluster.address, "grpc.health.v1.Health/Check")
+def test_grpc_has_reflection_and_health(cluster: GatewayCluster, plain: str) -> None:
+    assert '"SERVING"' in run("grpcurl", "-plaintext", cluster.gateway_address, "grpc.health.v1.Health/Check")
     call = (
         "-H",
         f"authorization: Bearer {cluster.key}",

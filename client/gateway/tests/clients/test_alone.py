@@ -10,21 +10,22 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from testkit.cluster import FREE_PORT
+from testkit.processes import Process, program, run
 
-from cluster import FREE_PORT, PROGRAMS, Cluster, curl, keys, read, refused
-from processes import Process, run
+from cluster import GatewayCluster, curl, keys, read, refused
 
 
 class Alone:
     """Starts gateways in `directory`. The cluster only gives them a key, and the settings of clients."""
 
-    def __init__(self, cluster: Cluster, cleanup: ExitStack, directory: Path) -> None:
+    def __init__(self, cluster: GatewayCluster, cleanup: ExitStack, directory: Path) -> None:
         self.cluster, self.cleanup, self.dir, self.store = cluster, cleanup, directory, directory / "store"
         (self.store / "data").mkdir(parents=True)
 
     def start(self, *flags: object, has_key: bool = True, variables: tuple[str, ...] = ()) -> Any:
         key = [f"MILLPOND_GATEWAY_KEYS={self.cluster.key}"] if has_key else []
-        command = ("env", *key, *variables, PROGRAMS / "millpond", "gateway", *FREE_PORT, "--state-dir=state", *flags)
+        command = ("env", *key, *variables, program("millpond"), "gateway", *FREE_PORT, "--state-dir=state", *flags)
         self.process = Process(self.cleanup, self.dir, *command)
         self.url = "http://" + self.process.ready()["listen"]
         return self.cluster.client(self.url)
@@ -39,7 +40,7 @@ class Alone:
 
 
 @pytest.fixture
-def alone(cluster: Cluster, tmp_path: Path) -> Iterator[Alone]:
+def alone(cluster: GatewayCluster, tmp_path: Path) -> Iterator[Alone]:
     with ExitStack() as cleanup:
         yield Alone(cluster, cleanup, tmp_path)
 
@@ -121,7 +122,7 @@ def test_a_file_and_variables_set_it_up(alone: Alone) -> None:
     with refused("AccessDenied"):
         s3.put_object(Bucket="data", Key="a")
     assert "DEBUG" in [json.loads(line)["level"] for line in alone.process.lines("{")]
-    printed = run("env", "RUST_LOG=trace", PROGRAMS / "millpond", "gateway", "--print-config", "--log-level=warn")
+    printed = run("env", "RUST_LOG=trace", program("millpond"), "gateway", "--print-config", "--log-level=warn")
     assert 'level = "warn"' in printed
 
 
@@ -194,7 +195,7 @@ def test_silent_connections_are_closed(alone: Alone) -> None:
 
 
 def test_a_formatted_volume_has_buckets_markers_and_the_etags_of_s3(alone: Alone) -> None:
-    run(PROGRAMS / "millpond", "format", alone.dir / "volume")
+    run(program("millpond"), "format", alone.dir / "volume")
     s3 = alone.start(f"volume+file://{alone.dir}/volume")
     s3.create_bucket(Bucket="made")
     bodies = {"a.txt": b"1", "a/b/c": b"2" * 100_000, "marker/": b""}

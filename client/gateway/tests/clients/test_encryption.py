@@ -7,18 +7,21 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from cluster import PROGRAMS, Cluster, keys, read, refused
-from processes import run
+from testkit.processes import program, run
+
+from cluster import GatewayCluster, keys, read, refused
 
 MANUAL = Path(__file__).parents[4] / "docs/ENCRYPTION.md"
 
 
-def test_one_mount_writes_and_everything_else_reads(cluster: Cluster, s3: Any, long_file: Path, tmp_path: Path) -> None:
+def test_one_mount_writes_and_everything_else_reads(
+    cluster: GatewayCluster, s3: Any, long_file: Path, tmp_path: Path
+) -> None:
     cluster.add_bucket("vault", encryption=cluster.keyset, encrypt_names="true", compression="zstd")
-    writer, reader = cluster.mount("writer", "/vault"), cluster.mount("reader", "/vault")
+    writer, reader = cluster.mount("/vault", name="writer"), cluster.mount("/vault", name="reader")
     (writer / "run").mkdir()
     shutil.copyfile(long_file, writer / "run/checkpoint")
-    run(PROGRAMS / "millpond", "keys", "rotate", cluster.keyset)
+    run(program("millpond"), "keys", "rotate", cluster.keyset)
     run("cmp", long_file, reader / "run/checkpoint")
     s3.download_file("vault", "run/checkpoint", tmp_path / "file")
     run("cmp", long_file, tmp_path / "file")
@@ -28,15 +31,15 @@ def test_one_mount_writes_and_everything_else_reads(cluster: Cluster, s3: Any, l
     assert "checkpoint" not in key
     cluster.store_client().download_file("data", key, tmp_path / "object")
     assert (tmp_path / "object").stat().st_size < long_file.stat().st_size * 0.6
-    [program] = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
-    run(sys.executable, "-c", program, cluster.keyset, tmp_path / "object", tmp_path / "file.zst", "checkpoint")
+    [source] = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
+    run(sys.executable, "-c", source, cluster.keyset, tmp_path / "object", tmp_path / "file.zst", "checkpoint")
     run("zstd", "-df", tmp_path / "file.zst")
     run("cmp", long_file, tmp_path / "file")
     shutil.rmtree(tmp_path)
 
 
-def test_a_mount_changes_a_file_that_it_has_begun_to_send(cluster: Cluster, s3: Any, sealed: str) -> None:
-    point, expected = cluster.mount("changer", "/sealed"), bytearray(b"data" * (14 << 20))
+def test_a_mount_changes_a_file_that_it_has_begun_to_send(cluster: GatewayCluster, s3: Any, sealed: str) -> None:
+    point, expected = cluster.mount("/sealed", name="changer"), bytearray(b"data" * (14 << 20))
     (point / "before").mkdir()
     with (point / "before/f").open("wb") as file:
         file.write(expected)
@@ -51,7 +54,7 @@ def test_a_mount_changes_a_file_that_it_has_begun_to_send(cluster: Cluster, s3: 
     assert read(s3, sealed, "after/f") == b"headdatadatail"
 
 
-def test_a_modified_object_is_an_error_and_no_timeout(cluster: Cluster, s3: Any) -> None:
+def test_a_modified_object_is_an_error_and_no_timeout(cluster: GatewayCluster, s3: Any) -> None:
     cluster.add_bucket("modified", encryption=cluster.keyset)
     s3.put_object(Bucket="modified", Key="good", Body=b"x" * 100_000)
     store = cluster.store_client()
@@ -61,7 +64,7 @@ def test_a_modified_object_is_an_error_and_no_timeout(cluster: Cluster, s3: Any)
         read(s3, "modified", "bad")
 
 
-def test_disks_of_nodes_hold_no_plaintext_and_survive_a_restart(cluster: Cluster, s3: Any) -> None:
+def test_disks_of_nodes_hold_no_plaintext_and_survive_a_restart(cluster: GatewayCluster, s3: Any) -> None:
     cluster.add_bucket("cached", metadata_ttl="1h")
     data = b"confidential" * 12_345
     cluster.store_client().put_object(Bucket="data", Key="cached/f", Body=data)
@@ -69,7 +72,7 @@ def test_disks_of_nodes_hold_no_plaintext_and_survive_a_restart(cluster: Cluster
     assert cluster.node.stop() == 0
     files = [file for file in (cluster.dir / "node").rglob("*") if 0 <= file.stat().st_size - len(data) < 4096]
     assert files and not any(b"confidential" in file.read_bytes() for file in files)
-    cluster.start_node()
-    cluster.store_requests()
+    cluster.start_serving_node()
+    cluster.store.take_requests()
     assert read(cluster.client(cluster.node_url), "cached", "f") == data
-    assert cluster.store_requests()["gets"] == 0
+    assert cluster.store.take_requests()["gets"] == 0

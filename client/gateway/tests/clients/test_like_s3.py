@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from testkit.processes import wait_until
 
-from cluster import Cluster, keys, read, refused
-from processes import wait_until
+from cluster import GatewayCluster, keys, read, refused
 
 
 def sha256(data: bytes) -> str:
@@ -25,7 +25,7 @@ def etags(s3: Any, bucket: str, key: str) -> set[str]:
 
 # The longer one goes to the store in parts.
 @pytest.mark.parametrize("size", [0, 1000, 33 << 20])
-def test_the_etag_is_the_md5_and_the_checksum_is_kept(cluster: Cluster, s3: Any, bucket: str, size: int) -> None:
+def test_the_etag_is_the_md5_and_the_checksum_is_kept(cluster: GatewayCluster, s3: Any, bucket: str, size: int) -> None:
     at, data = {"Bucket": bucket, "Key": f"md5/{size}"}, b"x" * size
     md5, other = f'"{hashlib.md5(data).hexdigest()}"', cluster.client(cluster.node_url)
     assert s3.put_object(**at, Body=data, ChecksumAlgorithm="SHA256")["ETag"] == md5
@@ -40,7 +40,7 @@ def test_the_etag_is_the_md5_and_the_checksum_is_kept(cluster: Cluster, s3: Any,
         assert etags(other, bucket, at["Key"]) == {etag} and (etag == md5) == (bucket != "sealed")
 
 
-def test_parts_are_known_after_a_completion_that_is_repeated(cluster: Cluster, s3: Any, bucket: str) -> None:
+def test_parts_are_known_after_a_completion_that_is_repeated(cluster: GatewayCluster, s3: Any, bucket: str) -> None:
     at, parts = {"Bucket": bucket, "Key": "joined"}, [random.Random(3).randbytes(5 << 20), b"end"]
     upload = {**at, "UploadId": s3.create_multipart_upload(**at, ChecksumAlgorithm="SHA256")["UploadId"]}
     sent = [
@@ -63,7 +63,7 @@ def test_parts_are_known_after_a_completion_that_is_repeated(cluster: Cluster, s
     assert found["ObjectParts"]["Parts"] == [{"PartNumber": 2, "Size": 3, "ChecksumSHA256": sha256(b"end")}]
 
 
-def test_keys_come_in_order_page_by_page_from_any_gateway(cluster: Cluster, s3: Any, bucket: str) -> None:
+def test_keys_come_in_order_page_by_page_from_any_gateway(cluster: GatewayCluster, s3: Any, bucket: str) -> None:
     names = sorted(f"order/{name}" for name in ("a/b", "a/c/d", "a-b", "a.c", "a0", "b-1/x", "b-2", "ü"))
     for name in names:
         s3.put_object(Bucket=bucket, Key=name)
@@ -90,7 +90,7 @@ def test_markers_are_objects_and_prefixes_end_with_their_last_one(s3: Any, bucke
     assert s3.list_objects_v2(Bucket=bucket, Prefix="marked", Delimiter="/")["KeyCount"] == 0
 
 
-def test_a_write_survives_the_end_of_its_prefix(cluster: Cluster, s3: Any, local: str) -> None:
+def test_a_write_survives_the_end_of_its_prefix(cluster: GatewayCluster, s3: Any, local: str) -> None:
     clients = [s3, cluster.client(cluster.node_url)]
 
     def come_and_go(n: int) -> None:
@@ -130,14 +130,14 @@ def test_storage_classes_reach_the_stores_that_have_them(s3: Any, bucket: str, l
     assert keys(s3, local, "cool") == []
 
 
-def test_a_store_does_not_learn_the_md5_of_an_encrypted_object(cluster: Cluster, s3: Any) -> None:
+def test_a_store_does_not_learn_the_md5_of_an_encrypted_object(cluster: GatewayCluster, s3: Any) -> None:
     cluster.add_bucket("digests", encryption=cluster.keyset)
     [md5] = {s3.put_object(Bucket="digests", Key=key, Body=b"known")["ETag"].strip('"') for key in "ab"}
     a, b = (cluster.store_client().head_object(Bucket="data", Key=f"digests/{key}")["Metadata"] for key in "ab")
     assert a != b and md5 not in str(a)
 
 
-def test_a_listing_has_the_mounts_in_its_bucket(cluster: Cluster, s3: Any, tmp_path: Path) -> None:
+def test_a_listing_has_the_mounts_in_its_bucket(cluster: GatewayCluster, s3: Any, tmp_path: Path) -> None:
     cluster.add_bucket("outer")
     for key in ("a", "m/inner/covered", "m/z", "z/1"):
         s3.put_object(Bucket="outer", Key=key)
@@ -146,7 +146,7 @@ def test_a_listing_has_the_mounts_in_its_bucket(cluster: Cluster, s3: Any, tmp_p
     wait_until(lambda: keys(s3, "outer", "") == ["a", "m/inner/file", "m/z", "z/1"])
 
 
-def test_buckets_are_made_below_a_path_of_the_cluster(cluster: Cluster, s3: Any, plain: str) -> None:
+def test_buckets_are_made_below_a_path_of_the_cluster(cluster: GatewayCluster, s3: Any, plain: str) -> None:
     url = cluster.start_gateway("buckets", f"--buckets-in=/{plain}/buckets")[1]
     own = cluster.client(url)
     with refused("AccessDenied"):

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from cluster import Cluster, keys, read, refused
+from cluster import GatewayCluster, keys, read, refused
 
 
-def test_metadata_is_stored_copied_and_replaced(cluster: Cluster, s3: Any, bucket: str) -> None:
+def test_metadata_is_stored_copied_and_replaced(cluster: GatewayCluster, s3: Any, bucket: str) -> None:
     given = {"Metadata": {"trained-by": "team a"}, "ContentType": "text/x-own", "ContentEncoding": "br"}
     # Over HTTPS, boto3 sends chunks with a trailer.
     put = cluster.client(cluster.node_url).put_object(Bucket=bucket, Key="meta/a +ü%", Body=b"hello", **given)
@@ -52,7 +52,7 @@ def test_conditional_writes_lose_no_update(s3: Any, bucket: str) -> None:
     assert read(s3, bucket, "commit") == b"22"
 
 
-def test_an_upload_moves_between_gateways(cluster: Cluster, s3: Any, bucket: str) -> None:
+def test_an_upload_moves_between_gateways(cluster: GatewayCluster, s3: Any, bucket: str) -> None:
     other, data = cluster.client(cluster.node_url), random.Random(2).randbytes(5 << 20)
     gateway, url = cluster.start_gateway(f"short-{bucket}", "--nodes-only")
     first, at = cluster.client(url), {"Bucket": bucket, "Key": "parts/whole"}

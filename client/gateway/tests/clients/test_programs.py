@@ -11,13 +11,15 @@ import duckdb_extensions
 import pyarrow.fs
 import pyarrow.parquet
 import pytest
+from testkit.processes import Process, require, run, wait_until
 
-from cluster import Cluster, curl, keys, read
-from processes import Process, require, run, wait_until
+from cluster import GatewayCluster, curl, keys, read
 
 
 @pytest.mark.parametrize("bucket", ["plain", "sealed"], indirect=True)
-def test_awscli_uploads_in_parts_and_curl_resumes(cluster: Cluster, bucket: str, tree: Path, long_file: Path) -> None:
+def test_awscli_uploads_in_parts_and_curl_resumes(
+    cluster: GatewayCluster, bucket: str, tree: Path, long_file: Path
+) -> None:
     aws, back = ("aws", "--endpoint-url", cluster.url, "s3"), tree.with_name("back")
     (tree / "long").symlink_to(long_file)
     run(*aws, "sync", tree, f"s3://{bucket}/aws")
@@ -31,7 +33,7 @@ def test_awscli_uploads_in_parts_and_curl_resumes(cluster: Cluster, bucket: str,
     assert keys(cluster.client(), bucket, "aws") == []
 
 
-def test_awscli_uploads_a_file_after_an_empty_one(cluster: Cluster, s3: Any, plain: str, tmp_path: Path) -> None:
+def test_awscli_uploads_a_file_after_an_empty_one(cluster: GatewayCluster, s3: Any, plain: str, tmp_path: Path) -> None:
     source, settings = tmp_path / "source", tmp_path / "config"
     source.mkdir()
     (source / "a").write_text("")
@@ -43,7 +45,7 @@ def test_awscli_uploads_a_file_after_an_empty_one(cluster: Cluster, s3: Any, pla
     assert read(s3, plain, "after-empty/b") == b"b"
 
 
-def test_rclone(cluster: Cluster, bucket: str, tree: Path) -> None:
+def test_rclone(cluster: GatewayCluster, bucket: str, tree: Path) -> None:
     access, secret = cluster.key.split(":")
     remote = f":s3,provider=Other,endpoint='{cluster.url}',access_key_id={access},secret_access_key={secret}:{bucket}"
     rclone = ("rclone", "--retries=1", "--low-level-retries=1", "--s3-upload-cutoff=1k")
@@ -52,8 +54,14 @@ def test_rclone(cluster: Cluster, bucket: str, tree: Path) -> None:
     assert run(*rclone, "lsl", f"{remote}/rclone/empty") == run(*rclone, "lsl", tree / "empty")
 
 
-def test_s3cmd(cluster: Cluster, bucket: str, tree: Path) -> None:
-    s3cmd = ("s3cmd", "--no-ssl", f"--host={cluster.address}", f"--host-bucket={cluster.address}", "--max-retries=0")
+def test_s3cmd(cluster: GatewayCluster, bucket: str, tree: Path) -> None:
+    s3cmd = (
+        "s3cmd",
+        "--no-ssl",
+        f"--host={cluster.gateway_address}",
+        f"--host-bucket={cluster.gateway_address}",
+        "--max-retries=0",
+    )
     run(*s3cmd, "sync", f"{tree}/", f"s3://{bucket}/s3cmd/")
     run(*s3cmd, "sync", f"s3://{bucket}/s3cmd/", f"{tree}-back/")
     run("diff", "-r", tree, f"{tree}-back")
@@ -61,7 +69,7 @@ def test_s3cmd(cluster: Cluster, bucket: str, tree: Path) -> None:
     assert "File size: 500" in run(*s3cmd, "info", f"s3://{bucket}/s3cmd/moved")
 
 
-def test_s3fs(cluster: Cluster, s3: Any, plain: str, tree: Path, tmp_path: Path) -> None:
+def test_s3fs(cluster: GatewayCluster, s3: Any, plain: str, tree: Path, tmp_path: Path) -> None:
     require("s3fs")
     point = tmp_path / "mnt"
     point.mkdir()
@@ -76,7 +84,7 @@ def test_s3fs(cluster: Cluster, s3: Any, plain: str, tree: Path, tmp_path: Path)
     assert keys(s3, plain, "s3fs") == []
 
 
-def test_the_second_run_of_duckdb_sends_no_request_to_the_store(cluster: Cluster) -> None:
+def test_the_second_run_of_duckdb_sends_no_request_to_the_store(cluster: GatewayCluster) -> None:
     cluster.add_bucket("tables", metadata_ttl="1h")
     access, secret = cluster.key.split(":")
     files = pyarrow.fs.S3FileSystem(endpoint_override=cluster.url, access_key=access, secret_key=secret)
@@ -93,10 +101,10 @@ def test_the_second_run_of_duckdb_sends_no_request_to_the_store(cluster: Cluster
             ]
 
     query(cluster.url)
-    cluster.store_requests()
+    cluster.store.take_requests()
     query(cluster.url)
-    assert cluster.store_requests()["requests"] == 0
+    assert cluster.store.take_requests()["requests"] == 0
     # Another gateway finds the data at the node.
     query(cluster.start_gateway("second")[1])
-    assert cluster.store_requests()["gets"] == 0
+    assert cluster.store.take_requests()["gets"] == 0
     assert pyarrow.parquet.read_table("tables/numbers", filesystem=files).sort_by("n")["n"] == table["n"]
