@@ -170,7 +170,7 @@ fn only_comment(text: &str) -> bool {
 }
 
 fn is_for_stores(name: &str) -> bool {
-    matches!(name, "PGPASSWORD" | "KUBERNETES_SERVICE_HOST")
+    matches!(name, "PGPASSWORD" | "HF_TOKEN" | "KUBERNETES_SERVICE_HOST")
         || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 

@@ -9,8 +9,8 @@
 //! - A read is a ranged GET with `If-Match` (strong ETags) or `If-Unmodified-Since`. The validator
 //!   of the answer is compared again. Files on a server without ranges can only be read whole.
 
-mod head;
-mod request;
+pub(crate) mod head;
+pub(crate) mod request;
 
 use std::ops::Range;
 use std::sync::Arc;

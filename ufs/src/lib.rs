@@ -2,7 +2,7 @@
 //!
 //! [`open()`] turns a URI and its options into an `Arc<dyn `[`Ufs`]`>`: one trait for S3 and the
 //! stores that speak its protocol, Google Cloud Storage, Azure Blob Storage, local directories,
-//! memory, and HTTP(S). Only this package uses `object_store` and `reqwest`.
+//! memory, HTTP(S) and the Hugging Face Hub. Only this package uses `object_store`.
 //!
 //! | module | holds |
 //! |---|---|
@@ -17,7 +17,7 @@
 //! | [`name`] | the rules for visible and hidden names |
 //! | [`context`], [`environment`] | the settings of the process |
 //! | [`metrics`] | Prometheus metrics |
-//! | [`memory`], [`erasure`], `local`, `object`, `http` | the drivers |
+//! | [`memory`], [`erasure`], `local`, `object`, `http`, [`hub`] | the drivers |
 //! | [`remote`] | a store that another process accesses, for those without credentials |
 //! | [`mod@trial`] | tests of a store before it is mounted |
 //! | [`object_call`], [`info_cache`] | headers, tags and versions of objects; a cache of headers |
@@ -72,6 +72,7 @@ pub mod erasure;
 pub mod error;
 pub mod held;
 mod http;
+pub mod hub;
 pub mod info_cache;
 pub mod inodes;
 pub mod keyset;

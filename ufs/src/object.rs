@@ -60,6 +60,7 @@ pub(crate) use exact_length::check_length;
 pub(crate) use key_listing::relative_batch;
 pub(crate) use open::{TreeRules, install_crypto, open};
 pub(crate) use parts::{SentPart, SentParts};
+pub(crate) use retry::requested_pause;
 pub(crate) use tags::{tags_from_header, tags_to_header};
 
 use crate::error::{UfsError, UfsOp};

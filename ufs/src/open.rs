@@ -11,6 +11,7 @@ use crate::encoded::EncodedUfs;
 use crate::erasure::ErasureBackend;
 use crate::error::{UfsError, UfsOp};
 use crate::http::HttpUfs;
+use crate::hub::HubUfs;
 use crate::layer::{
     Deadline, Limited, Metered, Rates, ReadOnly, RequestLimiter, Shaped, StoreShape,
 };
@@ -79,6 +80,12 @@ pub fn open<'a>(
                 Arc::clone(&context.metrics),
             )),
             Scheme::Http => Arc::new(HttpUfs::open(&parsed, &options, policy, &limiter)?),
+            Scheme::Hub => Arc::new(HubUfs::open(
+                &parsed,
+                &options,
+                &context.environment,
+                &limiter,
+            )?),
             Scheme::S3 | Scheme::Gcs | Scheme::Azure => {
                 object::open(&parsed, &options, policy, &context, &limiter)?
             }

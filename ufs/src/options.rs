@@ -12,7 +12,9 @@ use bytesize::ByteSize;
 use millpond_proto::ErrorKind;
 
 pub use self::table::VOLUME_OPTIONS;
-use self::table::{AZURE, COMMON, ENCODING, ERASURE, GCS, HTTP, KEYED, LOCAL, NETWORK, S3, SHAPE};
+use self::table::{
+    AZURE, COMMON, ENCODING, ERASURE, GCS, HTTP, HUB, KEYED, LOCAL, NETWORK, S3, SHAPE,
+};
 use crate::error::{UfsError, UfsOp};
 use crate::uri::Scheme;
 
@@ -46,6 +48,7 @@ pub fn known_options(scheme: Scheme) -> Vec<&'static OptionSpec> {
         Scheme::Gcs => &[GCS, KEYED, NETWORK, COMMON, ENCODING, SHAPE],
         Scheme::Azure => &[AZURE, KEYED, NETWORK, COMMON, ENCODING, SHAPE],
         Scheme::Http => &[HTTP, NETWORK, COMMON, ENCODING, SHAPE],
+        Scheme::Hub => &[HUB, NETWORK, COMMON, ENCODING, SHAPE],
         Scheme::Memory => &[KEYED, COMMON, ENCODING, SHAPE],
         Scheme::Erasure => &[ERASURE, KEYED, COMMON, ENCODING, SHAPE],
         Scheme::File => &[LOCAL, COMMON, ENCODING, SHAPE],

@@ -446,6 +446,11 @@ pub trait Ufs: Debug + Send + Sync + 'static {
 
 /// Implements [`Ufs::file_id`] for the store at `root`.
 pub(crate) fn file_id_in(root: &str, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
+    if root.starts_with(crate::hub::HUB_URI)
+        && let Some(id) = crate::hub::file_id(object_uri, version, size)
+    {
+        return id;
+    }
     let uri = version.inode().map_or(object_uri, |_| root);
     FileId::derive(uri, version, size)
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
+use crate::hub::{HUB_URI, HubPlace};
 use crate::name;
 
 /// The type of a store, which the scheme of its URI names.
@@ -23,15 +24,18 @@ pub enum Scheme {
     Http,
     /// An erasure-coded store on the disks of this machine.
     Erasure,
+    /// The Hugging Face Hub, read-only.
+    Hub,
 }
 
 impl Scheme {
     /// All schemes, in the order in which documentation shows them.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::S3,
         Self::Gcs,
         Self::Azure,
         Self::Http,
+        Self::Hub,
         Self::File,
         Self::Erasure,
         Self::Memory,
@@ -44,6 +48,7 @@ impl Scheme {
             Self::Gcs => "gs",
             Self::Azure => "az",
             Self::Http => "http",
+            Self::Hub => "hf",
             Self::File => "file",
             Self::Memory => "memory",
             Self::Erasure => "ec",
@@ -65,6 +70,7 @@ impl Scheme {
 /// | `ec://name/prefix` | the erasure-coded store `name`, disks from the options |
 /// | `memory:///name/prefix` | the memory store `name` of this process; `memory://` is `memory:///default` |
 /// | `http[s]://host[:port]/base` | a web server |
+/// | `hf://`, `hf://owner/name[@revision]/dir` | the [model hub](crate::hub), or a part of it |
 ///
 /// Invariants: `root` has no `/` at either end (except that of `File`, which is an absolute
 /// path without one at its end, or `/`), no empty component, no `.` or `..`.
@@ -110,6 +116,7 @@ impl UfsUri {
             "gs" | "gcs" => Self::bucket(Scheme::Gcs, rest),
             "az" | "azure" | "abfs" | "abfss" => Self::bucket(Scheme::Azure, rest),
             "ec" => Self::bucket(Scheme::Erasure, rest),
+            "hf" => Self::hub(rest),
             "file" => Self::file_uri(rest),
             "memory" => Self::memory(rest),
             volume if volume.starts_with(crate::inodes::VOLUME_PREFIX) => Err(parse_error(
@@ -117,7 +124,7 @@ impl UfsUri {
             )),
             scheme @ ("http" | "https") => Self::http(scheme, rest),
             other => Err(parse_error(&format!(
-                "unknown scheme {other:?}; expected s3, gs, az, abfs, file, ec, memory, http or https"
+                "unknown scheme {other:?}; expected s3, gs, az, abfs, file, ec, hf, memory, http or https"
             ))),
         }
     }
@@ -153,7 +160,7 @@ impl UfsUri {
     /// whole bucket, and for stores with real directories.
     pub fn empty_prefix(&self) -> Option<String> {
         let has_prefix = !self.root.is_empty();
-        let is_of_objects = !matches!(self.scheme, Scheme::File | Scheme::Http);
+        let is_of_objects = !matches!(self.scheme, Scheme::File | Scheme::Http | Scheme::Hub);
         (has_prefix && is_of_objects).then(|| {
             format!(
                 "no object's name begins with {self}/: check the spelling, unless the first file is still to be written"
@@ -217,6 +224,23 @@ impl UfsUri {
             host: None,
             root: parse_prefix(prefix)?,
         })
+    }
+
+    /// Parses what follows `hf://`.
+    fn hub(rest: &str) -> Result<Self, ParseUriError> {
+        let root = parse_prefix(rest)?;
+        match HubPlace::parse(&root) {
+            Some(HubPlace::Above | HubPlace::Tree(..)) => Ok(Self {
+                scheme: Scheme::Hub,
+                authority: String::new(),
+                account: None,
+                host: None,
+                root,
+            }),
+            _ => Err(parse_error(
+                "expected hf://, hf://OWNER/NAME[@REVISION] or hf://datasets/OWNER/NAME[@REVISION]",
+            )),
+        }
     }
 
     /// Parses what follows `file://`.
@@ -306,6 +330,7 @@ impl fmt::Display for UfsUri {
                 write!(f, "abfs://{authority}@{host}")?;
             }
             (Scheme::File, _) => return write!(f, "file://{}", encode_path(root)),
+            (Scheme::Hub, _) => return write!(f, "{HUB_URI}{root}"),
             (Scheme::Memory, _) => write!(f, "memory:///{authority}")?,
             (Scheme::Http, _) => write!(f, "{authority}")?,
         }
@@ -411,6 +436,8 @@ mod tests {
             ("file://localhost/x", "file:///x"),
             ("/", "file:///"),
             ("memory:///n/p", "memory:///n/p"),
+            ("hf://", "hf://"),
+            ("HF://org/m@v1/dir/", "hf://org/m@v1/dir"),
             ("http://h:80/base/", "http://h/base"),
             ("https://h/a%20b", "https://h/a%20b"),
         ] {
@@ -431,6 +458,7 @@ mod tests {
             "s3://key:hunter2@b/x",
             "https://user:hunter2@h/x",
             "https://h/x?token=hunter2",
+            "hf://user:hunter2@org/m",
             "memory://n",
             "memory:///",
             "file://host/x",

@@ -17,6 +17,7 @@ mod ufs {
     mod erasure;
     mod gcs;
     mod http;
+    mod hub;
     mod joining;
     mod local;
     mod loopback;

@@ -15,9 +15,9 @@ use crate::engine::command::JoinIdentity;
 use crate::engine::{MountChange, NewMount, NodeJoin, OperatorChange};
 
 /// Schemes that the URI of a store may have. `millpond-ufs` has a driver for each.
-const UFS_SCHEMES: [&str; 13] = [
+const UFS_SCHEMES: [&str; 14] = [
     "s3", "s3a", "gs", "gcs", "az", "azure", "abfs", "abfss", "http", "https", "file", "memory",
-    "ec",
+    "ec", "hf",
 ];
 
 /// Longest name, address or zone, in bytes.
@@ -306,7 +306,7 @@ fn check_ufs_uri(text: &str) -> Result<String, CallFailure> {
             "a file URI has no host, so write file:///{rest}"
         ))),
         "file" if path.is_empty() => Err(bad("it names no directory".to_owned())),
-        "file" => Ok(text.to_owned()),
+        "file" | "hf" => Ok(text.to_owned()),
         "memory" => Err(bad(
             "each process of the cluster would have a store of its own".to_owned(),
         )),

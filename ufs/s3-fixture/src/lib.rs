@@ -24,6 +24,7 @@
 //! handler runs.
 //!
 //! For volumes there is also a real PostgreSQL ([`PostgresFixture`]), and a [`Relay`] to put before it.
+//! [`HubFixture`] is a model hub.
 
 mod backend;
 mod client;
@@ -33,6 +34,7 @@ mod faults;
 mod fixture;
 mod google;
 mod headers;
+mod hub;
 mod listing;
 mod postgres;
 mod quirks;
@@ -51,6 +53,7 @@ pub use counters::{Counters, Fetch};
 pub use faults::{CUT, FailurePoint, Faults, RequestHold, S3Op, SILENCE};
 pub use fixture::{FixtureConfig, S3Fixture};
 pub use headers::ObjectHeaders;
+pub use hub::{HubFixture, HubState};
 pub use listing::{ListRequest, ListedPage};
 pub use postgres::{DATABASE_PASSWORD, PostgresFixture};
 pub use quirks::{Quirk, Quirks};

@@ -13,16 +13,16 @@ use crate::checksum::StoreChecksum;
 
 /// Status and headers of a response about a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct HttpHead {
-    pub(super) status: u16,
+pub(crate) struct HttpHead {
+    pub(crate) status: u16,
     /// Bytes of the body.
-    pub(super) length: Option<u64>,
+    pub(crate) length: Option<u64>,
     /// Bytes of the file that a partial response has.
-    pub(super) range: Option<Range<u64>>,
+    pub(crate) range: Option<Range<u64>>,
     /// Length of the whole file, from a partial response.
-    pub(super) total: Option<u64>,
+    pub(crate) total: Option<u64>,
     /// Checksum of the whole file.
-    pub(super) sum: Option<StoreChecksum>,
+    pub(crate) sum: Option<StoreChecksum>,
     e_tag: Option<String>,
     modified_ns: Option<i64>,
 }
@@ -30,7 +30,7 @@ pub(super) struct HttpHead {
 impl HttpHead {
     /// Returns the status of `response`, and the length, range, checksum, ETag and modification time from its headers.
     /// Missing and malformed headers are `None`.
-    pub(super) fn from_response(response: &Response) -> Self {
+    pub(crate) fn from_response(response: &Response) -> Self {
         let header = |name: HeaderName| response.headers().get(name)?.to_str().ok();
         Self {
             status: response.status().as_u16(),
@@ -44,7 +44,7 @@ impl HttpHead {
     }
 
     /// Returns the ETag as the version of the file, or else its modification time.
-    pub(super) fn version(&self) -> Option<FileVersion> {
+    pub(crate) fn version(&self) -> Option<FileVersion> {
         match &self.e_tag {
             Some(e_tag) => Some(FileVersion::ETag(e_tag.as_str().into())),
             None => self.modified_ns.map(FileVersion::Modified),
@@ -52,14 +52,14 @@ impl HttpHead {
     }
 
     /// Returns the modification time.
-    pub(super) fn mtime(&self) -> Option<SystemTime> {
+    pub(crate) fn mtime(&self) -> Option<SystemTime> {
         let nanos = u64::try_from(self.modified_ns?).ok()?;
         Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos))
     }
 }
 
 /// Formats `mtime_ns` as a date in a header: `Sun, 06 Nov 1994 08:49:37 GMT`.
-pub(super) fn http_date(mtime_ns: i64) -> Option<String> {
+pub(crate) fn http_date(mtime_ns: i64) -> Option<String> {
     let time = OffsetDateTime::from_unix_timestamp_nanos(mtime_ns.into()).ok()?;
     let text = time.format(&Rfc2822).ok()?;
     // HTTP requires GMT, which the format of e-mails writes as an offset.

@@ -2,24 +2,25 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::StreamExt;
 use millpond_proto::ErrorKind;
-use reqwest::header::HeaderName;
+use reqwest::header::{AUTHORIZATION, HeaderName, LOCATION};
+use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response};
 
 use crate::error::{UfsError, UfsOp, chain};
 use crate::http::head::HttpHead;
 use crate::layer::RequestLimiter;
-use crate::object::is_throttled;
+use crate::object::{is_throttled, requested_pause};
 use crate::options::{OptionSet, RetryPolicy};
 use crate::redact::Redactor;
 use crate::ufs::ByteStream;
 
 /// Sends the requests of one mount.
 #[derive(Debug)]
-pub(super) struct HttpRequests {
+pub(crate) struct HttpRequests {
     client: Client,
     auth: HttpAuth,
     policy: RetryPolicy,
@@ -28,7 +29,7 @@ pub(super) struct HttpRequests {
 }
 
 /// The credentials of a mount, by authentication scheme. Debug output shows no secret.
-pub(super) enum HttpAuth {
+pub(crate) enum HttpAuth {
     Nobody,
     Basic(String, String),
     Bearer(String),
@@ -36,7 +37,7 @@ pub(super) enum HttpAuth {
 
 impl HttpAuth {
     /// Reads the options `username`, `password` and `bearer_token`.
-    pub(super) fn from_options(options: &OptionSet<'_>) -> Result<Self, UfsError> {
+    pub(crate) fn from_options(options: &OptionSet<'_>) -> Result<Self, UfsError> {
         match (
             options.text("username"),
             options.text("password"),
@@ -59,7 +60,7 @@ impl HttpAuth {
 
 impl HttpRequests {
     /// Creates the HTTP client of a mount.
-    pub(super) fn new(
+    pub(crate) fn new(
         options: &OptionSet<'_>,
         policy: RetryPolicy,
         auth: HttpAuth,
@@ -67,6 +68,7 @@ impl HttpRequests {
     ) -> Result<Self, UfsError> {
         let client = Client::builder()
             .user_agent(concat!("millpond/", env!("CARGO_PKG_VERSION")))
+            .redirect(Policy::none())
             .connect_timeout(policy.connect)
             .read_timeout(policy.max_silence())
             .build()
@@ -85,7 +87,7 @@ impl HttpRequests {
 
     /// Sends a request and returns the response, whatever its status. Requests without a response,
     /// and those that the server wants to be repeated later, are retried.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         op: UfsOp,
         method: Method,
@@ -99,19 +101,12 @@ impl HttpRequests {
             // together.
             let pause = FIRST_PAUSE * (1 << attempt.min(MAX_DOUBLINGS));
             let pause = pause.mul_f64(rand::random_range(0.5..1.0));
-            let mut request = self.client.request(method.clone(), url);
-            for (name, value) in headers {
-                request = request.header(name, value);
-            }
-            request = match &self.auth {
-                HttpAuth::Nobody => request,
-                HttpAuth::Basic(user, password) => request.basic_auth(user, Some(password)),
-                HttpAuth::Bearer(token) => request.bearer_auth(token),
-            };
+            let (sent, used) = (tokio::time::Instant::now(), started.elapsed());
+            let answer = Box::pin(self.follow_redirects(&method, url, headers)).await;
+            let asked = answer.as_ref().ok().and_then(pause_asked_by);
+            let pause = pause.max(asked.unwrap_or_default());
             let is_last = attempt >= self.policy.max_retries
-                || started.elapsed() + pause >= self.policy.read_retry_time();
-            let sent = tokio::time::Instant::now();
-            let answer = request.send().await;
+                || used.saturating_add(pause) >= self.policy.read_retry_time();
             let refused = match &answer {
                 Ok(response) => is_throttled(response.status().as_u16()),
                 Err(error) => error.is_timeout(),
@@ -124,7 +119,7 @@ impl HttpRequests {
                 Ok(response) if is_last || !is_transient(response.status().as_u16()) => {
                     return Ok(response);
                 }
-                Err(error) if is_last || error.is_builder() || error.is_redirect() => {
+                Err(error) if is_last || error.is_builder() => {
                     let tried = started.elapsed();
                     return Err(transport_error(&self.redactor, op, url, &error, tried));
                 }
@@ -135,8 +130,44 @@ impl HttpRequests {
         }
     }
 
+    /// Sends a request once, and follows its redirects. Only the first server gets credentials.
+    // The HTTP library would send them again when another server redirects to itself.
+    async fn follow_redirects(
+        &self,
+        method: &Method,
+        url: &str,
+        headers: &[(HeaderName, String)],
+    ) -> reqwest::Result<Response> {
+        let mut target = self.client.get(url).build()?.url().clone();
+        let (first, mut redirects) = (target.origin(), 0);
+        loop {
+            let is_first = target.origin() == first;
+            let mut request = self.client.request(method.clone(), target.clone());
+            for (name, value) in headers {
+                if is_first || *name != AUTHORIZATION {
+                    request = request.header(name, value);
+                }
+            }
+            request = match &self.auth {
+                HttpAuth::Basic(user, password) if is_first => {
+                    request.basic_auth(user, Some(password))
+                }
+                HttpAuth::Bearer(token) if is_first => request.bearer_auth(token),
+                _ => request,
+            };
+            let response = request.send().await?;
+            let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
+            let location = response.headers().get(LOCATION).filter(|_| is_redirect);
+            match location.and_then(|to| target.join(str::from_utf8(to.as_bytes()).ok()?).ok()) {
+                Some(next) if redirects < MAX_REDIRECTS => target = next,
+                _ => return Ok(response),
+            }
+            redirects += 1;
+        }
+    }
+
     /// Returns the body of `response`, with errors that name `url`.
-    pub(super) fn body(&self, response: Response, url: &str) -> ByteStream {
+    pub(crate) fn body(&self, response: Response, url: &str) -> ByteStream {
         let (redactor, url, started) = (self.redactor.clone(), url.to_owned(), Instant::now());
         response
             .bytes_stream()
@@ -149,7 +180,7 @@ impl HttpRequests {
     }
 
     /// Returns the error that the status of `answer` stands for.
-    pub(super) fn refusal(&self, op: UfsOp, url: &str, answer: &HttpHead) -> UfsError {
+    pub(crate) fn refusal(&self, op: UfsOp, url: &str, answer: &HttpHead) -> UfsError {
         let status = answer.status;
         let (kind, cause) = match status {
             404 | 410 => (ErrorKind::NotFound, "there is no such file".into()),
@@ -195,6 +226,17 @@ fn transport_error(
         .with_source(chain(error, |text| redactor.scrub(text)))
 }
 
+/// Returns the pause that a response with the status 429 asks for, in `Retry-After` or as in
+/// `RateLimit: "api";r=0;t=55`.
+pub(crate) fn pause_asked_by(response: &Response) -> Option<Duration> {
+    let headers = (response.status() == 429).then(|| response.headers())?;
+    requested_pause(headers, SystemTime::now()).or_else(|| {
+        let mut fields = headers.get("ratelimit")?.to_str().ok()?.split([';', ',']);
+        let seconds = fields.find_map(|field| field.trim().strip_prefix("t=")?.parse().ok());
+        seconds.map(Duration::from_secs)
+    })
+}
+
 /// Reports whether a later attempt may have another result.
 fn is_transient(status: u16) -> bool {
     matches!(status, 408 | 429 | 500..)
@@ -210,6 +252,8 @@ impl fmt::Debug for HttpAuth {
     }
 }
 
+/// Most redirects that one request follows.
+const MAX_REDIRECTS: usize = 10;
 /// Pause before the first retry. It doubles with each retry, [`MAX_DOUBLINGS`] times.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 /// Number of times that the pause between retries doubles.

@@ -43,12 +43,14 @@ pub(crate) fn open(
             options,
             context,
         ),
-        Scheme::File | Scheme::Erasure | Scheme::Memory | Scheme::Http => Err(UfsError::new(
-            ErrorKind::Internal,
-            UfsOp::Open,
-            options.uri(),
-            "not an object store over the network",
-        )),
+        Scheme::File | Scheme::Erasure | Scheme::Memory | Scheme::Http | Scheme::Hub => {
+            Err(UfsError::new(
+                ErrorKind::Internal,
+                UfsOp::Open,
+                options.uri(),
+                "not an object store over the network",
+            ))
+        }
     }
 }
 

@@ -500,3 +500,18 @@ pub(super) const HTTP: &[OptionSpec] = &[
         "Token of the header Authorization: Bearer, in place of username and password.",
     ),
 ];
+
+pub(super) const HUB: &[OptionSpec] = &[
+    plain("endpoint", "https://huggingface.co", "URL of the hub."),
+    secret("bearer_token", "HF_TOKEN", "Access token."),
+    plain(
+        "credentials",
+        "auto",
+        "Source of the token: static (the option), anonymous or auto.",
+    ),
+    plain(
+        "hub_rights",
+        "false",
+        "Gateways serve everybody what the hub allows them: true or false.",
+    ),
+];

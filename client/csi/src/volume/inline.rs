@@ -65,7 +65,7 @@ impl InlinePolicy {
             }
             (Scheme::Http, _) => self.check_endpoint(uri.authority()),
             (_, Some(host)) => self.check_endpoint(&format!("https://{host}")),
-            (Scheme::S3 | Scheme::Gcs | Scheme::Azure, None) => Ok(()),
+            (Scheme::S3 | Scheme::Gcs | Scheme::Azure | Scheme::Hub, None) => Ok(()),
         }
     }
 

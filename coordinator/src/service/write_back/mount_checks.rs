@@ -101,6 +101,9 @@ fn check_store(mount: &Mount, table: &MountTable) -> Result<(), String> {
             "write_back needs a writable store, and HTTP is read-only: leave it out".to_owned(),
         );
     }
+    if driver == "hf" {
+        return Err("write_back needs a writable store, and the hub is read-only".to_owned());
+    }
     let overlaps = |other: &&Mount| {
         let (other_driver, other_path) = locate(&other.ufs);
         let is_same = |option: &str| mount.options.get(option) == other.options.get(option);

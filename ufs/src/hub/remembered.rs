@@ -1,0 +1,124 @@
+//! Answers of the hub that are used for a while, and for longer if it is down.
+
+use std::fmt;
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use millpond_proto::metadata::DEFAULT_STALE_IF_ERROR;
+use moka::policy::EvictionPolicy;
+use moka::sync::Cache;
+use tokio::sync::Mutex;
+
+use crate::error::UfsError;
+use crate::options::OptionSet;
+
+/// Lifetime of an answer without the option `metadata_ttl`. The hub allows few requests.
+const DEFAULT_TTL: Duration = Duration::from_secs(60);
+
+/// Longest wait for a new answer while an old one is usable. The hub's clients give up after 10 s.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Most answers that are kept.
+const MAX_ANSWERS: u64 = 4096;
+
+/// The last answer to each question. Callers with the same question share one request.
+#[derive(Clone)]
+pub(super) struct Remembered<K, T> {
+    answers: Cache<K, Arc<Mutex<Option<Answer<T>>>>>,
+    ttl: Duration,
+    stale_if_error: Duration,
+    /// Tells the failures after which an expired answer is used.
+    is_outage: fn(&UfsError) -> bool,
+}
+
+struct Answer<T> {
+    value: T,
+    received: Instant,
+    /// The time of the last attempt to renew it.
+    asked: Instant,
+}
+
+impl<T> Answer<T> {
+    fn new(value: T) -> Self {
+        let now = Instant::now();
+        Self {
+            value,
+            received: now,
+            asked: now,
+        }
+    }
+}
+
+impl<K, T> Remembered<K, T>
+where
+    K: Hash + Eq + Clone + Send + Sync + 'static,
+    T: Clone + Send + Sync + 'static,
+{
+    /// Takes the lifetimes from the options `metadata`, `metadata_ttl` and `stale_if_error`.
+    pub(super) fn new(
+        options: &OptionSet<'_>,
+        is_outage: fn(&UfsError) -> bool,
+    ) -> Result<Self, UfsError> {
+        let time = |key: &str, default: Duration| match options.text("metadata") {
+            Some("strict") => Ok(Duration::ZERO),
+            _ => options.parsed(key, default, "a duration such as 5m", |text| match text {
+                "0" => Some(Duration::ZERO),
+                text => humantime::parse_duration(text).ok(),
+            }),
+        };
+        let answers = Cache::builder().max_capacity(MAX_ANSWERS);
+        Ok(Self {
+            answers: answers.eviction_policy(EvictionPolicy::lru()).build(),
+            ttl: time("metadata_ttl", DEFAULT_TTL)?,
+            stale_if_error: time("stale_if_error", DEFAULT_STALE_IF_ERROR)?,
+            is_outage,
+        })
+    }
+
+    /// Shortens the lifetime of answers to the default, if it is longer.
+    pub(super) fn short_lived(mut self) -> Self {
+        self.ttl = self.ttl.min(DEFAULT_TTL);
+        self
+    }
+
+    pub(super) fn insert(&self, key: K, value: T) {
+        self.answers
+            .insert(key, Arc::new(Mutex::new(Some(Answer::new(value)))));
+    }
+
+    /// Returns the answer for `key`. Runs `ask` if there is none, or it has expired.
+    pub(super) async fn get(
+        &self,
+        key: &K,
+        ask: BoxFuture<'_, Result<T, UfsError>>,
+    ) -> Result<T, UfsError> {
+        let slot = self.answers.get_with(key.clone(), Arc::default);
+        let mut slot = slot.lock().await;
+        let limit = self.ttl.saturating_add(self.stale_if_error);
+        let answered = match slot.as_mut().filter(|old| old.received.elapsed() < limit) {
+            None => ask.await,
+            Some(old) if old.asked.elapsed() < self.ttl => return Ok(old.value.clone()),
+            Some(old) => match tokio::time::timeout(RENEWAL_TIMEOUT, ask).await {
+                Ok(answered) if !answered.as_ref().is_err_and(self.is_outage) => answered,
+                _ => {
+                    old.asked = Instant::now();
+                    return Ok(old.value.clone());
+                }
+            },
+        };
+        *slot = answered.clone().ok().map(Answer::new);
+        if slot.is_none() {
+            // Wrong names must not push out the answers that an outage will need.
+            self.answers.invalidate(key);
+        }
+        answered
+    }
+}
+
+impl<K, T> fmt::Debug for Remembered<K, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Remembered({:?})", self.ttl)
+    }
+}
