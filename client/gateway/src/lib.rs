@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `server` | [`GatewayServer`]: the socket, its connections, and the way of a request to its API |
 //! | `access` | keys and rights |
-//! | `s3`, `files_api`, `grpc_api` | the three APIs |
+//! | `s3`, `files_api`, `grpc_api`, `hub_api` | the APIs |
 //! | `objects`, `listing` | reads, changes and listings, which the APIs share |
 //! | `served`, `buckets` | the state that the APIs share; [`Buckets`] |
 //! | `error` | failures, in the form of S3's responses |
@@ -25,6 +25,7 @@ mod buckets;
 mod error;
 mod files_api;
 mod grpc_api;
+mod hub_api;
 mod listing;
 mod locks;
 mod objects;

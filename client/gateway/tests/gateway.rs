@@ -10,6 +10,7 @@ mod gateway {
     mod access;
     mod cluster;
     mod grpc;
+    mod hub;
     mod listings;
     mod object_store_client;
     mod own_disks;

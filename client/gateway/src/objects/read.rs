@@ -407,7 +407,7 @@ fn describes(info: &ObjectInfo, file: &FileHandle) -> bool {
 ///
 /// # Errors
 /// `InvalidRange` (416).
-fn selected(range: Option<dto::Range>, size: u64) -> S3Result<Range<u64>> {
+pub(crate) fn selected(range: Option<dto::Range>, size: u64) -> S3Result<Range<u64>> {
     let Some(range) = range else {
         return Ok(0..size);
     };

@@ -1,4 +1,4 @@
-//! Passes each request to its API, gRPC, `/v1/files` or S3, and counts it.
+//! Passes each request to its API, gRPC, `/v1/files`, `/v1/hub` or S3, and counts it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use super::probes;
 use super::request_body::{RequestBody, RequestProgress};
 use super::web::WebOptions;
 use crate::access::login;
+use crate::hub_api::{self, HubApi};
 
 use crate::s3::service::S3Api;
 use crate::s3::{corrections, plain_reads};
@@ -33,6 +34,7 @@ pub(crate) struct ApiRouter {
     web: WebOptions,
     s3: S3Api,
     grpc: Routes,
+    hub: HubApi,
     metrics: RequestMetrics,
     registry: SharedRegistry,
 }
@@ -54,6 +56,7 @@ impl ApiRouter {
         Self {
             s3: S3Api::new(&served, &web),
             grpc: grpc_api::routes(Arc::clone(&served)).await,
+            hub: HubApi::default(),
             served,
             web,
             metrics,
@@ -122,7 +125,13 @@ impl ApiRouter {
             route.operation = "Probe";
             return Box::pin(probes::answer(served, &self.registry, request.map(drop))).await;
         }
-        if self.is_for_files(&request) {
+        if self.is_for(hub_api::PREFIX, &request) {
+            route.operation = "Hub";
+            let (request, progress) = RequestBody::wrap(request, &served.memory.bodies);
+            route.progress = Some(progress);
+            return Ok(self.hub.answer(served, request).boxed().await);
+        }
+        if self.is_for(files_api::PREFIX, &request) {
             route.operation = "Files";
             return Ok(files_api::answer(served, &request.into_parts().0)
                 .boxed()
@@ -173,9 +182,9 @@ impl ApiRouter {
         Ok(response)
     }
 
-    /// Reports whether `request` is for `/v1/files`, and not for an object with such a key.
-    fn is_for_files(&self, request: &Request<Incoming>) -> bool {
-        let rest = request.uri().path().strip_prefix(files_api::PREFIX);
+    /// Reports whether `request` is for the API at `prefix`, and not for an object with such a key.
+    fn is_for(&self, prefix: &str, request: &Request<Incoming>) -> bool {
+        let rest = request.uri().path().strip_prefix(prefix);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             && !self.web.names_bucket(request.headers())
             && self

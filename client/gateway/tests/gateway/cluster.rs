@@ -1,5 +1,6 @@
 //! A coordinator, a cache node and a gateway, as tasks of the test.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -40,6 +41,13 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts a cluster that believes attributes for an hour, unless the store is changed through it.
     pub(super) async fn start() -> Self {
+        Self::start_with(None).await
+    }
+
+    /// Does the same as [`start`](Self::start), with a further mount: its path, URI and options.
+    pub(super) async fn start_with(
+        mount: Option<(MountPath, &str, BTreeMap<String, String>)>,
+    ) -> Self {
         init_crypto();
         let store = S3Fixture::start().await;
         store.create_bucket(LAKE);
@@ -61,6 +69,9 @@ impl Cluster {
             .add_mount(&path, "s3://lake", options)
             .await
             .unwrap();
+        if let Some((path, uri, options)) = mount {
+            control.add_mount(&path, uri, options).await.unwrap();
+        }
         let config = ClientConfig {
             coordinators,
             state_dir: dir.path().join("client"),

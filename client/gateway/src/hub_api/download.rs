@@ -1,0 +1,115 @@
+//! Downloads of the hub's files, with a check of their hashes.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use millpond_proto::FileId;
+use parking_lot::Mutex;
+use s3s::dto::Range;
+use s3s::{Body, HttpResponse, S3Result};
+
+use super::{hub_error, version_of};
+use crate::error::read_error;
+use crate::objects::body::ObjectBody;
+use crate::objects::headers::header_text;
+use crate::objects::read::selected;
+use crate::served::ServedFiles;
+
+/// Most files that are remembered as intact.
+const MAX_CHECKED: usize = 16_384;
+
+/// The files that were sent whole, each with `true` if it had its hash.
+// A store can check only the files that it reads in one request.
+#[derive(Debug, Default, Clone)]
+pub(super) struct CheckedFiles(Arc<Mutex<HashMap<FileId, bool>>>);
+
+impl CheckedFiles {
+    fn note(&self, file: FileId, is_intact: bool) {
+        let mut files = self.0.lock();
+        if files.len() >= MAX_CHECKED {
+            files.retain(|_, is_intact| !*is_intact);
+        }
+        files.insert(file, is_intact);
+    }
+
+    /// Sends the file at `path`. The connection breaks before the last bytes if its hash is wrong.
+    pub(super) async fn send(
+        &self,
+        served: &ServedFiles,
+        path: &str,
+        request: &Parts,
+    ) -> S3Result<HttpResponse> {
+        // The neighbours are often the same weights in other formats.
+        let file = served
+            .fs
+            .open_without_prefetch(path)
+            .await
+            .map_err(read_error)?;
+        let (id, size, version) = (file.file_id(), file.attr().size, version_of(file.attr())?);
+        let etag = format!("\"{}\"", version.hash);
+        let headers = &request.headers;
+        let range = header_text(headers, header::RANGE)
+            .filter(|_| header_text(headers, header::IF_RANGE).is_none_or(|known| known == etag))
+            .and_then(|range| Range::parse(range).ok());
+        let selection = selected(range, size)?;
+        let (is_whole, is_intact) = (selection == (0..size), self.0.lock().get(&id).copied());
+        // Clients resume a broken download, and would complete the damaged file that way.
+        if is_intact == Some(false) && !is_whole {
+            return Err(hub_error(StatusCode::BAD_GATEWAY, "", &damaged(path)));
+        }
+        let mut response = HttpResponse::default();
+        let mut texts = vec![(header::ETAG, etag)];
+        if range.is_some() {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+            let range = format!("bytes {}-{}/{size}", selection.start, selection.end - 1);
+            texts.push((header::CONTENT_RANGE, range));
+        }
+        let headers = response.headers_mut();
+        headers.extend(
+            texts
+                .into_iter()
+                .filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?))),
+        );
+        headers.insert(
+            header::CONTENT_LENGTH,
+            (selection.end - selection.start).into(),
+        );
+        headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/octet-stream"),
+        );
+        if request.method == Method::HEAD {
+            return Ok(response);
+        }
+        let body = ObjectBody::open(file, selection, &served.memory).await;
+        let body = body.map_err(read_error)?;
+        if !is_whole || is_intact == Some(true) {
+            return Ok(response.map(|_| body.into()));
+        }
+        let (files, mut check, path) = (self.clone(), version.check(size), path.to_owned());
+        let frames = body.map(move |piece| {
+            let piece = piece.map_err(io::Error::other)?;
+            if let Some(is_intact) = check.add(&piece) {
+                files.note(id, is_intact);
+                if !is_intact {
+                    tracing::error!("{}", damaged(&path));
+                    return Err(io::Error::other(damaged(&path)));
+                }
+            }
+            Ok(Frame::data(piece))
+        });
+        Ok(response.map(|_| Body::http_body_unsync(StreamBody::new(frames))))
+    }
+}
+
+fn damaged(path: &str) -> String {
+    format!("{path} does not match its hash: run `millpond free` on it, and restart the gateway")
+}
