@@ -13,6 +13,7 @@
 //! | [`checksum`] | CRC32C per 64 KiB page |
 //! | [`ring`] | [`Ring`]: the nodes that own a block |
 //! | [`mount`] | [`MountTable`]: the store that serves a path |
+//! | [`path`] | [`join`](path::join): the path of a name in a directory |
 //! | [`lock`] | [`Lock`]: file locks of programs, for a whole cluster |
 //! | [`metadata`] | [`MetadataTrust`]: how long cached attributes stay valid |
 //! | [`credentials`] | which processes receive credentials of stores |
@@ -50,6 +51,7 @@ pub mod lease;
 pub mod lock;
 pub mod metadata;
 pub mod mount;
+pub mod path;
 pub mod price;
 pub mod profile;
 pub mod reachability;

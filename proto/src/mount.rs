@@ -70,11 +70,7 @@ impl MountPath {
 
     /// Returns the path of the namespace that lies at `below`, a relative path or an empty one.
     pub fn join(&self, below: &str) -> String {
-        match (self.as_str(), below) {
-            (own, "") => own.to_owned(),
-            ("/", below) => format!("/{below}"),
-            (own, below) => format!("{own}/{below}"),
-        }
+        crate::path::join(self.as_str(), below)
     }
 
     /// Reports whether the normalized `path` is this path or lies below it.

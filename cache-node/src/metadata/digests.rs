@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
 use millpond_proto::checksum::crc32c;
+use millpond_proto::path::join;
 use millpond_proto::wire::query::PathInMount;
 use millpond_proto::{ErrorKind, FileId};
 use millpond_ufs::ufs::EntryStream;
@@ -134,13 +135,4 @@ pub(crate) const fn hash_of_file(FileId([a, b, c, d, ..]): FileId) -> EntryHash 
 
 pub(crate) fn hash_of_name(name: &str) -> EntryHash {
     crc32c(name.as_bytes()).to_le_bytes()
-}
-
-/// Returns the path below a mount of the entry `name` of `dir`.
-pub(crate) fn join(dir: &str, name: &str) -> String {
-    if dir.is_empty() {
-        name.to_owned()
-    } else {
-        format!("{dir}/{name}")
-    }
 }

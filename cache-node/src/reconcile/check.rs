@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use millpond_proto::clock::unix_ms;
+use millpond_proto::path::join;
 use millpond_proto::wire::manage::BlockChange;
 use millpond_proto::{ErrorKind, FileId, FileVersion, Mount};
 use millpond_store::{Policy, Quota};
@@ -15,7 +16,7 @@ use tracing::debug;
 
 use super::{CachedFile, GONE_FILE_TIMEOUT, Reconciler};
 use crate::catalog::{CatalogEntry, Depth};
-use crate::metadata::digests::{file_id, join};
+use crate::metadata::digests::file_id;
 
 /// Number of directories that are checked at a time, and of paths in each.
 const PARALLEL_CHECKS: usize = 4;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use millpond_proto::PathChange;
+use millpond_proto::path::join;
 use millpond_proto::wire::manage::{CacheCall, split_for_calls};
 use millpond_proto::wire::query::PathInMount;
 use tokio::time::sleep;
@@ -13,7 +14,7 @@ use tokio::time::sleep;
 use super::suspects::MAX_LOADS;
 use super::{CachedFile, Reconciler};
 use crate::catalog::Depth;
-use crate::metadata::digests::{EntryHash, hash_of_file, hash_of_name, join};
+use crate::metadata::digests::{EntryHash, hash_of_file, hash_of_name};
 
 /// Shortest pause between two announcements of listings, and between two rounds of comparisons.
 const LISTING_PAUSE: Duration = Duration::from_millis(500);

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use millpond_proto::path::join;
 use millpond_proto::{MountPath, MountTable};
 use s3s::path::check_bucket_name;
 
-use crate::objects::key_path::{is_name, join};
+use crate::objects::key_path::is_name;
 
 /// A directory of the namespace that clients see as a bucket. Written as `NAME=/path`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,6 +15,7 @@ mod reading;
 use std::fmt;
 use std::sync::Arc;
 
+use millpond_proto::path::join;
 use millpond_ufs::inodes::{InodeStore, inode_path};
 use millpond_ufs::{Metadata, UfsError};
 use tokio::time::timeout;
@@ -120,21 +121,17 @@ impl Place {
 
     /// Returns the place that `names` lead to from this directory.
     fn child(&self, names: &str) -> Result<Self, ClientError> {
-        let path = namespace::join(&self.target.path, names);
+        let path = join(&self.target.path, names);
         namespace::normalize(&path)?;
-        let join = |dir: &str| match dir {
-            "" => names.to_owned(),
-            dir => format!("{dir}/{names}"),
-        };
         Ok(Self {
             target: Target {
                 path,
-                below: join(&self.target.below),
+                below: join(&self.target.below, names),
                 ufs: Arc::clone(&self.target.ufs),
                 is_fixed: false,
                 ..self.target
             },
-            address: join(&self.address),
+            address: join(&self.address, names),
             is_confirmed: self.is_confirmed,
             is_dir: false,
         })

@@ -40,15 +40,6 @@ pub(crate) fn normalize(path: &str) -> Result<&str, ClientError> {
     Ok(&path[..=below.len()])
 }
 
-/// Returns the path of `name` in the directory `dir`.
-pub(crate) fn join(dir: &str, name: &str) -> String {
-    if dir == "/" {
-        format!("/{name}")
-    } else {
-        format!("{dir}/{name}")
-    }
-}
-
 /// The position of a path relative to the mounts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MountedPath {

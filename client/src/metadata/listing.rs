@@ -13,11 +13,12 @@ use std::time::{Duration, Instant};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use millpond_names::NamesPage;
+use millpond_proto::path::join;
 use millpond_proto::{MetadataMode, MetadataTrust};
 use millpond_ufs::EntryKind;
 
 use crate::attr::{Attr, DirEntry};
-use crate::cluster::namespace::{self, MountedPath};
+use crate::cluster::namespace::MountedPath;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{WholeListing, remaining};
@@ -235,7 +236,7 @@ async fn mount_entries(
     let asked_at = Instant::now();
     let entry = |name: &String| {
         let (service, name) = (Arc::clone(service), name.clone());
-        let child = namespace::join(path, &name);
+        let child = join(path, &name);
         async move {
             let attr = match service.look_up(&child).await {
                 Ok(attr) => attr,

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use millpond_proto::ErrorKind;
 use millpond_proto::change::parent;
+use millpond_proto::path::join;
 
 use super::refresh::Refresher;
 use crate::attr::{Attr, FileKind};
 use crate::changing::ChangeService;
-use crate::cluster::namespace::join;
 use crate::error::ClientError;
 
 /// Most links that one path may lead through, as in Linux.

@@ -262,7 +262,7 @@ async fn shown(fs: &FileSystem) -> Result<Tree, ClientError> {
     while let Some(dir) = dirs.pop() {
         let pages: Vec<_> = fs.list(&dir).try_collect().await?;
         for entry in pages.into_iter().flatten() {
-            let path = crate::cluster::namespace::join(&dir, &entry.name);
+            let path = millpond_proto::path::join(&dir, &entry.name);
             let content = match entry.attr.kind {
                 FileKind::Directory => {
                     dirs.push(path.clone());

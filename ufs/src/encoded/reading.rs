@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, FileVersion};
 use moka::future::Cache;
 use moka::policy::EvictionPolicy;
@@ -318,14 +319,6 @@ impl EncodedUfs {
             version,
             head: Bytes::new(),
         }
-    }
-}
-
-/// Returns the path of `name` in the directory `dir`.
-fn join(dir: &str, name: &str) -> String {
-    match dir {
-        "" => name.to_owned(),
-        dir => format!("{dir}/{name}"),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
+use millpond_proto::path::join;
 use rustix::fs::{AtFlags, Dir, FileType, OFlags};
 use rustix::io::Errno;
 
@@ -32,10 +33,6 @@ pub(super) fn list(root: Arc<Root>, dir: String) -> UnfinishedStream {
 /// Returns the unfinished files in `dir`, and its subdirectories.
 fn scan_dir(root: &Root, dir: &str) -> Result<(Vec<UnfinishedUpload>, Vec<String>), UfsError> {
     let fail = |errno| failure(errno, UfsOp::List, root.uri_of(dir));
-    let join = |name: &str| match dir {
-        "" => name.to_owned(),
-        dir => format!("{dir}/{name}"),
-    };
     // A link may have replaced the directory since its parent was read. Following it would report
     // the uploads in its target under a second path.
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW;
@@ -53,7 +50,7 @@ fn scan_dir(root: &Root, dir: &str) -> Result<(Vec<UnfinishedUpload>, Vec<String
                 Err(errno) => return Err(fail(errno)),
             };
             page.push(UnfinishedUpload {
-                path: join(kept),
+                path: join(dir, kept),
                 id: id.to_owned(),
                 started: inode::metadata(&stat).and_then(|metadata| metadata.mtime),
             });
@@ -67,7 +64,7 @@ fn scan_dir(root: &Root, dir: &str) -> Result<(Vec<UnfinishedUpload>, Vec<String
             _ => false,
         };
         if is_directory && name != "." && name != ".." {
-            below.push(join(name));
+            below.push(join(dir, name));
         }
     }
     Ok((page, below))

@@ -64,7 +64,7 @@ pub(crate) async fn open_store(
         let mut pages = ufs.list(&dir);
         while let Some(page) = pages.try_next().await? {
             for entry in page {
-                let path = entry_path(&dir, &entry.name);
+                let path = millpond_proto::path::join(&dir, &entry.name);
                 match entry.metadata.kind {
                     EntryKind::Directory => dirs.push(path),
                     EntryKind::Symlink | EntryKind::Special(_) => {}
@@ -86,15 +86,6 @@ pub(crate) async fn open_store(
     }
     anyhow::ensure!(!files.is_empty(), "{} holds no file to read", ufs.uri());
     Ok((DatasetSource::Store(ufs), files))
-}
-
-/// Returns the path of the entry `name` of the directory `dir`, which is empty for the root of the store.
-fn entry_path(dir: &str, name: &str) -> String {
-    if dir.is_empty() {
-        name.to_owned()
-    } else {
-        format!("{dir}/{name}")
-    }
 }
 
 impl DatasetSource {

@@ -2,13 +2,14 @@
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_client::{ClientError, FileSystem};
+use millpond_proto::path::join;
 
 use super::ListQuery;
 use super::key_filter::{DirectoryStep, KeyFilter};
 use super::level::{Level, LevelEntry};
 use crate::error::is_missing;
 use crate::objects::facts::ObjectFacts;
-use crate::objects::key_path::{is_name, join};
+use crate::objects::key_path::is_name;
 use crate::objects::lookup;
 
 /// Objects that are described at a time, where the store's listing does not do that.

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::TryStreamExt as _;
 use millpond_client::{ClientError, FileSystem};
 use millpond_proto::ErrorKind;
+use millpond_proto::path::join;
 use millpond_ufs::object_call::{KeyQuery, KeyState};
 
 use super::key_filter::{DirectoryStep, KeyFilter};
 use crate::error::is_missing;
 use crate::objects::facts::ObjectFacts;
-use crate::objects::key_path::{is_name, join};
+use crate::objects::key_path::is_name;
 
 /// Most keys that are asked of a store at a time, as in S3.
 const MAX_BATCH: usize = 1000;

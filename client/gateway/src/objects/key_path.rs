@@ -1,5 +1,6 @@
 //! The paths that the keys of objects have in the namespace.
 
+use millpond_proto::path::join;
 use millpond_ufs::name::{LONG_HEADERS_DIR, find_fault};
 use millpond_ufs::shared_upload::UPLOADS_DIR;
 
@@ -35,15 +36,6 @@ impl KeyPath {
         match self {
             Self::File(path) | Self::Marker(path) => path,
         }
-    }
-}
-
-/// Returns the path of `names`, which may be several with `/` in between, below `directory`.
-pub(crate) fn join(directory: &str, names: &str) -> String {
-    match (directory, names) {
-        (directory, "") => directory.to_owned(),
-        ("/", names) => format!("/{names}"),
-        (directory, names) => [directory, "/", names].concat(),
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::Refusal;
+use millpond_proto::path::join;
 use millpond_ufs::object_call::{ObjectCall, ObjectHeaders};
 use s3s::path::check_bucket_name;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto};
@@ -17,7 +18,6 @@ use crate::listing::ListQuery;
 use crate::objects::changes::{object_call, put_marker, remove_marker};
 use crate::objects::directories::{attr_of, has_directories, tidy};
 use crate::objects::facts::ObjectFacts;
-use crate::objects::key_path::join;
 use crate::served::ServedFiles;
 
 /// The region of all buckets. S3 calls it by no name in `GetBucketLocation`.

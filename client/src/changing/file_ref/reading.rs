@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, MetadataMode};
 use millpond_ufs::inodes::split_inode_path;
 use millpond_ufs::{Attributes, UfsEntry};
@@ -73,7 +74,7 @@ impl FileRef {
             let metadata = &self.service.metadata;
             let seq = metadata.cache.seq();
             if self.cached().await?.is_some() {
-                let path = namespace::join(&self.path, name);
+                let path = join(&self.path, name);
                 let found = metadata.find_for_reader(namespace::normalize(&path)?);
                 let found = LookupAnswer::from(found.await?);
                 // The path may have led to another directory meanwhile.

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::path::join;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
@@ -442,13 +443,4 @@ fn split(members: &Members) -> (MemberList, MemberList) {
         .iter()
         .map(|(path, metadata)| (path.clone(), metadata.clone()));
     owned.partition(|(_, metadata)| metadata.is_directory())
-}
-
-/// Joins two relative paths, either of which may be empty.
-fn join(dir: &str, name: &str) -> String {
-    match (dir, name) {
-        ("", name) => name.to_owned(),
-        (dir, "") => dir.to_owned(),
-        (dir, name) => format!("{dir}/{name}"),
-    }
 }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use millpond_names::{ListingId, NameCache, NamesPage, PageContent, PageId, SharedPage};
+use millpond_proto::path::join;
 use millpond_proto::{MetadataTrust, MountId};
 use millpond_ufs::{Ufs, UfsEntry};
 
 use super::directory::ENTRY_OVERHEAD;
 use super::{CachedState, Directory, LookupContext, MetadataCache};
 use crate::attr::DirEntry;
-use crate::cluster::namespace;
 use crate::cluster::snapshot::Snapshot;
 
 /// The pages of a complete listing in which nothing has changed.
@@ -151,7 +151,7 @@ impl MetadataCache {
             metadata: new,
         } in entries
         {
-            let known = names.cache.answer(&namespace::join(dir, name));
+            let known = names.cache.answer(&join(dir, name));
             let known = known.and_then(|answer| answer.value.known.as_ref());
             if let Some(super::PathState::Present(old)) = known
                 && (old.kind, old.size, &old.version) == (new.kind.into(), new.size, &new.version)
