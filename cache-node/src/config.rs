@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::Args;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use millpond_net::address::all_addresses;
 use millpond_net::block_client::Transport;
@@ -39,339 +38,167 @@ const DEFAULT_DRAIN_RATE: Size = Size::mib(512);
 /// Smallest disk tier. A smaller value is most likely a mistake of unit.
 const MIN_DISK: Size = Size::mib(64);
 
-/// Flags of `cache-node`. Each overrides the key of the same name in the configuration file.
-#[derive(Debug, Default, Clone, Args, Serialize)]
-pub struct NodeArgs {
+millpond_process::settings! {
+    /// Flags of `cache-node`. Each overrides the key of the same name in the configuration file.
+    pub struct NodeArgs;
+    /// The settings as written in the configuration file. Each field is a key.
+    pub struct NodeSettings;
+
     /// Coordinators of the cluster to join; the port defaults to 7000
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub join: Option<Vec<String>>,
-
+    join: Option<Vec<String>> => #[serde(deserialize_with = "list_or_text")] Vec<String> = Vec::new(),
     /// File with a node token, for coordinators on other hosts
     ///
     /// `millpond token create --role node` makes a token. The node needs it only once.
     #[arg(long, value_name = "FILE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub token_file: Option<PathBuf>,
-
+    token_file: Option<PathBuf> => Option<PathBuf> = None,
     /// TOML file with settings; flags override it
     ///
     /// --print-config shows the keys.
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
-    pub config: Option<PathBuf>,
-
+    config: Option<PathBuf>,
     /// Directory for the node's identity and the last view of the cluster [default: depends on the user]
     ///
     /// The default is /var/lib/millpond/cache-node for root, else ~/.local/share/millpond/cache-node.
     #[arg(long, value_name = "DIR")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub data_dir: Option<PathBuf>,
-
+    data_dir: Option<PathBuf> => PathBuf = default_data_dir("cache-node"),
     /// Address to serve blocks at; port 0 picks a free port [default: [::]:7100]
     ///
     /// The node answers QUIC over UDP, and TLS over TCP at the same port number. `[::]` includes IPv4. On a host
     /// without IPv6 the default is 0.0.0.0:7100.
     #[arg(long, value_name = "IP:PORT")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub listen: Option<SocketAddr>,
-
+    listen: Option<SocketAddr> => SocketAddr = all_addresses(7100),
     /// Address at which clients and other nodes reach this node [default: derived from --listen]
     ///
     /// The default is the local address of the route to the coordinator, with the port of --listen.
     #[arg(long, value_name = "HOST:PORT")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub advertise: Option<String>,
-
+    advertise: Option<String> => Option<String> = None,
     /// Address for metrics and health checks (HTTP), or none [default: 127.0.0.1:7101]
     ///
     /// Serves /metrics, /healthz and /readyz.
     #[arg(long, value_name = "HOST:PORT|none")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub admin: Option<String>,
-
+    admin: Option<String> => String = "127.0.0.1:7101".to_owned(),
     /// Address at which to serve S3, as `millpond gateway` does [default: none]
     ///
     /// The gateway takes up to 416MiB beside --memory. `millpond token create --role s3` makes its access keys.
     #[arg(long, value_name = "IP:PORT")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub s3_listen: Option<SocketAddr>,
-
+    s3_listen: Option<SocketAddr> => Option<SocketAddr> = None,
     /// Directory of the namespace to serve at --s3-listen as the bucket NAME; may be repeated [default: all mounts]
     #[arg(long, value_name = "NAME=/PATH")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub s3_bucket: Option<Vec<String>>,
-
+    s3_bucket: Option<Vec<String>> => Vec<String> = Vec::new(),
     /// File with the certificate for --s3-listen in PEM, for HTTPS
     #[arg(long, value_name = "FILE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub s3_tls_certificate: Option<PathBuf>,
-
+    s3_tls_certificate: Option<PathBuf> => Option<PathBuf> = None,
     /// File with the private key of --s3-tls-certificate
     #[arg(long, value_name = "FILE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub s3_tls_key: Option<PathBuf>,
-
+    s3_tls_key: Option<PathBuf> => Option<PathBuf> = None,
     /// Let --admin and --s3-listen listen where other hosts reach them, without encryption
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub insecure_plaintext: Option<bool>,
-
+    insecure_plaintext: Option<bool> => bool = false,
     /// Memory for block data [default: 1/4 of the host's memory, at most 8GiB]
     ///
     /// Includes blocks that are being loaded or sent. The process takes up to 96MiB more for everything else. In a
     /// control group, such as a container, the default is a quarter of the group's limit.
     #[arg(long, value_name = "SIZE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub memory: Option<Size>,
-
+    memory: Option<Size> => Option<Size> = None,
     /// Directories for the disk cache, each on its own device [default: blocks in --data-dir]
     #[arg(long, value_name = "DIR,…", value_delimiter = ',')]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub disk: Option<Vec<PathBuf>>,
-
+    disk: Option<Vec<PathBuf>> => #[serde(deserialize_with = "list_or_text")] Vec<PathBuf> = Vec::new(),
     /// Size limit of the disk cache in each directory; 0 for none [default: 20GiB, at most half of the free space]
     #[arg(long, value_name = "SIZE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub disk_capacity: Option<Size>,
-
+    disk_capacity: Option<Size> => Option<Size> = None,
     /// Encrypt the disk cache with a key that only the coordinators store
     ///
     /// The node then needs a coordinator to start, and has no Unix socket. A change of this flag empties the disk cache.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub encrypt_disks: Option<bool>,
-
+    encrypt_disks: Option<bool> => bool = false,
     /// Most bytes per second that are read to verify cached blocks; 0 for none [default: 16MiB]
     ///
     /// Once a day, the node reads all blocks of its disk cache and removes damaged ones.
     #[arg(long, value_name = "SIZE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub scrub_rate: Option<Size>,
-
+    scrub_rate: Option<Size> => Size = DEFAULT_SCRUB_RATE,
     /// Serve clients on this host through a Unix socket: auto or off [default: auto]
     ///
     /// Clients then read cached blocks directly from their files.
     #[arg(long, value_name = "auto|off")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub local_socket: Option<String>,
-
+    local_socket: Option<String> => String = "auto".to_owned(),
     /// Users whose clients may use the Unix socket [default: none]
     ///
     /// Clients of root and of the node's own user may always use it.
     #[arg(long, value_name = "UID,…", value_delimiter = ',')]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub local_users: Option<Vec<u32>>,
-
+    local_users: Option<Vec<u32>> => #[serde(deserialize_with = "list_or_text")] Vec<u32> = Vec::new(),
     /// Protocol for requests to other nodes: auto, quic or tcp [default: auto]
     ///
     /// With auto, block data take TCP where packets are small, and everything does where UDP is blocked. The node itself
     /// answers both.
     #[arg(long, value_name = "auto|quic|tcp")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub transport: Option<String>,
-
+    transport: Option<String> => String = "auto".to_owned(),
     /// Number of QUIC endpoints, each of which uses up to one CPU [default: one for two CPUs, at most 16]
     #[arg(long, value_name = "N")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub quic_endpoints: Option<u8>,
-
+    // 0 stands for as many as suit the host.
+    quic_endpoints: Option<u8> => u8 = 0,
     /// Most connections of clients and other nodes, over QUIC and over TCP each [default: 100000]
     #[arg(long, value_name = "N")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_connections: Option<u32>,
-
+    max_connections: Option<u32> => u32 = ServerLimits::CONNECTIONS as u32,
     /// Encryption of block data over TCP: on or off [default: on]
     ///
     /// With off, clients with the same setting read without encryption, and so does this node from others if
     /// --transport is tcp. Whoever can tap the network then sees the data. All other traffic stays encrypted.
     #[arg(long, value_name = "on|off")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub encryption: Option<String>,
-
+    encryption: Option<String> => String = "on".to_owned(),
     /// Failure domain of this node, such as a rack [default: none]
     ///
     /// Copies of a block are kept in different zones if possible.
     #[arg(long, value_name = "NAME")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub zone: Option<String>,
-
+    zone: Option<String> => String = String::new(),
     /// Look for a missing block in all zones before reading the store [default: true]
     ///
     /// Turn it off if traffic between zones costs more than requests to the store.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cross_zone_fills: Option<bool>,
-
+    cross_zone_fills: Option<bool> => bool = true,
     /// Share of the blocks relative to other nodes, 1 to 10000 [default: by capacity]
     ///
     /// An ordinary node has 100. By default, nodes get blocks in proportion to their capacity.
     #[arg(long, value_name = "N")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub weight: Option<u32>,
-
+    weight: Option<u32> => Option<u32> = None,
     /// When told to stop, first move all blocks to the other nodes
     ///
     /// A second signal ends the node at once.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub drain_on_exit: Option<bool>,
-
+    drain_on_exit: Option<bool> => bool = false,
     /// Most bytes per second that are moved to other nodes before the node leaves [default: 512MiB]
     ///
     /// After a join or a change of weight, blocks move at half of this rate.
     #[arg(long, value_name = "SIZE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub drain_rate: Option<Size>,
-
+    drain_rate: Option<Size> => Size = DEFAULT_DRAIN_RATE,
     /// Directory for the files of write-back mounts that the store does not have yet [default: DATA_DIR/shards]
     ///
     /// Unlike the cache, it must be on a disk that survives a restart of the host.
     #[arg(long, value_name = "DIR")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub shard_dir: Option<PathBuf>,
-
+    shard_dir: Option<PathBuf> => Option<PathBuf> = None,
     /// Most bytes in --shard-dir [default: half of its file system]
     #[arg(long, value_name = "SIZE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub shard_size: Option<Size>,
-
+    shard_size: Option<Size> => Option<Size> = None,
     /// Longest time for --drain-on-exit; the node then leaves with the remaining blocks [default: unlimited]
     ///
     /// Keep it below the time after which the supervisor kills the node. The most read blocks are moved first.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    #[serde(skip_serializing_if = "Option::is_none", with = "humantime_serde")]
-    pub drain_timeout: Option<Duration>,
-
+    #[serde(with = "humantime_serde")]
+    drain_timeout: Option<Duration> => #[serde(with = "humantime_serde")] Option<Duration> = None,
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
     /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
     /// OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub otlp_endpoint: Option<String>,
-
+    otlp_endpoint: Option<String> => Option<String> = None,
     /// Print the settings in effect as TOML and exit
     #[arg(long)]
     #[serde(skip)]
-    pub print_config: bool,
-
+    print_config: bool,
     #[allow(missing_docs, reason = "a doc comment here would become help text")]
     #[command(flatten)]
-    pub log: LogArgs,
-}
-
-/// The settings as written in the configuration file. Each field is a key.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct NodeSettings {
-    /// Coordinators as `host` or `host:port`: a list, or one text with commas.
-    #[serde(deserialize_with = "list_or_text")]
-    pub join: Vec<String>,
-    /// File with a token that admits the node.
-    pub token_file: Option<PathBuf>,
-    /// Directory of the node's identity and last cluster view.
-    pub data_dir: PathBuf,
-    /// Address at which the node answers block requests.
-    pub listen: SocketAddr,
-    /// Address that clients and other nodes are told. Derived if absent.
-    pub advertise: Option<String>,
-    /// Address of metrics and health, or `none`.
-    pub admin: String,
-    /// Address of the node's S3 gateway. No gateway if absent.
-    pub s3_listen: Option<SocketAddr>,
-    /// The gateway's buckets, each as `NAME=/PATH`. If empty, each mount is one.
-    pub s3_bucket: Vec<String>,
-    /// File with the gateway's certificate.
-    pub s3_tls_certificate: Option<PathBuf>,
-    /// File with the private key of that certificate.
-    pub s3_tls_key: Option<PathBuf>,
-    /// `true` if `admin` and `s3_listen` may use plain HTTP at an address that other machines reach.
-    pub insecure_plaintext: bool,
-    /// Limit of the memory for block data. Derived if absent.
-    pub memory: Option<Size>,
-    /// Directories of the disk tier: a list, or one text with commas. If empty, `blocks` in the data directory.
-    #[serde(deserialize_with = "list_or_text")]
-    pub disk: Vec<PathBuf>,
-    /// Limit of the disk tier in each directory. 0 for no disk tier. Derived if absent.
-    pub disk_capacity: Option<Size>,
-    /// `true` if the blocks on disk are encrypted.
-    pub encrypt_disks: bool,
-    /// Largest rate of the scrub in bytes per second. 0 for no scrub.
-    pub scrub_rate: Size,
-    /// `auto` or `off`: whether clients on this host may use a Unix socket.
-    pub local_socket: String,
-    /// User ids that the socket admits besides root and the node's own user.
-    #[serde(deserialize_with = "list_or_text")]
-    pub local_users: Vec<u32>,
-    /// `auto`, `quic` or `tcp`: the transport for requests to other nodes.
-    pub transport: String,
-    /// Number of QUIC endpoints. 0 for as many as suit the host.
-    pub quic_endpoints: u8,
-    /// `on` or `off`: whether block data over TCP are always encrypted.
-    pub encryption: String,
-    /// Most connections over each transport.
-    pub max_connections: u32,
-    /// Failure domain. Empty for none.
-    pub zone: String,
-    /// `true` if blocks are looked for in all zones, and handed over between them.
-    pub cross_zone_fills: bool,
-    /// Share of the blocks relative to an ordinary node's 100. In proportion to capacity if absent.
-    pub weight: Option<u32>,
-    /// `true` if the node hands its blocks over before it stops.
-    pub drain_on_exit: bool,
-    /// Largest rate at which blocks are handed over, in bytes per second.
-    pub drain_rate: Size,
-    /// Directory of the shards of write-back mounts. In the data directory if absent.
-    pub shard_dir: Option<PathBuf>,
-    /// Most bytes of shards. Half of the file system if absent.
-    pub shard_size: Option<Size>,
-    /// Longest time for handing blocks over after a signal. `None` means no limit.
-    #[serde(with = "humantime_serde")]
-    pub drain_timeout: Option<Duration>,
-    /// URL of an OpenTelemetry collector. `None` exports nothing.
-    pub otlp_endpoint: Option<String>,
-    /// Format and level of logs.
-    pub log: LogConfig,
-}
-
-impl Default for NodeSettings {
-    fn default() -> Self {
-        Self {
-            join: Vec::new(),
-            token_file: None,
-            data_dir: default_data_dir("cache-node"),
-            listen: all_addresses(7100),
-            advertise: None,
-            admin: "127.0.0.1:7101".to_owned(),
-            s3_listen: None,
-            s3_bucket: Vec::new(),
-            s3_tls_certificate: None,
-            s3_tls_key: None,
-            encrypt_disks: false,
-            insecure_plaintext: false,
-            memory: None,
-            disk: Vec::new(),
-            disk_capacity: None,
-            scrub_rate: DEFAULT_SCRUB_RATE,
-            local_socket: "auto".to_owned(),
-            local_users: Vec::new(),
-            transport: "auto".to_owned(),
-            quic_endpoints: 0,
-            encryption: "on".to_owned(),
-            max_connections: ServerLimits::CONNECTIONS as u32,
-            zone: String::new(),
-            cross_zone_fills: true,
-            weight: None,
-            drain_on_exit: false,
-            drain_rate: DEFAULT_DRAIN_RATE,
-            shard_dir: None,
-            shard_size: None,
-            drain_timeout: None,
-            otlp_endpoint: None,
-            log: LogConfig::default(),
-        }
-    }
+    log: LogArgs => LogConfig = LogConfig::default(),
 }
 
 /// The checked settings of a node.

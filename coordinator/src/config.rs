@@ -10,7 +10,6 @@ use millpond_process::config::ENV_PREFIX;
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::{ConfigError, Size, admin_address, default_data_dir};
 use millpond_proto::BlockSize;
-use serde::{Deserialize, Serialize};
 
 /// The flags of `coordinator`. A flag that is not given leaves the value of the configuration file, the environment, or
 /// the default.
@@ -35,164 +34,96 @@ pub struct CoordinatorArgs {
     pub flags: CoordinatorFlags,
 }
 
-/// The flags that override settings of the configuration file and the environment.
-#[derive(Debug, Default, Clone, Serialize, clap::Args)]
-pub struct CoordinatorFlags {
+millpond_process::settings! {
+    /// The flags that override settings of the configuration file and the environment.
+    pub struct CoordinatorFlags;
+    /// The settings as the configuration file spells them. [`CoordinatorSettings::validate`] turns
+    /// them into a [`CoordinatorConfig`].
+    pub struct CoordinatorSettings;
+
     /// Directory for the replicated log and the cluster's keys [default: depends on the user]
     ///
     /// The default is /var/lib/millpond/coordinator for root, else ~/.local/share/millpond/coordinator.
     #[arg(long, value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
+    data_dir: Option<PathBuf> => PathBuf = default_data_dir("coordinator"),
     /// Address for nodes, clients and commands (gRPC) [default: [::]:7000]
     ///
     /// `[::]` includes IPv4. On a host without IPv6 the default is 0.0.0.0:7000.
     #[arg(long, value_name = "IP:PORT")]
-    pub listen: Option<String>,
+    listen: Option<String> => String = all_addresses(7000).to_string(),
     /// Address at which the other coordinators reach this one [default: the address of --listen]
     #[arg(long, value_name = "HOST:PORT")]
-    pub advertise: Option<String>,
+    advertise: Option<String> => Option<String> = None,
     /// Found a group of these coordinators, including this one's --advertise
     ///
     /// Give each coordinator the same list. The group is founded once all of them run. A coordinator that has lost its
     /// data enters the group again.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
-    pub peers: Option<Vec<String>>,
+    peers: Option<Vec<String>> => Vec<String> = Vec::new(),
     /// Enter the running group of these coordinators
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
-    pub join: Option<Vec<String>>,
+    join: Option<Vec<String>> => Vec<String> = Vec::new(),
     /// Wait until `millpond coordinators add` adds this coordinator to a group
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub wait: Option<bool>,
+    wait: Option<bool> => bool = false,
     /// File with the secret that all coordinators of a group share [default: group.secret in --data-dir]
     ///
     /// `openssl rand -hex 32` makes a secret. The default file is created at the first start.
     #[arg(long, value_name = "FILE")]
-    pub secret_file: Option<PathBuf>,
+    secret_file: Option<PathBuf> => Option<PathBuf> = None,
     /// File with the previous secret, while the group changes to that of --secret-file
     ///
     /// Data sealed with the previous secret is still read, and coordinators that know only that one are trusted. To
     /// change the secret, restart each coordinator with both flags, then each without this one.
     #[arg(long, value_name = "FILE")]
-    pub old_secret_file: Option<PathBuf>,
+    old_secret_file: Option<PathBuf> => Option<PathBuf> = None,
     /// Address for metrics and health checks (HTTP), or none [default: 127.0.0.1:7001]
     ///
     /// Serves /metrics, /healthz and /readyz.
     #[arg(long, value_name = "HOST:PORT|none")]
-    pub admin: Option<String>,
+    admin: Option<String> => String = "127.0.0.1:7001".to_owned(),
     /// Let --admin listen where other hosts reach it, without encryption
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub insecure_plaintext: Option<bool>,
+    insecure_plaintext: Option<bool> => bool = false,
     /// Block size of the cluster: a power of two from 64KiB to 64MiB [default: 4MiB]
     ///
     /// It is fixed at the first start.
     #[arg(long, value_name = "SIZE")]
-    pub block_size: Option<Size>,
+    block_size: Option<Size> => Option<Size> = None,
     /// Admit every process that reaches the port
     ///
     /// Each gets a certificate. Without this flag, processes on other hosts need a token or a certificate.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub open_join: Option<bool>,
+    open_join: Option<bool> => bool = false,
     /// Interval of the nodes' heartbeats [default: 1s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
-    pub heartbeat_interval: Option<Duration>,
+    heartbeat_interval: Option<Duration> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(1),
     /// Time without a heartbeat after which a node is dead [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
-    pub death_timeout: Option<Duration>,
+    death_timeout: Option<Duration> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(5),
     /// Lifetime of the certificates of nodes and clients [default: 7d]
     ///
     /// They are renewed after half of it. Until it ends, nodes and clients need no coordinator.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
-    pub certificate_ttl: Option<Duration>,
+    certificate_ttl: Option<Duration> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(7 * 24 * 3600),
     /// Time without contact after which a client loses its file locks [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
-    pub lock_lease: Option<Duration>,
+    // Longer than an election takes, and the restart of a single coordinator: neither may cost a
+    // client its locks.
+    lock_lease: Option<Duration> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(10),
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
     /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
     /// OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL")]
-    pub otlp_endpoint: Option<String>,
+    otlp_endpoint: Option<String> => Option<String> = None,
     /// Level and format of the log.
     #[command(flatten)]
-    pub log: LogArgs,
-}
-
-/// The settings as the configuration file spells them. [`CoordinatorSettings::validate`] turns them into a
-/// [`CoordinatorConfig`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct CoordinatorSettings {
-    /// Directory for the replicated log and the cluster's keys.
-    pub data_dir: PathBuf,
-    /// `IP:PORT` for nodes, clients and the CLI.
-    pub listen: String,
-    /// `HOST:PORT` at which the other coordinators reach this one. `None` means the address of `listen`.
-    pub advertise: Option<String>,
-    /// Addresses of all coordinators of the group to found, this one included.
-    pub peers: Vec<String>,
-    /// Coordinators of the running group to enter.
-    pub join: Vec<String>,
-    /// `true`: wait until `millpond coordinators add` adds this coordinator to a group.
-    pub wait: bool,
-    /// File with the group's secret. `None` means `group.secret` in the data directory.
-    pub secret_file: Option<PathBuf>,
-    /// File with the previous secret, while the group changes to that of `secret_file`.
-    pub old_secret_file: Option<PathBuf>,
-    /// `HOST:PORT` for metrics and health, or `none`.
-    pub admin: String,
-    /// `true`: `admin` may be an address that other machines reach.
-    pub insecure_plaintext: bool,
-    /// Size of every block. `None` means 4 MiB at the first start, and the cluster's size afterwards.
-    pub block_size: Option<Size>,
-    /// `true`: serve and certify every process that reaches the port.
-    pub open_join: bool,
-    /// Interval of the nodes' heartbeats.
-    #[serde(with = "humantime_serde")]
-    pub heartbeat_interval: Duration,
-    /// Time without a heartbeat after which a node is declared dead.
-    #[serde(with = "humantime_serde")]
-    pub death_timeout: Duration,
-    /// Lifetime of the certificates of nodes and clients.
-    #[serde(with = "humantime_serde")]
-    pub certificate_ttl: Duration,
-    /// Time without a call after which a client loses its file locks.
-    #[serde(with = "humantime_serde")]
-    pub lock_lease: Duration,
-    /// URL of an OpenTelemetry collector. `None` exports nothing.
-    pub otlp_endpoint: Option<String>,
-    /// Level and format of the log.
-    pub log: LogConfig,
-}
-
-impl Default for CoordinatorSettings {
-    fn default() -> Self {
-        Self {
-            data_dir: default_data_dir("coordinator"),
-            listen: all_addresses(7000).to_string(),
-            advertise: None,
-            peers: Vec::new(),
-            join: Vec::new(),
-            wait: false,
-            secret_file: None,
-            old_secret_file: None,
-            admin: "127.0.0.1:7001".to_owned(),
-            insecure_plaintext: false,
-            block_size: None,
-            open_join: false,
-            heartbeat_interval: Duration::from_secs(1),
-            death_timeout: Duration::from_secs(5),
-            certificate_ttl: Duration::from_secs(7 * 24 * 3600),
-            // Longer than an election takes, and the restart of a single coordinator: neither may cost a client its
-            // locks.
-            lock_lease: Duration::from_secs(10),
-            otlp_endpoint: None,
-            log: LogConfig::default(),
-        }
-    }
+    log: LogArgs => LogConfig = LogConfig::default(),
 }
 
 /// The checked configuration of a coordinator.
@@ -321,9 +252,7 @@ impl CoordinatorSettings {
             lock_lease: self.lock_lease,
         })
     }
-}
 
-impl CoordinatorSettings {
     /// Derives the action at the first start from `peers`, `join` and `wait`.
     fn first_start(&self, listen: SocketAddr) -> Result<FirstStart, ConfigError> {
         for (key, addrs) in [("peers", &self.peers), ("join", &self.join)] {

@@ -5,13 +5,11 @@
 
 mod background;
 mod ending;
-mod flags;
 pub(crate) mod helper;
 mod link;
 mod locks;
 mod memory;
 mod process;
-mod section;
 mod settings;
 mod source;
 mod supervised;
@@ -34,9 +32,7 @@ use millpond_proto::ErrorKind;
 
 use crate::options::{StoreLimitArgs, parse_option};
 pub use memory::BESIDE_DATA;
-pub(crate) use memory::{
-    MemoryCollector, data_limit, default_limit, names_limit, shrink_under_pressure,
-};
+pub(crate) use memory::{MemoryCollector, data_limit, names_limit, shrink_under_pressure};
 use process::MountProcess;
 pub(crate) use settings::MountSettings;
 use source::{MountSource, parse_source};
@@ -80,7 +76,7 @@ pub(crate) struct MountArgs {
     #[command(flatten)]
     budget: StoreLimitArgs,
     #[command(flatten)]
-    settings: section::SettingFlags,
+    settings: millpond_fuse::settings::SettingFlags,
     #[command(flatten)]
     label: crate::label::LabelArgs,
     /// Return once mounted, and keep the mount running in the background

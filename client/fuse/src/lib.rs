@@ -7,7 +7,7 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | `mounting` | makes and ends mounts: [`MountedFs`], [`MountOptions`], [`preflight`], [`unmount`] |
+//! | `mounting` | makes and ends mounts: [`MountedFs`], [`MountOptions`], [`settings`], [`preflight`], [`unmount`] |
 //! | [`takeover`] | continues a mount in another process |
 //! | `mount_state` | the state that all requests of a mount share |
 //! | `device_requests` | receives requests through fuser |
@@ -63,6 +63,8 @@ pub use metrics::FuseMetrics;
 pub use mounting::mount_flags::{MountFlags, remount};
 pub use mounting::mounted::{MountError, MountStats, MountedFs, Unmounted};
 pub use mounting::options::MountOptions;
-pub use mounting::{dead, kernel, mounted, mountinfo, options, preflight, session, unmount};
+pub use mounting::{
+    dead, kernel, mounted, mountinfo, options, preflight, session, settings, unmount,
+};
 pub use open_files::logs::LogNames;
 pub use quota::QUOTA_FILE;

@@ -21,4 +21,5 @@ pub mod options;
 pub(crate) mod own_mount;
 pub mod preflight;
 pub mod session;
+pub mod settings;
 pub mod unmount;

@@ -2,8 +2,9 @@
 //!
 //! A process describes its settings as one serde struct `T`. The `Default` of `T` holds the default values. Every key
 //! must be serialized (no `skip_serializing_if`), because the defaults also serve as the list of known keys. The flags
-//! are a second struct with the same shape whose fields are all `Option`.
+//! are a second struct with the same shape. [`settings!`](crate::settings) declares both.
 
+mod declare;
 mod env;
 mod keys;
 mod print;
@@ -20,6 +21,7 @@ use millpond_proto::ErrorKind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use declare::is_not_given;
 pub use millpond_proto::size::{BadSize, Size};
 pub use print::to_toml;
 

@@ -44,7 +44,7 @@ pub enum LogFormat {
 
 /// The log flags of every command. Only the flags that were given are serialized, so the struct can be the field `log`
 /// of a process's flags.
-#[derive(Debug, Default, Clone, Serialize, clap::Args)]
+#[derive(Debug, Default, Clone, PartialEq, Serialize, clap::Args)]
 pub struct LogArgs {
     /// Log level: error, warn, info, debug or trace [default: info; warn for commands that print a result]
     ///

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::ops::Not;
 use std::path::PathBuf;
 
 use millpond_client::ClientConfig;
+use millpond_fuse::settings::default_memory_limit;
 use millpond_gateway::{AccessKeys, Bucket, Buckets, CertificateFiles, GatewayOptions, WebOptions};
 use millpond_process::config::{self, ENV_PREFIX};
 use millpond_process::logging::{LogArgs, LogConfig};
@@ -18,82 +18,78 @@ use super::GatewayArgs;
 use crate::mount;
 use crate::options::option_map;
 
-/// The flags that set the key of the same name in `[gateway]`.
-#[derive(Debug, Serialize, clap::Args)]
-pub(super) struct GatewayFlags {
+millpond_process::settings! {
+    /// The flags that set the key of the same name in `[gateway]`.
+    pub(super) struct GatewayFlags;
+    /// The section `[gateway]`.
+    pub(super) struct GatewaySection;
+
     /// Store to serve without a cluster: file:///dir, s3://bucket/prefix, memory://, … [default: the cluster's mounts]
     ///
     /// The directories in it are the buckets.
     #[arg(value_name = "URI")]
-    uri: Option<String>,
+    uri: Option<String> => Option<String> = None,
     /// Address to listen on [default: 127.0.0.1:9000]
     #[arg(long, value_name = "HOST:PORT")]
-    listen: Option<String>,
+    listen: Option<String> => String = "127.0.0.1:9000".to_owned(),
     /// Directory of the namespace to serve as the bucket NAME; may be repeated [default: all mounts]
     #[arg(long = "bucket", value_name = "NAME=/PATH")]
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    buckets: Vec<String>,
+    buckets: Vec<String> => Vec<String> = Vec::new(),
     /// Directory whose subdirectories are buckets, which clients may create and delete [default: / with a URI, else none]
     #[arg(long, value_name = "/PATH")]
-    buckets_in: Option<String>,
+    buckets_in: Option<String> => Option<String> = None,
     /// File with further access keys, one ACCESS_KEY:SECRET_KEY a line, and their limits
     ///
     /// It is read again when it changes. Keys from `millpond token create --role s3` need no file. The
     /// variable MILLPOND_GATEWAY_KEYS can have the same lines.
     #[arg(long, value_name = "FILE")]
-    keys: Option<PathBuf>,
+    keys: Option<PathBuf> => Option<PathBuf> = None,
     /// File with the certificate of the gateway in PEM, for HTTPS
     #[arg(long, value_name = "FILE")]
-    tls_certificate: Option<PathBuf>,
+    tls_certificate: Option<PathBuf> => Option<PathBuf> = None,
     /// File with the private key of --tls-certificate
     #[arg(long, value_name = "FILE")]
-    tls_key: Option<PathBuf>,
+    tls_key: Option<PathBuf> => Option<PathBuf> = None,
     /// Let --listen and --admin use plain HTTP where other hosts reach it
     #[arg(long)]
-    #[serde(skip_serializing_if = "Not::not")]
-    insecure_plaintext: bool,
+    insecure_plaintext: bool => bool = false,
     /// Host name whose subdomains are buckets, as in data.s3.example.com; may be repeated [default: localhost]
     #[arg(long = "domain", value_name = "NAME")]
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    domains: Vec<String>,
+    domains: Vec<String> => Vec<String> = Vec::new(),
     /// Origin whose web pages may send requests, as SCHEME://HOST, or *; may be repeated [default: none]
     #[arg(long = "cors-origin", value_name = "ORIGIN")]
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    cors_origins: Vec<String>,
+    cors_origins: Vec<String> => Vec<String> = Vec::new(),
     /// Refuse every change
     #[arg(long)]
-    #[serde(skip_serializing_if = "Not::not")]
-    read_only: bool,
+    read_only: bool => bool = false,
     /// Hold no store credentials: cache nodes access the stores for this gateway
     #[arg(long)]
-    #[serde(skip_serializing_if = "Not::not")]
-    nodes_only: bool,
-
+    nodes_only: bool => bool = false,
     /// Memory limit of the gateway [default: 1/8 of the host's memory, 64MiB to 1GiB]
     #[arg(long, value_name = "SIZE")]
-    memory_limit: Option<Size>,
+    memory_limit: Option<Size> => Size = default_memory_limit(),
     /// Directory for a disk cache [default: none]
     #[arg(long, value_name = "DIR")]
-    cache_dir: Option<PathBuf>,
+    cache_dir: Option<PathBuf> => Option<PathBuf> = None,
     /// Size limit of --cache-dir [default: 10GiB]
     #[arg(long, value_name = "SIZE")]
-    cache_size: Option<Size>,
+    cache_size: Option<Size> => Size = Size::gib(10),
     /// Directory for objects that are uploaded, until they are complete [default: staging in the state directory]
     #[arg(long, value_name = "DIR")]
-    staging_dir: Option<PathBuf>,
+    staging_dir: Option<PathBuf> => Option<PathBuf> = None,
     /// Size limit of --staging-dir [default: 16GiB]
     #[arg(long, value_name = "SIZE")]
-    staging_size: Option<Size>,
+    staging_size: Option<Size> => Size = Size::gib(16),
     /// Directory for the certificate and the last view of the cluster [default: one per address]
     ///
     /// The default is below /var/lib/millpond/gateway for root, else below ~/.local/share/millpond/gateway.
     #[arg(long, value_name = "DIR")]
-    state_dir: Option<PathBuf>,
+    state_dir: Option<PathBuf> => Option<PathBuf> = None,
     /// Address for metrics and health checks (HTTP), or none [default: none]
     ///
     /// Serves /metrics, /healthz and /readyz.
     #[arg(long, value_name = "HOST:PORT|none")]
-    admin: Option<String>,
+    admin: Option<String> => String = "none".to_owned(),
     /// Coordinators of the cluster [default: 127.0.0.1:7000]
     #[arg(
         long = "coordinator",
@@ -101,11 +97,13 @@ pub(super) struct GatewayFlags {
         env = "MILLPOND_COORDINATOR",
         value_delimiter = ','
     )]
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    coordinators: Vec<String>,
+    coordinators: Vec<String> => Vec<String> = vec!["127.0.0.1:7000".to_owned()],
     /// File with a token of the role client, for coordinators on other hosts
     #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
-    token_file: Option<PathBuf>,
+    token_file: Option<PathBuf> => Option<PathBuf> = None,
+    ;
+    options: BTreeMap<String, String> = BTreeMap::new(),
+    label: String = String::new(),
 }
 
 /// All settings, as they are written in a file.
@@ -115,65 +113,6 @@ pub(super) struct GatewaySettings {
     pub(super) otlp_endpoint: Option<String>,
     pub(super) gateway: GatewaySection,
     pub(super) log: LogConfig,
-}
-
-/// The section `[gateway]`. [`GatewayFlags`] describes its keys.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct GatewaySection {
-    pub(super) uri: Option<String>,
-    pub(super) options: BTreeMap<String, String>,
-    listen: String,
-    buckets: Vec<String>,
-    buckets_in: Option<String>,
-    keys: Option<PathBuf>,
-    tls_certificate: Option<PathBuf>,
-    tls_key: Option<PathBuf>,
-    insecure_plaintext: bool,
-    domains: Vec<String>,
-    cors_origins: Vec<String>,
-    read_only: bool,
-    nodes_only: bool,
-    label: String,
-    memory_limit: Size,
-    cache_dir: Option<PathBuf>,
-    cache_size: Size,
-    staging_dir: Option<PathBuf>,
-    staging_size: Size,
-    state_dir: Option<PathBuf>,
-    admin: String,
-    coordinators: Vec<String>,
-    token_file: Option<PathBuf>,
-}
-
-impl Default for GatewaySection {
-    fn default() -> Self {
-        Self {
-            uri: None,
-            options: BTreeMap::new(),
-            listen: "127.0.0.1:9000".to_owned(),
-            buckets: Vec::new(),
-            buckets_in: None,
-            keys: None,
-            tls_certificate: None,
-            tls_key: None,
-            insecure_plaintext: false,
-            domains: Vec::new(),
-            cors_origins: Vec::new(),
-            read_only: false,
-            nodes_only: false,
-            label: String::new(),
-            memory_limit: mount::default_limit(),
-            cache_dir: None,
-            cache_size: Size::gib(10),
-            staging_dir: None,
-            staging_size: Size::gib(16),
-            state_dir: None,
-            admin: "none".to_owned(),
-            coordinators: vec!["127.0.0.1:7000".to_owned()],
-            token_file: None,
-        }
-    }
 }
 
 impl GatewaySettings {

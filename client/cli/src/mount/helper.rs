@@ -16,7 +16,6 @@ use millpond_fuse::{dead, mountinfo, remount};
 use millpond_process::UsageError;
 
 use super::MountArgs;
-use super::flags::combine;
 use crate::local_mount::millpond_source;
 use generic_options::GenericOptions;
 
@@ -69,7 +68,7 @@ fn execute(call: HelperCall) -> Result<ExitCode, UsageError> {
         return Ok(ExitCode::SUCCESS);
     }
     if call.generic.is_remount {
-        let (read_only, flags) = (call.generic.read_only, combine(&call.generic.flags));
+        let (read_only, flags) = (call.generic.read_only, call.generic.flags.as_slice().into());
         return match remount(Path::new(&call.dir), read_only, flags) {
             Ok(()) => Ok(ExitCode::SUCCESS),
             Err(error) => Err(UsageError(millpond_process::run::chain(&error.into()))),

@@ -2,31 +2,18 @@
 
 use std::path::Path;
 
-use clap::ValueEnum;
 use millpond_client::{ClientError, ClusterLocks, FileSystem};
-use serde::{Deserialize, Serialize};
+use millpond_fuse::settings::LocksMode;
 
-/// The `--locks` setting: who keeps the locks that programs take with `flock` and `fcntl`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum LocksMode {
-    /// The kernel keeps them. They hold on this host.
-    Local,
-    /// The coordinators keep them. They hold on all mounts of the cluster that have this setting.
-    Cluster,
-}
-
-impl LocksMode {
-    /// Connects the mount of `fs` at `dir` to the cluster's locks. Returns `None` if the kernel keeps them.
-    pub(super) fn open(
-        self,
-        fs: &FileSystem,
-        dir: &Path,
-    ) -> Result<Option<ClusterLocks>, ClientError> {
-        match self {
-            Self::Local => Ok(None),
-            Self::Cluster => fs.cluster_locks(&client_name(dir)).map(Some),
-        }
+/// Connects the mount of `fs` at `dir` to the cluster's locks. Returns `None` if the kernel keeps them.
+pub(super) fn open(
+    mode: LocksMode,
+    fs: &FileSystem,
+    dir: &Path,
+) -> Result<Option<ClusterLocks>, ClientError> {
+    match mode {
+        LocksMode::Local => Ok(None),
+        LocksMode::Cluster => fs.cluster_locks(&client_name(dir)).map(Some),
     }
 }
 

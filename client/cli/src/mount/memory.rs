@@ -1,7 +1,7 @@
-//! The memory limit of a mount or gateway: its default, its split, and its reduction while memory is short.
+//! The memory limit of a mount or gateway: its split, and its reduction while memory is short.
 
 use millpond_client::FileSystem;
-use millpond_process::memory::{ShrinkableCache, SystemMemory, watch};
+use millpond_process::memory::{ShrinkableCache, watch};
 use millpond_process::{Size, UsageError};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric as _};
@@ -9,27 +9,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Unit;
 
-/// Lower bound of the default memory limit.
-// A host often has several mounts, and the kernel's page cache keeps what they do not.
-const MIN_DEFAULT_LIMIT: Size = Size::mib(64);
-/// Upper bound of the default memory limit.
-const MAX_DEFAULT_LIMIT: Size = Size::gib(1);
-
 /// Part of the memory limit that is not for data, but for attributes, connections, buffers and the program.
 // What the process needs beyond this fits into the 64 MiB by which it may exceed its limit.
 pub const BESIDE_DATA: Size = Size::mib(32);
-
-/// Returns the default memory limit: an eighth of the memory that this process may use, within bounds.
-pub(crate) fn default_limit() -> Size {
-    eighth_of(SystemMemory::detect().limit())
-}
-
-/// Returns an eighth of `available` bytes, within the bounds of the default limit.
-fn eighth_of(available: Option<u64>) -> Size {
-    let eighth = available.map_or(0, |bytes| bytes / 8);
-    // Whole MiB, so that --print-config shows a readable number.
-    Size((eighth >> 20) << 20).clamp(MIN_DEFAULT_LIMIT, MAX_DEFAULT_LIMIT)
-}
 
 /// Returns the part of the memory limit `limit` that is for data, in bytes.
 ///
@@ -128,12 +110,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_an_eighth_within_bounds() {
-        assert_eq!(eighth_of(Some(256 << 20)), MIN_DEFAULT_LIMIT);
-        assert_eq!(eighth_of(Some((4 << 30) + 5)), Size::mib(512));
-        assert_eq!(eighth_of(Some(64 << 30)), MAX_DEFAULT_LIMIT);
-        assert_eq!(eighth_of(None), MIN_DEFAULT_LIMIT);
-        assert!(data_limit(default_limit()).is_ok());
+    fn the_default_limit_is_enough() {
+        assert!(data_limit(millpond_fuse::settings::default_memory_limit()).is_ok());
     }
 
     #[test]

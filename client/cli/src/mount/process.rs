@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use millpond_client::FileSystem;
+use millpond_fuse::settings::LocksMode;
 use millpond_fuse::takeover::Takeover;
 use millpond_fuse::{FuseMetrics, MountOptions, MountedFs, dead};
 use millpond_process::{Readiness, SharedRegistry, announce_ready};
@@ -14,7 +15,6 @@ use millpond_proto::Epoch;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::locks::LocksMode;
 use super::settings::MountSetup;
 use super::supervised::SupervisorLink;
 use super::{MountArgs, background, mount_error, shrink_under_pressure};
@@ -117,7 +117,7 @@ impl MountProcess<'_> {
         }
         options.admin = self.admin;
         options.registry = Some(Arc::clone(self.registry));
-        options.locks = locks.open(self.fs, self.dir)?;
+        options.locks = super::locks::open(locks, self.fs, self.dir)?;
         options.metrics = Some(Arc::new(FuseMetrics::new(&mut self.registry.lock())));
         Ok(options)
     }

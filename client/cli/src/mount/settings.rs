@@ -7,16 +7,15 @@ use std::path::{Path, PathBuf};
 
 use millpond_client::ClientConfig;
 use millpond_fuse::MountOptions;
+use millpond_fuse::settings::{LocksMode, MountSection, SettingFlags};
 use millpond_process::config::{self, ConfigError, ENV_PREFIX, to_toml};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::allocator;
 use millpond_process::{UsageError, admin_address, default_data_dir};
 use serde::{Deserialize, Serialize};
 
-use super::locks::LocksMode;
-use super::section::{MountSection, SettingFlags};
 use super::source::MountSource;
-use super::{MountArgs, flags, memory};
+use super::{MountArgs, memory};
 use crate::options::option_map;
 
 /// The settings as they are written: defaults, overridden by the file, the environment and the flags.
@@ -162,7 +161,7 @@ impl MountSettings {
             allocated: Some(|| allocator::heap().map(|heap| heap.in_use)),
             read_ahead_kb,
             read_only: mount.read_only,
-            flags: flags::combine(&mount.mount_flags),
+            flags: mount.mount_flags.as_slice().into(),
             // Where files can be written, the kernel must ask at each open which version is current.
             kernel_opens: mount.read_only && opens_if_read_only,
             passthrough,

@@ -1,8 +1,11 @@
 //! The mount options that a volume may have, and their form in the configuration of `millpond mount`.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
+use clap::{Arg, Args as _, Command};
 use millpond_client::Attributes;
+use millpond_fuse::settings::SettingFlags;
 use millpond_process::Size;
 use serde::Serialize;
 use toml::Value;
@@ -23,7 +26,8 @@ enum ValueKind {
     Size,
     Duration,
     Text,
-    OneOf(&'static [&'static str]),
+    /// Words with `|` between them.
+    OneOf(&'static str),
 }
 
 impl MountOptions {
@@ -51,9 +55,8 @@ impl MountOptions {
             (name, None | Some("true")) if ALWAYS.contains(&name) => return Ok(()),
             other => other,
         };
-        let all = || FOR_EVERYBODY.iter().chain(FOR_ADMINISTRATORS);
-        let Some((name, kind)) = all().find(|(known, _)| *known == name) else {
-            let known: Vec<&str> = all().map(|(name, _)| *name).collect();
+        let Some((name, kind)) = known_options().find(|(known, _)| *known == name) else {
+            let known: Vec<&str> = known_options().map(|(name, _)| name).collect();
             return Err(Status::invalid_argument(format!(
                 "{key:?} is no attribute or mount option; the attributes are source, capacity, option.KEY \
                  and these mount options: {}",
@@ -73,8 +76,9 @@ impl MountOptions {
 
     /// Checks that the options spend none of the host's resources and weaken none of its settings.
     pub(super) fn check_inline(&self) -> Result<(), Status> {
-        let mut reserved = FOR_ADMINISTRATORS.iter().map(|(name, _)| name);
-        match reserved.find(|name| self.0.contains_key(*name)) {
+        let is_harmless =
+            |name: &str| FOR_EVERYBODY.contains(&name) || KERNEL_FLAGS.contains(&name);
+        match self.0.keys().find(|name| !is_harmless(name)) {
             Some(name) => Err(denied(&format!("set the mount option {name}"))),
             None => Ok(()),
         }
@@ -146,6 +150,28 @@ impl MountOptions {
 }
 
 impl ValueKind {
+    /// Returns the values of a flag of `millpond mount`; `None` if volumes cannot have the flag.
+    fn of(flag: &'static Arg) -> Option<Self> {
+        let name = flag.get_id().as_str();
+        if FOR_THE_DRIVER.contains(&name) {
+            return None;
+        }
+        if !flag.get_action().takes_values() {
+            return Some(Self::Switch);
+        }
+        Some(match flag.get_value_names()?.first()?.as_str() {
+            _ if name == "metadata" => Self::OneOf("strict|ttl|immutable"),
+            "N" | "UID" | "GID" | "PERCENT" => Self::Number,
+            "MODE" => Self::Mode,
+            "SIZE" => Self::Size,
+            "DURATION" => Self::Duration,
+            "NAME" | "PATTERN:…" => Self::Text,
+            words if words.contains('|') => Self::OneOf(words),
+            // No option names a path: the driver chooses all of them.
+            _ => return None,
+        })
+    }
+
     /// Converts the `value` of the option `key`.
     fn parse(self, key: &str, value: Option<&str>) -> Result<Value, Status> {
         let text = value.unwrap_or_default();
@@ -172,7 +198,10 @@ impl ValueKind {
                 let parsed = as_text(!text.is_empty() && !text.contains(char::is_control));
                 (parsed, "a text without control characters".to_owned())
             }
-            Self::OneOf(words) => (as_text(words.contains(&text)), words.join(" or ")),
+            Self::OneOf(words) => {
+                let parsed = as_text(words.split('|').any(|word| word == text));
+                (parsed, words.replace('|', " or "))
+            }
         };
         parsed.ok_or_else(|| Status::invalid_argument(format!("{key} must be {expected}")))
     }
@@ -191,50 +220,36 @@ fn parse_mode(text: &str) -> Option<u32> {
     mode.filter(|mode| *mode <= 0o7777)
 }
 
-const AUTO_OR_OFF: ValueKind = ValueKind::OneOf(&["auto", "off"]);
+/// Returns the options that a volume may have.
+fn known_options() -> impl Iterator<Item = (&'static str, ValueKind)> {
+    static MOUNT: LazyLock<Command> =
+        LazyLock::new(|| SettingFlags::augment_args(Command::new("mount")));
+    let flags = MOUNT.get_arguments();
+    flags
+        .filter_map(|flag| Some((flag.get_id().as_str(), ValueKind::of(flag)?)))
+        .chain(KERNEL_FLAGS.map(|name| (name, ValueKind::Switch)))
+        .chain([("read_ahead", ValueKind::Size), ("label", ValueKind::Text)])
+}
 
-/// Options that inline volumes may have, too.
-const FOR_EVERYBODY: &[(&str, ValueKind)] = &[
-    ("read_only", ValueKind::Switch),
-    ("noexec", ValueKind::Switch),
-    ("nosymfollow", ValueKind::Switch),
-    ("sync", ValueKind::Switch),
-    ("dirsync", ValueKind::Switch),
-    ("uid", ValueKind::Number),
-    ("gid", ValueKind::Number),
-    ("file_mode", ValueKind::Mode),
-    ("dir_mode", ValueKind::Mode),
-    ("umask", ValueKind::Mode),
-    (
-        "metadata",
-        ValueKind::OneOf(&["strict", "ttl", "immutable"]),
-    ),
-    ("metadata_ttl", ValueKind::Duration),
-    ("if_match", ValueKind::Switch),
-    ("send_killed", ValueKind::Switch),
-    ("log_interval", ValueKind::Duration),
-    ("log_names", ValueKind::Text),
-    ("locks", ValueKind::OneOf(&["local", "cluster"])),
-    ("xattr", AUTO_OR_OFF),
-];
+/// Settings of a mount that no volume may have.
+const FOR_THE_DRIVER: [&str; 4] = ["allow_other", "mount_flags", "admin", "insecure_plaintext"];
 
-/// The other options. None names a path: the driver chooses all of them.
-const FOR_ADMINISTRATORS: &[(&str, ValueKind)] = &[
-    ("memory_limit", ValueKind::Size),
-    ("staging_size", ValueKind::Size),
-    ("staging_reserve", ValueKind::Number),
-    ("read_ahead", ValueKind::Size),
-    ("cache_size", ValueKind::Size),
-    ("rename_limit", ValueKind::Number),
-    ("nodes_only", ValueKind::Switch),
-    ("transport", ValueKind::OneOf(&["auto", "quic", "tcp"])),
-    ("encryption", ValueKind::OneOf(&["on", "off"])),
-    ("local_socket", AUTO_OR_OFF),
-    ("passthrough", AUTO_OR_OFF),
-    ("page_cache", ValueKind::OneOf(&["auto", "always", "never"])),
-    ("io_uring", AUTO_OR_OFF),
-    ("zone", ValueKind::Text),
-    ("label", ValueKind::Text),
+/// Settings that inline volumes may have, too. The others are for administrators.
+const FOR_EVERYBODY: &[&str] = &[
+    "read_only",
+    "uid",
+    "gid",
+    "file_mode",
+    "dir_mode",
+    "umask",
+    "metadata",
+    "metadata_ttl",
+    "if_match",
+    "send_killed",
+    "log_interval",
+    "log_names",
+    "locks",
+    "xattr",
 ];
 
 /// The switches that the kernel enforces.
@@ -273,6 +288,25 @@ mod tests {
         };
         assert_eq!(options.to_section(), expected);
         assert!(!parse("ro,rw").unwrap().is_on("read_only"));
+    }
+
+    /// A new flag of `millpond mount` fails this test, so that somebody decides who may set it.
+    #[test]
+    fn volumes_have_exactly_these_options() {
+        let for_everybody = "read_only,noexec,nosymfollow,sync,dirsync,uid=1,gid=1,file_mode=600,\
+            dir_mode=700,umask=7,metadata=strict,metadata_ttl=1s,if_match,send_killed,\
+            log_interval=1s,log_names=*.out,locks=cluster,xattr=off";
+        let for_administrators = "memory_limit=1Gi,staging_size=1Gi,staging_reserve=1,\
+            read_ahead=1Mi,cache_size=1Gi,rename_limit=1,nodes_only,transport=tcp,encryption=off,\
+            local_socket=off,passthrough=off,page_cache=never,io_uring=off,zone=a,label=a=b";
+        parse(for_everybody).unwrap().check_inline().unwrap();
+        for option in for_administrators.split(',') {
+            assert!(parse(option).unwrap().check_inline().is_err(), "{option}");
+        }
+        let all = parse(&format!("{for_everybody},{for_administrators}")).unwrap();
+        assert_eq!(all.0.len(), known_options().count());
+        let section: Result<millpond_fuse::settings::MountSection, _> = all.to_section().try_into();
+        assert_eq!(section.unwrap().zone, "a");
     }
 
     #[test]

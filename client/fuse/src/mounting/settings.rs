@@ -1,55 +1,30 @@
-//! The settings of a mount, each declared once: as a flag, and as a key of the `[mount]` section with its default.
+//! The settings that users give a mount, for `millpond mount` and the CSI driver.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use millpond_client::ClientConfig;
-use millpond_fuse::LogNames;
 use millpond_process::Size;
+use millpond_process::memory::SystemMemory;
 use millpond_proto::MetadataMode;
 use serde::{Deserialize, Serialize};
 
-use super::flags::MountFlag;
-use super::locks::LocksMode;
-use super::memory;
+use crate::{LogNames, MountFlags};
 
-/// Declares [`SettingFlags`] and [`MountSection`]. A setting is `NAME: TYPE OF THE FLAG => TYPE OF THE KEY = DEFAULT`.
-/// The keys after the semicolon have no flag of the same form.
-macro_rules! settings {
-    (
-        $($(#[$flag:meta])* $name:ident: $given:ty => $(#[$key:meta])? $value:ty = $default:expr,)*;
-        $($(#[$doc:meta])* $other:ident: $other_value:ty = $other_default:expr,)*
-    ) => {
-        /// The flags that override keys of the same names.
-        #[derive(Debug, Clone, clap::Args, Serialize)]
-        #[command(about = None, long_about = None)]
-        pub(super) struct SettingFlags {
-            $($(#[$flag])* #[serde(skip_serializing_if = "is_not_given")] $name: $given,)*
-        }
+/// Lower bound of the default memory limit.
+// A host often has several mounts, and the kernel's page cache keeps what they do not.
+const MIN_DEFAULT_LIMIT: Size = Size::mib(64);
+/// Upper bound of the default memory limit.
+const MAX_DEFAULT_LIMIT: Size = Size::gib(1);
 
-        /// The `[mount]` section of the configuration file.
-        #[derive(Debug, Clone, Serialize, Deserialize)]
-        #[serde(default, deny_unknown_fields)]
-        pub(super) struct MountSection {
-            $($(#[$key])? pub(super) $name: $value,)*
-            $($(#[$doc])* pub(super) $other: $other_value,)*
-        }
+millpond_process::settings! {
+    /// The flags that override keys of the same names.
+    pub struct SettingFlags;
+    /// The `[mount]` section of the configuration file.
+    pub struct MountSection;
 
-        impl Default for MountSection {
-            fn default() -> Self {
-                Self { $($name: $default,)* $($other: $other_default,)* }
-            }
-        }
-    };
-}
-
-/// Reports whether a flag is absent. A switch must not override the file and the environment with `false` then.
-fn is_not_given<T: Default + PartialEq>(flag: &T) -> bool {
-    *flag == T::default()
-}
-
-settings! {
     /// File with a client token, for coordinators on other hosts
     ///
     /// `millpond token create --role client` makes a token. The first mount with a --state-dir needs it; later ones use
@@ -61,7 +36,7 @@ settings! {
     /// The process may exceed the limit by 64MiB for a moment. In a control group, such as a container, the default is
     /// an eighth of the group's limit.
     #[arg(long, value_name = "SIZE")]
-    memory_limit: Option<String> => Size = memory::default_limit(),
+    memory_limit: Option<String> => Size = default_memory_limit(),
     /// Directory for a disk cache [default: none]
     #[arg(long, value_name = "DIR")]
     cache_dir: Option<PathBuf> => Option<PathBuf> = None,
@@ -212,10 +187,73 @@ settings! {
     #[arg(long)]
     insecure_plaintext: bool => bool = false,
     ;
+    /// Coordinators of the cluster.
     coordinators: Vec<String> = vec!["127.0.0.1:7000".into()],
     /// Labels for usage, separated by commas.
     label: String = String::new(),
+    /// Limit of the kernel's read-ahead.
     read_ahead: Size = Size(128 << 10),
     /// Options of the store, for a mount without a cluster.
     options: BTreeMap<String, String> = BTreeMap::new(),
+}
+
+/// The `--locks` setting: who keeps the locks that programs take with `flock` and `fcntl`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum LocksMode {
+    /// The kernel keeps them. They hold on this host.
+    Local,
+    /// The coordinators keep them. They hold on all mounts of the cluster that have this setting.
+    Cluster,
+}
+
+/// A kernel mount flag under the name that mount(8) uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+#[value(rename_all = "lower")]
+pub enum MountFlag {
+    /// `noexec`: no program on the mount can be run.
+    NoExec,
+    /// `sync`: each write returns when the store has the whole file.
+    Sync,
+    /// `dirsync`: renames and removals are synchronous, which they always are.
+    DirSync,
+    /// `nosymfollow`: symbolic links are shown, but not followed.
+    NoSymFollow,
+}
+
+impl From<&[MountFlag]> for MountFlags {
+    fn from(flags: &[MountFlag]) -> Self {
+        Self {
+            no_exec: flags.contains(&MountFlag::NoExec),
+            sync: flags.contains(&MountFlag::Sync),
+            dir_sync: flags.contains(&MountFlag::DirSync),
+            no_symlinks: flags.contains(&MountFlag::NoSymFollow),
+        }
+    }
+}
+
+/// Returns the default memory limit: an eighth of the memory that this process may use, within bounds.
+pub fn default_memory_limit() -> Size {
+    eighth_of(SystemMemory::detect().limit())
+}
+
+/// Returns an eighth of `available` bytes, within the bounds of the default limit.
+fn eighth_of(available: Option<u64>) -> Size {
+    let eighth = available.map_or(0, |bytes| bytes / 8);
+    // Whole MiB, so that --print-config shows a readable number.
+    Size((eighth >> 20) << 20).clamp(MIN_DEFAULT_LIMIT, MAX_DEFAULT_LIMIT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_is_an_eighth_within_bounds() {
+        assert_eq!(eighth_of(Some(256 << 20)), MIN_DEFAULT_LIMIT);
+        assert_eq!(eighth_of(Some((4 << 30) + 5)), Size::mib(512));
+        assert_eq!(eighth_of(Some(64 << 30)), MAX_DEFAULT_LIMIT);
+        assert_eq!(eighth_of(None), MIN_DEFAULT_LIMIT);
+    }
 }
