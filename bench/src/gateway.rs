@@ -3,6 +3,7 @@
 
 mod connection;
 mod fixture;
+mod hub;
 mod others;
 mod puts;
 
@@ -30,6 +31,9 @@ const WARM: [(&str, usize, u64, Figure); 2] = [
 
 /// The cases with objects that no cache has, each with `true` if the reader lists them first.
 const COLD: [(&str, bool); 2] = [("cold/first-byte", true), ("cold/unlisted", false)];
+
+/// The case with cached files of a model hub.
+const HUB: &str = "hub/warm";
 
 /// The case with new objects in a directory.
 const PUTS: &str = "put/64k";
@@ -101,6 +105,10 @@ pub fn run(context: &Context, args: &GatewayBenchArgs) -> Result<Vec<Row>> {
     }
     if context.wanted.wants(PUTS) {
         rows.push(puts::measure(context, PUTS, duration)?);
+    }
+    if context.wanted.wants(HUB) {
+        context.step(HUB);
+        rows.push(hub::measure(&fixture, HUB, duration)?);
     }
     Ok(rows)
 }

@@ -19,6 +19,9 @@ use crate::workload::workers::{WorkerStep, run_threads};
 /// The name of the bucket in all servers.
 pub(crate) const BUCKET: &str = "bench";
 
+/// The beginning of the URLs of the model hub in a gateway.
+pub(super) const HUB_PREFIX: &str = "/v1/hub";
+
 /// Connections that read at the same time.
 const CONNECTIONS: usize = 4;
 
@@ -35,7 +38,7 @@ pub(super) struct GatewayFixture<'a> {
     /// The address of the gateway.
     pub(super) addr: SocketAddr,
     _gateway: ManagedProcess,
-    _cluster: Cluster,
+    pub(super) cluster: Cluster,
     /// All servers accept the keys of this store.
     pub(super) store: S3Fixture,
 }
@@ -74,7 +77,7 @@ impl<'a> GatewayFixture<'a> {
             context,
             addr: gateway.ready_field("listen").parse()?,
             _gateway: gateway,
-            _cluster: cluster,
+            cluster,
             store,
         })
     }
@@ -179,6 +182,12 @@ impl<'a> GatewayFixture<'a> {
     }
 
     fn signed_get(&self, addr: SocketAddr, path: &str) -> String {
+        if path.starts_with(HUB_PREFIX) {
+            let (id, secret) = (self.store.access_key(), self.store.secret_key());
+            return format!(
+                "GET {path} HTTP/1.1\r\nhost: {addr}\r\nauthorization: Bearer {id}:{secret}\r\n\r\n"
+            );
+        }
         let headers = self
             .client(addr)
             .sign("GET", path, "")

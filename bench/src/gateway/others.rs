@@ -186,6 +186,6 @@ fn seaweed_volume_server(master: u16, grpc: u16) -> Result<Command> {
     Ok(command)
 }
 
-fn free_address() -> Result<SocketAddr> {
+pub(super) fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
 }
