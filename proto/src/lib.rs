@@ -14,6 +14,7 @@
 //! | [`ring`] | [`Ring`]: the nodes that own a block |
 //! | [`mount`] | [`MountTable`]: the store that serves a path |
 //! | [`path`] | [`join`](path::join): the path of a name in a directory |
+//! | [`store_kind`] | [`StoreKind`]: the kind of store that a URI names |
 //! | [`lock`] | [`Lock`]: file locks of programs, for a whole cluster |
 //! | [`metadata`] | [`MetadataTrust`]: how long cached attributes stay valid |
 //! | [`credentials`] | which processes receive credentials of stores |
@@ -24,13 +25,15 @@
 //! | [`special`] | [`SpecialFile`]: pipes, sockets, devices |
 //! | [`size`] | [`Size`](size::Size): numbers of bytes, as people write them |
 //! | [`text`] | decoding of text files in any common encoding |
+//! | [`mountinfo`] | the kernel's list of mounts |
 //! | [`trial`] | [`Finding`]: the result of testing a store before it is mounted |
 //! | [`job`], [`work`] | cache jobs, and their exchange between coordinators and nodes |
 //! | [`cached`] | the cached part of a directory |
 //! | [`schedule`] | loads that a mount's options schedule |
 //! | [`usage`], [`price`] | counters of reads and of requests to stores, and their price |
 //! | [`reachability`] | the nodes that a process cannot reach |
-//! | [`clock`] | times in Unix milliseconds |
+//! | [`metrics!`] | declares and registers Prometheus metrics |
+//! | [`clock`] | times in Unix milliseconds and nanoseconds |
 //! | [`error`] | [`ErrorKind`]: what the caller should do about a failure |
 //! | [`refusal`] | [`Refusal`]: why a change of the namespace is refused, one errno each |
 
@@ -50,7 +53,9 @@ pub mod job;
 pub mod lease;
 pub mod lock;
 pub mod metadata;
+mod metrics;
 pub mod mount;
+pub mod mountinfo;
 pub mod path;
 pub mod price;
 pub mod profile;
@@ -60,6 +65,7 @@ pub mod ring;
 pub mod schedule;
 pub mod size;
 pub mod special;
+pub mod store_kind;
 pub mod text;
 pub mod trial;
 pub mod usage;
@@ -80,5 +86,6 @@ pub use profile::Profile;
 pub use refusal::Refusal;
 pub use ring::Ring;
 pub use special::SpecialFile;
+pub use store_kind::StoreKind;
 pub use trial::Finding;
 pub use version::FileVersion;

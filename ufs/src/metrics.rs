@@ -20,34 +20,41 @@ pub use volume::VolumeMetrics;
 
 /// The metrics of all stores that a process has open.
 ///
-/// | name | labels | meaning |
-/// |---|---|---|
-/// | `millpond_ufs_requests_total` | `op`, `outcome` | calls; a listing counts by page, a read by stream |
-/// | `millpond_ufs_read_bytes_total` | | bytes that reads returned |
-/// | `millpond_ufs_written_bytes_total` | | bytes that successful writes sent |
-/// | `millpond_ufs_request_duration_seconds` | `op` | time from the call to the last byte, with the wait for a slot |
-/// | `millpond_ufs_hidden_names_total` | | names in listings that cannot be shown as files |
-/// | `millpond_ufs_in_flight_requests` | | requests in flight |
-/// | `millpond_ufs_in_flight_limit` | | current limit on requests in flight, over all mounts; it adapts to the stores |
-/// | `millpond_ufs_waiting_requests` | | requests that wait for a slot or for the rate budget of their mount |
-/// | `millpond_ufs_refused_attempts_total` | | attempts that a store refused (429, 503) or left unanswered, retried ones included |
-/// | `millpond_ufs_backoffs_total` | | reductions of a limit because of refusals |
+/// A listing counts by page, and a read by stream. A duration includes the wait for a slot. The
+/// limit on requests in flight adapts to the stores, which refuse with 429 or 503.
 #[derive(Debug, Clone)]
 pub struct UfsMetrics {
     /// The counters of the one store that is opened with this value.
     pub(crate) store: Arc<StoreUsage>,
     pub(crate) erasure: ErasureMetrics,
     volumes: VolumeFamilies,
-    requests: Family<CallLabels, Counter>,
-    read_bytes: Counter,
-    written_bytes: Counter,
-    durations: Family<OpLabel, Histogram, fn() -> Histogram>,
-    hidden_names: Counter,
-    in_flight: Gauge,
-    limit: Gauge,
-    waiting: Gauge,
-    refused_attempts: Counter,
-    backoffs: Counter,
+    calls: CallMetrics,
+}
+
+millpond_proto::metrics! {
+    struct CallMetrics {
+        /// Calls to the under-store by operation and outcome
+        requests: Family<CallLabels, Counter> = "millpond_ufs_requests",
+        /// Bytes that reads from the under-store returned
+        read_bytes: Counter = "millpond_ufs_read_bytes",
+        /// Bytes that writes to the under-store sent
+        written_bytes: Counter = "millpond_ufs_written_bytes",
+        /// Duration of calls to the under-store, to the last byte
+        durations: Family<OpLabel, Histogram, fn() -> Histogram> =
+            "millpond_ufs_request_duration_seconds" => Family::new_with_constructor(new_histogram),
+        /// Names in listings of the under-store that cannot be shown as files
+        hidden_names: Counter = "millpond_ufs_hidden_names",
+        /// Requests in flight at a store
+        in_flight: Gauge = "millpond_ufs_in_flight_requests",
+        /// Limit of requests in flight at a store, over all mounts
+        limit: Gauge = "millpond_ufs_in_flight_limit",
+        /// Requests that wait for a slot or for the budget of their mount
+        waiting: Gauge = "millpond_ufs_waiting_requests",
+        /// Attempts that a store refused or did not answer, retries included
+        refused_attempts: Counter = "millpond_ufs_refused_attempts",
+        /// Reductions of the limit of requests in flight, after a store refused some
+        backoffs: Counter = "millpond_ufs_backoffs",
+    }
 }
 
 /// Labels of the counter of calls.
@@ -76,76 +83,12 @@ pub(crate) enum UfsOutcome {
 impl UfsMetrics {
     /// Creates the metrics and registers them under `millpond_ufs_`.
     pub fn new(registry: &mut Registry) -> Self {
-        let metrics = Self {
+        Self {
             store: Arc::default(),
             erasure: ErasureMetrics::new(registry),
             volumes: VolumeFamilies::new(registry),
-            requests: Family::default(),
-            read_bytes: Counter::default(),
-            written_bytes: Counter::default(),
-            durations: Family::new_with_constructor(new_histogram),
-            hidden_names: Counter::default(),
-            in_flight: Gauge::default(),
-            limit: Gauge::default(),
-            waiting: Gauge::default(),
-            refused_attempts: Counter::default(),
-            backoffs: Counter::default(),
-        };
-        registry.register(
-            "millpond_ufs_requests",
-            "Calls to the under-store by operation and outcome",
-            metrics.requests.clone(),
-        );
-        registry.register(
-            "millpond_ufs_read_bytes",
-            "Bytes that reads from the under-store returned",
-            metrics.read_bytes.clone(),
-        );
-        registry.register(
-            "millpond_ufs_written_bytes",
-            "Bytes that writes to the under-store sent",
-            metrics.written_bytes.clone(),
-        );
-        registry.register(
-            "millpond_ufs_request_duration_seconds",
-            "Duration of calls to the under-store, to the last byte",
-            metrics.durations.clone(),
-        );
-        registry.register(
-            "millpond_ufs_hidden_names",
-            "Names in listings of the under-store that cannot be shown as files",
-            metrics.hidden_names.clone(),
-        );
-        for (name, help, gauge) in [
-            (
-                "millpond_ufs_in_flight_requests",
-                "Requests in flight at a store",
-                &metrics.in_flight,
-            ),
-            (
-                "millpond_ufs_in_flight_limit",
-                "Limit of requests in flight at a store, over all mounts",
-                &metrics.limit,
-            ),
-            (
-                "millpond_ufs_waiting_requests",
-                "Requests that wait for a slot or for the budget of their mount",
-                &metrics.waiting,
-            ),
-        ] {
-            registry.register(name, help, gauge.clone());
+            calls: CallMetrics::new(registry),
         }
-        registry.register(
-            "millpond_ufs_refused_attempts",
-            "Attempts that a store refused or did not answer, retries included",
-            metrics.refused_attempts.clone(),
-        );
-        registry.register(
-            "millpond_ufs_backoffs",
-            "Reductions of the limit of requests in flight, after a store refused some",
-            metrics.backoffs.clone(),
-        );
-        metrics
     }
 
     /// Returns the metrics of the formatted volume at `uri`.
@@ -155,12 +98,12 @@ impl UfsMetrics {
 
     /// Returns the number of bytes that reads returned, over all mounts of the process.
     pub fn read_bytes(&self) -> u64 {
-        self.read_bytes.get()
+        self.calls.read_bytes.get()
     }
 
     /// Returns the number of bytes that writes sent, over all mounts of the process.
     pub fn written_bytes(&self) -> u64 {
-        self.written_bytes.get()
+        self.calls.written_bytes.get()
     }
 
     /// Returns the number of successful calls of `op`, over all mounts of the process.
@@ -169,7 +112,7 @@ impl UfsMetrics {
             op,
             outcome: UfsOutcome::Ok,
         };
-        self.requests.get_or_create(&labels).get()
+        self.calls.requests.get_or_create(&labels).get()
     }
 
     /// Returns the number of calls of `op` that failed with `kind`.
@@ -178,82 +121,84 @@ impl UfsMetrics {
             op,
             outcome: UfsOutcome::Failed(kind),
         };
-        self.requests.get_or_create(&labels).get()
+        self.calls.requests.get_or_create(&labels).get()
     }
 
     /// Returns the number of attempts that stores refused or left unanswered.
     pub fn refused_attempts(&self) -> u64 {
-        self.refused_attempts.get()
+        self.calls.refused_attempts.get()
     }
 
     /// Returns how many times a concurrency limit was lowered because a store refused requests.
     pub fn backoffs(&self) -> u64 {
-        self.backoffs.get()
+        self.calls.backoffs.get()
     }
 
     /// Returns the current limit on requests in flight, summed over all mounts.
     pub fn in_flight_limit(&self) -> u64 {
-        self.limit.get().unsigned_abs()
+        self.calls.limit.get().unsigned_abs()
     }
 
     /// Returns the number of requests in flight.
     pub fn in_flight(&self) -> u64 {
-        self.in_flight.get().unsigned_abs()
+        self.calls.in_flight.get().unsigned_abs()
     }
 
     /// Returns the number of requests that wait for a slot or for the rate budget of their mount.
     pub fn waiting(&self) -> u64 {
-        self.waiting.get().unsigned_abs()
+        self.calls.waiting.get().unsigned_abs()
     }
 
     /// Adds `by`, which may be negative, to the requests in flight.
     pub(crate) fn in_flight_changed(&self, by: i64) {
-        self.in_flight.inc_by(by);
+        self.calls.in_flight.inc_by(by);
     }
 
     /// Adds `by`, which may be negative, to the limit on requests in flight.
     pub(crate) fn limit_changed(&self, by: i64) {
-        self.limit.inc_by(by);
+        self.calls.limit.inc_by(by);
     }
 
     /// Adds `by`, which may be negative, to the waiting requests.
     pub(crate) fn waiting_changed(&self, by: i64) {
-        self.waiting.inc_by(by);
+        self.calls.waiting.inc_by(by);
     }
 
     /// Counts an attempt that a store refused or left unanswered.
     pub(crate) fn attempt_refused(&self) {
-        self.refused_attempts.inc();
+        self.calls.refused_attempts.inc();
     }
 
     /// Counts a reduction of a concurrency limit.
     pub(crate) fn backed_off(&self) {
-        self.backoffs.inc();
+        self.calls.backoffs.inc();
     }
 
     /// Counts a finished call and records its duration.
     pub(crate) fn observe(&self, op: UfsOp, outcome: UfsOutcome, seconds: f64) {
         self.store.count_call(op, Duration::from_secs_f64(seconds));
-        self.requests
+        self.calls
+            .requests
             .get_or_create(&CallLabels { op, outcome })
             .inc();
-        self.durations
+        self.calls
+            .durations
             .get_or_create(&OpLabel { op })
             .observe(seconds);
     }
 
     pub(crate) fn add_read_bytes(&self, bytes: u64) {
-        self.read_bytes.inc_by(bytes);
+        self.calls.read_bytes.inc_by(bytes);
         self.store.count_bytes(bytes, 0);
     }
 
     pub(crate) fn add_written_bytes(&self, bytes: u64) {
-        self.written_bytes.inc_by(bytes);
+        self.calls.written_bytes.inc_by(bytes);
         self.store.count_bytes(0, bytes);
     }
 
     pub(crate) fn add_hidden_names(&self, names: u64) {
-        self.hidden_names.inc_by(names);
+        self.calls.hidden_names.inc_by(names);
     }
 }
 

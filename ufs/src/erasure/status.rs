@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
 use serde::{Serialize, Serializer};
 
 use super::ErasureStore;
@@ -160,42 +159,21 @@ impl ErasureStore {
 
 type ByStore<M> = Family<[(&'static str, String); 1], M>;
 
-/// The metrics of all erasure-coded stores that a process has open.
-#[derive(Debug, Default, Clone)]
-pub(crate) struct ErasureMetrics {
-    tolerated_failures: ByStore<Gauge>,
-    failed_disks: ByStore<Gauge>,
-    lost_objects: ByStore<Gauge>,
-    repaired_shards: ByStore<Counter>,
+millpond_proto::metrics! {
+    /// The metrics of all erasure-coded stores that a process has open.
+    pub(crate) struct ErasureMetrics {
+        /// Further disks of an erasure-coded store that may fail without loss
+        tolerated_failures: ByStore<Gauge> = "millpond_ec_tolerated_failures",
+        /// Disks of an erasure-coded store that are unusable or lack shards
+        failed_disks: ByStore<Gauge> = "millpond_ec_failed_disks",
+        /// Objects that the latest scrub or rebuild could not read
+        lost_objects: ByStore<Gauge> = "millpond_ec_lost_objects",
+        /// Missing or damaged shards that this process has written again
+        repaired_shards: ByStore<Counter> = "millpond_ec_repaired_shards",
+    }
 }
 
 impl ErasureMetrics {
-    /// Creates the metrics and registers them under `millpond_ec_`.
-    pub(crate) fn new(registry: &mut Registry) -> Self {
-        let metrics = Self::default();
-        registry.register(
-            "millpond_ec_tolerated_failures",
-            "Further disks of an erasure-coded store that may fail without loss",
-            metrics.tolerated_failures.clone(),
-        );
-        registry.register(
-            "millpond_ec_failed_disks",
-            "Disks of an erasure-coded store that are unusable or lack shards",
-            metrics.failed_disks.clone(),
-        );
-        registry.register(
-            "millpond_ec_lost_objects",
-            "Objects that the latest scrub or rebuild could not read",
-            metrics.lost_objects.clone(),
-        );
-        registry.register(
-            "millpond_ec_repaired_shards",
-            "Missing or damaged shards that this process has written again",
-            metrics.repaired_shards.clone(),
-        );
-        metrics
-    }
-
     pub(super) fn show(&self, store: &str, status: &StoreStatus) {
         let (labels, tolerated) = (labels(store), status.tolerated_failures);
         self.tolerated_failures

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use millpond_proto::mountinfo::{self, MountLine};
 use parking_lot::{Mutex, RwLock};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
@@ -45,7 +46,7 @@ struct Check {
     mounts: Option<MountList>,
     /// The mount of the present directory, followed by those that it is mounted on. Empty if the
     /// kernel does not list it, as in a chroot.
-    stack: Vec<Mount>,
+    stack: Vec<MountLine>,
     is_unmounted: bool,
 }
 
@@ -53,18 +54,7 @@ struct Check {
 #[derive(Debug)]
 struct MountList {
     file: File,
-    mounts: Vec<Mount>,
-}
-
-/// A line of `/proc/self/mountinfo` (proc(5)).
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Mount {
-    id: u64,
-    parent: u64,
-    device: String,
-    /// The mount point, with the kernel's escapes.
-    point: PathBuf,
-    is_millpond: bool,
+    mounts: Vec<MountLine>,
 }
 
 impl FollowedDir {
@@ -142,9 +132,11 @@ impl Check {
         let dir = OpenDir::open(path).ok().filter(|dir| dir.id != last.id)?;
         let stack = list.stack_of(&dir);
         // An unmount reveals the directory below the share. Files there would be hidden later.
-        let replaces = |gone: &Mount| {
-            let is_back =
-                |new: &Mount| new.point.starts_with(&gone.point) && !self.stack.contains(new);
+        let replaces = |gone: &MountLine| {
+            let is_back = |new: &MountLine| {
+                new.mount_point.starts_with(&gone.mount_point)
+                    && !self.stack.iter().any(|old| is_same_mount(old, new))
+            };
             stack.first().is_some_and(is_back)
         };
         // A mount that is newer than the list is left to the next check.
@@ -172,45 +164,34 @@ impl MountList {
             self.mounts.clear();
             self.file.rewind().ok()?;
             self.file.read_to_end(&mut text).ok()?;
-            let text = String::from_utf8_lossy(&text);
-            self.mounts.extend(text.lines().filter_map(Mount::parse));
+            self.mounts.extend(mountinfo::parse(&text));
         }
         Some(())
     }
 
-    fn get(&self, id: u64) -> Option<&Mount> {
+    fn get(&self, id: u64) -> Option<&MountLine> {
         self.mounts.iter().find(|mount| mount.id == id)
     }
 
     /// Returns the mount of `dir`, followed by those that it is mounted on.
-    fn stack_of(&self, dir: &OpenDir) -> Vec<Mount> {
+    fn stack_of(&self, dir: &OpenDir) -> Vec<MountLine> {
         let own = dir.id.0.and_then(|id| self.get(id));
-        let below = |mount: &&Mount| self.get(mount.parent).filter(|it| it.id != mount.id);
+        let below = |mount: &&MountLine| self.get(mount.parent).filter(|it| it.id != mount.id);
         let stack = std::iter::successors(own, below).take(self.mounts.len());
         stack.cloned().collect()
     }
 
     /// Reports whether `path` lies in a mount of Millpond. Asks no file system.
     fn is_in_millpond(&self, path: &Path) -> bool {
-        let escape = |path: String, c: char| path.replace(c, &format!("\\{:03o}", u32::from(c)));
-        let escaped = ['\\', ' ', '\t', '\n'].into_iter();
-        let path = PathBuf::from(escaped.fold(path.display().to_string(), escape));
-        let mut mounts = self.mounts.iter();
-        mounts.any(|mount| mount.is_millpond && path.starts_with(&mount.point))
+        let mut above = self
+            .mounts
+            .iter()
+            .filter(|it| path.starts_with(&it.mount_point));
+        above.any(|mount| mount.fs_type.starts_with("fuse") && mount.source.starts_with("millpond"))
     }
 }
 
-impl Mount {
-    fn parse(line: &str) -> Option<Self> {
-        let (place, kind) = line.split_once(" - ")?;
-        let mut fields = place.split(' ');
-        Some(Self {
-            id: fields.next()?.parse().ok()?,
-            parent: fields.next()?.parse().ok()?,
-            device: fields.next()?.to_owned(),
-            point: fields.nth(1)?.into(),
-            is_millpond: kind.starts_with("fuse")
-                && kind.split(' ').nth(1)?.starts_with("millpond"),
-        })
-    }
+/// Reports whether two lines show one mount, whose options may have changed between them.
+fn is_same_mount(a: &MountLine, b: &MountLine) -> bool {
+    (a.id, a.parent, a.device, &a.mount_point) == (b.id, b.parent, b.device, &b.mount_point)
 }

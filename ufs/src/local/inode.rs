@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use millpond_proto::clock::from_unix_ns;
 use millpond_proto::{ErrorKind, FileVersion, SpecialFile};
 use rustix::fs::{FileType, OFlags, Stat};
 
@@ -87,9 +88,9 @@ pub(super) fn metadata(stat: &Stat) -> Option<Metadata> {
             EntryKind::File | EntryKind::Symlink => u64::try_from(stat.st_size).unwrap_or(0),
         },
         version: (kind == EntryKind::File).then(|| version(stat)),
-        mtime: Some(time(nanos(stat.st_mtime, stat.st_mtime_nsec))),
-        atime: Some(time(nanos(stat.st_atime, stat.st_atime_nsec))),
-        ctime: Some(time(nanos(stat.st_ctime, stat.st_ctime_nsec))),
+        mtime: Some(from_unix_ns(nanos(stat.st_mtime, stat.st_mtime_nsec))),
+        atime: Some(from_unix_ns(nanos(stat.st_atime, stat.st_atime_nsec))),
+        ctime: Some(from_unix_ns(nanos(stat.st_ctime, stat.st_ctime_nsec))),
         mode: Some(stat.st_mode & 0o7777),
         uid: Some(stat.st_uid),
         gid: Some(stat.st_gid),
@@ -125,7 +126,7 @@ pub(super) fn has_explicit_mtime(stat: &Stat) -> bool {
 /// same time.
 // A time far in the future comes from the clock of another machine, and is no recent change.
 pub(super) fn changed_recently(stat: &Stat, now: SystemTime) -> bool {
-    let changed = time(nanos(stat.st_ctime, stat.st_ctime_nsec));
+    let changed = from_unix_ns(nanos(stat.st_ctime, stat.st_ctime_nsec));
     match now.duration_since(changed) {
         Ok(age) => age < CLOCK_TICK,
         Err(ahead) => ahead.duration() < Duration::from_secs(1),
@@ -144,15 +145,6 @@ fn nanos(seconds: impl Into<i128>, nanoseconds: impl Into<i128>) -> i64 {
     i64::try_from(nanos).unwrap_or(if nanos < 0 { i64::MIN } else { i64::MAX })
 }
 
-/// Converts nanoseconds since 1970 to a time.
-fn time(nanos: i64) -> SystemTime {
-    let distance = Duration::from_nanos(nanos.unsigned_abs());
-    match nanos < 0 {
-        true => SystemTime::UNIX_EPOCH - distance,
-        false => SystemTime::UNIX_EPOCH + distance,
-    }
-}
-
 /// Time after which an unchanged inode is trusted: twice the longest tick of the coarse clock
 /// (`CONFIG_HZ` of 100).
 const CLOCK_TICK: Duration = Duration::from_millis(20);
@@ -167,7 +159,7 @@ mod tests {
     fn an_inode_is_fresh_for_some_ticks_of_the_clock() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let stat = rustix::fs::fstat(file.as_file()).expect("it is open");
-        let changed = time(nanos(stat.st_ctime, stat.st_ctime_nsec));
+        let changed = from_unix_ns(nanos(stat.st_ctime, stat.st_ctime_nsec));
         let after = |millis| changed_recently(&stat, changed + Duration::from_millis(millis));
         assert!(after(0) && after(10));
         assert!(!after(20) && !after(10_000));
@@ -181,7 +173,7 @@ mod tests {
         let nanos = nanos(-2, 5);
         assert_eq!(nanos, -1_999_999_995);
         assert_eq!(
-            time(nanos),
+            from_unix_ns(nanos),
             SystemTime::UNIX_EPOCH - Duration::from_nanos(1_999_999_995)
         );
     }

@@ -5,58 +5,28 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
 
 type Labels = [(&'static str, String); 1];
 
-/// The metrics of all volumes that a process has open.
-#[derive(Debug, Default, Clone)]
-pub(super) struct VolumeFamilies {
-    backup_age: Family<Labels, Gauge>,
-    backup_interval: Family<Labels, Gauge>,
-    garbage_age: Family<Labels, Gauge>,
-    garbage_bytes: Family<Labels, Gauge>,
-    database_errors: Family<Labels, Counter>,
-    upkeep_failures: Family<Labels, Counter>,
+millpond_proto::metrics! {
+    /// The metrics of all volumes that a process has open.
+    pub(super) struct VolumeFamilies {
+        /// Time since the last backup of a volume's database began, or since its format
+        backup_age: Family<Labels, Gauge> = "millpond_volume_backup_age_seconds",
+        /// Intended time between the backups of a volume, or 0 for none
+        backup_interval: Family<Labels, Gauge> = "millpond_volume_backup_interval_seconds",
+        /// Time for which the oldest unused block has waited for its deletion
+        garbage_age: Family<Labels, Gauge> = "millpond_volume_garbage_age_seconds",
+        /// Bytes of unused blocks, at the process that collects them
+        garbage_bytes: Family<Labels, Gauge> = "millpond_volume_garbage_bytes",
+        /// Transactions that failed because of a volume's database
+        database_errors: Family<Labels, Counter> = "millpond_volume_database_errors",
+        /// Failed rounds of garbage collection, compaction and backup
+        upkeep_failures: Family<Labels, Counter> = "millpond_volume_upkeep_failures",
+    }
 }
 
 impl VolumeFamilies {
-    /// Creates the metrics and registers them under `millpond_volume_`.
-    pub(super) fn new(registry: &mut Registry) -> Self {
-        let all = Self::default();
-        registry.register(
-            "millpond_volume_backup_age_seconds",
-            "Time since the last backup of a volume's database began, or since its format",
-            all.backup_age.clone(),
-        );
-        registry.register(
-            "millpond_volume_backup_interval_seconds",
-            "Intended time between the backups of a volume, or 0 for none",
-            all.backup_interval.clone(),
-        );
-        registry.register(
-            "millpond_volume_garbage_age_seconds",
-            "Time for which the oldest unused block has waited for its deletion",
-            all.garbage_age.clone(),
-        );
-        registry.register(
-            "millpond_volume_garbage_bytes",
-            "Bytes of unused blocks, at the process that collects them",
-            all.garbage_bytes.clone(),
-        );
-        registry.register(
-            "millpond_volume_database_errors",
-            "Transactions that failed because of a volume's database",
-            all.database_errors.clone(),
-        );
-        registry.register(
-            "millpond_volume_upkeep_failures",
-            "Failed rounds of garbage collection, compaction and backup",
-            all.upkeep_failures.clone(),
-        );
-        all
-    }
-
     pub(super) fn of(&self, uri: &str) -> VolumeMetrics {
         VolumeMetrics {
             all: self.clone(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::StreamExt;
+use millpond_proto::clock::from_unix_ns;
 use millpond_proto::{ErrorKind, FileVersion};
 use object_store::path::Path;
 use object_store::{Attribute, GetOptions, GetRange, GetResult, ObjectStore};
@@ -59,7 +60,7 @@ impl<S: ObjectStore> BucketReader<S> {
             FileVersion::ETag(e_tag) => options.if_match = Some(e_tag.to_string()),
             FileVersion::Id(_) => options.version = version.store_id().map(str::to_owned),
             FileVersion::Modified(mtime_ns) => {
-                options.if_unmodified_since = Some(time_from_nanos(*mtime_ns).into());
+                options.if_unmodified_since = Some(from_unix_ns(*mtime_ns).into());
             }
             FileVersion::Local { .. } | FileVersion::Inode { .. } => {
                 return Err(UfsError::new(
@@ -161,9 +162,4 @@ pub(super) fn modified_version(mtime: SystemTime) -> FileVersion {
     FileVersion::Modified(since.map_or(0, |since| {
         i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
     }))
-}
-
-/// Converts nanoseconds since 1970 to a time.
-fn time_from_nanos(nanos: i64) -> SystemTime {
-    SystemTime::UNIX_EPOCH + std::time::Duration::from_nanos(nanos.unsigned_abs())
 }

@@ -2,10 +2,10 @@
 //!
 //! Reading it sends no request to any file system, so it also works while a mount hangs or is dead.
 
-use std::ffi::OsString;
 use std::io;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+
+use millpond_proto::mountinfo::{self, MountLine};
 
 /// A mount in the list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,8 +28,18 @@ pub struct MountEntry {
 /// The errors of reading `/proc/self/mountinfo`.
 pub fn mounts() -> io::Result<Vec<MountEntry>> {
     let text = std::fs::read(MOUNTINFO)?;
-    let lines = text.split(|byte| *byte == b'\n');
-    Ok(lines.filter_map(parse_line).collect())
+    Ok(mountinfo::parse(&text).map(entry_of).collect())
+}
+
+fn entry_of(line: MountLine) -> MountEntry {
+    let mut options = line.options.iter();
+    MountEntry {
+        owner: options.find_map(|option| option.strip_prefix("user_id=")?.parse().ok()),
+        device: line.device,
+        mount_point: line.mount_point,
+        fs_type: line.fs_type,
+        source: line.source,
+    }
 }
 
 /// Returns the mount at exactly `dir` (an absolute path without symbolic links), the topmost if
@@ -67,69 +77,16 @@ pub fn locate(dir: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Parses a line such as `36 35 98:0 /root /mount/point rw,noatime shared:1 - fuse.millpond source
-/// rw`.
-fn parse_line(line: &[u8]) -> Option<MountEntry> {
-    let mut fields = line.split(|byte| *byte == b' ');
-    let device = std::str::from_utf8(fields.nth(2)?).ok()?;
-    let (major, minor) = device.split_once(':')?;
-    let mount_point = unescape(fields.nth(1)?);
-    // A varying number of optional fields comes before the separator "-" (proc(5)).
-    let mut rest = fields.skip_while(|field| *field != b"-").skip(1);
-    let text = |field| String::from_utf8_lossy(&unescape(field)).into_owned();
-    Some(MountEntry {
-        device: (major.parse().ok()?, minor.parse().ok()?),
-        mount_point: PathBuf::from(OsString::from_vec(mount_point)),
-        fs_type: text(rest.next()?),
-        source: text(rest.next()?),
-        owner: rest.next().and_then(|options| owner_in(&text(options))),
-    })
-}
-
-/// Decodes a field, in which spaces, tabs, newlines and backslashes are written as `\` and three
-/// octal digits.
-fn unescape(field: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(field.len());
-    let mut at = 0;
-    while let Some(byte) = field.get(at) {
-        let octal = field
-            .get(at + 1..at + 4)
-            .filter(|_| *byte == b'\\')
-            .and_then(octal);
-        match octal {
-            Some(value) => {
-                out.push(value);
-                at += 4;
-            }
-            None => {
-                out.push(*byte);
-                at += 1;
-            }
-        }
-    }
-    out
-}
-
-/// Parses octal digits; `None` if there are others or the value exceeds a byte.
-fn octal(digits: &[u8]) -> Option<u8> {
-    digits.iter().try_fold(0u8, |value, digit| {
-        let digit = digit.checked_sub(b'0').filter(|digit| *digit < 8)?;
-        value.checked_mul(8)?.checked_add(digit)
-    })
-}
-
 /// The kernel's list of mounts.
 const MOUNTINFO: &str = "/proc/self/mountinfo";
-
-/// Returns the user in the `options` of a FUSE file system.
-fn owner_in(options: &str) -> Option<u32> {
-    let mut options = options.split(',');
-    options.find_map(|option| option.strip_prefix("user_id=")?.parse().ok())
-}
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse_line(line: &[u8]) -> Option<MountEntry> {
+        mountinfo::parse(line).map(entry_of).next()
+    }
 
     #[test]
     fn a_line_is_parsed_with_and_without_optional_fields() {

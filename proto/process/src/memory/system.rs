@@ -6,6 +6,8 @@
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
+use millpond_proto::mountinfo::{self, MountLine};
+
 /// The host and the control groups that contain this process.
 #[derive(Debug, Clone)]
 pub struct SystemMemory {
@@ -52,10 +54,12 @@ impl SystemMemory {
 
     /// Finds the control groups as the files below `root` describe them.
     fn below(root: &Path) -> Self {
-        let mounts = read_to_string(root.join("proc/self/mountinfo")).unwrap_or_default();
+        let mounts = std::fs::read(root.join("proc/self/mountinfo")).unwrap_or_default();
         Self {
             root: root.to_owned(),
-            hierarchies: mounts.lines().filter_map(CgroupTree::parse).collect(),
+            hierarchies: mountinfo::parse(&mounts)
+                .filter_map(CgroupTree::of)
+                .collect(),
         }
     }
 
@@ -91,20 +95,17 @@ impl SystemMemory {
 }
 
 impl CgroupTree {
-    /// Parses a line of `/proc/self/mountinfo`. Returns `None` if it is not a hierarchy that can limit memory.
-    fn parse(line: &str) -> Option<Self> {
-        let (mount, kind) = line.split_once(" - ")?;
-        let mut kind = kind.split(' ');
-        let version = match (kind.next()?, kind.nth(1)?) {
-            ("cgroup2", _) => CgroupVersion::V2,
-            ("cgroup", options) if options.split(',').any(|it| it == "memory") => CgroupVersion::V1,
+    /// Returns `None` if `mount` is not a hierarchy that can limit memory.
+    fn of(mount: MountLine) -> Option<Self> {
+        let version = match &*mount.fs_type {
+            "cgroup2" => CgroupVersion::V2,
+            "cgroup" if mount.options.iter().any(|it| it == "memory") => CgroupVersion::V1,
             _ => return None,
         };
-        let mut mount = mount.split(' ').skip(3);
         Some(Self {
             version,
-            root_group: mount.next()?.into(),
-            mount: mount.next()?.into(),
+            root_group: mount.root,
+            mount: mount.mount_point,
         })
     }
 

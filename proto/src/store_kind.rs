@@ -1,0 +1,57 @@
+//! The kinds of stores, as their URIs tell them.
+
+/// The text before the URI of a store, in the URI of the formatted volume in it.
+pub const VOLUME_PREFIX: &str = "volume+";
+
+/// A kind of store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreKind {
+    /// A formatted volume, in any other kind of store.
+    Volume,
+    /// A local directory, or an erasure-coded set of them.
+    OwnDisks,
+    /// The memory of one process.
+    Memory,
+    /// A web server.
+    Web,
+    /// The Hugging Face Hub.
+    Hub,
+    /// A bucket, or a URI that the drivers will refuse.
+    Other,
+}
+
+impl StoreKind {
+    /// Returns the kind of the store at `uri`, whose scheme is in lower case.
+    pub fn of(uri: &str) -> Self {
+        match uri.split_once(':').map(|(scheme, _)| scheme) {
+            _ if uri.starts_with(VOLUME_PREFIX) => Self::Volume,
+            Some("file" | "ec") => Self::OwnDisks,
+            Some("memory") => Self::Memory,
+            Some("http" | "https") => Self::Web,
+            Some("hf") => Self::Hub,
+            _ => Self::Other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_outermost_scheme_counts() {
+        for (uri, kind) in [
+            ("volume+file:///srv", StoreKind::Volume),
+            ("volume+/srv", StoreKind::Volume),
+            ("file:///volume+a", StoreKind::OwnDisks),
+            ("ec://pond", StoreKind::OwnDisks),
+            ("memory://a", StoreKind::Memory),
+            ("https://host/a", StoreKind::Web),
+            ("hf://models", StoreKind::Hub),
+            ("s3+http://host/bucket", StoreKind::Other),
+            ("", StoreKind::Other),
+        ] {
+            assert_eq!(StoreKind::of(uri), kind, "{uri}");
+        }
+    }
+}
