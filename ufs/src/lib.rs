@@ -9,6 +9,7 @@
 //! | [`mod@open`] | [`open()`]: creates a driver with its layers from a URI and options |
 //! | [`ufs`] | the [`Ufs`] trait, [`read_to_bytes`], [`probe`] |
 //! | [`mod@write`] | types for writing: conditions, attributes, uploads in parts, abilities |
+//! | [`parts`] | the layout of uploads, and the sender of their parts |
 //! | [`inodes`] | further calls of formatted volumes: patches, holds, files by number |
 //! | [`metadata`] | [`EntryKind`], [`Metadata`], [`UfsEntry`], [`NamePage`] |
 //! | [`error`] | [`UfsError`]: the failed operation, its cause and the remedy |
@@ -86,6 +87,7 @@ mod object;
 pub mod object_call;
 pub mod open;
 pub mod options;
+pub mod parts;
 mod redact;
 pub mod remote;
 pub mod shared_upload;

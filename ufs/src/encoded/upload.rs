@@ -10,7 +10,6 @@ use std::{fmt, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use tokio::sync::Mutex;
 
@@ -19,6 +18,7 @@ use super::etag;
 use super::spool::PartSpool;
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
+use crate::parts::send_parts;
 use crate::write::{Condition, PartRules, Upload};
 
 /// The latest bytes of the file that are not encoded yet, so that their parts can be sent again.
@@ -182,10 +182,7 @@ impl Upload for EncodedUpload {
             while self.send_next(true).await? {}
             Ok::<(), UfsError>(())
         };
-        stream::iter(0..PARALLEL_PARTS)
-            .map(Ok)
-            .try_for_each_concurrent(None, sender)
-            .await?;
+        send_parts(0..PARALLEL_PARTS, PARALLEL_PARTS, sender).await?;
         let sent = self.sent.load(Ordering::Relaxed);
         if self.state.lock().await.as_ref().map(|state| state.next.1) != Some(sent) {
             return Err(self.must_restart());

@@ -1,7 +1,8 @@
 //! Writes of encoded files, and the copies and renames of files that are bound to their names or paths.
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 
 use super::binding::Binding;
@@ -12,6 +13,7 @@ use super::{EncodedUfs, etag};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{EntryKind, Metadata};
 use crate::object_call::{ObjectCall, ObjectInfo};
+use crate::parts::{abort_on_error, equal_parts, send_parts};
 use crate::ufs::{Ufs as _, read_to_bytes};
 use crate::write::{Attributes, Condition, RenameMode, Upload};
 
@@ -114,31 +116,20 @@ impl EncodedUfs {
             tags => tags?.try_into()?,
         };
         attributes.headers = Some(Box::new(headers));
-        let read =
-            |start: u64| read_to_bytes(self, from, &version, start..size.min(start + SLICE as u64));
+        let read = |range| read_to_bytes(self, from, &version, range);
         if size <= SLICE as u64 {
-            return self
-                .put_encoded(to, read(0).await?, &attributes, condition)
-                .await;
+            let data = read(0..size).await?;
+            return self.put_encoded(to, data, &attributes, condition).await;
         }
         let upload = &self.upload_encoded(to, &attributes).await?;
+        let send = |(number, range): (u32, Range<u64>)| async move {
+            upload.part(number, range.start, read(range).await?).await
+        };
         let copied = async {
-            let starts = stream::iter((0..).zip((0..size).step_by(SLICE))).map(Ok);
-            let copy = |(number, start)| async move {
-                upload.part(number, start, read(start).await?).await
-            };
-            starts
-                .try_for_each_concurrent(PARALLEL_SLICES, copy)
-                .await?;
+            send_parts(equal_parts(size, SLICE as u64), PARALLEL_SLICES, send).await?;
             upload.complete(size, condition).await
         };
-        let copied = copied.await;
-        if copied.is_err()
-            && let Err(error) = upload.abort().await
-        {
-            tracing::warn!(%error, "an unfinished upload could not be aborted");
-        }
-        copied
+        abort_on_error(upload, to, copied.await).await
     }
 
     /// Moves `file`, which is at `from`, to `to` by rewriting it.

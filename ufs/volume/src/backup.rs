@@ -6,20 +6,23 @@ mod dump;
 mod restore;
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
+use millpond_proto::clock::from_unix_ns;
 use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::parts::{abort_on_error, equal_parts, send_parts};
 use millpond_ufs::{Condition, Ufs, UfsError, UfsOp, Upload};
 use serde::Serialize;
 
 use crate::Volume;
 use crate::blocks::private;
-use crate::database::{Access, blocking, nanos, unpack_time};
-use crate::extents::{len, split};
+use crate::database::{Access, blocking, nanos};
+use crate::extents::len;
 use crate::failure::{Failure, Result};
 use crate::ownership::history;
 use dump::in_temporary_file;
@@ -148,11 +151,7 @@ async fn make(volume: &Volume) -> Result<Backup> {
     }
     let upload = store.upload(&path, &private(0o600)).await?;
     let sent = send(volume, dump, &*upload).await;
-    if sent.is_err() {
-        // The first error says more.
-        let _ = upload.abort().await;
-    }
-    let bytes = sent?;
+    let bytes = abort_on_error(&*upload, &path, sent).await?;
     store.sync(&path).await?;
     let noted = database.transact(Access::Housekeeping, move |tx| {
         tx.run(
@@ -172,27 +171,21 @@ async fn make(volume: &Volume) -> Result<Backup> {
 }
 
 async fn send(volume: &Volume, dump: File, upload: &dyn Upload) -> Result<u64> {
-    let (size, dump) = (
-        dump.metadata().map_err(in_temporary_file)?.len(),
-        Arc::new(dump),
-    );
+    let size = dump.metadata().map_err(in_temporary_file)?.len();
     let most_parts = u64::from(volume.blocks.ufs.abilities().parts.count);
-    for (number, range) in (0..).zip(split(
-        0..size,
-        size.div_ceil(most_parts).next_multiple_of(PART),
-    )) {
-        let (dump, start, mut data) = (
-            Arc::clone(&dump),
-            range.start,
-            vec![0; len(&range) as usize],
-        );
+    let parts = equal_parts(size, size.div_ceil(most_parts).next_multiple_of(PART));
+    let dump = &Arc::new(dump);
+    let send = |(number, range): (u32, Range<u64>)| async move {
+        let (dump, start) = (Arc::clone(dump), range.start);
         let data = blocking(move || {
+            let mut data = vec![0; len(&range) as usize];
             dump.read_exact_at(&mut data, start)
                 .map_err(in_temporary_file)?;
             Ok(data)
         });
-        upload.part(number, start, data.await?.into()).await?;
-    }
+        Ok::<_, Failure>(upload.part(number, start, data.await?.into()).await?)
+    };
+    send_parts(parts, 1, send).await?;
     volume.check_ownership().await?;
     Ok(upload.complete(size, &Condition::Any).await?.size)
 }
@@ -211,7 +204,7 @@ async fn names(store: &dyn Ufs) -> Result<Vec<String>> {
 
 /// Returns the name of the backup that has `begun` then.
 fn name_of(begun: i64) -> String {
-    let time = humantime::format_rfc3339_micros(unpack_time(begun));
+    let time = humantime::format_rfc3339_micros(from_unix_ns(begun));
     time.to_string().replace(':', "-") + SUFFIX
 }
 

@@ -288,11 +288,3 @@ pub(crate) fn pack_time(time: SystemTime) -> i64 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH);
     since.map_or_else(|before| -nanos(before.duration()), nanos)
 }
-
-pub(crate) fn unpack_time(time: i64) -> SystemTime {
-    let distance = Duration::from_nanos(time.unsigned_abs());
-    match time < 0 {
-        true => SystemTime::UNIX_EPOCH - distance,
-        false => SystemTime::UNIX_EPOCH + distance,
-    }
-}

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use millpond_proto::clock::from_unix_ns;
 use millpond_proto::{FileVersion, Refusal, SpecialFile};
 use millpond_ufs::digest::DIGEST;
 use millpond_ufs::object_call::ObjectHeaders;
 use millpond_ufs::{AttributeChange, Attributes, EntryKind, Metadata};
 
-use crate::database::{FromRow, Row, Transaction, pack_time, unpack_time};
+use crate::database::{FromRow, Row, Transaction, pack_time};
 use crate::failure::{Failure, Result};
 
 /// Number of the root directory.
@@ -258,8 +259,8 @@ impl Inode {
             mode: Some(self.mode),
             uid: Some(self.uid),
             gid: Some(self.gid),
-            mtime: Some(unpack_time(self.mtime)),
-            atime: Some(unpack_time(self.atime)),
+            mtime: Some(from_unix_ns(self.mtime)),
+            atime: Some(from_unix_ns(self.atime)),
             xattrs: BTreeMap::from_iter(xattrs),
             ..Attributes::default()
         })
@@ -316,9 +317,9 @@ impl Inode {
             kind: self.kind,
             size: self.size,
             version: Some(self.version()),
-            mtime: Some(unpack_time(self.mtime)),
-            atime: Some(unpack_time(self.atime)),
-            ctime: Some(unpack_time(self.ctime)),
+            mtime: Some(from_unix_ns(self.mtime)),
+            atime: Some(from_unix_ns(self.atime)),
+            ctime: Some(from_unix_ns(self.ctime)),
             mode: Some(self.mode),
             uid: Some(self.uid),
             gid: Some(self.gid),

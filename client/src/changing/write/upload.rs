@@ -5,7 +5,7 @@
 //! | `plan`, `run` | the requests of one flush: pure; sends them |
 //! | `patch` | sends the written bytes of a file in a volume |
 //! | `early_upload` | the parts of an upload that began while the file was written |
-//! | `parts`, `holes` | how uploads are cut, also for a store that keeps holes: pure |
+//! | `holes` | the parts for a store that keeps holes: pure |
 //! | `direct_upload` | complete files, which are sent without staging |
 //! | `part_upload` | files whose parts are sent by several clients |
 
@@ -13,7 +13,6 @@ mod direct_upload;
 pub(super) mod early_upload;
 mod holes;
 pub(super) mod part_upload;
-pub(super) mod parts;
 mod patch;
 pub(super) mod plan;
 pub(super) mod run;
@@ -67,16 +66,4 @@ pub(super) async fn send_part<S: UploadSource>(
     sent.map_err(ClientError::from)?;
     source.sent(len);
     Ok(())
-}
-
-/// Aborts the upload of `path`, so that the store deletes its parts.
-async fn abort(upload: &dyn Upload, path: &str) {
-    if let Err(error) = upload.abort().await {
-        tracing::warn!(
-            path,
-            upload = upload.id(),
-            error = &error as &dyn std::error::Error,
-            "a failed upload could not be aborted; `millpond gc` removes its parts"
-        );
-    }
 }

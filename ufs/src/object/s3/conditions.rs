@@ -7,6 +7,7 @@ use super::missing_features::MissingFeature;
 use super::writer::S3Writer;
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::{ExtraHeaders, ObjectWriter};
+use crate::parts::abort_on_error;
 use crate::write::{Condition, Upload};
 
 impl S3Writer {
@@ -33,18 +34,11 @@ impl S3Writer {
             upload.part(0, 0, Bytes::from_static(b"x")).await?;
             is_made(upload.complete(1, &never).await)
         };
-        match sent.await {
-            Ok(true) => {
-                self.learn(MissingFeature::UploadConditions);
-                self.delete(op, key).await
-            }
-            Ok(false) => upload.abort().await,
-            Err(error) => {
-                // The first error says more than a failure of the abort.
-                let _ = upload.abort().await;
-                Err(error)
-            }
+        if !abort_on_error(&upload, key, sent.await).await? {
+            return upload.abort().await;
         }
+        self.learn(MissingFeature::UploadConditions);
+        self.delete(op, key).await
     }
 }
 

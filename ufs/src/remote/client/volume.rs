@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::Lock;
 
 use super::{
     PARALLEL_REQUESTS, RemoteAnswer, RemoteCall, RemoteUfs, RemoteUpload, unexpected_answer,
 };
 use crate::inodes::{BlockMap, InodeStore, LockOutcome, Patch, PatchUpload, Patched, VersionHold};
+use crate::parts::send_parts;
 use crate::{Condition, Metadata, UfsError, UfsOp, Upload as _};
 
 #[async_trait]
@@ -113,12 +113,9 @@ impl InodeStore for RemoteUfs {
 impl PatchUpload for RemoteUpload {
     async fn send(&self, ranges: &[Range<u64>], mut data: Bytes) -> Result<(), UfsError> {
         // A volume places parts by their offsets, and ignores their numbers.
-        let parts = stream::iter(ranges.to_vec())
-            .map(|Range { start, end }| self.part(0, start, data.split_to((end - start) as usize)));
-        parts
-            .buffer_unordered(PARALLEL_REQUESTS)
-            .try_collect()
-            .await
+        let send =
+            |Range { start, end }| self.part(0, start, data.split_to((end - start) as usize));
+        send_parts(ranges.to_vec(), PARALLEL_REQUESTS, send).await
     }
 
     async fn apply(&self, patch: Patch, condition: &Condition) -> Result<Patched, UfsError> {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_proto::ErrorKind;
+use millpond_ufs::parts::{equal_parts, send_parts};
 use millpond_ufs::{Attributes, Condition, Metadata, Upload, read_to_bytes};
 use millpond_write_log::Content;
 use tokio::sync::SemaphorePermit;
@@ -101,18 +101,11 @@ impl Shipment<'_> {
             .unwrap_or(size)
             .max(rules.min)
             .max(size.div_ceil(rules.count.into()));
-        let send = |number: u64| async move {
-            let (data, _memory) = self
-                .read(number * len..size.min((number + 1) * len))
-                .await?;
-            Ok::<_, Failure>(upload.part(number as u32, number * len, data).await?)
+        let send = |(number, range): (u32, Range<u64>)| async move {
+            let (data, _memory) = self.read(range.clone()).await?;
+            Ok(upload.part(number, range.start, data).await?)
         };
-        stream::iter(0..size.div_ceil(len))
-            .map(send)
-            .buffer_unordered(PARALLEL_PARTS)
-            .boxed()
-            .try_collect()
-            .await
+        send_parts(equal_parts(size, len), PARALLEL_PARTS, send).await
     }
 
     pub(super) async fn abort_upload(&self) {

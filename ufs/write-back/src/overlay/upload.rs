@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
+use millpond_ufs::parts::send_parts;
 use millpond_ufs::{Attributes, Condition, EntryKind, Metadata, UfsError, UfsOp, Upload};
 use millpond_write_log::{Change, Content, Expected, Layout, LogRefusal, WriteId};
 use tokio::sync::OnceCell;
@@ -334,12 +334,7 @@ impl WriteBackUpload {
                 .map_err(|error| Failure::refused(Refusal::InUse, error.to_string()))?;
             self.send_direct(part.number, part.range.start, data).await
         };
-        stream::iter(writer.sent_parts())
-            .map(send)
-            .buffer_unordered(PARALLEL_PARTS)
-            .boxed()
-            .try_collect::<()>()
-            .await?;
+        send_parts(writer.sent_parts(), PARALLEL_PARTS, send).await?;
         writer.abort().await;
         Ok(())
     }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use millpond_ufs::parts::{FIRST, PartLayout};
+
 use crate::changing::write::recovery::note::NoteLine;
 use crate::changing::write::upload::early_upload::{EarlyUpload, PartToSend, UploadState};
-use crate::changing::write::upload::parts::{FIRST, PartLayout};
 use crate::changing::write::upload::send_part;
 use crate::error::ClientError;
 

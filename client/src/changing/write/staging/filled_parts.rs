@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
+use millpond_ufs::parts::PartLayout;
 use parking_lot::Mutex;
-
-use crate::changing::write::upload::parts::PartLayout;
 
 use super::part_buffers::{FillingBuffer, PartBuffer};
 

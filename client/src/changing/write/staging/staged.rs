@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use millpond_ufs::parts::PartLayout;
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{FallocateFlags, MemfdFlags, SeekFrom, fallocate, memfd_create, seek};
@@ -17,7 +18,6 @@ use rustix::io::{Errno, pread};
 
 use crate::changing::notes::{self, Note, NoteOwner};
 use crate::changing::write::recovery::note::NoteLine;
-use crate::changing::write::upload::parts::PartLayout;
 
 use super::buffer::Buffer;
 use super::direct_io;

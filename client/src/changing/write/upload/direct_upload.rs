@@ -1,12 +1,11 @@
 //! Sends complete files from where they are, without staging them.
 
-use std::ops::Range;
 use std::sync::Arc;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::Refusal;
 use millpond_ufs::digest::{DIGEST, MAX_WHOLE, SPLIT_PART};
-use millpond_ufs::{Attributes, Condition, Metadata, UfsError, Upload};
+use millpond_ufs::parts::{self, PartLayout, abort_on_error, send_parts};
+use millpond_ufs::{Attributes, Condition, Metadata, UfsError};
 
 use crate::attr::Attr;
 use crate::changing::ChangeService;
@@ -16,8 +15,7 @@ use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 
-use super::parts::{self, PartLayout};
-use super::{PARALLEL_PARTS, UploadSource, abort, send_part};
+use super::{PARALLEL_PARTS, UploadSource, send_part};
 
 impl ChangeService {
     /// Replaces the content of the file `path` by `source`, in one step. Long files are sent in parts.
@@ -127,35 +125,20 @@ impl ChangeService {
     ) -> Result<Metadata, S::Error> {
         let upload = target.ufs.upload(&target.below, attributes).await;
         let upload = upload.map_err(store_error::<S>)?;
-        let cut = PartLayout::with_parts_of(part_len, &target.abilities.parts, source.size());
+        let size = source.size();
+        let cut = PartLayout::with_parts_of(part_len, &target.abilities.parts, size);
+        let sending = async {
+            let send = |part| send_part(&self.staging, &*upload, part, source);
+            send_parts((0..).zip(cut.parts(size)), PARALLEL_PARTS, send).await?;
+            source.check().await?;
+            let completed = upload.complete(size, condition).await;
+            completed.map_err(store_error::<S>)
+        };
         let sent = tokio::select! {
-            sent = self.send_parts(&*upload, cut, condition, source) => sent,
+            sent = sending => sent,
             why = source.given_up() => Err(why),
         };
-        if sent.is_err() {
-            abort(&*upload, &target.path).await;
-        }
-        sent
-    }
-
-    /// Sends the parts that `cut` says, several at a time, and completes the upload.
-    async fn send_parts<S: UploadSource>(
-        &self,
-        upload: &dyn Upload,
-        cut: PartLayout,
-        condition: &Condition,
-        source: &S,
-    ) -> Result<Metadata, S::Error> {
-        let size = source.size();
-        let parts: Vec<(u32, Range<u64>)> = (0..).zip(cut.parts(size)).collect();
-        let parts = stream::iter(parts).map(|part| send_part(&self.staging, upload, part, source));
-        parts
-            .buffer_unordered(PARALLEL_PARTS)
-            .try_collect::<()>()
-            .await?;
-        source.check().await?;
-        let completed = upload.complete(size, condition).await;
-        completed.map_err(store_error::<S>)
+        abort_on_error(&*upload, &target.path, sent).await
     }
 }
 

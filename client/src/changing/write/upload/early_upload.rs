@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use millpond_ufs::parts::{PartLayout, UploadPart, abort};
 use millpond_ufs::{Attributes, Upload};
 
 use crate::changing::ChangeService;
@@ -14,9 +15,8 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::tasks::Tasks;
 
-use super::parts::{PartLayout, UploadPart};
 use super::plan::Requests;
-use super::{PARALLEL_PARTS, abort, holes};
+use super::{PARALLEL_PARTS, holes};
 
 /// The state of the early upload of a draft.
 #[derive(Debug, Default)]

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
+use millpond_ufs::parts::{PartLayout, UploadPart};
+
 use crate::changing::write::content::{ByteSource, ContentMap, Stretch};
 
 use super::early_upload::{EarlyUpload, PartState};
-use super::parts::{PartLayout, UploadPart};
 
 /// Most bytes of a part that is sent.
 const LONGEST: u64 = 8 << 20;

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::{Bytes, BytesMut};
+use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::change::is_below;
 use millpond_proto::{ErrorKind, PathChange};
 use millpond_ufs::Upload;
 use millpond_ufs::digest::MAX_WHOLE;
 use millpond_ufs::object_call::ObjectHeaders;
+use millpond_ufs::parts::{abort_on_error, send_parts};
 use millpond_ufs::shared_upload::{SharedUpload, StoredPart, UPLOADS_DIR, UploadPlan};
 use millpond_ufs::uri::is_on_own_disks;
 use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
@@ -22,7 +23,7 @@ use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 
-use super::{PARALLEL_PARTS, UploadSource, abort};
+use super::{PARALLEL_PARTS, UploadSource};
 
 /// An upload in parts that any client of the cluster can continue. Its state is in the store.
 #[derive(Debug)]
@@ -310,24 +311,15 @@ impl<'a> JoinedParts<'a> {
         number: usize,
         service: &ChangeService,
     ) -> Result<(), UfsError> {
-        let (
-            offset,
-            StoredPart {
-                path,
-                version,
-                size,
-                ..
-            },
-        ) = self.parts[number];
-        match upload
-            .copy_part(number as u32, offset, path, version, 0..*size)
-            .await
-        {
-            Err(error) if needs_other_way(&error) && *size <= MAX_WHOLE => {}
+        let (offset, part) = self.parts[number];
+        let (path, version, size) = (&part.path, &part.version, part.size);
+        let copied = upload.copy_part(number as u32, offset, path, version, 0..size);
+        match copied.await {
+            Err(error) if needs_other_way(&error) && size <= MAX_WHOLE => {}
             copied => return copied,
         }
-        let _memory = service.staging.memory_to_send(*size).await;
-        let data = millpond_ufs::read_to_bytes(self.ufs, path, version, 0..*size).await?;
+        let _memory = service.staging.memory_to_send(size).await;
+        let data = millpond_ufs::read_to_bytes(self.ufs, path, version, 0..size).await?;
         upload.part(number as u32, offset, data).await
     }
 
@@ -349,21 +341,12 @@ impl<'a> JoinedParts<'a> {
         };
         let copy = |number| self.add_to(&*upload, number, service);
         let copied = async {
-            let copies = stream::iter(0..self.parts.len()).map(copy);
-            copies
-                .buffer_unordered(parallel)
-                .try_collect::<()>()
-                .await?;
+            send_parts(0..self.parts.len(), parallel, copy).await?;
             upload.complete(self.size, condition).await
         };
-        let error = match copied.await {
-            Ok(metadata) => return Ok(Some(metadata)),
-            Err(error) => error,
-        };
-        abort(&*upload, &target.path).await;
-        match needs_other_way(&error) {
-            true => Ok(None),
-            false => Err(error),
+        match abort_on_error(&*upload, &target.path, copied.await).await {
+            Err(error) if needs_other_way(&error) => Ok(None),
+            copied => copied.map(Some),
         }
     }
 }

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::inodes::{PatchUpload, Patched};
+use millpond_ufs::parts::{FIRST, send_parts};
 use millpond_ufs::{Attributes, Condition};
 use rangemap::RangeSet;
 
@@ -15,7 +15,6 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 
 use super::PARALLEL_PARTS;
-use super::parts::FIRST;
 use super::plan::PatchPlan;
 use super::run::FlushSource;
 
@@ -35,11 +34,8 @@ pub(super) async fn send(
     };
     let upload = upload.as_patch().ok_or_else(refusal)?;
     let _buffers = staging.buffers.begin_upload();
-    stream::iter(batches(&plan.unsent))
-        .map(|ranges| send_batch(staging, upload, ranges, source))
-        .buffer_unordered(PARALLEL_PARTS)
-        .try_collect::<()>()
-        .await?;
+    let send = |ranges| send_batch(staging, upload, ranges, source);
+    send_parts(batches(&plan.unsent), PARALLEL_PARTS, send).await?;
     loop {
         let outdated = match upload.apply(plan.patch.clone(), &condition).await {
             Err(error) if error.kind() == ErrorKind::Stale && source.may_overwrite() => error,

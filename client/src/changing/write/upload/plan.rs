@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use millpond_ufs::inodes::Patch;
+use millpond_ufs::parts::{self, UploadPart};
 use millpond_ufs::{Abilities, AttributeChange, Condition, Upload};
 use rangemap::RangeSet;
 
@@ -14,7 +15,6 @@ use crate::reading::file::FileHandle;
 
 use super::early_upload::EarlyUpload;
 use super::holes;
-use super::parts::{self, UploadPart};
 
 /// One attempt to store a file.
 #[derive(Debug)]

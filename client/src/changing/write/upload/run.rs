@@ -1,7 +1,7 @@
 //! Sends the requests of a [`FlushPlan`].
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_ufs::inodes::Patched;
+use millpond_ufs::parts::{UploadPart, abort_on_error, send_parts};
 use millpond_ufs::{Attributes, Metadata, Upload};
 
 use crate::changing::write::Staging;
@@ -10,9 +10,8 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 
 use super::early_upload::PartState;
-use super::parts::UploadPart;
 use super::plan::{FlushPlan, Requests};
-use super::{PARALLEL_PARTS, UploadSource, abort, patch, send_part};
+use super::{PARALLEL_PARTS, UploadSource, patch, send_part};
 
 /// A file that is being flushed. It hears of each step, since the flush may be cancelled or die.
 pub(crate) trait FlushSource: UploadSource<Error = ClientError> {
@@ -58,10 +57,7 @@ pub(crate) async fn run(
             let upload = target.ufs.upload(&target.below, attributes).await?;
             source.upload_begun(upload.id()).await;
             let sent = complete(staging, target, plan, &*upload, parts, source).await;
-            if sent.is_err() {
-                abort(&*upload, &target.path).await;
-            }
-            sent?
+            abort_on_error(&*upload, &target.path, sent).await?
         }
         Requests::Rest {
             upload,
@@ -88,8 +84,7 @@ async fn complete(
     parts: &[(u32, UploadPart)],
     source: &impl FlushSource,
 ) -> Result<Metadata, ClientError> {
-    let send = |index: usize| async move {
-        let (number, UploadPart { range, copied }) = parts[index].clone();
+    let send = |(number, UploadPart { range, copied })| async move {
         if let Some(base) = plan.base.as_ref().filter(|_| copied) {
             let base = base.source();
             let copied = upload.copy_part(number, range.start, &base.below, &base.version, range);
@@ -101,10 +96,6 @@ async fn complete(
         source.record_part(number, PartState::Sent);
         Ok(())
     };
-    stream::iter(0..parts.len())
-        .map(send)
-        .buffer_unordered(PARALLEL_PARTS)
-        .try_collect::<()>()
-        .await?;
+    send_parts(parts.iter().cloned(), PARALLEL_PARTS, send).await?;
     Ok(upload.complete(plan.size, &plan.condition).await?)
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use millpond_ufs::PartRules;
+use crate::write::PartRules;
 
 /// Length in bytes of the first parts of an upload. Files of less than 39 GiB have only parts of this length.
 pub const FIRST: u64 = 8 << 20;
@@ -23,7 +23,7 @@ const STEP: u64 = 1 << 20;
 
 /// The positions of the parts of an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PartLayout {
+pub struct PartLayout {
     first: u64,
     longest: u64,
     /// Number of parts with the first length.
@@ -37,7 +37,7 @@ pub(crate) struct PartLayout {
 impl PartLayout {
     /// Returns the layout for a file of unknown length: equal parts if the store wants them, otherwise short ones first
     /// and longer ones in the second half.
-    pub(crate) fn for_unknown_size(rules: &PartRules) -> Self {
+    pub fn for_unknown_size(rules: &PartRules) -> Self {
         // The first half of the parts are short, so that they can be sent early. The following ones grow, so that their
         // number stays within the limit.
         let (first, equal) = match rules.equal {
@@ -54,12 +54,12 @@ impl PartLayout {
     }
 
     /// Returns the layout for a file of `size` bytes. All parts are equal, which every store accepts.
-    pub(crate) fn for_size(rules: &PartRules, size: u64) -> Self {
+    pub fn for_size(rules: &PartRules, size: u64) -> Self {
         Self::with_parts_of(FIRST, rules, size)
     }
 
     /// Does the same as [`for_size`](Self::for_size), with parts of `len` bytes if the store allows that.
-    pub(crate) fn with_parts_of(len: u64, rules: &PartRules, size: u64) -> Self {
+    pub fn with_parts_of(len: u64, rules: &PartRules, size: u64) -> Self {
         let least = size.div_ceil(u64::from(rules.count).max(1));
         let first = least.next_multiple_of(STEP).max(len).max(rules.min);
         Self {
@@ -72,7 +72,7 @@ impl PartLayout {
     }
 
     /// Returns the byte range of the part `number`, in a file that extends beyond it.
-    pub(crate) fn part(&self, number: u32) -> Range<u64> {
+    pub fn part(&self, number: u32) -> Range<u64> {
         let number = u64::from(number);
         let mut start = number.min(self.equal).saturating_mul(self.first);
         let Some(later) = number.checked_sub(self.equal) else {
@@ -87,7 +87,7 @@ impl PartLayout {
     }
 
     /// Returns the byte range of the part that has the byte at `offset`; `None` beyond the [end](Self::end).
-    pub(crate) fn part_at(&self, offset: u64) -> Option<Range<u64>> {
+    pub fn part_at(&self, offset: u64) -> Option<Range<u64>> {
         let mut numbers = 0..self.count;
         while !numbers.is_empty() {
             let middle = numbers.start.midpoint(numbers.end);
@@ -101,12 +101,12 @@ impl PartLayout {
     }
 
     /// Returns the end of the last part that the store allows.
-    pub(crate) fn end(&self) -> u64 {
+    pub fn end(&self) -> u64 {
         self.part(self.count.saturating_sub(1)).end
     }
 
     /// Reports whether the store allows a part with this `number`.
-    pub(crate) const fn allows(&self, number: u32) -> bool {
+    pub const fn allows(&self, number: u32) -> bool {
         number < self.count
     }
 
@@ -118,7 +118,7 @@ impl PartLayout {
     }
 
     /// Returns the parts of a file of `size` bytes, in order and without gaps.
-    pub(crate) fn parts(self, size: u64) -> impl Iterator<Item = Range<u64>> {
+    pub fn parts(self, size: u64) -> impl Iterator<Item = Range<u64>> {
         let parts = (0..).map(move |number| self.part(number));
         parts
             .take_while(move |part| part.start < size)
@@ -128,19 +128,16 @@ impl PartLayout {
 
 /// A part of an upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct UploadPart {
-    pub(crate) range: Range<u64>,
+pub struct UploadPart {
+    /// Its bytes within the file.
+    pub range: Range<u64>,
     /// True if the store copies it from the base version.
-    pub(crate) copied: bool,
+    pub copied: bool,
 }
 
 /// Returns the parts of a file of `size` bytes. Parts for which `clean` returns `true` are copied within the store;
 /// adjacent ones become one part, unless the store wants equal parts.
-pub(crate) fn plan(
-    rules: &PartRules,
-    size: u64,
-    clean: impl Fn(&Range<u64>) -> bool,
-) -> Vec<UploadPart> {
+pub fn plan(rules: &PartRules, size: u64, clean: impl Fn(&Range<u64>) -> bool) -> Vec<UploadPart> {
     let longest = match rules.equal {
         true => 0,
         false => LONGEST_COPY.min(rules.max),
