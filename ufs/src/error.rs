@@ -19,7 +19,7 @@ pub(crate) const NO_CREDENTIALS: &str = "no credentials are available";
 pub struct UfsError(Arc<ErrorDetail>);
 
 /// The fields of a [`UfsError`], behind one pointer.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct ErrorDetail {
     kind: ErrorKind,
     refusal: Option<Refusal>,
@@ -195,20 +195,9 @@ impl UfsError {
     }
 
     /// Returns a copy of the error after `change`.
-    fn edit(self, change: impl FnOnce(&mut ErrorDetail)) -> Self {
-        let mut detail = Arc::try_unwrap(self.0).unwrap_or_else(|shared| ErrorDetail {
-            kind: shared.kind,
-            refusal: shared.refusal,
-            op: shared.op,
-            uri: shared.uri.clone(),
-            cause: shared.cause.clone(),
-            tried: shared.tried,
-            is_unsent: shared.is_unsent,
-            hint: shared.hint.clone(),
-            source: shared.source.clone(),
-        });
-        change(&mut detail);
-        Self(Arc::new(detail))
+    fn edit(mut self, change: impl FnOnce(&mut ErrorDetail)) -> Self {
+        change(Arc::make_mut(&mut self.0));
+        self
     }
 }
 

@@ -19,7 +19,7 @@ use super::shard::{Extent, Record};
 use super::staged::Staged;
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
-use crate::object::{SentPart, SentParts};
+use crate::object::SentParts;
 use crate::write::{Condition, UnfinishedUpload, Upload};
 
 /// An upload whose paths are keys.
@@ -56,14 +56,7 @@ impl ErasureUpload {
         written: Result<Extent, Fault>,
     ) -> Result<(), UfsError> {
         let receipt = written.map_err(|fault| self.error(fault))?;
-        self.parts.record(
-            number,
-            SentPart {
-                offset,
-                size: receipt.len,
-                receipt,
-            },
-        );
+        self.parts.record(number, offset, receipt.len, receipt);
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::StreamExt;
 use millpond_proto::ErrorKind;
+use millpond_proto::backoff::{Backoff, jittered};
 use reqwest::header::{AUTHORIZATION, HeaderName, LOCATION};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response};
@@ -95,18 +96,16 @@ impl HttpRequests {
         headers: &[(HeaderName, String)],
     ) -> Result<Response, UfsError> {
         let started = Instant::now();
-        let mut attempt = 0;
+        let mut pauses = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
         loop {
-            // The pause is random, so that clients which met the same failure do not return
-            // together.
-            let pause = FIRST_PAUSE * (1 << attempt.min(MAX_DOUBLINGS));
-            let pause = pause.mul_f64(rand::random_range(0.5..1.0));
+            let has_retries = (pauses.failures() as usize) < self.policy.max_retries;
+            let pause = jittered(pauses.fail(), rand::random());
             let (sent, used) = (tokio::time::Instant::now(), started.elapsed());
             let answer = Box::pin(self.follow_redirects(&method, url, headers)).await;
             let asked = answer.as_ref().ok().and_then(pause_asked_by);
             let pause = pause.max(asked.unwrap_or_default());
-            let is_last = attempt >= self.policy.max_retries
-                || used.saturating_add(pause) >= self.policy.read_retry_time();
+            let is_last =
+                !has_retries || used.saturating_add(pause) >= self.policy.read_retry_time();
             let refused = match &answer {
                 Ok(response) => is_throttled(response.status().as_u16()),
                 Err(error) => error.is_timeout(),
@@ -126,7 +125,6 @@ impl HttpRequests {
                 Ok(_) | Err(_) => {}
             }
             tokio::time::sleep(pause).await;
-            attempt += 1;
         }
     }
 
@@ -254,7 +252,6 @@ impl fmt::Debug for HttpAuth {
 
 /// Most redirects that one request follows.
 const MAX_REDIRECTS: usize = 10;
-/// Pause before the first retry. It doubles with each retry, [`MAX_DOUBLINGS`] times.
+/// Pause before the first retry. It doubles with each retry, up to [`MAX_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// Number of times that the pause between retries doubles.
-const MAX_DOUBLINGS: usize = 4;
+const MAX_PAUSE: Duration = Duration::from_millis(1600);

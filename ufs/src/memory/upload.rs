@@ -1,6 +1,5 @@
 //! Uploads in parts to a memory store.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,7 +11,7 @@ use millpond_proto::{ErrorKind, FileVersion};
 use super::MemoryStore;
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
-use crate::object::{ExtraHeaders, ObjectBackend};
+use crate::object::{ExtraHeaders, ObjectBackend, SentParts};
 use crate::write::{Condition, UnfinishedUpload, Upload};
 
 /// The parts of an upload that was neither completed nor aborted.
@@ -20,7 +19,7 @@ use crate::write::{Condition, UnfinishedUpload, Upload};
 pub(super) struct PendingUpload {
     pub(super) key: String,
     extra: ExtraHeaders,
-    parts: BTreeMap<u32, (u64, Bytes)>,
+    parts: SentParts<Bytes>,
     started: SystemTime,
 }
 
@@ -52,7 +51,7 @@ impl MemoryUpload {
         let pending = PendingUpload {
             key: key.to_owned(),
             extra: extra.clone(),
-            parts: BTreeMap::new(),
+            parts: SentParts::default(),
             started: SystemTime::now(),
         };
         objects.uploads.insert(id.clone(), pending);
@@ -81,10 +80,11 @@ impl Upload for MemoryUpload {
     }
 
     async fn part(&self, number: u32, offset: u64, data: Bytes) -> Result<(), UfsError> {
-        let mut objects = self.store.objects.write();
-        let pending = objects.uploads.get_mut(&self.id);
-        let pending = pending.ok_or_else(|| self.gone())?;
-        pending.parts.insert(number, (offset, data));
+        let objects = self.store.objects.read();
+        let pending = objects.uploads.get(&self.id).ok_or_else(|| self.gone())?;
+        pending
+            .parts
+            .record(number, offset, data.len() as u64, data);
         Ok(())
     }
 
@@ -119,18 +119,10 @@ impl Upload for MemoryUpload {
         let uri = self.store.uri_of(&self.key);
         objects.check(UfsOp::Upload, &self.key, &uri, condition)?;
         let pending = objects.uploads.get(&self.id).ok_or_else(|| self.gone())?;
+        let parts = pending.parts.complete_list(size);
+        let parts = parts.map_err(|cause| self.error(ErrorKind::Invalid, &cause))?;
         let mut data = BytesMut::new();
-        for (index, (number, (offset, part))) in (0_u32..).zip(&pending.parts) {
-            if *number != index || *offset != data.len() as u64 {
-                let cause = format!("part {number} does not follow the one before");
-                return Err(self.error(ErrorKind::Invalid, &cause));
-            }
-            data.extend_from_slice(part);
-        }
-        if data.len() as u64 != size {
-            let cause = format!("the parts have {} bytes, not {size}", data.len());
-            return Err(self.error(ErrorKind::Invalid, &cause));
-        }
+        data.extend(parts.into_iter().map(|part| part.receipt));
         let extra = pending.extra.clone();
         objects.uploads.remove(&self.id);
         let meta = objects

@@ -17,7 +17,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
+use time::format_description::well_known::{Rfc2822, Rfc3339};
 
 use crate::error::{UfsError, UfsOp, chain};
 use crate::layer::last_send_time;
@@ -27,6 +27,7 @@ use crate::object::credentials::CredentialError;
 use crate::object::failure::Failures;
 use crate::object::refusal_text::RefusalText;
 use crate::object::retry::{RetryBackoff, RetryVerdict, retry_verdict};
+use crate::object::xml;
 use crate::options::RetryPolicy;
 
 /// Sends signed requests to one bucket or container.
@@ -128,6 +129,11 @@ impl StoreAnswer {
         self.headers.get(name)?.to_str().ok()
     }
 
+    /// Returns the text of the element `tag` in the body.
+    pub(super) fn xml_text(&self, tag: &'static str) -> Option<String> {
+        xml::text(std::str::from_utf8(&self.body).ok()?, tag)
+    }
+
     /// Returns the version of the object from its ETag.
     pub(super) fn version(&self) -> Option<FileVersion> {
         self.header("etag").map(etag_version)
@@ -211,6 +217,28 @@ impl SignedClient {
         object.ok_or_else(broken)
     }
 
+    /// Returns the object of `size` bytes that was written at `key`, with the version in `answer`.
+    /// S3 tells it in the body after a copy or an upload in parts.
+    pub(super) fn written_object(
+        &self,
+        op: UfsOp,
+        key: &str,
+        size: u64,
+        answer: &StoreAnswer,
+    ) -> Result<ObjectMeta, UfsError> {
+        let listed = || answer.xml_text("ETag").map(|e_tag| etag_version(&e_tag));
+        let version = answer.version().or_else(listed);
+        let version = version.ok_or_else(|| self.broken_answer(op, key, "it has no ETag"))?;
+        let modified = answer.xml_text("LastModified");
+        let modified = modified.and_then(|text| OffsetDateTime::parse(&text, &Rfc3339).ok());
+        Ok(ObjectMeta {
+            key: key.to_owned(),
+            size,
+            version: Some(version),
+            mtime: modified.map(SystemTime::from).or_else(|| answer.modified()),
+        })
+    }
+
     /// Creates the error of a successful response without required data.
     pub(super) fn broken_answer(&self, op: UfsOp, key: &str, cause: &str) -> UfsError {
         let cause = format!("the answer of the store is broken: {cause}");
@@ -269,6 +297,11 @@ impl SignedClient {
                 maybe_done,
             });
         }
+    }
+
+    /// Does the same as [`send`](Self::send), for callers that treat all failures alike.
+    pub(super) async fn ask(&self, request: &StoreRequest<'_>) -> Result<StoreAnswer, UfsError> {
+        self.send(request).await.map_err(|refused| refused.error)
     }
 
     /// Returns the time of the last attempt of `request`.
@@ -404,7 +437,7 @@ pub(super) fn encode_key(key: &str) -> String {
 }
 
 /// Characters that signatures of version 4 require to be encoded.
-pub(super) const STRICT: AsciiSet = NON_ALPHANUMERIC
+const STRICT: AsciiSet = NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')

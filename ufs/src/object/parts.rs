@@ -24,7 +24,12 @@ impl<T> Default for SentParts<T> {
 
 impl<T: Clone> SentParts<T> {
     /// Adds the part `number`, or replaces an earlier one.
-    pub(crate) fn record(&self, number: u32, part: SentPart<T>) {
+    pub(crate) fn record(&self, number: u32, offset: u64, size: u64, receipt: T) {
+        let part = SentPart {
+            offset,
+            size,
+            receipt,
+        };
         self.0.lock().insert(number, part);
     }
 
@@ -52,17 +57,12 @@ mod tests {
     #[test]
     fn only_parts_without_a_gap_complete_an_upload() {
         let parts = SentParts::default();
-        let part = |offset, size| SentPart {
-            offset,
-            size,
-            receipt: offset,
-        };
         assert!(parts.complete_list(0).unwrap().is_empty());
-        parts.record(1, part(10, 5));
+        parts.record(1, 10, 5, 10);
         assert!(parts.complete_list(5).is_err());
-        parts.record(0, part(0, 9));
+        parts.record(0, 0, 9, 0);
         assert!(parts.complete_list(14).is_err());
-        parts.record(0, part(0, 10));
+        parts.record(0, 0, 10, 0);
         let whole = parts.complete_list(15).unwrap();
         assert_eq!(
             whole.iter().map(|part| part.receipt).collect::<Vec<_>>(),

@@ -16,7 +16,7 @@ impl SignedClient {
         &self,
         request: StoreRequest<'_>,
     ) -> Result<ObjectTags, UfsError> {
-        let answer = self.send(&request).await.map_err(|refused| refused.error)?;
+        let answer = self.ask(&request).await?;
         Ok(from_document(&String::from_utf8_lossy(&answer.body)))
     }
 
@@ -35,10 +35,8 @@ impl SignedClient {
                 &BASE64_STANDARD.encode(Md5::digest(&document)),
             )
             .body(document.into());
-        self.send(&request)
-            .await
-            .map(drop)
-            .map_err(|refused| refused.error)
+        self.ask(&request).await?;
+        Ok(())
     }
 }
 

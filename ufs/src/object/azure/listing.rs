@@ -46,10 +46,7 @@ pub(super) async fn list_blobs(
     } else if !query.after.is_empty() {
         request = request.query("startFrom", format!("{below}{}", query.after));
     }
-    let answer = client
-        .send(&request)
-        .await
-        .map_err(|refused| refused.error)?;
+    let answer = client.ask(&request).await?;
     let document = String::from_utf8_lossy(&answer.body);
     let broken = || client.broken_answer(UfsOp::List, below, "it is no listing");
     let page = xml::elements(&document, &["EnumerationResults"])

@@ -96,7 +96,7 @@ impl AzureUpload {
         let request = with_extra(request, &self.extra);
         let request = writer.with_condition(request, condition)?;
         let refused = match writer.client.send(&request).await {
-            Ok(answer) => return writer.written_object(op, key, size, &answer),
+            Ok(answer) => return writer.client.written_object(op, key, size, &answer),
             Err(refused) => refused,
         };
         if refused.maybe_done
@@ -178,12 +178,7 @@ impl Upload for AzureUpload {
             sent = self.send_block(&self.hidden_key(), &name, &sum, data).await;
         }
         sent.map_err(|refused| refused.error)?;
-        let part = SentPart {
-            offset,
-            size,
-            receipt: name,
-        };
-        self.parts.record(number, part);
+        self.parts.record(number, offset, size, name);
         Ok(())
     }
 

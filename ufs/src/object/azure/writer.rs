@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use md5::{Digest, Md5};
+use millpond_proto::backoff::Backoff;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use object_store::azure::{AzureCredential, AzureCredentialProvider};
 use reqwest::Method;
@@ -103,6 +104,18 @@ impl AzureWriter {
         self.client.send(&request).await
     }
 
+    /// Sends `request`, which deletes a blob.
+    async fn send_delete(&self, request: StoreRequest<'_>) -> Result<StoreAnswer, FailedRequest> {
+        match self.send(request.clone()).await {
+            // Snapshots belong to the blob, and cannot be kept without it.
+            Err(refused) if refused.code == "SnapshotsPresent" => {
+                let request = request.header("x-ms-delete-snapshots", "include");
+                self.send(request).await
+            }
+            removed => removed,
+        }
+    }
+
     /// Requests the headers of the blob at `key`. Returns `None` if there is no blob.
     async fn head(&self, op: UfsOp, key: &str) -> Result<Option<StoreAnswer>, UfsError> {
         match self.send(StoreRequest::new(Method::HEAD, op, key)).await {
@@ -134,25 +147,6 @@ impl AzureWriter {
         Ok((object, extra))
     }
 
-    /// Returns the blob of `size` bytes that was written at `key`, with the version in `answer`.
-    pub(super) fn written_object(
-        &self,
-        op: UfsOp,
-        key: &str,
-        size: u64,
-        answer: &StoreAnswer,
-    ) -> Result<ObjectMeta, UfsError> {
-        let version = answer.version();
-        let version =
-            version.ok_or_else(|| self.client.broken_answer(op, key, "it has no ETag"))?;
-        Ok(ObjectMeta {
-            key: key.to_owned(),
-            size,
-            version: Some(version),
-            mtime: answer.modified(),
-        })
-    }
-
     /// Replaces the user metadata of `blob` by that of `extra`.
     async fn set_user_metadata(
         &self,
@@ -167,7 +161,9 @@ impl AzureWriter {
         let request = StoreRequest::new(Method::PUT, op, &blob.key).query("comp", "metadata");
         let request = self.with_condition(with_user_headers(request, extra), &condition)?;
         match self.client.send(&request).await {
-            Ok(answer) => self.written_object(op, &blob.key, blob.size, &answer),
+            Ok(answer) => self
+                .client
+                .written_object(op, &blob.key, blob.size, &answer),
             Err(refused) => Err(self.explain_refusal(refused, op, &blob.key, &condition)),
         }
     }
@@ -197,10 +193,9 @@ impl AzureWriter {
         key: &str,
         id: Option<&str>,
     ) -> Result<ObjectMeta, UfsError> {
-        let mut pause = FIRST_LOOK;
+        let mut pauses = Backoff::new(FIRST_LOOK, LAST_LOOK);
         loop {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LAST_LOOK);
+            tokio::time::sleep(pauses.fail()).await;
             let answer = self.head(op, key).await?;
             let answer = answer.filter(|answer| answer.header("x-ms-copy-id") == id);
             let answer = answer.ok_or_else(|| {
@@ -304,7 +299,7 @@ impl ObjectWriter for AzureWriter {
         }
         let request = self.with_condition(request, condition)?;
         let refused = match self.client.send(&request).await {
-            Ok(answer) => return self.written_object(op, key, size, &answer),
+            Ok(answer) => return self.client.written_object(op, key, size, &answer),
             Err(refused) => refused,
         };
         if refused.maybe_done
@@ -314,7 +309,7 @@ impl ObjectWriter for AzureWriter {
         {
             // The condition failed because of the blob that an earlier attempt has written. The MD5
             // identifies it.
-            return self.written_object(op, key, size, &answer);
+            return self.client.written_object(op, key, size, &answer);
         }
         if let Some(directory) = directory
             && refused.status == 409
@@ -323,23 +318,15 @@ impl ObjectWriter for AzureWriter {
             // A real directory exists already. Only its metadata is replaced.
             let request = StoreRequest::new(Method::PUT, op, directory).query("comp", "metadata");
             let request = with_user_headers(request, extra).header(FOLDER, "true");
-            let answer = self.client.send(&request).await;
-            return self.written_object(op, key, 0, &answer.map_err(|refused| refused.error)?);
+            let answer = self.client.ask(&request).await?;
+            return self.client.written_object(op, key, 0, &answer);
         }
         Err(self.explain_refusal(refused, op, key, condition))
     }
 
     async fn delete(&self, op: UfsOp, key: &str) -> Result<(), UfsError> {
-        let request = || StoreRequest::new(Method::DELETE, op, key);
-        let removed = match self.send(request()).await {
-            // Snapshots belong to the blob, and cannot be kept without it.
-            Err(refused) if refused.code == "SnapshotsPresent" => {
-                let request = request().header("x-ms-delete-snapshots", "include");
-                self.send(request).await
-            }
-            removed => removed,
-        };
-        match removed {
+        let request = StoreRequest::new(Method::DELETE, op, key);
+        match self.send_delete(request).await {
             Ok(_) => Ok(()),
             Err(refused) if refused.status == 404 && refused.code != "ContainerNotFound" => Ok(()),
             Err(refused) => Err(refused.error),
@@ -349,14 +336,8 @@ impl ObjectWriter for AzureWriter {
     async fn delete_if(&self, key: &str, version: &FileVersion) -> Result<bool, UfsError> {
         let (op, condition) = (UfsOp::Remove, Condition::Version(version.clone()));
         let request =
-            || self.with_condition(StoreRequest::new(Method::DELETE, op, key), &condition);
-        let removed = match self.send(request()?).await {
-            Err(refused) if refused.code == "SnapshotsPresent" => {
-                self.send(request()?.header("x-ms-delete-snapshots", "include"))
-                    .await
-            }
-            removed => removed,
-        };
+            self.with_condition(StoreRequest::new(Method::DELETE, op, key), &condition)?;
+        let removed = self.send_delete(request).await;
         removed
             .map(|_| true)
             .map_err(|refused| self.explain_refusal(refused, op, key, &condition))
@@ -392,7 +373,7 @@ impl ObjectWriter for AzureWriter {
                 self.wait_for_copy(op, key, answer.header("x-ms-copy-id"))
                     .await?
             }
-            Ok(answer) => self.written_object(op, key, from.size, &answer)?,
+            Ok(answer) => self.client.written_object(op, key, from.size, &answer)?,
             Err(refused) if refused.code == "SourceConditionNotMet" => {
                 let uri = self.client.uri_of(&from.key);
                 let cause = "the blob to copy was replaced";

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::request::Builder;
 use http::{Method, Request, Response};
 use millpond_proto::ErrorKind;
+use millpond_proto::backoff::Backoff;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -45,7 +46,7 @@ impl TokenClient {
 
     /// Gets credentials from `source`, with retries while it is unavailable.
     pub(crate) async fn issue<I: Identity>(&self, source: &CredentialSource<I>) -> Issued<I::Key> {
-        let mut retries = 0;
+        let mut pauses = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
         loop {
             self.history.lock().failure = None;
             let mut error = match source.identity.issue(self).await {
@@ -59,19 +60,18 @@ impl TokenClient {
             }
             // A metadata service that has never been reached is taken not to exist.
             let is_machine = is_expected || source.issuer == Issuer::Machine;
-            if is_machine && retries > 0 && !self.has_connected() {
+            if is_machine && pauses.failures() > 0 && !self.has_connected() {
                 error.kind = ErrorKind::Denied;
             }
-            if error.kind == ErrorKind::Denied || retries == MAX_RETRIES {
+            if error.kind == ErrorKind::Denied || pauses.failures() == MAX_RETRIES {
                 let words: Vec<_> = error.cause.split_whitespace().collect();
                 error.cause = format!("{}: {}", source.name, words.join(" "));
                 return Err(error);
             }
             // The pods of a job that were throttled together must not return together.
-            let pause = (FIRST_PAUSE * 2_u32.pow(retries)).mul_f64(rand::random_range(0.6..1.0));
+            let pause = pauses.fail().mul_f64(rand::random_range(0.6..1.0));
             let asked = self.history.lock().pause.take().unwrap_or_default();
             tokio::time::sleep(asked.clamp(pause, MAX_PAUSE)).await;
-            retries += 1;
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use futures::{StreamExt, TryStreamExt};
 use millpond_proto::{ErrorKind, FileVersion};
 use reqwest::Method;
 
@@ -12,6 +11,7 @@ use super::writer::{S3Writer, copy_source};
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::{ExtraHeaders, ObjectMeta};
 use crate::object::client::StoreRequest;
+use crate::parts::{abort_on_error, equal_parts, send_parts};
 use crate::write::{Condition, PartRules, Upload};
 
 impl S3Writer {
@@ -78,7 +78,7 @@ impl S3Writer {
             sent = self.client.send(&plain).await;
         }
         let refused = match sent {
-            Ok(answer) => return self.written_object(op, key, from.size, &answer),
+            Ok(answer) => return self.client.written_object(op, key, from.size, &answer),
             Err(refused) => refused,
         };
         if *condition != Condition::Any {
@@ -159,48 +159,33 @@ impl S3Writer {
             true => (COPIED, COPIES_AT_ONCE),
             false => (SENT, SENT_AT_ONCE),
         };
-        let upload = match by_store {
+        let upload = &match by_store {
             // MinIO cannot copy parts into an upload with checksums. They are not needed, since no
             // bytes are sent from here.
             true => self.begin_plain(op, key, extra).await?,
             false => self.begin(op, key, extra).await?,
         };
         let part = (from.size.div_ceil(u64::from(PartRules::S3.count))).max(least);
-        let parts = (0..from.size.div_ceil(part)).map(|index| {
-            let start = index * part;
-            let range = start..from.size.min(start + part);
-            let upload = &upload;
-            async move {
-                let number = u32::try_from(index).unwrap_or(u32::MAX);
-                if by_store {
-                    let copy = upload.copy_part(number, start, &from.key, version, range);
-                    return copy.await;
-                }
-                let data = self.read_range(op, from, range).await?;
-                upload.part(number, start, data).await
+        let send = |(number, range): (u32, Range<u64>)| async move {
+            let start = range.start;
+            if by_store {
+                let copy = upload.copy_part(number, start, &from.key, version, range);
+                return copy.await;
             }
-        });
-        let copied = futures::stream::iter(parts)
-            .buffer_unordered(at_once)
-            .try_collect::<()>();
-        let ended = match copied.await {
-            Ok(()) => upload.complete(from.size, condition).await,
-            Err(error) => Err(error),
+            let data = self.read_range(op, from, range).await?;
+            upload.part(number, start, data).await
         };
-        match ended {
-            Ok(metadata) => Ok(ObjectMeta {
-                key: key.to_owned(),
-                size: metadata.size,
-                version: metadata.version,
-                mtime: metadata.mtime,
-            }),
-            Err(error) => {
-                if let Err(error) = upload.abort().await {
-                    tracing::warn!(%error, "an unfinished upload could not be aborted");
-                }
-                Err(error)
-            }
-        }
+        let copied = async {
+            send_parts(equal_parts(from.size, part), at_once, send).await?;
+            upload.complete(from.size, condition).await
+        };
+        let metadata = abort_on_error(upload, key, copied.await).await?;
+        Ok(ObjectMeta {
+            key: key.to_owned(),
+            size: metadata.size,
+            version: metadata.version,
+            mtime: metadata.mtime,
+        })
     }
 
     /// Reads the bytes `range` of `object` in its version.
@@ -215,8 +200,7 @@ impl S3Writer {
         if let Some(FileVersion::ETag(e_tag)) = &object.version {
             request = request.header("if-match", e_tag);
         }
-        let answer = self.client.send(&request).await;
-        let data = answer.map_err(|refused| refused.error)?.body;
+        let data = self.client.ask(&request).await?.body;
         match data.len() as u64 == range.end - range.start {
             true => Ok(data),
             false => Err(self

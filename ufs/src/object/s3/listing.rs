@@ -37,11 +37,7 @@ impl S3Writer {
         } else if !query.after.is_empty() && !is_directory_bucket {
             request = request.query("start-after", format!("{below}{}", query.after));
         }
-        let answer = self
-            .client
-            .send(&request)
-            .await
-            .map_err(|refused| refused.error)?;
+        let answer = self.client.ask(&request).await?;
         let document = String::from_utf8_lossy(&answer.body);
         let broken = || {
             self.client

@@ -13,7 +13,7 @@ use reqwest::Method;
 
 use super::dialect::Dialect;
 use super::missing_features::{MissingFeature, may_be_unknown};
-use super::writer::{BodyChecksum, S3Writer, encoded_sum, is_same_failure, xml_text};
+use super::writer::{BodyChecksum, S3Writer, encoded_sum, is_same_failure};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter};
@@ -109,7 +109,7 @@ impl S3Writer {
             Ok(answer) => answer,
             Err(refused) => return Ok(Err(refused)),
         };
-        let id = xml_text(&answer, "UploadId");
+        let id = answer.xml_text("UploadId");
         let id = id.ok_or_else(|| self.client.broken_answer(op, key, "it names no upload"))?;
         Ok(Ok(S3Upload {
             writer: self.clone(),
@@ -229,17 +229,12 @@ impl Upload for S3Upload {
         let (request, sum) = self
             .writer
             .with_data(self.part_request(number), data, self.sums);
-        let answer = self.writer.client.send(&request).await;
-        let answer = answer.map_err(|refused| refused.error)?;
+        let answer = self.writer.client.ask(&request).await?;
         let e_tag = answer.header("etag").map(str::to_owned);
         let e_tag =
             e_tag.ok_or_else(|| self.error(ErrorKind::Unavailable, "a part has no ETag"))?;
-        let part = SentPart {
-            offset,
-            size,
-            receipt: PartReceipt { e_tag, sum },
-        };
-        self.parts.record(number, part);
+        let receipt = PartReceipt { e_tag, sum };
+        self.parts.record(number, offset, size, receipt);
         Ok(())
     }
 
@@ -278,16 +273,14 @@ impl Upload for S3Upload {
             }
             Err(refused) => return Err(refused.error),
         };
-        let e_tag = xml_text(&answer, "ETag");
+        let e_tag = answer.xml_text("ETag");
         let e_tag =
             e_tag.ok_or_else(|| self.error(ErrorKind::Unavailable, "a part has no ETag"))?;
-        let sum = xml_text(&answer, "ChecksumCRC32C").filter(|_| self.sums == BodyChecksum::Crc32c);
-        let part = SentPart {
-            offset,
-            size: range.end - range.start,
-            receipt: PartReceipt { e_tag, sum },
-        };
-        self.parts.record(number, part);
+        let sum = answer
+            .xml_text("ChecksumCRC32C")
+            .filter(|_| self.sums == BodyChecksum::Crc32c);
+        let (size, receipt) = (range.end - range.start, PartReceipt { e_tag, sum });
+        self.parts.record(number, offset, size, receipt);
         Ok(())
     }
 
@@ -331,7 +324,7 @@ impl Upload for S3Upload {
             sent = writer.client.send(&plain).await;
         }
         let object = match sent {
-            Ok(answer) => writer.written_object(op, key, size, &answer)?,
+            Ok(answer) => writer.client.written_object(op, key, size, &answer)?,
             Err(refused) => match self.find_completed(&refused, &parts, size).await {
                 Some(object) => object,
                 None => return Err(self.explain_refusal(refused, &parts, condition)),

@@ -5,7 +5,7 @@ use reqwest::Method;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::writer::{S3Writer, xml_text};
+use super::writer::S3Writer;
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::object::backend::{ExtraHeaders, ObjectMeta, TagBackend, VersionBackend};
@@ -20,7 +20,7 @@ impl VersionBackend for S3Writer {
         let request =
             StoreRequest::new(Method::GET, UfsOp::GetAttributes, "").query("versioning", "");
         match self.client.send(&request).await {
-            Ok(answer) => Ok(match xml_text(&answer, "Status").as_deref() {
+            Ok(answer) => Ok(match answer.xml_text("Status").as_deref() {
                 Some("Enabled") => Versioning::Enabled,
                 Some("Suspended") => Versioning::Suspended,
                 _ => Versioning::Off,
@@ -75,11 +75,7 @@ impl VersionBackend for S3Writer {
                 request = request.query("version-id-marker", id);
             }
         }
-        let answer = self
-            .client
-            .send(&request)
-            .await
-            .map_err(|refused| refused.error)?;
+        let answer = self.client.ask(&request).await?;
         Ok(parse_page(&String::from_utf8_lossy(&answer.body), below))
     }
 

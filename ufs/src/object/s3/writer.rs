@@ -237,28 +237,6 @@ impl S3Writer {
         self.client.parse_object(op, key, answer, system, user)
     }
 
-    /// Returns the object of `size` bytes that was written at `key`, with the version in `answer`.
-    pub(super) fn written_object(
-        &self,
-        op: UfsOp,
-        key: &str,
-        size: u64,
-        answer: &StoreAnswer,
-    ) -> Result<ObjectMeta, UfsError> {
-        let listed = || xml_text(answer, "ETag").map(|e_tag| etag_version(&e_tag));
-        let version = answer.version().or_else(listed);
-        let version =
-            version.ok_or_else(|| self.client.broken_answer(op, key, "it has no ETag"))?;
-        let modified = xml_text(answer, "LastModified")
-            .and_then(|text| OffsetDateTime::parse(&text, &Rfc3339).ok());
-        Ok(ObjectMeta {
-            key: key.to_owned(),
-            size,
-            version: Some(version),
-            mtime: modified.map(SystemTime::from).or_else(|| answer.modified()),
-        })
-    }
-
     /// Adds the body `data` and its checksum. Returns the CRC32C too, if that is used.
     pub(super) fn with_data<'a>(
         &self,
@@ -434,7 +412,11 @@ impl ObjectWriter for S3Writer {
             sent = put(self.body_checksum()).await?;
         }
         let refused = match sent {
-            Ok(answer) => return self.written_object(op, key, data.len() as u64, &answer),
+            Ok(answer) => {
+                return self
+                    .client
+                    .written_object(op, key, data.len() as u64, &answer);
+            }
             Err(refused) => refused,
         };
         if refused.maybe_done
@@ -497,8 +479,7 @@ impl ObjectWriter for S3Writer {
                 .query("key-marker", key)
                 .query("upload-id-marker", id);
         }
-        let answer = self.client.send(&request).await;
-        let answer = answer.map_err(|refused| refused.error)?;
+        let answer = self.client.ask(&request).await?;
         let text = String::from_utf8_lossy(&answer.body);
         let mut page = RawUploads::default();
         for element in xml::elements(&text, &["Upload"]) {
@@ -540,11 +521,6 @@ pub(super) fn is_same_failure<T>(first: &FailedRequest, second: &Result<T, Faile
 /// Returns the value of the header that names the object `key` of `bucket` as the source of a copy.
 pub(super) fn copy_source(bucket: &str, key: &str) -> String {
     format!("{bucket}/{}", encode_key(key))
-}
-
-/// Returns the text of the element `tag` in a response.
-pub(super) fn xml_text(answer: &StoreAnswer, tag: &'static str) -> Option<String> {
-    xml::text(std::str::from_utf8(&answer.body).ok()?, tag)
 }
 
 /// Returns the CRC32C of `data` in the form of a header.
