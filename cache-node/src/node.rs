@@ -24,6 +24,7 @@ use millpond_net::tcp::{Encryption, TcpIdentity};
 use millpond_net::tls::TlsIdentity;
 use millpond_process::{AdminServer, Readiness, shared_registry};
 use millpond_proto::{ClusterView, MetadataOptions, NodeId, NodeStats, PathChange};
+use millpond_stack::Role;
 use millpond_ufs::remote::CallServer;
 use millpond_ufs::trial::try_out_opened;
 use millpond_ufs::{UfsContext, UfsMetrics};
@@ -443,11 +444,7 @@ impl AgentHost for NodeHost {
             info!(ufs = trial.ufs, "trying a store that is to be mounted");
             let attempt = async {
                 let options = MetadataOptions::driver_options(&trial.options);
-                let opening = millpond_volume::open(
-                    &trial.ufs,
-                    &options,
-                    context.with_write_back(|store| store),
-                );
+                let opening = millpond_stack::open(&trial.ufs, &options, context, Role::Trial);
                 let mut findings = try_out_opened(&trial.ufs, opening).await;
                 findings.extend(millpond_write_back::owner_finding(&trial.ufs, &options));
                 report.send(findings).await;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use millpond_stack::Role;
 use millpond_write_back::{WriteBackNode, log_of};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -49,18 +50,18 @@ impl UfsTable {
     /// next call tries again.
     ///
     /// # Errors
-    /// As [`millpond_volume::open()`].
+    /// As [`millpond_stack::open()`].
     pub async fn get(&self, mount: &Mount) -> Result<Arc<dyn Ufs>, UfsError> {
         let key = key_of(mount);
         let (uri, options, _) = key.clone();
         // The table is locked only for this look-up. Opening a UFS may take long.
         let slot = Arc::clone(self.opened.lock().entry(key).or_default());
         let open = async || {
-            let mut context = self.context_of(mount.id);
-            if let Some(node) = &self.write_back {
-                context = node.cluster().context_for(mount, context);
-            }
-            let ufs = millpond_volume::open(&uri, &options, context);
+            let role = Role::Serve {
+                mount: self.write_back.as_ref().map(|node| (mount, node.cluster())),
+                is_read_only: false,
+            };
+            let ufs = millpond_stack::open(&uri, &options, self.context_of(mount.id), role);
             ufs.await
                 .inspect(|ufs| info!(mount = %mount.path, ufs = ufs.uri(), "opened the UFS"))
                 .inspect_err(|error| {

@@ -34,6 +34,7 @@ use arc_swap::ArcSwap;
 use millpond_net::block_client::PeerAddr;
 use millpond_net::control::{Routing, UsageReporter};
 use millpond_proto::{BlockId, MountId};
+use millpond_stack::Role;
 use millpond_ufs::{Ufs, UfsContext};
 
 use crate::accounts::{Accounts, ReadAccount};
@@ -143,11 +144,13 @@ impl ClusterService {
         if let Some(ufs) = store.opened() {
             return Ok(Arc::clone(ufs));
         }
-        let mut context = self.ufs_context.counted_in(self.accounts.stores.of(mount));
-        if let (Some(peers), Some(mount)) = (&self.peers, snapshot.view().mounts.by_id(mount)) {
-            context = peers.write_back.context_for(mount, context);
-        }
-        Ok(store.open(&context, &self.me).await?)
+        let context = self.ufs_context.counted_in(self.accounts.stores.of(mount));
+        let write_back = self.peers.as_ref().map(|peers| &peers.write_back);
+        let role = Role::Serve {
+            mount: snapshot.view().mounts.by_id(mount).zip(write_back),
+            is_read_only: self.config.read_only,
+        };
+        Ok(store.open(context, role, &self.me).await?)
     }
 
     /// Counts bytes that a reader got, in the metrics and in the `account` of their file.

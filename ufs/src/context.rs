@@ -24,7 +24,8 @@ pub struct UfsContext {
     pub concurrency: usize,
     /// Limit on the calls in flight of all mounts together.
     pub in_flight: InFlightLimit,
-    /// Wraps a store with the option `write_back`. Without it, such a store cannot be opened.
+    /// Wraps a store with the option `write_back` in [`open`](crate::open()).
+    #[doc(hidden)]
     pub write_back: Option<WriteBackLayer>,
     /// Set by a gateway. Local directories then take changes as an object store does: each is
     /// durable when it returns, and a file brings its directories along.
@@ -35,6 +36,7 @@ pub struct UfsContext {
 }
 
 /// The layer that [`UfsContext::with_write_back`] installs.
+#[doc(hidden)]
 #[derive(Clone)]
 pub struct WriteBackLayer(pub(crate) Arc<WrapStore>);
 
@@ -75,11 +77,7 @@ impl UfsContext {
         Self {
             metrics,
             environment: Arc::new(Environment::of_process()),
-            concurrency: DEFAULT_CONCURRENCY,
-            in_flight: InFlightLimit::default(),
-            write_back: None,
-            serves_objects: Arc::default(),
-            serves_clients: false,
+            ..Self::detached()
         }
     }
 
@@ -95,7 +93,8 @@ impl UfsContext {
     }
 
     /// Returns the context in which `wrap` gets a store with the option `write_back`, below its
-    /// encryption. A trial of the store passes it through unchanged.
+    /// encryption. `millpond_stack::open` needs no such context.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_write_back(
         self,

@@ -15,8 +15,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::write::{AttributeChange, Condition};
 
-/// The text before the URI of a store, in the URI of the volume in it.
-pub const VOLUME_PREFIX: &str = "volume+";
+pub use millpond_proto::store_kind::VOLUME_PREFIX;
 
 /// Keeps one version of a file readable until it is dropped.
 pub type VersionHold = Arc<()>;

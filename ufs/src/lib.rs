@@ -102,7 +102,7 @@ pub use environment::Environment;
 pub use error::{UfsError, UfsOp};
 pub use metadata::{EntryKind, Metadata, NamePage, UfsEntry};
 pub use metrics::UfsMetrics;
-pub use open::open;
+pub use open::{open, open_limited};
 pub use options::{OptionSpec, all_options, known_options};
 pub use ufs::{Ufs, probe, read_to_bytes};
 pub use uri::{Scheme, UfsUri};

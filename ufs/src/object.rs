@@ -5,7 +5,7 @@
 //! store.
 
 mod attributes;
-mod azure;
+pub(crate) mod azure;
 mod backend;
 mod backslash;
 mod bucket_reader;
@@ -15,7 +15,7 @@ mod client;
 mod credentials;
 mod exact_length;
 mod failure;
-mod gcs;
+pub(crate) mod gcs;
 mod headers;
 mod hidden_keys;
 mod key_listing;
@@ -25,7 +25,6 @@ mod lookup;
 mod network;
 mod notices;
 mod object_calls;
-mod open;
 mod pager;
 mod parts;
 mod permanent_refusal;
@@ -33,7 +32,7 @@ mod posix;
 mod refusal_text;
 mod rename;
 mod retry;
-mod s3;
+pub(crate) mod s3;
 mod store;
 mod tags;
 mod target;
@@ -58,11 +57,12 @@ pub(crate) use backend::{
 pub(crate) use call_log::is_throttled;
 pub(crate) use exact_length::check_length;
 pub(crate) use key_listing::relative_batch;
-pub(crate) use open::{TreeRules, install_crypto, open};
-pub(crate) use parts::{SentPart, SentParts};
+pub(crate) use network::install_crypto;
+pub(crate) use parts::SentParts;
 pub(crate) use retry::requested_pause;
 pub(crate) use tags::{tags_from_header, tags_to_header};
 
+use crate::context::UfsContext;
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
 use crate::metadata::{Metadata, NamePage};
@@ -74,10 +74,15 @@ use crate::object::headers::ContentTypes;
 use crate::object::pager::EntryPager;
 use crate::object::posix::PosixAttributes;
 use crate::object_call::{ObjectAnswer, ObjectCall};
+use crate::options::OptionSet;
 use crate::ufs::{ByteStream, EntryStream, Ufs};
+use crate::uri::UfsUri;
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
 };
+
+/// Most names that S3 returns on one page.
+const MAX_PAGE: usize = 1000;
 
 /// An object store, or the part of it below a prefix, as a file tree.
 pub(crate) struct ObjectUfs<B>(Arc<ObjectTree<B>>);
@@ -87,6 +92,7 @@ struct ObjectTree<B> {
     uri: String,
     prefix: KeyPrefix,
     backend: B,
+    /// Names that one request of a listing asks for.
     page_size: usize,
     directories: DirectoryMode,
     attributes: PosixAttributes,
@@ -102,30 +108,29 @@ struct ObjectTree<B> {
 }
 
 impl<B: ObjectBackend> ObjectUfs<B> {
-    /// Creates a tree of the keys of `backend` below `prefix`. Errors call the root `uri`.
+    /// Creates the tree of the keys that `backend` has below the prefix of `uri`.
     pub(crate) fn new(
-        uri: String,
-        prefix: &str,
         backend: B,
-        rules: TreeRules,
-        metrics: Arc<UfsMetrics>,
-    ) -> Self {
-        Self(Arc::new(ObjectTree {
-            uri,
-            prefix: KeyPrefix::new(prefix),
+        uri: &UfsUri,
+        options: &OptionSet<'_>,
+        context: &UfsContext,
+    ) -> Result<Self, UfsError> {
+        Ok(Self(Arc::new(ObjectTree {
+            uri: uri.to_string(),
+            prefix: KeyPrefix::new(uri.root()),
             needs_head: AtomicBool::new(
                 backend.prefers_head() || !backend.pages_show_their_prefix(),
             ),
             backend,
-            page_size: rules.page_size,
-            directories: rules.directories,
-            attributes: rules.attributes,
-            content_types: rules.content_types,
-            metrics,
+            page_size: options.number("page_size", MAX_PAGE, 1, MAX_PAGE)?,
+            directories: DirectoryMode::from_options(options)?,
+            attributes: PosixAttributes::from_options(options)?,
+            content_types: ContentTypes::from_options(options)?,
+            metrics: Arc::clone(&context.metrics),
             warned: AtomicBool::new(false),
             is_unordered: AtomicBool::new(false),
             backslash: TriedBackslash::default(),
-        }))
+        })))
     }
 }
 

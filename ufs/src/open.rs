@@ -17,14 +17,15 @@ use crate::layer::{
 };
 use crate::local::LocalUfs;
 use crate::memory::MemoryStore;
-use crate::object::{self, ObjectUfs, TreeRules};
+use crate::object::{ObjectUfs, azure, gcs, s3};
 use crate::options::{OptionSet, RetryPolicy};
 use crate::ufs::Ufs;
 use crate::uri::{Scheme, UfsUri};
 
 /// Opens the store at `uri` with `options` (see [`known_options`](crate::known_options)): parses
 /// both, finds the credentials and creates the driver. No request is sent; [`probe`](crate::probe)
-/// does that. A local directory must exist.
+/// does that. A local directory must exist. `millpond_stack::open` opens volumes and stores with
+/// write-back, too.
 ///
 /// # Errors
 /// `Invalid` for a malformed URI, an unknown option or a wrong value; `NotFound` for a local
@@ -35,6 +36,60 @@ pub fn open<'a>(
     options: &'a BTreeMap<String, String>,
     context: UfsContext,
 ) -> BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>> {
+    Box::pin(async move {
+        let mut limited = open_limited(uri, options, &context).await?;
+        match &context.write_back {
+            Some(layer) if limited.wants_write_back() => limited.store = layer.0(limited.store),
+            _ => limited.refuse_write_back()?,
+        }
+        limited.encode().await
+    })
+}
+
+/// A driver within its limits, before the layers for write-back and encoding.
+#[expect(missing_debug_implementations, reason = "the options hold secrets")]
+pub struct LimitedStore<'a> {
+    /// The store with the objects as they are kept.
+    pub store: Arc<dyn Ufs>,
+    options: OptionSet<'a>,
+}
+
+impl LimitedStore<'_> {
+    fn wants_write_back(&self) -> bool {
+        !matches!(self.options.text("write_back"), None | Some("off"))
+    }
+
+    /// Checks that the store may be used without write-back.
+    ///
+    /// # Errors
+    /// `Invalid` if its options ask for write-back.
+    pub fn refuse_write_back(&self) -> Result<(), UfsError> {
+        let cause = "it needs a cluster: add the store with `millpond mounts add`, and mount that";
+        match self.wants_write_back() {
+            true => Err(self.options.invalid("write_back", cause)),
+            false => Ok(()),
+        }
+    }
+
+    /// Adds the encryption and compression that the options ask for.
+    ///
+    /// # Errors
+    /// `Invalid` for a wrong value of these options, and for a keyset that cannot be read.
+    // Outermost, so that each request that decoding needs is limited and counted.
+    pub async fn encode(self) -> Result<Arc<dyn Ufs>, UfsError> {
+        EncodedUfs::wrap(self.store, &self.options).await
+    }
+}
+
+/// Does the first half of [`open()`], which needs neither a cluster nor keys for decryption.
+///
+/// # Errors
+/// The errors of [`open()`].
+pub fn open_limited<'a>(
+    uri: &'a str,
+    options: &'a BTreeMap<String, String>,
+    context: &'a UfsContext,
+) -> BoxFuture<'a, Result<LimitedStore<'a>, UfsError>> {
     Box::pin(async move {
         let parsed = UfsUri::parse(uri).map_err(|error| {
             // The text may have credentials in a place where they do not belong, so it is shown
@@ -63,33 +118,7 @@ pub fn open<'a>(
 
         let read_only = options.flag("read_only", false)?;
 
-        let driver: Arc<dyn Ufs> = match parsed.scheme() {
-            Scheme::File => Arc::new(LocalUfs::open(&parsed, &options, &context).await?),
-            Scheme::Memory => Arc::new(ObjectUfs::new(
-                parsed.to_string(),
-                parsed.root(),
-                MemoryStore::named(parsed.authority()),
-                TreeRules::from_options(&options)?,
-                Arc::clone(&context.metrics),
-            )),
-            Scheme::Erasure => Arc::new(ObjectUfs::new(
-                parsed.to_string(),
-                parsed.root(),
-                ErasureBackend::open(&parsed, &options, &context).await?,
-                TreeRules::from_options(&options)?,
-                Arc::clone(&context.metrics),
-            )),
-            Scheme::Http => Arc::new(HttpUfs::open(&parsed, &options, policy, &limiter)?),
-            Scheme::Hub => Arc::new(HubUfs::open(
-                &parsed,
-                &options,
-                &context.environment,
-                &limiter,
-            )?),
-            Scheme::S3 | Scheme::Gcs | Scheme::Azure => {
-                object::open(&parsed, &options, policy, &context, &limiter)?
-            }
-        };
+        let driver = open_driver(&parsed, &options, policy, context, &limiter).await?;
         let driver = match read_only {
             true => Arc::new(ReadOnly::new(driver)),
             false => driver,
@@ -110,18 +139,43 @@ pub fn open<'a>(
             counted,
         ));
         // Outside of the limits, so that durations include the wait for a slot.
-        let metered: Arc<dyn Ufs> = Arc::new(Metered::new(driver, metrics));
-        let store =
-            match (options.text("write_back"), &context.write_back) {
-                (None | Some("off"), _) => metered,
-                (Some(_), Some(layer)) => layer.0(metered),
-                (Some(_), None) => return Err(options.invalid(
-                    "write_back",
-                    "it needs a cluster: add the store with `millpond mounts add`, and mount that",
-                )),
-            };
-        // Outermost, so that each request that decoding needs is limited and counted.
-        EncodedUfs::wrap(store, &options).await
+        let store = Arc::new(Metered::new(driver, metrics));
+        Ok(LimitedStore { store, options })
+    })
+}
+
+/// Creates the driver for the scheme of `uri`.
+async fn open_driver(
+    uri: &UfsUri,
+    options: &OptionSet<'_>,
+    policy: RetryPolicy,
+    context: &UfsContext,
+    limiter: &Arc<RequestLimiter>,
+) -> Result<Arc<dyn Ufs>, UfsError> {
+    Ok(match uri.scheme() {
+        Scheme::File => Arc::new(LocalUfs::open(uri, options, context).await?),
+        Scheme::Http => Arc::new(HttpUfs::open(uri, options, policy, limiter)?),
+        Scheme::Hub => Arc::new(HubUfs::open(uri, options, &context.environment, limiter)?),
+        Scheme::Memory => {
+            let memory = MemoryStore::named(uri.authority());
+            Arc::new(ObjectUfs::new(memory, uri, options, context)?)
+        }
+        Scheme::Erasure => {
+            let disks = ErasureBackend::open(uri, options, context).await?;
+            Arc::new(ObjectUfs::new(disks, uri, options, context)?)
+        }
+        Scheme::S3 => {
+            let bucket = s3::open(uri, options, policy, context, limiter)?;
+            Arc::new(ObjectUfs::new(bucket, uri, options, context)?)
+        }
+        Scheme::Gcs => {
+            let bucket = gcs::open(uri, options, policy, context, limiter)?;
+            Arc::new(ObjectUfs::new(bucket, uri, options, context)?)
+        }
+        Scheme::Azure => {
+            let bucket = azure::open(uri, options, policy, context, limiter)?;
+            Arc::new(ObjectUfs::new(bucket, uri, options, context)?)
+        }
     })
 }
 

@@ -3,6 +3,7 @@
 
 mod table;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -59,7 +60,7 @@ pub fn known_options(scheme: Scheme) -> Vec<&'static OptionSpec> {
 /// The options of one mount, whose keys are known for its scheme.
 pub(crate) struct OptionSet<'a> {
     uri: String,
-    values: &'a BTreeMap<String, String>,
+    values: Cow<'a, BTreeMap<String, String>>,
     secrets: Vec<String>,
 }
 
@@ -93,22 +94,22 @@ impl<'a> OptionSet<'a> {
             .collect();
         Ok(Self {
             uri,
-            values,
+            values: Cow::Borrowed(values),
             secrets,
         })
     }
 
     /// Copies the options, so that they can be evaluated again later.
-    pub(crate) fn to_owned_set(&self) -> OwnedOptions {
-        OwnedOptions {
+    pub(crate) fn to_owned_set(&self) -> OptionSet<'static> {
+        OptionSet {
             uri: self.uri.clone(),
-            values: self.values.clone(),
+            values: Cow::Owned(BTreeMap::clone(&self.values)),
             secrets: self.secrets.clone(),
         }
     }
 
     /// Returns the value of `key`, or `None` if it is not given or empty.
-    pub(crate) fn text(&self, key: &str) -> Option<&'a str> {
+    pub(crate) fn text(&self, key: &str) -> Option<&str> {
         self.values
             .get(key)
             .map(String::as_str)
@@ -216,24 +217,6 @@ impl<'a> OptionSet<'a> {
             None => Ok(default),
             Some(text) => parse(text)
                 .ok_or_else(|| self.invalid(key, format_args!("{text:?} is not {expected}"))),
-        }
-    }
-}
-
-/// A copy of a mount's options that does not borrow them.
-pub(crate) struct OwnedOptions {
-    uri: String,
-    values: BTreeMap<String, String>,
-    secrets: Vec<String>,
-}
-
-impl OwnedOptions {
-    /// Returns the copied options in the form that the parsers take.
-    pub(crate) fn as_set(&self) -> OptionSet<'_> {
-        OptionSet {
-            uri: self.uri.clone(),
-            values: &self.values,
-            secrets: self.secrets.clone(),
         }
     }
 }

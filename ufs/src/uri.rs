@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use millpond_proto::StoreKind;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::hub::{HUB_URI, HubPlace};
@@ -92,7 +93,7 @@ pub struct ParseUriError(String);
 /// Reports whether the store `uri` is on disks of this host. Requests cost nothing there, but a
 /// search reads a whole directory, and room is limited.
 pub fn is_on_own_disks(uri: &str) -> bool {
-    uri.starts_with("file://") || uri.starts_with("ec://")
+    StoreKind::of(uri) == StoreKind::OwnDisks
 }
 
 impl UfsUri {

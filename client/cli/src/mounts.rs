@@ -12,6 +12,7 @@ use comfy_table::Table;
 use millpond_net::control::{ControlClient, ControlConfig, MountChecks, MountResult};
 use millpond_process::UsageError;
 use millpond_proto::{ErrorKind, Finding, MetadataOptions, Mount, MountPath, MountTable, NodeId};
+use millpond_stack::Role;
 use millpond_ufs::UfsUri;
 use serde::Serialize;
 
@@ -361,8 +362,8 @@ impl StoreTrialArgs {
     ) -> anyhow::Result<ControlClient> {
         // Options about the freshness of metadata are for clients. The driver of the store does not know them.
         let own = MetadataOptions::driver_options(options);
-        let context = crate::connect::ufs_context().with_write_back(|store| store);
-        let opened = millpond_volume::open(uri, &own, context).await;
+        let context = crate::connect::ufs_context();
+        let opened = millpond_stack::open(uri, &own, context, Role::Trial).await;
         if let Some(volume) = opened.as_ref().ok().and_then(|ufs| ufs.inodes()) {
             volume.close().await;
         }

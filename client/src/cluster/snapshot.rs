@@ -11,9 +11,9 @@ use millpond_proto::credentials::is_nodes_only;
 use millpond_proto::hedge::HedgeLimit;
 use millpond_proto::metadata::DEFAULT_STALE_IF_ERROR;
 use millpond_proto::profile::caches_writes;
-use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch};
+use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch, StoreKind};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
-use millpond_ufs::inodes::VOLUME_PREFIX;
+use millpond_stack::Role;
 use millpond_ufs::remote::RemoteUfs;
 use millpond_ufs::{Ufs, UfsContext, UfsError};
 use millpond_write_back::log_of;
@@ -30,7 +30,7 @@ pub(crate) const OWNERS: usize = 2;
 
 /// Reports whether `mount` is a formatted volume.
 pub(crate) fn is_volume(mount: &Mount) -> bool {
-    mount.ufs.starts_with(VOLUME_PREFIX)
+    StoreKind::of(&mount.ufs) == StoreKind::Volume
 }
 
 /// A view and everything derived from it. Immutable: a later view replaces the whole snapshot.
@@ -241,21 +241,13 @@ impl LazyStore {
     /// is needed for stores that are reached through the nodes.
     pub(crate) async fn open(
         &self,
-        context: &UfsContext,
+        context: UfsContext,
+        role: Role<'_>,
         client: &Weak<ClusterService>,
     ) -> Result<Arc<dyn Ufs>, UfsError> {
         let open = || async {
             let Some(mount) = self.reached_through else {
-                let mut options = self.options.clone();
-                // Otherwise a volume would compact and delete blocks in the background.
-                if self.uri.starts_with(VOLUME_PREFIX)
-                    && client
-                        .upgrade()
-                        .is_some_and(|client| client.config.read_only)
-                {
-                    options.insert("read_only".to_owned(), "true".to_owned());
-                }
-                return millpond_volume::open(&self.uri, &options, context.clone()).await;
+                return millpond_stack::open(&self.uri, &self.options, context, role).await;
             };
             let nodes = Arc::new(ThroughNodes::new(Weak::clone(client), mount));
             let ufs: Arc<dyn Ufs> = Arc::new(RemoteUfs::open(nodes, &self.uri).await?);

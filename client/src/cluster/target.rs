@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millpond_proto::StoreKind;
 use millpond_proto::{MountId, Refusal};
 use millpond_ufs::{Abilities, Space, Ufs};
 use tokio::time::timeout;
@@ -73,7 +74,8 @@ impl ClusterService {
         let target = self.find_target(path).await?;
         // An earlier release may have mounted a memory store, whose files no other process would see.
         let is_shared = |target: &Target| {
-            self.config.coordinators.is_empty() || !target.ufs.uri().starts_with("memory:")
+            self.config.coordinators.is_empty()
+                || StoreKind::of(target.ufs.uri()) != StoreKind::Memory
         };
         let is_writable = |target: &Target| target.abilities.write && is_shared(target);
         target.filter(is_writable).ok_or_else(read_only)

@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use millpond_names::{LONG_LIFETIME, LookUpAnswer, NameState, instant_before};
 use millpond_net::block_client::PeerAddr;
+use millpond_proto::StoreKind;
 use millpond_proto::backoff::jittered;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::wire::query::{
@@ -16,7 +17,6 @@ use millpond_proto::wire::query::{
 use millpond_proto::{
     BlockId, ErrorKind, FileId, MetadataMode, MetadataTrust, MountId, NodeId, change,
 };
-use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::{Metadata, UfsEntry};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -79,7 +79,7 @@ impl MetadataService {
         };
         let uri = &snapshot.view().mounts.by_id(mount)?.ufs;
         // Its database answers as fast as a node, and with all the times that nodes do not keep.
-        if uri.starts_with(VOLUME_PREFIX) {
+        if StoreKind::of(uri) == StoreKind::Volume {
             return None;
         }
         let mut owners = snapshot.owners(&at.ring_key(uri), OWNERS);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_net::tls::PeerRole;
 use millpond_proto::ring::MAX_WEIGHT;
+use millpond_proto::store_kind::VOLUME_PREFIX;
 use millpond_proto::wire::pb;
 use millpond_proto::{ClusterId, Lock, LockCall, MountPath, MountTable, NodeId};
 
@@ -283,7 +284,7 @@ fn check_ufs_uri(text: &str) -> Result<String, CallFailure> {
         return Err(bad("it is neither a URI nor an absolute path".to_owned()));
     };
     let scheme = scheme
-        .strip_prefix("volume+")
+        .strip_prefix(VOLUME_PREFIX)
         .unwrap_or(scheme)
         .to_ascii_lowercase();
     if !UFS_SCHEMES.contains(&scheme.as_str()) {

@@ -198,8 +198,9 @@ mod tests {
     use super::*;
     use crate::layer::limited::tests::Stuck;
     use crate::memory::MemoryStore;
-    use crate::object::{ObjectUfs, TreeRules};
+    use crate::{UfsContext, open};
     use prometheus_client::registry::Registry;
+    use std::collections::BTreeMap;
 
     fn metered(inner: Arc<dyn Ufs>) -> (Metered, Arc<UfsMetrics>) {
         let metrics = Arc::new(UfsMetrics::new(&mut Registry::default()));
@@ -210,9 +211,9 @@ mod tests {
     async fn a_read_succeeds_with_its_last_byte() {
         let store = MemoryStore::named("a_read_is_done");
         let version = store.put("f", "bytes");
-        let (_, unused) = metered(Arc::new(Stuck));
-        let tree = ObjectUfs::new("memory:".into(), "", store, TreeRules::default(), unused);
-        let (ufs, metrics) = metered(Arc::new(tree));
+        let (uri, options) = ("memory:///a_read_is_done", BTreeMap::new());
+        let tree = open(uri, &options, UfsContext::detached()).await;
+        let (ufs, metrics) = metered(tree.expect("it opens"));
         let mut stream = ufs.read("f", &version, 0..5).await.expect("it exists");
         stream.next().await.expect("one piece").expect("right");
         drop(stream);

@@ -43,6 +43,7 @@ pub(crate) fn open(
     context: &UfsContext,
     limiter: &Arc<RequestLimiter>,
 ) -> Result<StoreBackend<MicrosoftAzure>, UfsError> {
+    network::install_crypto();
     let environment = network::mount_environment(options, &context.environment)?;
     let container = uri.authority();
     let use_emulator = options.flag("use_emulator", false)?;

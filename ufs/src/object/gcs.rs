@@ -38,6 +38,7 @@ pub(crate) fn open(
     context: &UfsContext,
     limiter: &Arc<RequestLimiter>,
 ) -> Result<StoreBackend<GoogleCloudStorage>, UfsError> {
+    network::install_crypto();
     let environment = network::mount_environment(options, &context.environment)?;
     let bucket = uri.authority();
     let endpoint = options

@@ -62,6 +62,12 @@ impl Endpoint {
     }
 }
 
+/// Installs the cryptography of TLS, unless the process has done so. Tests and tools may not have.
+pub(crate) fn install_crypto() {
+    // An error means that the process has installed one before.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+}
+
 /// Returns the settings of the HTTP client.
 pub(crate) fn client_options(
     options: &OptionSet<'_>,

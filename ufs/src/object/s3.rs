@@ -51,6 +51,7 @@ pub(crate) fn open(
     context: &UfsContext,
     limiter: &Arc<RequestLimiter>,
 ) -> Result<StoreBackend<AmazonS3>, UfsError> {
+    network::install_crypto();
     let environment = network::mount_environment(options, &context.environment)?;
     let aws = AwsSettings::read(options, &environment);
     let source = aws.source()?;

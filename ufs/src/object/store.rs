@@ -63,7 +63,7 @@ impl StoreService {
 
 impl<S> StoreBackend<S> {
     /// Joins `store`, which reads and lists, with the writer that `make_writer` builds over `client`.
-    pub(crate) fn new<W: ObjectWriter>(
+    pub(super) fn new<W: ObjectWriter>(
         store: S,
         service: StoreService,
         client: SignedClient,

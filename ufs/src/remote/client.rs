@@ -12,13 +12,13 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use millpond_proto::{ErrorKind, FileId, FileVersion, SpecialFile};
+use millpond_proto::{ErrorKind, FileId, FileVersion, SpecialFile, StoreKind};
 
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
 use super::{CallCarrier, MAX_DATA};
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
-use crate::inodes::{InodeStore, PatchUpload, VOLUME_PREFIX};
+use crate::inodes::{InodeStore, PatchUpload};
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read, file_id_in};
@@ -71,7 +71,7 @@ impl RemoteUfs {
                 abilities.local_files = false;
                 abilities.parts.max = abilities.parts.max.min(MAX_DATA.into());
             }
-            let encodes = opened.uri.starts_with("http");
+            let encodes = StoreKind::of(&opened.uri) == StoreKind::Web;
             Ok(Self {
                 link,
                 opened,
@@ -203,7 +203,7 @@ impl Ufs for RemoteUfs {
     }
 
     fn inodes(&self) -> Option<&dyn InodeStore> {
-        self.uri().starts_with(VOLUME_PREFIX).then_some(self as _)
+        (StoreKind::of(self.uri()) == StoreKind::Volume).then_some(self as _)
     }
 
     fn uri(&self) -> &str {
@@ -583,7 +583,7 @@ impl RemoteUpload {
 #[async_trait]
 impl Upload for RemoteUpload {
     fn as_patch(&self) -> Option<&dyn PatchUpload> {
-        self.uri.starts_with(VOLUME_PREFIX).then_some(self as _)
+        (StoreKind::of(&self.uri) == StoreKind::Volume).then_some(self as _)
     }
 
     fn id(&self) -> &str {

@@ -11,7 +11,7 @@ use millpond_net::control::{ControlClient, Routing, ViewWatch};
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::wire::query::{PathQuery, encode};
 use millpond_proto::{BlockId, ErrorKind, FileId, Member, MemberState, Mount, MountId, NodeId};
-use millpond_ufs::{Metadata, UfsContext};
+use millpond_ufs::{Metadata, Ufs, UfsContext};
 use millpond_write_log::Layout;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
@@ -85,20 +85,22 @@ impl Cluster {
         })
     }
 
-    /// Returns the context in which the store of `mount` gets write-back, if its options ask for it.
-    pub fn context_for(self: &Arc<Self>, mount: &Mount, context: UfsContext) -> UfsContext {
-        let Ok(Some(layout)) = Layout::from_options(&mount.options) else {
-            return context;
-        };
+    /// Lays the log of `mount` over its `store`. Returns `None` for a mount without write-back.
+    pub fn lay_over(self: &Arc<Self>, mount: &Mount, store: &Arc<dyn Ufs>) -> Option<Arc<dyn Ufs>> {
+        let layout = Layout::from_options(&mount.options).ok()??;
         let (cluster, log) = (Arc::clone(self), self.log(mount.id));
-        context.with_write_back(move |store| {
-            Arc::new(WriteBackUfs::new(
-                store,
-                Arc::clone(&cluster),
-                Arc::clone(&log),
-                layout,
-            ))
-        })
+        let overlay = WriteBackUfs::new(Arc::clone(store), cluster, log, layout);
+        Some(Arc::new(overlay))
+    }
+
+    /// Returns the context in which [`millpond_ufs::open()`] calls [`lay_over`](Self::lay_over).
+    #[doc(hidden)]
+    pub fn context_for(self: &Arc<Self>, mount: &Mount, context: UfsContext) -> UfsContext {
+        if log_of(mount).is_none() {
+            return context;
+        }
+        let (cluster, mount) = (Arc::clone(self), mount.clone());
+        context.with_write_back(move |store| cluster.lay_over(&mount, &store).unwrap_or(store))
     }
 
     /// Returns this process's copy of the log of `mount`.

@@ -332,16 +332,12 @@ async fn open_store(
     me: NodeId,
 ) -> Arc<dyn Ufs> {
     loop {
-        let below = Arc::new(OnceLock::new());
-        let slot = Arc::clone(&below);
-        let context = hooks
-            .context(mount.id)
-            .with_write_back(move |store| Arc::clone(slot.get_or_init(|| store)));
-        let opened = millpond_ufs::open(&mount.ufs, &mount.options, context).await;
-        // Shipping needs no keys, so a failure of the layers above does not count.
-        if let Some(store) = below.get() {
-            return Arc::clone(store);
-        }
+        let context = hooks.context(mount.id);
+        // Shipping needs no keys, so the layers above are not opened.
+        let error = match millpond_ufs::open_limited(&mount.ufs, &mount.options, &context).await {
+            Ok(limited) => return limited.store,
+            Err(error) => error,
+        };
         // Records pass this node over from then on.
         let first = log.read(|now| {
             let is_news = |first: &&Arc<Record>| {
@@ -349,7 +345,7 @@ async fn open_store(
             };
             now.pending().next().filter(is_news).cloned()
         });
-        if let (Err(error), Some(first)) = (opened, first) {
+        if let Some(first) = first {
             give_up(log, &first, me, Some(&Failure::from(error))).await;
         }
         sleep(5 * TICK).await;

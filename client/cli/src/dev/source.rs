@@ -10,6 +10,7 @@ use anyhow::Context;
 use futures::{AsyncRead, AsyncReadExt, TryStreamExt};
 use millpond_proto::FileVersion;
 use millpond_proto::checksum::crc32c;
+use millpond_stack::Role;
 use millpond_ufs::{EntryKind, Ufs};
 use tokio::runtime::Handle;
 
@@ -55,8 +56,8 @@ pub(crate) async fn open_store(
     uri: &str,
     options: &BTreeMap<String, String>,
 ) -> anyhow::Result<(DatasetSource, Vec<SourceFile>)> {
-    let context = crate::connect::ufs_context().with_write_back(|store| store);
-    let ufs = millpond_volume::open(uri, options, context).await;
+    let context = crate::connect::ufs_context();
+    let ufs = millpond_stack::open(uri, options, context, Role::Trial).await;
     let ufs = ufs.map_err(crate::connect::classify_ufs_error)?;
     let mut files = Vec::new();
     let mut dirs = vec![String::new()];

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use millpond_proto::StoreKind;
 use millpond_proto::{Finding, Mount, MountTable};
 use millpond_write_log::Layout;
 
@@ -93,17 +94,14 @@ impl ControlService {
 /// Checks that the store of `mount` can follow a log, and follows no other one in `table`.
 fn check_store(mount: &Mount, table: &MountTable) -> Result<(), String> {
     let (driver, path) = locate(&mount.ufs);
-    if driver.starts_with("volume+") {
-        return Err("write_back is for plain stores, not for volumes: leave it out".to_owned());
-    }
-    if driver.starts_with("http") {
-        return Err(
-            "write_back needs a writable store, and HTTP is read-only: leave it out".to_owned(),
-        );
-    }
-    if driver == "hf" {
-        return Err("write_back needs a writable store, and the hub is read-only".to_owned());
-    }
+    match StoreKind::of(&mount.ufs.to_ascii_lowercase()) {
+        StoreKind::Volume => Err("write_back is for plain stores, not for volumes: leave it out"),
+        StoreKind::Web => {
+            Err("write_back needs a writable store, and HTTP is read-only: leave it out")
+        }
+        StoreKind::Hub => Err("write_back needs a writable store, and the hub is read-only"),
+        StoreKind::OwnDisks | StoreKind::Memory | StoreKind::Other => Ok(()),
+    }?;
     let overlaps = |other: &&Mount| {
         let (other_driver, other_path) = locate(&other.ufs);
         let is_same = |option: &str| mount.options.get(option) == other.options.get(option);

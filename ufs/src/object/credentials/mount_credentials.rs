@@ -74,10 +74,7 @@ impl<I: Identity> MountCredentials<I> {
     ) -> Self {
         let (owned, process) = (options.to_owned_set(), Arc::clone(&context.environment));
         Self(Arc::new(Cache {
-            find: Box::new(move || {
-                let options = owned.as_set();
-                find(&options, &mount_environment(&options, &process)?)
-            }),
+            find: Box::new(move || find(&owned, &mount_environment(&owned, &process)?)),
             client: TokenClient::new(trust.clone()),
             redactor: redactor.clone(),
             uri: options.uri().to_owned(),

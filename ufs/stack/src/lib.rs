@@ -1,0 +1,117 @@
+//! The one way to open a store of any kind.
+//!
+//! The layers, from the inside: the driver, its limits, write-back, encryption and compression. A
+//! formatted volume has no write-back, and lies over the others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use millpond_proto::{Mount, StoreKind};
+use millpond_ufs::{Ufs, UfsContext, UfsError};
+use millpond_write_back::Cluster;
+use millpond_write_log::WRITE_BACK_OPTION;
+
+/// The use for which a store is opened.
+#[derive(Debug, Clone, Copy)]
+pub enum Role<'a> {
+    /// A client or a cache node serves its files.
+    Serve {
+        /// The mount and its cluster. Without them, the option `write_back` is refused.
+        mount: Option<(&'a Mount, &'a Arc<Cluster>)>,
+        /// The process changes nothing, whatever the options allow.
+        is_read_only: bool,
+    },
+    /// The store is examined as it is, without the changes that write-back has yet to ship.
+    Trial,
+}
+
+/// Opens the store or formatted volume at `uri`, with the `options` of its driver.
+///
+/// # Errors
+/// The errors of [`millpond_ufs::open()`] and [`millpond_volume::Volume::open`].
+pub fn open<'a>(
+    uri: &'a str,
+    options: &'a BTreeMap<String, String>,
+    context: UfsContext,
+    role: Role<'a>,
+) -> BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>> {
+    Box::pin(async move {
+        if StoreKind::of(uri) == StoreKind::Volume {
+            return millpond_volume::open(uri, &volume_options(options, role), context).await;
+        }
+        let mut limited = millpond_ufs::open_limited(uri, options, &context).await?;
+        if let Role::Serve { mount, .. } = role {
+            match mount.and_then(|(mount, cluster)| cluster.lay_over(mount, &limited.store)) {
+                Some(overlay) => limited.store = overlay,
+                None => limited.refuse_write_back()?,
+            }
+        }
+        limited.encode().await
+    })
+}
+
+fn volume_options(options: &BTreeMap<String, String>, role: Role<'_>) -> BTreeMap<String, String> {
+    let mut options = options.clone();
+    match role {
+        // Otherwise the volume would compact and delete blocks in the background.
+        Role::Serve { is_read_only, .. } if is_read_only => {
+            options.insert("read_only".to_owned(), "true".to_owned());
+        }
+        Role::Serve { .. } => {}
+        // The coordinators refuse it, and say why.
+        Role::Trial => drop(options.remove(WRITE_BACK_OPTION)),
+    }
+    options
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond_proto::ErrorKind;
+    use millpond_volume::FormatOptions;
+
+    use super::*;
+
+    const fn alone(is_read_only: bool) -> Role<'static> {
+        Role::Serve {
+            mount: None,
+            is_read_only,
+        }
+    }
+
+    fn options(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+        let owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
+        pairs.iter().map(owned).collect()
+    }
+
+    #[tokio::test]
+    async fn write_back_needs_a_cluster_except_in_a_trial() {
+        let (uri, context) = ("memory:///stack", UfsContext::detached);
+        let on = options(&[("write_back", "2"), ("compression", "zstd")]);
+        let refused = open(uri, &on, context(), alone(false)).await.unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::Invalid);
+        assert!(refused.to_string().contains("needs a cluster"), "{refused}");
+        let tried = open(uri, &on, context(), Role::Trial).await.unwrap();
+        assert!(tried.object_uri("a").starts_with("zstd+"));
+        let off = options(&[("write_back", "off")]);
+        open(uri, &off, context(), alone(false)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_volume_follows_the_role() {
+        let (dir, context) = (tempfile::tempdir().unwrap(), UfsContext::detached);
+        let uri = format!("volume+file://{}", dir.path().display());
+        let (none, write_back) = (options(&[]), options(&[("write_back", "2")]));
+        let made = millpond_volume::format(&uri, &none, FormatOptions::default(), context());
+        drop(made.await.unwrap());
+        for (options, role, writes) in [
+            (&none, alone(false), true),
+            (&none, alone(true), false),
+            (&write_back, Role::Trial, true),
+        ] {
+            let volume = open(&uri, options, context(), role).await.unwrap();
+            assert_eq!(volume.abilities().write, writes, "{role:?}");
+            volume.inodes().unwrap().close().await;
+        }
+    }
+}
