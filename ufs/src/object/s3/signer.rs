@@ -1,21 +1,26 @@
 //! Signatures of requests to S3, and the choice whether they cover the bodies.
 
+use std::error::Error;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use async_trait::async_trait;
+use aws_credential_types::Credentials;
 use aws_lc_rs::digest::{Digest, SHA256, digest};
-use aws_lc_rs::hmac;
+use aws_sigv4::http_request::{
+    PayloadChecksumKind, PercentEncodingMode, SignableBody, SignableRequest, SigningInstructions,
+    SigningSettings, UriPathNormalizationMode, sign,
+};
+use aws_sigv4::sign::v4::SigningParams;
 use bytes::Bytes;
-use object_store::aws::AwsAuthorizer;
+use object_store::aws::AwsCredential;
 use object_store::client::HttpRequest;
-use percent_encoding::utf8_percent_encode;
-use reqwest::Url;
-use reqwest::header::{AUTHORIZATION, HeaderValue};
+use reqwest::header::HeaderValue;
 
 use super::keys::AwsIdentity;
 use super::missing_features::{MissingFeature, MissingFeatures};
 use crate::error::UfsError;
-use crate::object::client::{STRICT, Signer};
+use crate::object::client::Signer;
 use crate::object::credentials::{MountCredentials, StoreTime};
 use crate::options::OptionSet;
 
@@ -90,97 +95,71 @@ impl AwsSigner {
         let Some(credentials) = &self.credentials else {
             return Ok(());
         };
-        let body = long_body(request).filter(|_| covers_body);
-        let hash = match body {
-            Some(body) => hash_in_background(body).await,
-            None => None,
+        let body = match covers_body {
+            true => {
+                let body = request.body().as_bytes().cloned().unwrap_or_default();
+                SignableBody::Precomputed(hex::encode(hash(body).await))
+            }
+            false => SignableBody::UnsignedPayload,
         };
-        let credential = credentials.get().await?;
-        AwsAuthorizer::new(&credential, "s3", &self.region)
-            .with_sign_payload(covers_body)
-            .with_request_payer(self.request_payer)
-            .try_authorize(request, hash.as_ref().map(Digest::as_ref))?;
-        let date = request.extensions().get().and_then(amz_date);
-        let is_redated = date.is_some();
-        if let Some(date) = date {
-            request.headers_mut().insert("x-amz-date", date);
+        if self.request_payer {
+            let payer = HeaderValue::from_static("requester");
+            request.headers_mut().insert("x-amz-request-payer", payer);
         }
-        if (is_redated || request.uri().path().contains("%2F"))
-            && let Some(signed) = corrected_signature(request, &credential.secret_key)
-        {
-            request.headers_mut().insert(AUTHORIZATION, signed);
-        }
+        let key = credentials.get().await?;
+        let signature = self.signature(request, body, &key);
+        let store = "S3";
+        signature
+            .map_err(|source| object_store::Error::Generic { store, source })?
+            .apply_to_request_http1x(request);
         Ok(())
     }
-}
 
-/// Formats a time for the header `x-amz-date`.
-fn amz_date(StoreTime(time): &StoreTime) -> Option<HeaderValue> {
-    let (hour, minute, second) = time.to_hms();
-    let day = time.date().to_string().replace('-', "");
-    format!("{day}T{hour:02}{minute:02}{second:02}Z")
-        .parse()
-        .ok()
-}
-
-/// Returns the `Authorization` header of the signed `request`, for its `x-amz-date` and for its path
-/// with plain slashes in the place of encoded ones. `AwsAuthorizer` knows only this host's clock,
-/// and would resolve `.` and `..` in that path.
-fn corrected_signature(request: &HttpRequest, secret: &str) -> Option<HeaderValue> {
-    let header = |name: &str| std::str::from_utf8(request.headers().get(name)?.as_bytes()).ok();
-    let (start, _) = header("authorization")?.rsplit_once("Signature=")?;
-    let field = |name: &str| start.split_once(name)?.1.split(',').next();
-    // The credential is ID/DAY/REGION/SERVICE/aws4_request.
-    let parts: Vec<_> = field("Credential=")?.rsplitn(5, '/').collect();
-    let [end, service, region, _, id] = parts[..] else {
-        return None;
-    };
-    let day = header("x-amz-date")?.get(..8)?;
-    let scope = format!("{day}/{region}/{service}/{end}");
-    let names = field("SignedHeaders=")?;
-    let url = Url::parse(&request.uri().to_string()).ok()?;
-    let encode = |text: &str| utf8_percent_encode(text, &STRICT).to_string();
-    let mut query: Vec<_> = url
-        .query_pairs()
-        .map(|(name, value)| [encode(&name), encode(&value)])
-        .collect();
-    query.sort_unstable();
-    let query: Vec<_> = query.iter().map(|pair| pair.join("=")).collect();
-    let path = url.path().replace("%2F", "/");
-    let mut canonical = format!("{}\n{path}\n{}\n", request.method(), query.join("&"));
-    for name in names.split(';') {
-        let value = header(name).or_else(|| (name == "host").then(|| url.authority()))?;
-        let words: Vec<_> = value.split_ascii_whitespace().collect();
-        canonical.extend([name, ":", &words.join(" "), "\n"]);
+    /// Returns the headers that sign `request`, at the store's time if that is known.
+    fn signature(
+        &self,
+        request: &HttpRequest,
+        body: SignableBody<'_>,
+        key: &AwsCredential,
+    ) -> Result<SigningInstructions, Box<dyn Error + Send + Sync>> {
+        // S3 takes a path as it is, with its `.` and `..`.
+        let mut settings = SigningSettings::default();
+        settings.percent_encoding_mode = PercentEncodingMode::Single;
+        settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
+        settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
+        let unsigned = settings.excluded_headers.get_or_insert_default();
+        unsigned.push("content-length".into());
+        let token = key.token.clone();
+        let identity = Credentials::new(&key.key_id, &key.secret_key, token, None, "mount").into();
+        let time = request.extensions().get::<StoreTime>();
+        let params = SigningParams::builder()
+            .identity(&identity)
+            .region(&self.region)
+            .name("s3")
+            .time(time.map_or_else(SystemTime::now, |time| time.0.into()))
+            .settings(settings)
+            .build()?;
+        // The store decodes the slashes that `encode_key` has encoded. The query is decoded anyway.
+        let uri = request.uri().to_string().replace("%2F", "/");
+        let headers = request.headers().iter();
+        let headers = headers.filter_map(|(name, value)| {
+            Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?))
+        });
+        let signable = SignableRequest::new(request.method().as_str(), uri, headers, body)?;
+        Ok(sign(signable, &params.into())?.into_parts().0)
     }
-    canonical.extend(["\n", names, "\n", header("x-amz-content-sha256")?]);
-    let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
-    let text = format!(
-        "AWS4-HMAC-SHA256\n{}\n{scope}\n{hash}",
-        header("x-amz-date")?
-    );
-    let sign = |key: Vec<u8>, part: &str| {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
-        hmac::sign(&key, part.as_bytes()).as_ref().to_vec()
-    };
-    let first = format!("AWS4{secret}").into_bytes();
-    let signature = hex::encode(scope.split('/').chain([&*text]).fold(first, sign));
-    let start = format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}");
-    format!("{start}, Signature={signature}").parse().ok()
 }
 
-/// Returns the body of `request`, unless it is so short that the signer may hash it on this thread.
-fn long_body(request: &HttpRequest) -> Option<Bytes> {
-    let body = request.body().as_bytes()?;
-    (body.len() >= LONG_BODY).then(|| body.clone())
-}
-
-/// Returns the SHA-256 of `body`, or `None` while the runtime shuts down.
+/// Returns the SHA-256 of `body`. A long one is hashed on another thread, if there still is one.
 // Meanwhile, the threads of the runtime can answer others. Hashing a part of an upload takes long,
 // above all on processors without instructions for SHA-256.
-async fn hash_in_background(body: Bytes) -> Option<Digest> {
-    let hashing = tokio::task::spawn_blocking(move || digest(&SHA256, &body));
-    hashing.await.ok()
+async fn hash(body: Bytes) -> Digest {
+    let is_long = body.len() >= LONG_BODY;
+    let hash = move || digest(&SHA256, &body);
+    if is_long && let Ok(hash) = tokio::task::spawn_blocking(hash.clone()).await {
+        return hash;
+    }
+    hash()
 }
 
 #[async_trait]
@@ -236,6 +215,38 @@ pub(super) mod tests {
             unsigned_payload: UnsignedPayload::from_options(options).expect("a value"),
             missing: Arc::default(),
         }
+    }
+
+    /// The example "GET Object" of
+    /// <https://docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-header-based-auth.html>.
+    #[tokio::test]
+    async fn the_example_of_aws_is_signed_at_the_time_of_the_store() {
+        let values = text_map(&[
+            ("access_key_id", "AKIAIOSFODNN7EXAMPLE"),
+            (
+                "secret_access_key",
+                "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",
+            ),
+            ("region", "us-east-1"),
+        ]);
+        let options = OptionSet::new("s3://b".into(), Scheme::S3, &values).expect("options");
+        let signer = signer(&options);
+        let signature_of = async |key: &str| {
+            let time = time::OffsetDateTime::from_unix_timestamp(1_369_353_600).expect("a time");
+            let request =
+                http::Request::get(format!("https://examplebucket.s3.amazonaws.com/{key}"))
+                    .header("range", "bytes=0-9")
+                    .extension(StoreTime(time));
+            let mut request = request.body(HttpRequestBody::empty()).expect("a request");
+            signer.sign(&mut request).await.expect("signed");
+            let header = request.headers()["authorization"].to_str().expect("text");
+            header.rsplit('=').next().expect("a signature").to_owned()
+        };
+        let expected = "f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41";
+        assert_eq!(signature_of("test.txt").await, expected);
+        let with_dots = signature_of("a%2F..%2Ftest.txt").await;
+        assert_eq!(with_dots, signature_of("a/../test.txt").await);
+        assert_ne!(with_dots, expected);
     }
 
     #[tokio::test]
