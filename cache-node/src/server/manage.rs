@@ -6,11 +6,12 @@ use bytes::Bytes;
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
 use millpond_net::tls::{PeerIdentity, PeerRole};
-use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
+use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence, Rename};
 use millpond_proto::wire::query::PathQuery;
 use millpond_proto::{BlockId, ErrorKind, MountId, NodeId};
 use millpond_store::{Demand, Policy};
+use millpond_ufs::hub::HubVersion;
 
 use super::access::check_path_access;
 use super::paths::encode_answer;
@@ -18,6 +19,9 @@ use super::validation::BlockRange;
 use super::{NodeService, RequestRefusal, send_answer};
 use crate::catalog::Depth;
 use crate::fill::JoinedFill;
+
+/// Most blocks of a file that is discarded: 4 TiB with the default size. The hub allows far less.
+const MAX_DISCARDED: u64 = 1 << 20;
 
 impl NodeService {
     /// Answers a [`CacheCall`].
@@ -46,7 +50,10 @@ impl NodeService {
         // Nodes act only on jobs, and the coordinators accept those only from operators.
         let is_for_clients = matches!(
             call,
-            CacheCall::Locate(_) | CacheCall::Renamed { .. } | CacheCall::PutList { .. }
+            CacheCall::Locate(_)
+                | CacheCall::Renamed { .. }
+                | CacheCall::PutList { .. }
+                | CacheCall::Discard { .. }
         );
         if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
             let message = format!(
@@ -119,6 +126,9 @@ impl NodeService {
                 self.store.locate(&block) != Tier::None,
                 self.view.misplaced.owners(epoch),
             )),
+            CacheCall::Discard { source, file_size } => {
+                encode_answer(&self.discard(caller, &source, file_size).await?)
+            }
             CacheCall::GetList { id, offset } => {
                 encode_answer(&self.lists.piece(id, offset).await?)
             }
@@ -143,6 +153,32 @@ impl NodeService {
         renames
             .into_iter()
             .for_each(|rename| self.follow_rename(mount.id, rename));
+        Ok(())
+    }
+
+    /// Drops the blocks of a file in which `caller` has found wrong bytes.
+    async fn discard(
+        &self,
+        caller: &PeerIdentity,
+        source: &BlockSource,
+        size: u64,
+    ) -> Result<(), RequestRefusal> {
+        let mount = self.known_mount(source.mount).await?;
+        check_path_access(caller, mount.path.as_str())?;
+        let ufs = self.open_ufs(&mount).await?;
+        let file = ufs.file_id(&ufs.object_uri(&source.path), &source.version, size);
+        // No client can tell that another file is wrong.
+        if HubVersion::parse(&source.version).is_none() {
+            let message = format!("{caller} may drop only files whose versions name a hash");
+            return Err(RequestRefusal::new(ErrorKind::Denied, message));
+        }
+        let count = self.view.load().view().block_size.count(size);
+        let blocks = (0..count.min(MAX_DISCARDED)).map(|index| BlockId::new(file, index));
+        let blocks: Vec<_> = blocks
+            .filter(|block| self.presence(block).tier != Tier::None)
+            .collect();
+        self.change_blocks(mount.id, &blocks, BlockChange::Free)
+            .await;
         Ok(())
     }
 

@@ -194,7 +194,6 @@ impl LocalMemory {
     }
 
     /// Evicts everything.
-    #[cfg(test)]
     pub(crate) fn clear(&self) {
         let gone = self.tier.lock().clear();
         drop(gone);

@@ -6,11 +6,13 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::FileId;
+use millpond_proto::wire::manage::CacheCall;
 use millpond_ufs::held::HeldVersion;
 use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
@@ -34,6 +36,9 @@ const PARALLEL_PIECES: usize = 8;
 /// Longest read that is answered without waiting, in bytes.
 // Copying more would occupy a thread that also serves other readers.
 const LONGEST_TRY: u32 = 2 * TRANSFER as u32;
+
+/// Longest wait for a node to drop a file.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stream numbers that are reserved for each handle.
 // The memory tier tells streams apart by these numbers alone, so no two handles may share any.
@@ -124,6 +129,32 @@ impl FileHandle {
             Ok((self.file.ufs)
                 .hold(&self.file.below, &self.file.version)
                 .await?)
+        })
+    }
+
+    /// Drops this version from the caches of this client and of all nodes that answer, because it
+    /// does not match the hash that it names. Also empties the client's memory tier.
+    pub fn discard(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            let (ReadService { cluster, data, .. }, file) = (&*self.service, &self.file);
+            if let Some(peers) = &cluster.peers {
+                let snapshot = cluster.snapshot();
+                let nodes = snapshot.view().serving();
+                let nodes: Vec<_> = nodes.filter_map(|node| snapshot.peer(node.id)).collect();
+                let calls = nodes.iter().map(|node| {
+                    let (source, file_size) = (file.source(&file.version), file.size);
+                    let call = CacheCall::Discard { source, file_size };
+                    peers.client.manage::<()>(node, call, DISCARD_TIMEOUT)
+                });
+                let mut answers = join_all(calls).await.into_iter();
+                if let Some(error) = answers.find_map(Result::err) {
+                    tracing::warn!(%error, path = file.path, "a node may keep a damaged file");
+                }
+            }
+            data.memory.clear();
+            if let Some(disk) = &data.disk {
+                disk.drop_replaced(file.id);
+            }
         })
     }
 

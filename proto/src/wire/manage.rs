@@ -16,7 +16,8 @@ pub const MAX_CALL_BLOCKS: usize = 1800;
 /// Most bytes of a list, or of paths with attributes, in one call.
 pub const MAX_CALL_BYTES: usize = 40 << 10;
 
-/// A call about a node's cache. Clients may send `Locate`, `PutList` and `Renamed`; only nodes may send the others.
+/// A call about a node's cache. Clients may send `Locate`, `PutList`, `Renamed` and `Discard`; only
+/// nodes may send the others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CacheCall {
     /// Asks which of these blocks the node has. Answered with a [`Presence`] for each.
@@ -112,6 +113,14 @@ pub enum CacheCall {
         block: BlockId,
         /// The epoch of the ring that decides the owners.
         epoch: Epoch,
+    },
+    /// Says that a file does not match the hash in its version. Answered when the node has dropped
+    /// its blocks. Refused for a version that names no hash.
+    Discard {
+        /// The object.
+        source: BlockSource,
+        /// Its size in bytes.
+        file_size: u64,
     },
 }
 

@@ -39,7 +39,8 @@ impl CheckedFiles {
         files.insert(file, is_intact);
     }
 
-    /// Sends the file at `path`. The connection breaks before the last bytes if its hash is wrong.
+    /// Sends the file at `path`. If its hash is wrong, the caches drop it, and the connection breaks
+    /// before the last bytes.
     pub(super) async fn send(
         &self,
         served: &ServedFiles,
@@ -89,27 +90,31 @@ impl CheckedFiles {
         if request.method == Method::HEAD {
             return Ok(response);
         }
-        let body = ObjectBody::open(file, selection, &served.memory).await;
+        let body = ObjectBody::open(Arc::clone(&file), selection, &served.memory).await;
         let body = body.map_err(read_error)?;
         if !is_whole || is_intact == Some(true) {
             return Ok(response.map(|_| body.into()));
         }
         let (files, mut check, path) = (self.clone(), version.check(size), path.to_owned());
-        let frames = body.map(move |piece| {
-            let piece = piece.map_err(io::Error::other)?;
-            if let Some(is_intact) = check.add(&piece) {
+        let frames = body.then(move |piece| {
+            let is_intact = piece.as_ref().ok().and_then(|piece| check.add(piece));
+            if let Some(is_intact) = is_intact {
                 files.note(id, is_intact);
-                if !is_intact {
-                    tracing::error!("{}", damaged(&path));
-                    return Err(io::Error::other(damaged(&path)));
-                }
             }
-            Ok(Frame::data(piece))
+            let wrong = (is_intact == Some(false)).then(|| (Arc::clone(&file), damaged(&path)));
+            async move {
+                if let Some((file, message)) = wrong {
+                    tracing::error!("{message}");
+                    file.discard().await;
+                    return Err(io::Error::other(message));
+                }
+                piece.map(Frame::data).map_err(io::Error::other)
+            }
         });
         Ok(response.map(|_| Body::http_body_unsync(StreamBody::new(frames))))
     }
 }
 
 fn damaged(path: &str) -> String {
-    format!("{path} does not match its hash: run `millpond free` on it, and restart the gateway")
+    format!("{path} did not match its hash: download it again from its beginning")
 }

@@ -225,7 +225,7 @@ async fn cached_files_go_only_to_those_whom_the_hub_allows_also_while_it_is_down
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_with_a_wrong_hash_is_never_completed() {
+async fn a_file_with_a_wrong_hash_is_neither_completed_nor_kept() {
     let tier = Tier::start(&[("anonymous_read", "true")]).await;
     tier.hub.state().damages = true;
     assert_eq!(tier.get("org/m/resolve/main/config", "").await.status, 500);
@@ -238,5 +238,8 @@ async fn a_file_with_a_wrong_hash_is_never_completed() {
 
     tier.hub.state().damages = false;
     assert_eq!(tier.get("org/m/resolve/main/config", "").await.text(), "{}");
+    assert!(tier.get(url, "").await.body == tier.weights);
+    let range = [("range", "bytes=4000000-")];
+    assert!(tier.send("GET", url, &range, "").await.body == tier.weights[4_000_000..]);
     tier.cluster.end().await;
 }

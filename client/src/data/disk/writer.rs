@@ -207,7 +207,7 @@ impl LocalDisk {
     }
 
     /// Removes a version that was replaced, in the background.
-    pub(super) fn drop_replaced(&self, id: FileId) {
+    pub(crate) fn drop_replaced(&self, id: FileId) {
         self.add_job(DiskJob::Replaced(id));
     }
 

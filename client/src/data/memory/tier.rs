@@ -269,7 +269,6 @@ impl PieceCache {
     }
 
     /// Evicts everything.
-    #[cfg(test)]
     pub(super) fn clear(&mut self) -> Vec<Arc<Extent>> {
         let mut gone = Vec::new();
         let places: Vec<u32> = self.places.values().copied().collect();
