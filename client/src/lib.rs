@@ -90,8 +90,9 @@ pub use reading::saved_version::SavedVersion;
 pub use records::{Record, RecordId, RecordKind, SharedRecords, Transaction, saved_time};
 pub use sources::SourceBytes;
 pub use survey::{
-    FindPurpose, NamePattern, WalkStep, WalkedFiles, decode_list, encode_list, is_pattern,
-    nodes_to_ask,
+    FindPurpose, MAX_ALTERNATIVES, NamePattern, PathPattern, WalkStep, WalkedEntries, WalkedFiles,
+    decode_list, encode_list, expand_braces, is_pattern, locate_blocks, nodes_to_ask,
+    positions_by_owner,
 };
 
 // Earlier names, for programs that use them.

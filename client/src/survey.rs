@@ -2,15 +2,18 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | `walk` | finds all files below some paths, in many directories at a time |
-//! | `find`, `links`, `pattern` | does so as a reader would: through links and patterns |
+//! | `find` | finds all files below some paths, in many directories at a time |
+//! | `links`, `pattern` | resolves links for it; the patterns of all commands and of Python |
+//! | `walk` | its results; the walk in order, for commands that print a tree |
 //! | `refresh` | makes a load list the store |
 //! | `cached` | asks the nodes which of their blocks are cached |
+//! | `locate` | the question behind that, which loads ask too |
 //! | `path_list` | long lists of paths, which cache nodes keep for jobs |
 
 mod cached;
 mod find;
 mod links;
+mod locate;
 mod path_list;
 mod pattern;
 mod refresh;
@@ -19,10 +22,11 @@ mod walk;
 pub(crate) use cached::measure;
 pub use cached::nodes_to_ask;
 pub use find::FindPurpose;
-pub(crate) use find::find;
+pub(crate) use find::{FindMode, find};
+pub use locate::{locate_blocks, positions_by_owner};
 pub(crate) use path_list::share;
 pub use path_list::{decode_list, encode_list};
-pub use pattern::{NamePattern, is_pattern};
+pub use pattern::{MAX_ALTERNATIVES, NamePattern, PathPattern, expand_braces, is_pattern};
 pub(crate) use refresh::Refresher;
-pub(crate) use walk::walk;
-pub use walk::{WalkStep, WalkedFiles};
+pub(crate) use walk::walk_in_order;
+pub use walk::{WalkStep, WalkedEntries, WalkedFiles};

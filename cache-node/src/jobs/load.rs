@@ -1,6 +1,6 @@
 //! The passes of a job that loads blocks: one that makes their owners fill them, and one that checks that all are cached.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use futures::future::join_all;
+use millpond_client::{locate_blocks, positions_by_owner};
 use millpond_proto::error::error_chain;
 use millpond_proto::job::JobPhase;
 use millpond_proto::wire::frame::{BlockSource, Tier};
-use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence};
+use millpond_proto::wire::manage::{BlockChange, CacheCall};
 use millpond_proto::{BlockId, ErrorKind, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -151,44 +152,33 @@ impl<'a> Loader<'a> {
 
     /// Returns for each block those of its owners that have it. Outside of a check, also pins or renews these copies.
     async fn find_holders(&self, batch: &[BlockInPass], pass: Pass) -> Vec<Vec<NodeId>> {
-        let mut by_owner: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-        for (at, block) in batch.iter().enumerate() {
-            self.owners(&block.id)
-                .into_iter()
-                .for_each(|owner| by_owner.entry(owner).or_default().push(at));
-        }
-        let ids = |positions: &[usize]| positions.iter().map(|at| batch[*at].id).collect();
-        let asked = by_owner.into_iter().map(|(node, positions)| async move {
-            // A node that fails here has nothing, as far as is known. Loading its blocks then shows the reason.
-            let found = self
-                .job
-                .nodes
-                .call::<Vec<Presence>>(node, &CacheCall::Locate(ids(&positions)))
-                .await;
-            let found = positions
-                .into_iter()
-                .zip(found.ok().flatten().unwrap_or_default());
-            let held: Vec<usize> = found
-                .filter(|(_, here)| here.tier != Tier::None)
-                .map(|(at, _)| at)
-                .collect();
-            if pass != Pass::Check && !held.is_empty() {
-                let change = if self.job.spec.pin {
-                    BlockChange::Pin
-                } else {
-                    BlockChange::Renew
-                };
+        let (nodes, spec) = (&self.job.nodes, &self.job.spec);
+        let ids: &Vec<BlockId> = &batch.iter().map(|block| block.id).collect();
+        let owners = positions_by_owner(nodes.view.load().ring(), ids, spec.replicas.into());
+        // A node that fails here has nothing, as far as is known. Loading its blocks then shows the reason.
+        let calls = locate_blocks(ids, owners, |node, call| async move {
+            nodes.call(node, &call).await.ok()?
+        });
+        let mut asked = Vec::new();
+        for answer in calls {
+            asked.push(async move {
+                let (node, copies) = answer.await;
+                let held: Vec<usize> = copies.into_iter().flatten().map(|(at, _)| at).collect();
                 let call = CacheCall::Change {
                     mount: batch[0].of.file.source.mount,
-                    blocks: ids(&held),
-                    change,
+                    blocks: held.iter().map(|at| ids[*at]).collect(),
+                    change: match spec.pin {
+                        true => BlockChange::Pin,
+                        false => BlockChange::Renew,
+                    },
                 };
-                if self.job.nodes.call::<Vec<bool>>(node, &call).await.is_err() {
+                let is_due = pass != Pass::Check && !held.is_empty();
+                if is_due && nodes.call::<Vec<bool>>(node, &call).await.is_err() {
                     return (node, Vec::new());
                 }
-            }
-            (node, held)
-        });
+                (node, held)
+            });
+        }
         let mut holders = vec![Vec::new(); batch.len()];
         for (node, held) in join_all(asked).await {
             held.into_iter().for_each(|at| holders[at].push(node));

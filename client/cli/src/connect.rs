@@ -231,6 +231,13 @@ impl FileSystemSession {
         &self.fs
     }
 
+    /// Runs `work`, and then closes the session, whatever the result.
+    pub(crate) async fn run<T>(self, work: impl AsyncFnOnce(&FileSystem) -> T) -> T {
+        let result = Box::pin(work(&self.fs)).await;
+        self.close().await;
+        result
+    }
+
     /// Closes all connections and removes the session's temporary files.
     pub(crate) async fn close(self) {
         self.fs.shutdown().await;

@@ -17,7 +17,6 @@ mod stat;
 mod sync;
 mod transfer;
 mod tree_path;
-mod walk;
 
 use clap::Subcommand;
 

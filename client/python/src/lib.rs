@@ -12,7 +12,7 @@
 //! | `identity`, `memory` | what the clients of a process share: a certificate for each cluster; the memory limit |
 //! | `location` | one path at such a client |
 //! | `client` | the operations on URLs |
-//! | `reader`, `writer`, `file_list` | open files; the files of a data set |
+//! | `reader`, `writer`, `file_list`, `patterns` | open files; the files of a data set, and patterns for them |
 //! | `saves` | which of two saves of one file stays |
 //! | `buffer`, `memory_view` | Python's memory in Rust; Rust's memory in Python |
 
@@ -29,6 +29,7 @@ mod location;
 mod log;
 mod memory;
 mod memory_view;
+mod patterns;
 mod process;
 mod reader;
 mod saves;
@@ -47,7 +48,8 @@ mod _native {
     use crate::{
         buffer::use_huge_pages, call::Call, client::Client, completions::Completions,
         connections::disconnect, connections::stats, file_list::FileList, location::Entry,
-        log::start_logging, reader::Reader, settings::parse_size, writer::Writer,
+        log::start_logging, patterns::expand_braces, patterns::match_paths, reader::Reader,
+        settings::parse_size, writer::Writer,
     };
 
     #[pymodule_init]

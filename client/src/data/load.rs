@@ -6,7 +6,6 @@
 
 mod ranges;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -56,47 +55,28 @@ impl LoadSummary {
 }
 
 impl DataService {
-    /// Makes the owners of all blocks of `file` fill them. Calls `on_block` with the length of each block that its
-    /// owner holds.
+    /// Makes the owners of these `blocks` of `file` fill them. Calls `on_block` with the length of
+    /// each block that its owner holds.
     ///
     /// # Errors
     /// `Stale` if the file was replaced meanwhile; `Unavailable` if no node is in service; the kind of the node or the
     /// UFS that failed until the deadline of a block.
     pub(crate) async fn load(
-        self: &Arc<Self>,
-        file: &Arc<OpenFile>,
+        &self,
+        file: &OpenFile,
+        blocks: impl IntoIterator<Item = u64, IntoIter: Send> + Send,
         on_block: &(dyn Fn(u64) + Sync),
     ) -> Result<LoadSummary, ClientError> {
-        let size = self.layout.block_size();
-        let empty = LoadSummary {
-            bytes: file.size,
-            ..LoadSummary::default()
-        };
-        stream::iter(0..size.count(file.size))
-            .map(|index| async move {
-                let loaded = self.load_blocks(file, [index]).await?;
-                on_block(size.block_len(index, file.size).into());
-                Ok(loaded)
-            })
-            .buffer_unordered(PARALLEL_BLOCKS)
-            .try_fold(empty, |sum, block| async move { Ok(sum.and(block)) })
-            .await
-    }
-
-    /// Makes the owners of these blocks of `file` fill them. The result does not count bytes.
-    ///
-    /// # Errors
-    /// The errors of [`load`](Self::load).
-    pub(crate) async fn load_blocks(
-        self: &Arc<Self>,
-        file: &Arc<OpenFile>,
-        blocks: impl IntoIterator<Item = u64, IntoIter: Send> + Send,
-    ) -> Result<LoadSummary, ClientError> {
-        let Some(peers) = &self.cluster.peers else {
-            return Err(no_nodes(file));
-        };
         stream::iter(blocks)
-            .map(|index| self.load_block(peers, file, BlockId::new(file.id, index)))
+            .map(|index| async move {
+                let peers = self.cluster.peers.as_ref().ok_or_else(|| no_nodes(file))?;
+                let loaded = self
+                    .load_block(peers, file, BlockId::new(file.id, index))
+                    .await?;
+                let bytes = self.layout.block_size().block_len(index, file.size).into();
+                on_block(bytes);
+                Ok(LoadSummary { bytes, ..loaded })
+            })
             .buffer_unordered(PARALLEL_BLOCKS)
             .try_fold(LoadSummary::default(), |sum, block| async move {
                 Ok(sum.and(block))

@@ -7,7 +7,7 @@ use millpond_proto::job::ListId;
 
 use super::FileSystem;
 use crate::error::ClientError;
-use crate::survey::{self, FindPurpose, Refresher, WalkStep};
+use crate::survey::{self, FindMode, FindPurpose, Refresher, WalkStep, WalkedEntries};
 
 impl FileSystem {
     /// Returns all files at and below `roots`, in no particular order. Lists many directories at a time, and does not follow
@@ -16,7 +16,13 @@ impl FileSystem {
         &self,
         roots: Box<dyn Iterator<Item = String> + Send>,
     ) -> BoxStream<'static, WalkStep> {
-        survey::walk(&self.services.changing, roots)
+        survey::find(&self.services.changing, roots, FindMode::AsStored)
+    }
+
+    /// Returns `path` and everything below it in the order of the listings, each directory before
+    /// its contents. Does not follow links, and ends after the first error.
+    pub fn walk_in_order(&self, path: &str) -> WalkedEntries {
+        survey::walk_in_order(&self.services.changing, path.to_owned())
     }
 
     /// Does the same as [`walk`](Self::walk) as a reader would: follows links, and returns each file
@@ -29,7 +35,7 @@ impl FileSystem {
         let services = &self.services;
         let refresher = (purpose == FindPurpose::Load)
             .then(|| Refresher::new(&services.cluster, &services.metadata));
-        survey::find(&services.changing, roots, refresher)
+        survey::find(&services.changing, roots, FindMode::AsRead(refresher))
     }
 
     /// Measures how much of a file or directory the cache nodes have.

@@ -141,7 +141,8 @@ impl ReadService {
         on_block: &(dyn Fn(u64) + Sync),
     ) -> Result<LoadSummary, ClientError> {
         let (file, _) = self.open_file(namespace::normalize(path)?).await?;
-        self.data.load(&Arc::new(file), on_block).await
+        let blocks = 0..self.data.layout.block_size().count(file.size);
+        self.data.load(&file, blocks, on_block).await
     }
 
     /// Returns where the blocks `blocks` of the file `path` are.

@@ -14,11 +14,12 @@ use millpond_proto::error::error_chain;
 use millpond_proto::job::{JobFailure, MAX_SHOWN_FAILURES};
 use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::wire::manage::{CacheCall, MAX_CALL_BLOCKS, Presence};
+use millpond_proto::wire::manage::{MAX_CALL_BLOCKS, Presence};
 use millpond_proto::{BlockId, ClusterView, MemberState, NodeId, Ring};
 use parking_lot::Mutex;
 
-use super::find::find;
+use super::find::{FindMode, find};
+use super::locate::{NodeCopies, locate_blocks, positions_by_owner};
 use super::walk::WalkStep;
 use crate::changing::ChangeService;
 use crate::cluster::ClusterService;
@@ -43,16 +44,11 @@ pub fn nodes_to_ask(
         .members
         .iter()
         .filter(|member| may_have_any(member.state));
-    let mut asked: BTreeMap<_, Vec<usize>> = members
-        .map(|member| (member.id, (0..blocks.len()).collect()))
-        .collect();
-    if !is_small {
-        for (at, block) in blocks.iter().enumerate() {
-            for node in ring.owners(block, MAX_OWNERS).as_slice() {
-                asked.entry(*node).or_default().push(at);
-            }
-        }
-    }
+    let mut asked = match is_small {
+        true => BTreeMap::new(),
+        false => positions_by_owner(ring, blocks, MAX_OWNERS),
+    };
+    asked.extend(members.map(|member| (member.id, (0..blocks.len()).collect())));
     asked
 }
 
@@ -63,9 +59,6 @@ struct Batch {
     /// For each block, its length and whether it is the last of its file.
     parts: Vec<(u32, bool)>,
 }
-
-/// The answer of each node, with the positions in the batch that it is about.
-type Answers = Vec<(NodeId, Vec<usize>, Vec<Presence>)>;
 
 /// The sums so far. Batches are added in order.
 #[derive(Default)]
@@ -94,7 +87,11 @@ pub(crate) async fn measure(
     let ask = |batch| locate(&peers.client, snapshot.routing(), &silent, batch);
     let (mut tally, mut batch, mut asked) =
         (Tally::default(), Batch::default(), FuturesOrdered::new());
-    let mut steps = find(files, Box::new(std::iter::once(path.clone())), None);
+    let mut steps = find(
+        files,
+        Box::new(std::iter::once(path.clone())),
+        FindMode::AsRead(None),
+    );
     let mut is_cut = false;
     while !is_cut {
         // Answers are taken while the listing goes on.
@@ -152,25 +149,20 @@ async fn locate(
     routing: &Routing,
     silent: &Mutex<BTreeSet<NodeId>>,
     batch: Batch,
-) -> (Batch, Answers) {
-    let blocks = &batch.blocks;
-    let asked = nodes_to_ask(&routing.view, &routing.ring, blocks)
-        .into_iter()
-        .map(|(node, positions)| async move {
-            let peer = routing
-                .peer(node)
-                .filter(|_| !silent.lock().contains(&node))?;
-            let call = CacheCall::Locate(positions.iter().map(|at| blocks[*at]).collect());
-            match client.manage(&peer, call, PATIENCE).await {
-                Ok(found) => Some((node, positions, found)),
-                Err(error) => {
-                    tracing::debug!(%node, %error, "a node does not say which blocks it has");
-                    silent.lock().insert(node);
-                    None
-                }
-            }
-        });
-    let answers = join_all(asked).await.into_iter().flatten().collect();
+) -> (Batch, Vec<NodeCopies>) {
+    let asked = nodes_to_ask(&routing.view, &routing.ring, &batch.blocks);
+    let calls = locate_blocks(&batch.blocks, asked, |node, call| async move {
+        let peer = routing
+            .peer(node)
+            .filter(|_| !silent.lock().contains(&node))?;
+        let found = client.manage(&peer, call, PATIENCE).await;
+        if let Err(error) = &found {
+            tracing::debug!(%node, %error, "a node does not say which blocks it has");
+            silent.lock().insert(node);
+        }
+        found.ok()
+    });
+    let answers = join_all(calls).await;
     (batch, answers)
 }
 
@@ -193,15 +185,12 @@ impl Tally {
     }
 
     /// Counts the answers about a batch.
-    fn add(&mut self, (batch, answers): (Batch, Answers)) {
+    fn add(&mut self, (batch, answers): (Batch, Vec<NodeCopies>)) {
         let mut best = vec![Presence::default(); batch.blocks.len()];
-        for (node, positions, found) in answers {
+        for (node, copies) in answers {
+            let Some(copies) = copies else { continue };
             let (memory, disk) = self.nodes.entry(node).or_default();
-            for (at, here) in positions
-                .into_iter()
-                .zip(found)
-                .filter(|(_, here)| here.tier != Tier::None)
-            {
+            for (at, here) in copies {
                 *if here.tier == Tier::Memory {
                     &mut *memory
                 } else {

@@ -1,4 +1,5 @@
-//! Finds the files that a reader of some paths would read: through links and patterns, each once.
+//! Finds the files at and below some paths, in many directories at a time: as they are stored, or
+//! as a reader would, through links and patterns and each once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,12 +9,15 @@ use futures::{FutureExt as _, StreamExt as _};
 use millpond_proto::change::is_below;
 
 use super::links::{LinkResolver, is_dead_end};
-use super::pattern::{PatternPart, expand_braces, is_pattern, tidy};
+use super::pattern::{MAX_ALTERNATIVES, PathPattern, expand_braces, is_pattern, tidy};
 use super::refresh::{Refresher, is_covered};
-use super::walk::{PARALLEL_REQUESTS, WalkStep, WalkedFiles, list};
+use super::walk::{WalkStep, WalkedFiles, list};
 use crate::attr::{Attr, FileKind};
 use crate::changing::ChangeService;
 use crate::error::ClientError;
+
+/// Number of directories that are listed, and of paths that are looked up, at a time.
+const PARALLEL_REQUESTS: usize = 32;
 
 /// Number of named paths that are taken, and refreshed, together.
 const ROOT_BATCH: usize = 1 << 16;
@@ -30,13 +34,20 @@ pub enum FindPurpose {
     Load,
 }
 
+/// The view that a search takes of the tree.
+pub(crate) enum FindMode {
+    /// Paths mean only themselves, and links are not followed.
+    AsStored,
+    /// Links and patterns are resolved. A load passes a refresher.
+    AsRead(Option<Refresher>),
+}
+
 /// The rest of a pattern, which selects among the entries of a directory.
 #[derive(Clone)]
 struct Selection {
     /// The path as it was named.
     named: Arc<str>,
-    parts: Arc<[PatternPart]>,
-    at: usize,
+    pattern: PathPattern,
 }
 
 /// The reason for a look-up.
@@ -62,6 +73,8 @@ enum Answer {
 /// The state of a search.
 struct Finder {
     resolver: Arc<LinkResolver>,
+    /// False in [`FindMode::AsStored`].
+    resolves: bool,
     roots: Box<dyn Iterator<Item = String> + Send>,
     waiting: Vec<Task>,
     running: SelectAll<BoxStream<'static, Answer>>,
@@ -72,13 +85,18 @@ struct Finder {
     unmatched: BTreeSet<Arc<str>>,
 }
 
-/// Returns the files for which `roots` stand. A load passes a `refresher`.
+/// Returns the files for which `roots` stand.
 pub(crate) fn find(
     files: &Arc<ChangeService>,
     roots: Box<dyn Iterator<Item = String> + Send>,
-    refresher: Option<Refresher>,
+    mode: FindMode,
 ) -> BoxStream<'static, WalkStep> {
+    let (resolves, refresher) = match mode {
+        FindMode::AsStored => (false, None),
+        FindMode::AsRead(refresher) => (true, refresher),
+    };
     let finder = Finder {
+        resolves,
         resolver: Arc::new(LinkResolver {
             files: Arc::clone(files),
             refresher,
@@ -153,14 +171,21 @@ impl Finder {
         while self.running.len() < PARALLEL_REQUESTS
             && let Some(task) = self.waiting.pop()
         {
-            let resolver = Arc::clone(&self.resolver);
+            let (resolver, resolves) = (Arc::clone(&self.resolver), self.resolves);
             self.running.push(match task {
                 Task::List(dir, selection) => list(&resolver.files, dir.into())
                     .map(move |step| Answer::Listed(step, selection.clone()))
                     .boxed(),
                 Task::LookUp(path, origin) => {
                     let answer = async move {
-                        let found = resolver.resolve(&path).await;
+                        let found = match resolves {
+                            true => resolver.resolve(&path).await,
+                            false => resolver
+                                .files
+                                .stat(&path)
+                                .await
+                                .map(|attr| (path.clone(), attr)),
+                        };
                         Answer::LookedUp(path, origin, found.map(Box::new))
                     };
                     answer.into_stream().boxed()
@@ -169,7 +194,7 @@ impl Finder {
         }
     }
 
-    /// Goes on at a real path that was looked up.
+    /// Queues a directory for listing, or yields a file. Skips paths that were seen before.
     fn enter(&mut self, (path, attr): (String, Attr), origin: Origin) {
         match origin {
             Origin::Pattern(selection) if attr.is_dir() => {
@@ -182,7 +207,7 @@ impl Finder {
                     ClientError::NotAFile { path },
                 ));
             }
-            _ if !self.claim(&path, &attr) => {}
+            _ if self.resolves && !self.claim(&path, &attr) => {}
             _ if attr.is_dir() => self.waiting.push(Task::List(path, None)),
             _ => self
                 .ready
@@ -193,7 +218,7 @@ impl Finder {
     /// Handles a path that cannot be looked up or listed.
     fn fail(&mut self, path: String, origin: Origin, error: ClientError) {
         match (origin, is_dead_end(&error)) {
-            (Origin::Named, true) => self.reinterpret(path, error),
+            (Origin::Named, true) if self.resolves => self.reinterpret(path, error),
             (Origin::Link, true) if self.resolver.refresher.is_none() => {}
             (Origin::Pattern(_), true) => {}
             // A retry must repeat the pattern, and not load all of the directory.
@@ -212,7 +237,7 @@ impl Finder {
         if tidied != path && !tidied.is_empty() {
             return self.waiting.push(Task::LookUp(tidied, Origin::Named));
         }
-        let Some(alternatives) = expand_braces(&path) else {
+        let Some(alternatives) = expand_braces(&path, MAX_ALTERNATIVES) else {
             let why = "its braces stand for too many paths; use a wildcard";
             return self.ready.push(WalkStep::Failed(
                 path.clone(),
@@ -222,12 +247,11 @@ impl Finder {
         let named: Arc<str> = path.as_str().into();
         for text in alternatives.into_iter().rev() {
             if is_pattern(&text) {
-                let (dir, parts) = PatternPart::split(&text);
+                let (dir, pattern) = PathPattern::split(&text);
                 self.unmatched.insert(Arc::clone(&named));
                 let selection = Selection {
                     named: Arc::clone(&named),
-                    parts: parts.into(),
-                    at: 0,
+                    pattern,
                 };
                 self.waiting
                     .push(Task::LookUp(dir.to_owned(), Origin::Pattern(selection)));
@@ -252,7 +276,7 @@ impl Finder {
             skipped.push(!is_wanted);
             match entry.attr.kind {
                 FileKind::Directory if is_wanted => self.waiting.push(Task::List(path, None)),
-                FileKind::Symlink if is_wanted => {
+                FileKind::Symlink if is_wanted && self.resolves => {
                     self.waiting.push(Task::LookUp(path, Origin::Link))
                 }
                 _ => {}
@@ -264,26 +288,21 @@ impl Finder {
 
     /// Reports whether an entry is a new match of the whole pattern. Queues the search below it.
     fn select(&mut self, selection: &Selection, path: &str, name: &str, attr: &Attr) -> bool {
-        let part = &selection.parts[selection.at];
-        // As in a shell, `**` enters neither links nor hidden directories.
-        if part.is_deep && attr.is_dir() && !name.starts_with('.') {
+        let Selection { named, pattern } = selection;
+        let (is_match, rest) = (pattern.matches_first(name), pattern.rest());
+        if is_match && rest.is_none() {
+            self.unmatched.remove(named);
+            return self.claim(path, attr);
+        }
+        // As in a shell, `**` enters no links.
+        if attr.is_dir() && pattern.enters(name) {
             self.waiting
                 .push(Task::List(path.to_owned(), Some(selection.clone())));
         }
-        if !part.matches(name) {
-            return false;
-        }
-        if selection.at + 1 == selection.parts.len() {
-            self.unmatched.remove(&selection.named);
-            return self.claim(path, attr);
-        }
-        if !attr.is_file() {
-            let rest = Selection {
-                at: selection.at + 1,
-                ..selection.clone()
-            };
-            self.waiting
-                .push(Task::LookUp(path.to_owned(), Origin::Pattern(rest)));
+        if let Some(pattern) = rest.filter(|_| is_match && !attr.is_file()) {
+            let named = Arc::clone(named);
+            let origin = Origin::Pattern(Selection { named, pattern });
+            self.waiting.push(Task::LookUp(path.to_owned(), origin));
         }
         false
     }

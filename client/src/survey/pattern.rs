@@ -1,13 +1,15 @@
 //! Paths as people write them: with wildcards, braces and stray blanks. Pure.
 
-/// Most paths that the braces of one pattern may stand for.
-const MAX_ALTERNATIVES: usize = 1_000_000;
+use std::sync::Arc;
+
+/// Most paths that the braces of one pattern may stand for in a command or a job.
+pub const MAX_ALTERNATIVES: usize = 1_000_000;
 
 /// A shell pattern for one name.
 ///
 /// `*` stands for any characters, `?` for one, `[a-z]` for one of a set, `[!a-z]` for one outside
 /// it. `\` takes the next character literally. A `[` without `]` is an ordinary character.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct NamePattern(Option<glob::Pattern>);
 
 impl NamePattern {
@@ -22,41 +24,87 @@ impl NamePattern {
     }
 }
 
-/// The part of a path's pattern that applies to the entries of one directory.
-#[derive(Debug)]
-pub(super) struct PatternPart {
-    name: NamePattern,
-    takes_hidden: bool,
-    /// True after `**`: the part also applies in all subdirectories.
-    pub(super) is_deep: bool,
+/// A shell pattern for the paths below a directory: a [`NamePattern`] for each name, and `**` for
+/// directories at any depth. As in a shell, the leading dot of a hidden name must be spelled out.
+///
+/// A search applies it to the entries of one directory, and its [`rest`](Self::rest) to the next.
+#[derive(Debug, Clone)]
+pub struct PathPattern {
+    parts: Arc<[PatternPart]>,
+    at: usize,
 }
 
-impl PatternPart {
-    /// Splits the absolute `pattern` into the directory before its first wildcard and the rest.
-    pub(super) fn split(pattern: &str) -> (&str, Vec<Self>) {
-        let dir = directory_before(pattern, is_pattern);
+/// The part of a path's pattern that applies to the entries of one directory.
+#[derive(Debug)]
+struct PatternPart {
+    text: String,
+    name: NamePattern,
+    is_deep: bool,
+}
+
+impl PathPattern {
+    /// Compiles the relative `pattern`. Braces are ordinary characters: see [`expand_braces`].
+    pub fn new(pattern: &str) -> Self {
         let (mut parts, mut is_deep) = (Vec::new(), false);
-        let mut names = pattern[dir.len()..]
-            .split('/')
-            .filter(|name| !name.is_empty())
-            .peekable();
+        let mut names = pattern.trim_end_matches('/').split('/').peekable();
         while let Some(name) = names.next() {
-            if name == "**" && names.peek().is_some() {
-                is_deep = true;
-                continue;
+            is_deep |= name == "**";
+            if !matches!(name, "" | "**") || names.peek().is_none() {
+                parts.push(PatternPart {
+                    text: name.to_owned(),
+                    name: NamePattern::new(name),
+                    is_deep: std::mem::take(&mut is_deep),
+                });
             }
-            parts.push(Self {
-                name: NamePattern::new(name),
-                takes_hidden: name.starts_with('.'),
-                is_deep: std::mem::take(&mut is_deep),
-            });
         }
-        (dir, parts)
+        Self {
+            parts: parts.into(),
+            at: 0,
+        }
     }
 
-    /// Reports whether the part matches `name`. As in a shell, a leading dot must be spelled out.
-    pub(super) fn matches(&self, name: &str) -> bool {
-        (self.takes_hidden || !name.starts_with('.')) && self.name.matches(name)
+    /// Splits the absolute `pattern` into the directory before its first wildcard and the rest.
+    pub(super) fn split(pattern: &str) -> (&str, Self) {
+        let dir = directory_before(pattern, is_pattern);
+        (dir, Self::new(&pattern[dir.len()..]))
+    }
+
+    /// Returns the first name if it has no wildcard.
+    pub fn literal(&self) -> Option<&str> {
+        Some(&*self.parts[self.at].text).filter(|text| !is_pattern(text))
+    }
+
+    /// Reports whether the pattern begins with `**`.
+    pub fn is_deep(&self) -> bool {
+        self.parts[self.at].is_deep
+    }
+
+    /// Reports whether the whole pattern applies in the subdirectory `name`, too.
+    pub fn enters(&self, name: &str) -> bool {
+        self.is_deep() && !name.starts_with('.')
+    }
+
+    /// Reports whether the pattern's first name matches `name`.
+    pub fn matches_first(&self, name: &str) -> bool {
+        let part = &self.parts[self.at];
+        (part.text.starts_with('.') || !name.starts_with('.')) && part.name.matches(name)
+    }
+
+    /// Returns the pattern without its first name; `None` if that is the only one.
+    pub fn rest(&self) -> Option<Self> {
+        (self.at + 1 < self.parts.len()).then(|| Self {
+            parts: Arc::clone(&self.parts),
+            at: self.at + 1,
+        })
+    }
+
+    /// Reports whether the pattern matches the whole of the relative `path`.
+    pub fn matches(&self, path: &str) -> bool {
+        let Some((name, below)) = path.split_once('/') else {
+            return self.matches_first(path) && self.rest().is_none();
+        };
+        (self.matches_first(name) && self.rest().is_some_and(|rest| rest.matches(below)))
+            || (self.enters(name) && self.matches(below))
     }
 }
 
@@ -98,16 +146,17 @@ fn trim(name: &str) -> &str {
         .trim_end_matches(|c: char| c.is_whitespace() || c == ',' || c == ';')
 }
 
-/// Returns the texts that `{a,b}` and `{000..127}` in `pattern` stand for; `None` for too many.
-pub(super) fn expand_braces(pattern: &str) -> Option<Vec<String>> {
+/// Returns the texts that `{a,b}` and `{000..127}` in `pattern` stand for; `None` if they
+/// are more than `limit`.
+pub fn expand_braces(pattern: &str, limit: usize) -> Option<Vec<String>> {
     let mut texts = vec![String::new()];
     for piece in pattern.split_inclusive('}') {
         let group = piece
             .strip_suffix('}')
             .and_then(|open| open.rsplit_once('{'));
-        let group = group.and_then(|(before, inside)| Some((before, choices(inside)?)));
+        let group = group.and_then(|(before, inside)| Some((before, choices(inside, limit)?)));
         let (before, choices) = group.unwrap_or_else(|| (piece, vec![String::new()]));
-        if texts.len() * choices.len() > MAX_ALTERNATIVES {
+        if texts.len() * choices.len() > limit {
             return None;
         }
         texts = (texts.iter())
@@ -122,7 +171,7 @@ pub(super) fn expand_braces(pattern: &str) -> Option<Vec<String>> {
 }
 
 /// Returns the choices of the text `inside` braces; `None` if the braces are ordinary characters.
-fn choices(inside: &str) -> Option<Vec<String>> {
+fn choices(inside: &str, limit: usize) -> Option<Vec<String>> {
     if inside.contains(',') {
         return Some(inside.split(',').map(str::to_owned).collect());
     }
@@ -133,7 +182,7 @@ fn choices(inside: &str) -> Option<Vec<String>> {
         0
     };
     let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
-    let numbers = (first.min(last)..=first.max(last)).take(MAX_ALTERNATIVES + 1);
+    let numbers = (first.min(last)..=first.max(last)).take(limit.saturating_add(1));
     Some(numbers.map(|number| format!("{number:0width$}")).collect())
 }
 
@@ -164,4 +213,32 @@ fn for_library(pattern: &str) -> String {
         }
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_matches_name_by_name() {
+        for (pattern, path, expected) in [
+            ("*.jpg", "a.jpg", true),
+            ("*.jpg", "d/a.jpg", false),
+            ("*", "d/a", false),
+            ("*/a", "d", false),
+            ("d//?", "d/a", true),
+            ("**/*.jpg", "a.jpg", true),
+            ("**/*.jpg", "d/e/a.jpg", true),
+            ("**/*.jpg", ".d/a.jpg", false),
+            ("**/e/*", "d/e/e/a", true),
+            ("d/**", "d/e/a", true),
+            ("d/**", "d/e/.a", false),
+            ("d/**", "d", false),
+            ("d/.*", "d/.a", true),
+            ("", "a", false),
+        ] {
+            let is_match = PathPattern::new(pattern).matches(path);
+            assert_eq!(is_match, expected, "{pattern} {path}");
+        }
+    }
 }

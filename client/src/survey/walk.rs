@@ -1,19 +1,20 @@
-//! Finds all files at and below some paths. Symbolic links are not followed.
+//! The results of a walk, and the walk in the order of the listings.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::stream::{self, BoxStream, SelectAll};
-use futures::{FutureExt as _, StreamExt as _};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use millpond_proto::change::parent;
+use millpond_proto::path::join;
 
 use crate::attr::{Attr, DirEntry};
 use crate::changing::ChangeService;
 use crate::error::ClientError;
 use crate::metadata::listing::ListingPage;
 
-/// Number of directories that are listed, and of paths that are looked up, at a time.
-pub(super) const PARALLEL_REQUESTS: usize = 32;
+/// Paths with their attributes.
+pub type WalkedEntries = BoxStream<'static, Result<(String, Arc<Attr>), ClientError>>;
 
 /// One result of a walk. They come in no particular order.
 #[derive(Debug)]
@@ -65,85 +66,12 @@ impl WalkedFiles {
 
     /// Returns the path of `entry` in the namespace.
     pub fn path_of(&self, entry: &DirEntry) -> String {
-        format!("{}/{}", self.dir.trim_end_matches('/'), entry.name)
+        join(&self.dir, &entry.name)
     }
 
     /// Returns the time at which the store was asked for the listing; `None` if the entries were looked up one by one.
     pub fn listed_at(&self) -> Option<Instant> {
         self.is_listed.then(|| self.page.asked_at())
-    }
-}
-
-/// The result of one look-up or page.
-enum Found {
-    Step(WalkStep),
-    Directory(String),
-}
-
-/// The state of a walk. Its memory grows only with the directories that wait to be listed.
-struct Walker<P> {
-    service: Arc<ChangeService>,
-    roots: P,
-    waiting: Vec<String>,
-    running: SelectAll<BoxStream<'static, Found>>,
-}
-
-/// Returns the files at and below `roots`, which are normalized paths.
-pub(crate) fn walk(
-    service: &Arc<ChangeService>,
-    roots: impl Iterator<Item = String> + Send + 'static,
-) -> BoxStream<'static, WalkStep> {
-    let walker = Walker {
-        service: Arc::clone(service),
-        roots: roots.fuse(),
-        waiting: Vec::new(),
-        running: SelectAll::new(),
-    };
-    stream::unfold(walker, |mut walker| async {
-        Some((walker.next().await?, walker))
-    })
-    .boxed()
-}
-
-impl<P: Iterator<Item = String>> Walker<P> {
-    /// Returns the next step, or `None` at the end.
-    async fn next(&mut self) -> Option<WalkStep> {
-        loop {
-            self.start_more();
-            if self.running.is_empty() {
-                return None;
-            }
-            match self.running.next().await {
-                // All that were running have ended.
-                None => {}
-                Some(Found::Directory(dir)) => self.waiting.push(dir),
-                Some(Found::Step(step)) => {
-                    if let WalkStep::Files(found) = &step {
-                        let dirs = found.entries().iter().filter(|entry| entry.attr.is_dir());
-                        self.waiting.extend(dirs.map(|entry| found.path_of(entry)));
-                    }
-                    return Some(step);
-                }
-            }
-        }
-    }
-
-    /// Starts listings and look-ups until [`PARALLEL_REQUESTS`] are running.
-    fn start_more(&mut self) {
-        while self.running.len() < PARALLEL_REQUESTS {
-            if let Some(dir) = self.waiting.pop() {
-                self.running
-                    .push(list(&self.service, dir.into()).map(Found::Step).boxed());
-            } else if let Some(root) = self.roots.next() {
-                self.running.push(
-                    look_up(Arc::clone(&self.service), root)
-                        .into_stream()
-                        .boxed(),
-                );
-            } else {
-                break;
-            }
-        }
     }
 }
 
@@ -161,18 +89,39 @@ pub(super) fn list(service: &Arc<ChangeService>, dir: Arc<str>) -> BoxStream<'st
     pages.boxed()
 }
 
-/// Finds out what one of the walk's roots is.
-async fn look_up(service: Arc<ChangeService>, path: String) -> Found {
-    let attr: Attr = match service.stat(&path).await {
-        Ok(attr) if attr.is_dir() => return Found::Directory(path),
-        Ok(attr) if attr.is_file() => attr,
-        Ok(_) => {
-            return Found::Step(WalkStep::Failed(
-                path.clone(),
-                ClientError::NotAFile { path },
-            ));
-        }
-        Err(error) => return Found::Step(WalkStep::Failed(path, error)),
+/// Returns `root` and everything below it, each directory before its contents.
+// Only one page of each directory on the way down is in memory, whatever the size of the tree.
+pub(crate) fn walk_in_order(service: &Arc<ChangeService>, root: String) -> WalkedEntries {
+    let files = Arc::clone(service);
+    let root = async move {
+        let attr = files.stat(&root).await;
+        attr.map(|attr| (root, Arc::new(attr)))
     };
-    Found::Step(WalkStep::Files(WalkedFiles::single(&path, attr)))
+    let open: Vec<WalkedEntries> = vec![root.into_stream().boxed()];
+    stream::try_unfold(
+        (Arc::clone(service), open),
+        |(service, mut open)| async move {
+            while let Some(level) = open.last_mut() {
+                let Some((path, attr)) = level.try_next().await? else {
+                    open.pop();
+                    continue;
+                };
+                if attr.is_dir() {
+                    open.push(entries(&service, path.clone()));
+                }
+                return Ok(Some(((path, attr), (service, open))));
+            }
+            Ok(None)
+        },
+    )
+    .boxed()
+}
+
+/// Returns the entries of `dir`.
+fn entries(service: &Arc<ChangeService>, dir: String) -> WalkedEntries {
+    let pages = service.pages(&dir).map_ok(move |page| {
+        let with_path = |entry: &DirEntry| Ok((join(&dir, &entry.name), Arc::clone(&entry.attr)));
+        stream::iter(page.entries().iter().map(with_path).collect::<Vec<_>>())
+    });
+    pages.try_flatten().boxed()
 }

@@ -20,9 +20,9 @@ pub(super) async fn sample(
     duration: Duration,
 ) -> anyhow::Result<Observation> {
     let session = cluster.file_system().await?;
-    let observed = read_sample(session.fs(), path, duration).await;
-    session.close().await;
-    observed
+    session
+        .run(async |fs| read_sample(fs, path, duration).await)
+        .await
 }
 
 async fn read_sample(

@@ -32,21 +32,17 @@ pub(crate) struct CatArgs {
 
 /// Runs `millpond fs cat`.
 pub(super) async fn run(args: CatArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let (session, paths) = glob::open_matching(&args.target, cluster, &args.paths).await?;
-    let result = async {
-        let end = match args.len {
-            Some(len) => args.offset.bytes().saturating_add(len.bytes()),
-            None => u64::MAX,
-        };
-        for path in &paths {
-            let file = session.fs().open(path).await?;
-            print_range(&file, args.offset.bytes(), end).await?;
-        }
-        anyhow::Ok(())
+    let end = match args.len {
+        Some(len) => args.offset.bytes().saturating_add(len.bytes()),
+        None => u64::MAX,
     };
-    let result = result.await;
-    session.close().await;
-    result
+    glob::with_matches(&args.target, cluster, &args.paths, async |fs, paths| {
+        for path in &paths {
+            print_range(&*fs.open(path).await?, args.offset.bytes(), end).await?;
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Prints the bytes of `file` from `start` to `end`.

@@ -10,7 +10,7 @@ use millpond_proto::ErrorKind;
 
 use super::glob;
 use super::local_files::blocking;
-use super::tree_path::{FileTree, create_all_dirs};
+use super::tree_path::create_all_dirs;
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::{self, human};
 
@@ -58,39 +58,27 @@ pub(crate) struct WriteArgs {
 /// Runs `millpond fs mkdir`.
 pub(super) async fn mkdir(args: MkdirArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let (session, paths) = args.target.open_paths(cluster, &args.paths).await?;
-    let made = async {
-        let fs = session.fs();
+    let made = session.run(async |fs| {
         for path in &paths {
             match args.parents {
                 true => create_all_dirs(fs, path).await?,
-                false => {
-                    fs.mkdir(path, &Attributes::default()).await?;
-                }
+                false => drop(fs.mkdir(path, &Attributes::default()).await?),
             }
         }
-        anyhow::Ok(())
-    };
-    let made = made.await;
-    session.close().await;
-    made
+        Ok(())
+    });
+    made.await
 }
 
 /// Runs `millpond fs touch`.
 pub(super) async fn touch(args: TouchArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let (session, paths) = args.target.open_paths(cluster, &args.paths).await?;
-    let result = touch_all(session.fs(), &paths).await;
-    session.close().await;
-    result
-}
-
-/// Touches the files that `paths` name. Expands patterns.
-async fn touch_all(fs: &FileSystem, paths: &[String]) -> anyhow::Result<()> {
-    for path in paths {
-        for path in glob::expand(&FileTree::Remote(fs.clone()), path).await? {
-            touch_one(fs, &path).await?;
+    glob::with_matches(&args.target, cluster, &args.paths, async |fs, paths| {
+        for path in &paths {
+            touch_one(fs, path).await?;
         }
-    }
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 /// Sets the modification time of `path` to now. If nothing exists there, creates an empty file.

@@ -4,7 +4,7 @@ use anyhow::bail;
 use millpond_client::Attr;
 use millpond_process::UsageError;
 
-use super::glob;
+use super::glob::{self, FilterPattern};
 use super::transfer::{
     self, PathFilter, SameFileRule, TransferPair, TransferReport, TransferSettings,
 };
@@ -102,12 +102,12 @@ pub(super) struct TransferArgs {
     ///
     /// A pattern without / is compared with names at any depth, one with / with the path below SRC.
     #[arg(long, value_name = "GLOB")]
-    exclude: Vec<String>,
+    exclude: Vec<FilterPattern>,
     /// Copy files that match even if --exclude matches; may be repeated
     ///
     /// Without --exclude, only matching files are copied.
     #[arg(long, value_name = "GLOB")]
-    include: Vec<String>,
+    include: Vec<FilterPattern>,
     /// Only print what would be done
     #[arg(short = 'n', long)]
     dry_run: bool,

@@ -5,10 +5,10 @@ mod cached;
 use crate::output::printable;
 use futures::TryStreamExt;
 use millpond_client::FileSystem;
+use millpond_proto::change::is_below;
 use serde::Serialize;
 
 use super::glob;
-use super::walk::walk;
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::{self, PrintArgs, human};
 
@@ -52,20 +52,17 @@ pub(crate) async fn run(args: DuArgs, cluster: &ClusterArgs) -> anyhow::Result<(
     if args.cached {
         return cached::run(&args.paths, cluster, args.bytes, args.output).await;
     }
-    let (session, paths) = glob::open_matching(&args.target, cluster, &args.paths).await?;
-    let usage = async {
+    let usage = glob::with_matches(&args.target, cluster, &args.paths, async |fs, paths| {
         let mut usage = Vec::new();
         for path in &paths {
-            let rows = measure(session.fs(), path).await?;
+            let rows = measure(fs, path).await?;
             // The total comes last, after the directories below it.
             let skipped = if args.summarize { rows.len() - 1 } else { 0 };
             usage.extend(rows.into_iter().skip(skipped));
         }
-        anyhow::Ok(usage)
-    };
-    let usage = usage.await;
-    session.close().await;
-    let usage = usage?;
+        Ok(usage)
+    })
+    .await?;
     if args.output.is_json() {
         return output::json(&usage);
     }
@@ -86,15 +83,11 @@ pub(crate) async fn run(args: DuArgs, cluster: &ClusterArgs) -> anyhow::Result<(
 
 /// Returns the sizes below `path`, the total last.
 async fn measure(fs: &FileSystem, path: &str) -> anyhow::Result<Vec<DirectoryUsage>> {
-    let attr = fs.stat(path).await?;
-    let mut sums = UsageWalk::new(path);
-    if attr.is_dir() {
-        let mut found = Box::pin(walk(fs, path));
-        while let Some((path, attr)) = found.try_next().await? {
-            sums.add(&path, attr.is_dir(), attr.size);
+    let (mut sums, mut entries) = (UsageWalk::new(path), fs.walk_in_order(path));
+    while let Some((found, attr)) = entries.try_next().await? {
+        if found != path || !attr.is_dir() {
+            sums.add(&found, attr.is_dir(), attr.size);
         }
-    } else {
-        sums.add(path, false, attr.size);
     }
     Ok(sums.finish())
 }
@@ -118,7 +111,7 @@ impl UsageWalk {
 
     /// Adds an entry of the walk.
     fn add(&mut self, path: &str, is_dir: bool, size: u64) {
-        while self.open.len() > 1 && !self.open.last().is_some_and(|u| u.contains(path)) {
+        while self.open.len() > 1 && !self.open.last().is_some_and(|u| is_below(path, &u.path)) {
             self.close();
         }
         if is_dir {
@@ -158,14 +151,6 @@ impl DirectoryUsage {
             files: 0,
             directories: 0,
         }
-    }
-
-    /// Reports whether `path` is below this directory.
-    fn contains(&self, path: &str) -> bool {
-        self.path == "/"
-            || path
-                .strip_prefix(&self.path)
-                .is_some_and(|rest| rest.starts_with('/'))
     }
 }
 

@@ -4,15 +4,14 @@ use crate::output::printable;
 use std::str::FromStr;
 
 use clap::ValueEnum;
-use futures::TryStreamExt;
-use millpond_client::{Attr, FileKind, FileSystem};
+use futures::{StreamExt, TryStreamExt, stream};
+use millpond_client::{Attr, FileKind};
 use millpond_process::config::BadSize;
 use millpond_process::{Size, UsageError};
 use millpond_proto::SpecialFile;
 
 use super::entry::FileRow;
-use super::glob;
-use super::walk::walk;
+use super::glob::{self, FilterPattern};
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::{self, JsonArray, PrintArgs};
 
@@ -73,56 +72,32 @@ pub(super) async fn run(args: FindArgs, cluster: &ClusterArgs) -> anyhow::Result
         return Err(UsageError::new(message).into());
     }
     let filter = FindFilter {
-        name: args.name,
+        name: args.name.as_deref().map(str::parse).transpose()?,
         kind: args.kind,
         size: args.size,
     };
-    let (session, paths) = glob::open_matching(&args.target, cluster, &args.paths).await?;
     let mut json = args.output.is_json().then(JsonArray::default);
-    let found = async {
-        for path in &paths {
-            find(session.fs(), path, &filter, &mut json).await?;
+    glob::with_matches(&args.target, cluster, &args.paths, async |fs, paths| {
+        let mut entries = stream::iter(paths).flat_map(|path| fs.walk_in_order(&path));
+        while let Some((path, attr)) = entries.try_next().await? {
+            match &mut json {
+                _ if !filter.accepts(&path, &attr) => {}
+                Some(array) => array.push(&FileRow::new(path, &attr))?,
+                None => output::line(printable(&path))?,
+            }
         }
-        anyhow::Ok(())
-    };
-    let found = found.await;
-    session.close().await;
-    found?;
+        Ok(())
+    })
+    .await?;
     match json {
         Some(array) => Ok(array.finish()?),
         None => Ok(()),
     }
 }
 
-/// Prints `path` and everything below it, as far as it passes the filter.
-async fn find(
-    fs: &FileSystem,
-    path: &str,
-    filter: &FindFilter,
-    json: &mut Option<JsonArray>,
-) -> anyhow::Result<()> {
-    let attr = fs.stat(path).await?;
-    let below = attr.is_dir().then(|| walk(fs, path));
-    let mut next = Some((path.to_owned(), attr));
-    let mut found = below.map(Box::pin);
-    while let Some((path, attr)) = next {
-        if filter.accepts(&path, &attr) {
-            match json {
-                Some(array) => array.push(&FileRow::new(path, &attr))?,
-                None => output::line(printable(&path))?,
-            }
-        }
-        next = match &mut found {
-            Some(found) => found.try_next().await?,
-            None => None,
-        };
-    }
-    Ok(())
-}
-
 /// The conditions of one search.
 struct FindFilter {
-    name: Option<String>,
+    name: Option<FilterPattern>,
     kind: Option<KindFilter>,
     size: Option<SizeFilter>,
 }
@@ -133,7 +108,7 @@ impl FindFilter {
         let name = path.rsplit('/').next().unwrap_or(path);
         self.name
             .as_ref()
-            .is_none_or(|pattern| glob::matches(pattern, name))
+            .is_none_or(|pattern| pattern.covers(name))
             && self.kind.is_none_or(|kind| kind.accepts(attr.kind))
             && self
                 .size

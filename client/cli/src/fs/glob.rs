@@ -1,192 +1,204 @@
-//! Shell patterns for names and paths.
+//! Applies the client's patterns to the files of this host, the namespace and stores.
+
+use std::collections::{BTreeSet, HashSet};
+use std::str::FromStr;
 
 use anyhow::bail;
-use futures::stream::{StreamExt, TryStreamExt};
-use millpond_client::NamePattern;
-pub(super) use millpond_client::is_pattern;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use millpond_client::{
+    FileSystem, MAX_ALTERNATIVES, NamePattern, PathPattern, expand_braces, is_pattern,
+};
+use millpond_process::UsageError;
+use millpond_proto::path::join;
 
 use super::tree_path::FileTree;
-use super::walk::join;
-use crate::connect::{ClusterArgs, FileSystemSession, StoreUriArgs};
+use crate::connect::{ClusterArgs, StoreUriArgs};
 
 /// Number of directories that are listed at once.
 const PARALLEL_LISTINGS: usize = 16;
 
-/// Opens the store or namespace that contains `texts`. Returns it with the paths that the texts and patterns stand for.
-///
-/// # Errors
-/// The errors of [`StoreUriArgs::open_paths`], and if a pattern matches nothing.
-pub(super) async fn open_matching(
+/// Runs `work` on the store or namespace that contains `texts`, with the paths that they stand for.
+pub(super) async fn with_matches<T>(
     target: &StoreUriArgs,
     cluster: &ClusterArgs,
     texts: &[String],
-) -> anyhow::Result<(FileSystemSession, Vec<String>)> {
+    work: impl AsyncFnOnce(&FileSystem, Vec<String>) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let (session, paths) = target.open_paths(cluster, texts).await?;
-    let tree = FileTree::Remote(session.fs().clone());
-    let mut found = Vec::new();
-    for path in paths {
-        match expand(&tree, &path).await {
-            Ok(paths) => found.extend(paths),
-            Err(error) => {
-                session.close().await;
-                return Err(error);
-            }
-        }
-    }
-    Ok((session, found))
+    let done = session.run(async |fs| work(fs, expand_all(fs, &paths).await?).await);
+    done.await
 }
 
-/// Returns the paths in `tree` that match the pattern `path`, sorted. `**` stands for directories at any depth.
+/// Does the same as [`expand`] for each of `paths` in `fs`.
+pub(super) async fn expand_all(fs: &FileSystem, paths: &[String]) -> anyhow::Result<Vec<String>> {
+    let (tree, mut found) = (FileTree::Remote(fs.clone()), Vec::new());
+    for path in paths {
+        found.extend(expand(&tree, path).await?);
+    }
+    Ok(found)
+}
+
+/// Returns the paths in `tree` for which `path` stands: in the order of its braces, and then sorted.
 ///
-/// Returns `path` itself if it contains no pattern character, or if a file has exactly this name. As in a shell, only a
-/// pattern that begins with a dot matches names that do.
+/// Names may contain the characters of patterns, and must stay reachable. So `path` stands for
+/// itself if it exists, and braces are expanded only if that finds something and the text does not.
 ///
 /// # Errors
-/// If nothing matches.
+/// If a path with wildcards matches nothing.
 pub(super) async fn expand(tree: &FileTree, path: &str) -> anyhow::Result<Vec<String>> {
-    // Object keys and file names may contain `*`, `?` and `[`. Such a file must stay reachable by its exact name.
-    if !is_pattern(path) || tree.find_attr(path).await?.is_some() {
+    if !is_pattern(path) && !path.contains('{') {
         return Ok(vec![path.to_owned()]);
     }
-    let (top, parts) = match path.strip_prefix('/') {
-        Some(parts) => ("/", parts),
-        None => ("", without_current_dir(path)),
-    };
-    let parts: Vec<&str> = parts.split('/').collect();
-    let mut found = vec![top.to_owned()];
-    for (index, part) in parts.iter().enumerate() {
-        let is_last = index + 1 == parts.len();
-        if !is_pattern(part) {
-            for path in &mut found {
-                *path = join_path(path, part);
-            }
-            continue;
+    let found = find_matches(tree, path).await?;
+    if !found.is_empty() {
+        return Ok(found);
+    }
+    let mut texts = alternatives(path)?;
+    texts.retain(|text| text != path);
+    let searches = stream::iter(&texts).map(|text| find_matches(tree, text));
+    let matches: Vec<_> = searches.buffered(PARALLEL_LISTINGS).try_collect().await?;
+    if matches.iter().all(Vec::is_empty) {
+        if is_pattern(path) {
+            bail!("nothing matches {path}");
         }
-        let matching = found
-            .iter()
-            .map(|dir| matching_entries(tree, dir, part, is_last));
-        let mut next: Vec<String> = futures::stream::iter(matching)
-            .buffered(PARALLEL_LISTINGS)
-            .try_concat()
-            .await?;
-        next.sort_unstable();
-        // A pattern with several `**` can reach the same path in different ways.
-        next.dedup();
-        found = next;
+        return Ok(vec![path.to_owned()]);
     }
-    // Names after the last pattern were added unseen, and may not exist.
-    if parts.last().is_some_and(|last| !is_pattern(last)) {
-        let there = found.into_iter().map(|path| async move {
-            let there = tree.find_attr(&path).await?.is_some();
-            Ok::<_, anyhow::Error>(there.then_some(path))
-        });
-        let there: Vec<Option<String>> = futures::stream::iter(there)
-            .buffered(PARALLEL_LISTINGS)
-            .try_collect()
-            .await?;
-        found = there.into_iter().flatten().collect();
-    }
-    if found.is_empty() {
-        bail!("nothing matches {path}");
-    }
-    Ok(found)
+    // A missing name stays in the list, so that the command reports it.
+    let paths = texts.into_iter().zip(matches);
+    let paths = paths.flat_map(|(text, found)| if is_pattern(&text) { found } else { vec![text] });
+    let mut seen = HashSet::new();
+    Ok(paths.filter(|path| seen.insert(path.clone())).collect())
 }
 
-/// Removes a leading `./`, so that the results look as the pattern does.
-fn without_current_dir(path: &str) -> &str {
-    path.strip_prefix("./").unwrap_or(path)
+/// Returns the texts for which the braces in `pattern` stand.
+fn alternatives(pattern: &str) -> Result<Vec<String>, UsageError> {
+    expand_braces(pattern, MAX_ALTERNATIVES).ok_or_else(|| {
+        UsageError(format!(
+            "the braces of {pattern} stand for too many paths; use a wildcard"
+        ))
+    })
 }
 
-/// Joins a directory and a name. The directory may be empty, for the current one.
-fn join_path(dir: &str, name: &str) -> String {
-    match dir {
-        "" => name.to_owned(),
-        dir => join(dir, name),
+/// Returns `path` if it exists, and else the paths that its wildcards match, sorted.
+async fn find_matches(tree: &FileTree, path: &str) -> anyhow::Result<Vec<String>> {
+    if !is_too_long(path) && tree.find_attr(path).await?.is_some() {
+        return Ok(vec![path.to_owned()]);
     }
+    if !is_pattern(path) {
+        return Ok(Vec::new());
+    }
+    let top = if path.starts_with('/') { "/" } else { "" };
+    let pattern = PathPattern::new(path.strip_prefix("./").unwrap_or(path));
+    let (mut found, mut ahead) = (BTreeSet::new(), vec![(top.to_owned(), pattern)]);
+    while !ahead.is_empty() {
+        let mut searches = stream::iter(std::mem::take(&mut ahead))
+            .map(|(dir, pattern)| search(tree, dir, pattern))
+            .buffer_unordered(PARALLEL_LISTINGS);
+        while let Some(entries) = searches.try_next().await? {
+            for (path, rest) in entries {
+                match rest {
+                    Some(rest) => ahead.push((path, rest)),
+                    None => drop(found.insert(path)),
+                }
+            }
+        }
+    }
+    Ok(found.into_iter().collect())
 }
 
-/// Returns the entries of `dir` that match `pattern`. Unless the pattern `is_last` in its path, only directories count.
-async fn matching_entries(
+/// Reports whether `path` exceeds the limits of Linux and the namespace, as a list in braces may.
+fn is_too_long(path: &str) -> bool {
+    path.len() > 4096 || path.split('/').any(|name| name.len() > 255)
+}
+
+/// Returns the entries of `dir` that `pattern` leads to, each with the pattern that applies below it.
+async fn search(
     tree: &FileTree,
-    dir: &str,
-    pattern: &str,
-    is_last: bool,
-) -> anyhow::Result<Vec<String>> {
-    let is_deep = pattern == "**";
-    let mut found = Vec::new();
-    let mut ahead = vec![dir.to_owned()];
-    while let Some(dir) = ahead.pop() {
-        if is_deep && !is_last {
-            found.push(dir.clone());
+    dir: String,
+    pattern: PathPattern,
+) -> anyhow::Result<Vec<(String, Option<PathPattern>)>> {
+    let (mut found, rest) = (Vec::new(), pattern.rest());
+    // A name without wildcards needs no listing, and may be `..` or a link.
+    if let Some(name) = pattern.literal() {
+        let path = join(&dir, name);
+        if !is_too_long(&path) && (rest.is_some() || tree.find_attr(&path).await?.is_some()) {
+            found.push((path, rest.clone()));
         }
-        // `dir` may end in names that were added without a look-up. It may not exist, or be a file.
-        let is_listed = tree
-            .find_attr(if dir.is_empty() { "." } else { &dir })
-            .await?;
-        if dir != "/" && !is_listed.is_some_and(|attr| attr.is_dir()) {
-            continue;
+        if !pattern.is_deep() {
+            return Ok(found);
         }
-        let mut pages = tree.list(&dir);
-        while let Some(page) = pages.try_next().await? {
-            for name in page {
-                let is_hidden = name.name.starts_with('.') && !pattern.starts_with('.');
-                if is_hidden || !(is_deep || matches(pattern, &name.name)) {
-                    continue;
-                }
-                let path = join_path(&dir, &name.name);
-                if is_last || (!is_deep && name.attr.is_dir()) {
-                    found.push(path.clone());
-                }
-                if is_deep && name.attr.is_dir() {
-                    ahead.push(path);
-                }
+    }
+    // `dir` may end in names that were added without a look-up. It may not exist, or be a file.
+    if !matches!(&*dir, "" | "/") && !tree.find_attr(&dir).await?.is_some_and(|it| it.is_dir()) {
+        return Ok(found);
+    }
+    let mut pages = tree.list(&dir);
+    while let Some(page) = pages.try_next().await? {
+        for entry in page {
+            let (name, is_dir) = (&*entry.name, entry.attr.is_dir());
+            if is_dir && pattern.enters(name) {
+                found.push((join(&dir, name), Some(pattern.clone())));
+            }
+            let is_match = pattern.literal().is_none() && pattern.matches_first(name);
+            if is_match && (is_dir || rest.is_none()) {
+                found.push((join(&dir, name), rest.clone()));
             }
         }
     }
     Ok(found)
 }
 
-/// Reports whether `pattern` matches the relative `path` or a directory above it.
+/// A pattern that selects among the files of a tree, hidden ones too.
 ///
-/// A pattern without `/` is compared with each name in the path. A pattern with `/` is compared with the path from its
-/// beginning.
-pub(super) fn matches_path_or_parent(pattern: &str, path: &str) -> bool {
-    let pattern = pattern.trim_end_matches('/');
-    let names: Vec<&str> = path.split('/').collect();
-    match pattern.contains('/') {
-        false => names.iter().any(|name| matches(pattern, name)),
-        true => {
-            let parts: Vec<&str> = pattern.trim_start_matches('/').split('/').collect();
-            matches_components(&parts, &names)
-        }
+/// Without `/` it is compared with each name in a path, and else with the path from its beginning.
+/// It holds the names of each alternative, with `None` for `**`.
+#[derive(Debug, Clone)]
+pub(super) struct FilterPattern(Vec<Vec<Option<NamePattern>>>);
+
+impl FilterPattern {
+    /// Reports whether the pattern matches the relative `path` or a directory above it.
+    pub(super) fn covers(&self, path: &str) -> bool {
+        let names: Vec<&str> = path.split('/').collect();
+        self.0.iter().any(|parts| begins_with(&names, parts))
     }
 }
 
-/// Compares a path with a pattern, name by name. A pattern that ends earlier matches everything below.
-fn matches_components(pattern: &[&str], names: &[&str]) -> bool {
+impl FromStr for FilterPattern {
+    type Err = UsageError;
+
+    fn from_str(pattern: &str) -> Result<Self, UsageError> {
+        // Braces may also be part of a name.
+        let mut texts: BTreeSet<String> = alternatives(pattern)?.into_iter().collect();
+        texts.insert(pattern.to_owned());
+        let compile = |text: &String| match text.trim_end_matches('/') {
+            name if !name.contains('/') => vec![None, Some(NamePattern::new(name))],
+            path => (path.trim_start_matches('/').split('/'))
+                .map(|name| (name != "**").then(|| NamePattern::new(name)))
+                .collect(),
+        };
+        Ok(Self(texts.iter().map(compile).collect()))
+    }
+}
+
+/// Reports whether `pattern` matches the first of `names`, one by one.
+fn begins_with(names: &[&str], pattern: &[Option<NamePattern>]) -> bool {
     match (pattern, names) {
-        // What follows lies below a matching directory.
         ([], _) => true,
-        (["**", rest @ ..], _) => {
-            matches_components(rest, names)
-                || (names.split_first())
-                    .is_some_and(|(_, deeper)| matches_components(pattern, deeper))
-        }
-        ([part, rest @ ..], [name, deeper @ ..]) => {
-            matches(part, name) && matches_components(rest, deeper)
+        ([None, rest @ ..], _) => (0..=names.len()).any(|at| begins_with(&names[at..], rest)),
+        ([Some(part), rest @ ..], [name, below @ ..]) => {
+            part.matches(name) && begins_with(below, rest)
         }
         (_, []) => false,
     }
 }
 
-/// Reports whether the [`NamePattern`] `pattern` matches the whole of `name`.
-pub(super) fn matches(pattern: &str, name: &str) -> bool {
-    NamePattern::new(pattern).matches(name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn matches(pattern: &str, name: &str) -> bool {
+        NamePattern::new(pattern).matches(name)
+    }
 
     #[test]
     fn patterns_match_as_in_a_shell() {
@@ -239,9 +251,14 @@ mod tests {
             ("a/**/x", "a/b/c/x", true),
             ("a/**/x", "a/b/c/y", false),
             ("a/b", "a", false),
+            ("*", "a/.x", true),
+            ("", "a", false),
+            ("*.{jpg,png}", "a/x.png", true),
+            ("*.{jpg,png}", "a/x.gif", false),
+            ("{a,b}", "c/{a,b}/x", true),
         ] {
             assert_eq!(
-                matches_path_or_parent(pattern, path),
+                pattern.parse::<FilterPattern>().unwrap().covers(path),
                 expected,
                 "{pattern} {path}"
             );
@@ -258,6 +275,7 @@ mod tests {
             "m/x3.gz",
             "l-2/.x4.gz",
             "[a]",
+            "{m,n}/y",
         ] {
             let path = dir.path().join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -281,6 +299,22 @@ mod tests {
         );
         assert_eq!(found("l-2/.*").await.unwrap(), ["l-2/.x4.gz"]);
         assert_eq!(found("[a]").await.unwrap(), ["[a]"]);
+        let long = format!("{{{}m}}/*", "none,".repeat(60));
+        for (pattern, paths) in [
+            ("l-1/x{22,1,1}.gz", &["l-1/x22.gz", "l-1/x1.gz"][..]),
+            ("l-{2..3}", &["l-2", "l-3"]),
+            ("{m,l-2,none}/x*", &["m/x3.gz", "l-2/x2.gz"]),
+            (&long, &["m/x3.gz"]),
+            ("**/x3.gz", &["m/x3.gz"]),
+            ("l-2/**", &["l-2/x2.gz"]),
+            ("l-2*/../m/*", &["l-2/../m/x3.gz"]),
+            // Braces as parts of names, of which the last is yet to be made.
+            ("{m,n}", &["{m,n}"]),
+            ("{m,n}/*", &["{m,n}/y"]),
+            ("{x,y}", &["{x,y}"]),
+        ] {
+            assert_eq!(found(pattern).await.unwrap(), paths, "{pattern}");
+        }
         assert!(found("l-*/none*").await.unwrap_err().contains("l-*/none*"));
     }
 

@@ -1,11 +1,10 @@
 //! The `millpond fs ls` command.
 
 use futures::TryStreamExt;
-use millpond_client::{Attr, FileSystem};
+use millpond_client::{Attr, FileSystem, is_pattern};
 
 use super::entry::FileRow;
 use super::glob;
-use super::walk::walk;
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::{self, JsonArray, PrintArgs};
 
@@ -40,21 +39,18 @@ pub(super) async fn run(args: FsLsArgs, cluster: &ClusterArgs) -> anyhow::Result
         long: args.long,
         json: args.output.is_json().then(JsonArray::default),
     };
-    let (session, paths) = glob::open_matching(&args.target, cluster, &args.paths).await?;
-    let is_matched = args.paths.iter().any(|text| glob::is_pattern(text));
-    let printed = async {
-        let fs = session.fs();
+    glob::with_matches(&args.target, cluster, &args.paths, async |fs, paths| {
+        let has_wildcards = args.paths.iter().any(|text| is_pattern(text));
+        let is_matched = has_wildcards || paths.len() > args.paths.len();
         for path in &paths {
             match is_matched && !args.recursive {
                 true => printer.print(path, &fs.stat(path).await?)?,
                 false => print_directory(fs, path, args.recursive, &mut printer).await?,
             }
         }
-        anyhow::Ok(())
-    };
-    let printed = printed.await;
-    session.close().await;
-    printed?;
+        Ok(())
+    })
+    .await?;
     printer.finish()
 }
 
@@ -65,16 +61,18 @@ async fn print_directory(
     recursive: bool,
     printer: &mut EntryPrinter,
 ) -> anyhow::Result<()> {
+    if recursive {
+        let mut entries = fs.walk_in_order(path);
+        while let Some((found, attr)) = entries.try_next().await? {
+            if found != path || !attr.is_dir() {
+                printer.print(&found, &attr)?;
+            }
+        }
+        return Ok(());
+    }
     let attr = fs.stat(path).await?;
     if !attr.is_dir() {
         return printer.print(path, &attr);
-    }
-    if recursive {
-        let mut found = Box::pin(walk(fs, path));
-        while let Some((path, attr)) = found.try_next().await? {
-            printer.print(&path, &attr)?;
-        }
-        return Ok(());
     }
     let mut pages = fs.list(path);
     while let Some(page) = pages.try_next().await? {

@@ -7,13 +7,12 @@ use std::time::Duration;
 use anyhow::bail;
 use futures::StreamExt;
 use indicatif::ProgressBar;
-use millpond_client::{Attr, ClientError, FileSystem, Removal};
+use millpond_client::{ClientError, FileSystem, Removal};
 use millpond_process::UsageError;
 use millpond_proto::{ErrorKind, Refusal};
 use serde::Serialize;
 
 use super::glob;
-use super::tree_path::FileTree;
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::{self, PrintArgs};
 
@@ -134,13 +133,15 @@ impl<'a> RemovalProgress<'a> {
     /// is not set, or if it is a directory and `--recursive` is not set.
     async fn remove_all(&self, paths: &[String]) -> anyhow::Result<()> {
         let (mut files, mut dirs) = (Vec::new(), Vec::new());
-        for path in paths {
-            for path in glob::expand(&FileTree::Remote(self.fs.clone()), path).await? {
-                match self.fs.stat(&path).await {
-                    Ok(attr) => self.classify(path, &attr, &mut files, &mut dirs)?,
-                    Err(error) if self.args.force && error.kind() == ErrorKind::NotFound => {}
-                    Err(error) => return Err(error.into()),
-                }
+        for path in glob::expand_all(&self.fs, paths).await? {
+            match self.fs.stat(&path).await {
+                Ok(attr) if !attr.is_dir() => files.push(path),
+                Ok(_) if self.args.recursive => dirs.push(path),
+                Ok(_) => bail!(UsageError(format!(
+                    "{path} is a directory: remove it with -r"
+                ))),
+                Err(error) if self.args.force && error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error.into()),
             }
         }
         let jobs = usize::from(self.args.jobs);
@@ -167,28 +168,6 @@ impl<'a> RemovalProgress<'a> {
                     dir.trim_end_matches('/')
                 ),
                 removed => removed?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Adds `path` to `files` or `dirs`.
-    ///
-    /// # Errors
-    /// [`UsageError`] for a directory without `--recursive`.
-    fn classify(
-        &self,
-        path: String,
-        attr: &Attr,
-        files: &mut Vec<String>,
-        dirs: &mut Vec<String>,
-    ) -> Result<(), UsageError> {
-        match (attr.is_dir(), self.args.recursive) {
-            (false, _) => files.push(path),
-            (true, true) => dirs.push(path),
-            (true, false) => {
-                let message = format!("{path} is a directory: remove it with -r");
-                return Err(UsageError(message));
             }
         }
         Ok(())

@@ -7,10 +7,11 @@ use anyhow::Context;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use millpond_client::{Attr, Attributes, ClientError, DirEntry, FileSystem};
 use millpond_process::UsageError;
+use millpond_proto::change::is_below;
+use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, Refusal};
 
 use super::local_files::{self, blocking};
-use super::walk::join;
 use crate::connect::{
     ClusterArgs, FileSystemSession, StorePath, StoreUriArgs, parse_store_path, path_of_file_uri,
 };
@@ -127,7 +128,7 @@ impl TreePath {
             }
             _ => return false,
         };
-        b == "/" || a == b || a.strip_prefix(&b).is_some_and(|rest| rest.starts_with('/'))
+        a == b || is_below(&a, &b)
     }
 
     /// Returns the location of `path` in the same tree.

@@ -139,6 +139,11 @@ fn patterns_select_as_in_a_shell() {
             "{pattern}"
         );
     }
+    for (pattern, files) in [("a/{08..10}.tar", 3), ("*/*.{txt,png}", 1), ("[ab]", 1)] {
+        let (from, to) = (format!("/data/{pattern}"), lake.path("copies"));
+        let copied = lake.json(&["fs", "cp", &from, &format!("file://{}/", to.display())]);
+        assert_eq!(copied["files"], files, "{pattern}");
+    }
     assert_eq!(
         load(&lake, &["/data/a/0*", "/data/a/*9.tar", "/data/a/08.tar"]),
         2

@@ -6,12 +6,12 @@ import abc
 import errno
 import os
 from collections.abc import Callable, Iterable, Sequence
+from glob import has_magic
 from typing import Any, BinaryIO
 
 from millpond import _native
 from millpond._file import FileReader
 from millpond._options import Options, client_for, options_or_default
-from millpond._patterns import expand_braces, has_wildcard, split_pattern
 from millpond._raw_files import TO_THE_END
 from millpond._urls import AnyPath, as_url, local_path
 
@@ -178,16 +178,16 @@ def find_files(
         # A name may contain the characters of patterns.
         files = _list_tree(text, options)
         if len(files) != 1 or files.path(0) != text:
-            files = _keep(files, lambda name: not _is_ignored(name, ignored))
+            files = _keep(files, range(len(files)), ignored)
             others = [index for index in range(len(files)) if not files.name(index).lower().endswith(suffixes)]
             if left_out := set(others).difference(choose(files, others) if choose and others else ()):
                 files = files.select([index for index in range(len(files)) if index not in left_out])
     except FileNotFoundError:
-        if not has_wildcard(text) and expand_braces(text) == [text]:
+        if not has_magic(text) and ("{" not in text or _native.expand_braces(text) == [text]):
             raise
         files = _match(text, options, ignored)
     if not len(files):
-        kind = f" that ends with {' or '.join(suffixes)}" if any(suffixes) and not has_wildcard(text) else ""
+        kind = f" that ends with {' or '.join(suffixes)}" if any(suffixes) and not has_magic(text) else ""
         raise FileNotFoundError(errno.ENOENT, f"found no file{kind}", text)
     return files
 
@@ -208,24 +208,26 @@ def select_files(paths: Sequence[AnyPath], options: Options | None) -> FileList:
 
 def _match(pattern: str, options: Options | None, ignored: str | None) -> FileList:
     """Returns the files that match a pattern with wildcards, with braces, or both."""
-    if has_wildcard(pattern):
-        directory, names = split_pattern(pattern)
-        below = pattern.removeprefix(directory).lstrip("/") if directory != "." else pattern
-        if any(_is_ignored(text, ignored) for text in expand_braces(below)):
-            ignored = None
-        files = _list_tree(directory, options, recursive="/" in below or "**" in below)
-        return _keep(files, lambda name: names.match(name) and not _is_ignored(name, ignored))
-    return select_files(expand_braces(pattern), options)
+    if not has_magic(pattern):
+        return select_files(_native.expand_braces(pattern), options)
+    names = pattern.split("/")
+    first = next(at for at, name in enumerate(names) if has_magic(name) or "{" in name)
+    directory, below = "/".join(names[:first]) or ("/" if first else "."), "/".join(names[first:])
+    patterns = _native.expand_braces(below)
+    if any(_is_ignored(text, ignored) for text in patterns):
+        ignored = None
+    files = _list_tree(directory, options, recursive="/" in below or "**" in below)
+    return _keep(files, _native.match_paths(patterns, list(map(files.name, range(len(files))))), ignored)
 
 
 def _is_ignored(name: str, prefix: str | None) -> bool:
     return prefix is not None and f"/{prefix}" in f"/{name}"
 
 
-def _keep(files: FileList, is_wanted: Callable[[str], object]) -> FileList:
-    """Returns the wanted files, without hidden ones such as `.DS_Store`."""
-    names = map(files.name, range(len(files)))
-    kept = [index for index, name in enumerate(names) if is_wanted(name) and "/." not in f"/{name}"]
+def _keep(files: FileList, indexes: Sequence[int], ignored: str | None) -> FileList:
+    """Returns the files at `indexes`, without ignored ones and hidden ones such as `.DS_Store`."""
+    names = zip(indexes, map(files.name, indexes), strict=True)
+    kept = [index for index, name in names if not _is_ignored(name, ".") and not _is_ignored(name, ignored)]
     return files if len(kept) == len(files) else files.select(kept)
 
 

@@ -1,20 +1,20 @@
 //! Fills the cache nodes with parts of many files, of which most may be cached already.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use millpond_proto::BlockId;
-use millpond_proto::wire::frame::Tier;
-use millpond_proto::wire::manage::{CacheCall, MAX_CALL_BLOCKS, Presence};
+use millpond_proto::wire::manage::MAX_CALL_BLOCKS;
 
 use super::{LoadSummary, block_summary, no_nodes};
 use crate::cluster::peers::Peers;
 use crate::data::DataService;
 use crate::data::fetch::OpenFile;
 use crate::error::ClientError;
+use crate::survey::{locate_blocks, positions_by_owner};
 
 /// Blocks that are filled at a time.
 const PARALLEL_BLOCKS: usize = 32;
@@ -72,29 +72,14 @@ impl DataService {
 
     /// Returns those of `blocks` that their owners have. Each owner is asked once.
     async fn cached_at_owners(&self, peers: &Peers, blocks: Vec<BlockId>) -> HashSet<BlockId> {
-        let (snapshot, mut by_owner) = (self.cluster.snapshot(), BTreeMap::new());
-        for block in blocks {
-            if let Some(owner) = snapshot.owners(&block, 1).pop() {
-                let (_, blocks) = by_owner
-                    .entry(owner.id)
-                    .or_insert_with(|| (owner, Vec::new()));
-                blocks.push(block);
-            }
-        }
-        let mut calls = Vec::new();
-        for (owner, blocks) in by_owner.into_values() {
-            calls.push(async move {
-                let call = CacheCall::Locate(blocks.clone());
-                let found = peers.client.manage::<Vec<Presence>>(&owner, call, PATIENCE);
-                (blocks, found.await.unwrap_or_default())
-            });
-        }
-        let mut cached = HashSet::new();
-        for (blocks, found) in join_all(calls).await {
-            let answers = blocks.into_iter().zip(found);
-            cached
-                .extend(answers.filter_map(|(block, at)| (at.tier != Tier::None).then_some(block)));
-        }
-        cached
+        let snapshot = &self.cluster.snapshot();
+        let asked = positions_by_owner(&snapshot.routing().ring, &blocks, 1);
+        let calls = locate_blocks(&blocks, asked, |node, call| async move {
+            let owner = snapshot.peer(node)?;
+            peers.client.manage(&owner, call, PATIENCE).await.ok()
+        });
+        let answers = join_all(calls).await.into_iter();
+        let copies = answers.filter_map(|(_, copies)| copies).flatten();
+        copies.map(|(at, _)| blocks[at]).collect()
     }
 }

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt};
 use millpond_client::{Attr, FileKind};
+use millpond_proto::path::join;
 use tokio::sync::mpsc::Sender;
 
 use super::{Transfer, TransferJob, TransferPair};
-use crate::fs::glob;
+use crate::fs::glob::FilterPattern;
 use crate::fs::local_files::{self, blocking};
 use crate::fs::tree_path::{LocatedFile, TreePath};
 
@@ -20,8 +21,8 @@ const PARALLEL_DIRECTORIES: usize = 16;
 /// Selects files by their paths below the source directory.
 #[derive(Debug, Default, Clone)]
 pub(in crate::fs) struct PathFilter {
-    pub(in crate::fs) include: Vec<String>,
-    pub(in crate::fs) exclude: Vec<String>,
+    pub(in crate::fs) include: Vec<FilterPattern>,
+    pub(in crate::fs) exclude: Vec<FilterPattern>,
 }
 
 impl PathFilter {
@@ -30,11 +31,7 @@ impl PathFilter {
     /// Without `exclude`, only files that match `include` are copied. With both, `include` lists exceptions to
     /// `exclude`.
     fn accepts(&self, path: &str) -> bool {
-        let covered = |patterns: &[String]| {
-            patterns
-                .iter()
-                .any(|one| glob::matches_path_or_parent(one, path))
-        };
+        let covered = |patterns: &[FilterPattern]| patterns.iter().any(|one| one.covers(path));
         if self.include.is_empty() || self.exclude.is_empty() {
             return covered(&self.include) || (self.include.is_empty() && !covered(&self.exclude));
         }
@@ -135,7 +132,7 @@ impl Transfer {
                 for entry in page {
                     is_empty = false;
                     let old = there.remove(&entry.name);
-                    let path = join_relative(&pair.below, &entry.name);
+                    let path = join(&pair.below, &entry.name);
                     let one = LocatedFile {
                         place: from.entry(&entry.name),
                         attr: (*entry.attr).clone(),
@@ -222,7 +219,7 @@ impl Transfer {
     ) {
         let filter = &self.settings.filter;
         for (name, attr) in there {
-            let (place, below) = (pair.to.entry(&name), join_relative(&pair.below, &name));
+            let (place, below) = (pair.to.entry(&name), join(&pair.below, &name));
             if !attr.is_dir() && !filter.accepts(&below) {
                 continue;
             }
@@ -264,14 +261,6 @@ enum ScannedEntry {
 async fn send_job(jobs: &Sender<TransferJob>, job: TransferJob) {
     // The receiver is only gone if the whole copy has ended.
     let _ = jobs.send(job).await;
-}
-
-/// Joins two relative paths.
-fn join_relative(dir: &str, name: &str) -> String {
-    match dir {
-        "" => name.to_owned(),
-        dir => format!("{dir}/{name}"),
-    }
 }
 
 /// Returns the attributes of the target of the link `place`, for a destination that cannot store links.
@@ -317,7 +306,7 @@ mod tests {
     #[test]
     fn include_alone_selects_and_with_exclude_makes_exceptions() {
         let filter = |include: &[&str], exclude: &[&str]| {
-            let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
+            let texts = |list: &[&str]| list.iter().map(|text| text.parse().unwrap()).collect();
             PathFilter {
                 include: texts(include),
                 exclude: texts(exclude),

@@ -128,7 +128,7 @@ async fn cache_last_piece(draft: &Draft, file: &OpenFile) {
 
 /// Makes the owners of `blocks` fetch them from the store. Stops if the file is replaced.
 async fn load_blocks(service: Arc<ChangeService>, file: Arc<OpenFile>, blocks: Vec<u64>) {
-    if let Err(error) = service.data.load_blocks(&file, blocks).await {
+    if let Err(error) = service.data.load(&file, blocks, &|_| {}).await {
         tracing::debug!(
             path = file.path,
             error = &error as &dyn std::error::Error,
