@@ -92,8 +92,8 @@ fn ask_mount(mount: &LocalMount, path: &Path) -> anyhow::Result<InfoReport> {
 async fn ask_cluster(args: &InfoArgs) -> anyhow::Result<InfoReport> {
     let path = namespace_path(&args.path)?;
     let session = args.cluster.file_system().await?;
-    let report = async {
-        let attr = session.fs().stat(&path).await;
+    let report = session.run(async |fs| {
+        let attr = fs.stat(&path).await;
         let attr: Attr = attr.map_err(|error| match error.kind() {
             ErrorKind::NotFound => anyhow::anyhow!(
                 "{path} is on no mount of this host and not in the cluster's namespace"
@@ -101,23 +101,16 @@ async fn ask_cluster(args: &InfoArgs) -> anyhow::Result<InfoReport> {
             _ => error.into(),
         })?;
         let location = match attr.is_file() {
-            true => Some(
-                session
-                    .fs()
-                    .location_report(&path, 0..ring::DEFAULT_BLOCKS)
-                    .await?,
-            ),
+            true => Some(fs.location_report(&path, 0..ring::DEFAULT_BLOCKS).await?),
             false => None,
         };
-        anyhow::Ok(InfoReport {
+        Ok(InfoReport {
             mount: None,
             kind: kind_name(attr.is_dir()),
             location,
         })
-    };
-    let report = report.await;
-    session.close().await;
-    report
+    });
+    report.await
 }
 
 /// Largest value of an extended attribute that Linux allows, in bytes.

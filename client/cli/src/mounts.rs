@@ -37,9 +37,19 @@ pub(crate) struct MountsArgs {
 enum MountsCommand {
     Add(MountsAddArgs),
     Ls(MountsLsArgs),
-    Show(MountsShowArgs),
+    /// Show one entry of the mount table, with its options
+    ///
+    /// Secret options are hidden.
+    #[command(after_help = "Example:
+  millpond mounts show /data")]
+    Show(OneEntryArgs),
     Update(MountsUpdateArgs),
-    Rm(MountsRmArgs),
+    /// Remove an entry from the mount table
+    ///
+    /// The objects in the store are not changed.
+    #[command(after_help = "Example:
+  millpond mounts rm /data")]
+    Rm(OneEntryArgs),
     /// Print the mount table as TOML, without its secrets
     ///
     /// Each secret is replaced by the name of an environment variable, so the file can be kept in
@@ -100,13 +110,9 @@ pub(crate) struct MountsLsArgs {
     output: PrintArgs,
 }
 
-/// Show one entry of the mount table, with its options
-///
-/// Secret options are hidden.
+/// The arguments of commands that only name an entry.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  millpond mounts show /data")]
-pub(crate) struct MountsShowArgs {
+struct OneEntryArgs {
     /// Path of the entry
     path: String,
     #[command(flatten)]
@@ -134,19 +140,6 @@ pub(crate) struct MountsUpdateArgs {
     budget: StoreLimitArgs,
     #[command(flatten)]
     trial: StoreTrialArgs,
-    #[command(flatten)]
-    output: PrintArgs,
-}
-
-/// Remove an entry from the mount table
-///
-/// The objects in the store are not changed.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  millpond mounts rm /data")]
-pub(crate) struct MountsRmArgs {
-    /// Path of the entry
-    path: String,
     #[command(flatten)]
     output: PrintArgs,
 }
@@ -219,7 +212,7 @@ async fn list(args: MountsLsArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
 }
 
 /// Prints one entry with its options.
-async fn show(args: MountsShowArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+async fn show(args: OneEntryArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let mount = find_entry(&parse_mount_path(&args.path)?, cluster).await?;
     let row = MountRow::new(&mount);
     if args.output.is_json() {
@@ -265,7 +258,7 @@ async fn update(args: MountsUpdateArgs, cluster: &ClusterArgs) -> anyhow::Result
 }
 
 /// Removes an entry.
-async fn remove(args: MountsRmArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+async fn remove(args: OneEntryArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let mount = cluster
         .control()?
         .remove_mount(&parse_mount_path(&args.path)?)
@@ -361,7 +354,7 @@ impl StoreTrialArgs {
         options: &BTreeMap<String, String>,
     ) -> anyhow::Result<ControlClient> {
         // Options about the freshness of metadata are for clients. The driver of the store does not know them.
-        let own = MetadataOptions::driver_options(options);
+        let own = MetadataOptions::store_options(uri, options);
         let context = crate::connect::ufs_context();
         let opened = millpond_stack::open(uri, &own, context, Role::Trial).await;
         if let Some(volume) = opened.as_ref().ok().and_then(|ufs| ufs.inodes()) {

@@ -24,33 +24,36 @@ pub(crate) struct NodesArgs {
 
 #[derive(Debug, Subcommand)]
 enum NodeCommand {
-    Ls(NodeLsArgs),
-    Cordon(NodeCordonArgs),
-    Drain(NodeDrainArgs),
-    Uncordon(NodeUncordonArgs),
-    Weight(NodeWeightArgs),
-    #[command(alias = "remove")]
-    Rm(NodeRmArgs),
-}
-
-/// List the cache nodes, with their state and use
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:
+    /// List the cache nodes, with their state and use
+    #[command(after_help = "Examples:
   millpond node ls
   millpond node ls -o json")]
-struct NodeLsArgs {
-    #[command(flatten)]
-    output: PrintArgs,
+    Ls(PrintArgs),
+    /// Take block ownership away from a node, which still serves cached blocks
+    ///
+    /// The node is shown as draining. It still serves the blocks that it has cached. For ten minutes, the new owners copy
+    /// blocks from it that are read, instead of reading the store.
+    #[command(after_help = "Example:
+  millpond node cordon node-3")]
+    Cordon(OneNodeArgs),
+    Drain(NodeDrainArgs),
+    /// Let a cordoned or drained node own blocks again
+    #[command(after_help = "Example:
+  millpond node uncordon node-3")]
+    Uncordon(OneNodeArgs),
+    Weight(NodeWeightArgs),
+    /// Remove a dead or departed node from the list
+    ///
+    /// If the node is started again with the same data directory, it returns under the same number.
+    #[command(after_help = "Example:
+  millpond node rm node-3")]
+    #[command(alias = "remove")]
+    Rm(OneNodeArgs),
 }
 
-/// Take block ownership away from a node, which still serves cached blocks
-///
-/// The node is shown as draining. It still serves the blocks that it has cached. For ten minutes, the new owners copy
-/// blocks from it that are read, instead of reading the store.
+/// The arguments of commands that only name a node.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  millpond node cordon node-3")]
-struct NodeCordonArgs {
+struct OneNodeArgs {
     /// Node, as `millpond node ls` shows it
     node: NodeId,
     #[command(flatten)]
@@ -76,17 +79,6 @@ struct NodeDrainArgs {
     output: PrintArgs,
 }
 
-/// Let a cordoned or drained node own blocks again
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  millpond node uncordon node-3")]
-struct NodeUncordonArgs {
-    /// Node, as `millpond node ls` shows it
-    node: NodeId,
-    #[command(flatten)]
-    output: PrintArgs,
-}
-
 /// Set a node's share of the blocks
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -100,19 +92,6 @@ struct NodeWeightArgs {
     /// An ordinary node has 100.
     #[arg(value_parser = parse_weight)]
     weight: NodeWeight,
-    #[command(flatten)]
-    output: PrintArgs,
-}
-
-/// Remove a dead or departed node from the list
-///
-/// If the node is started again with the same data directory, it returns under the same number.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  millpond node rm node-3")]
-struct NodeRmArgs {
-    /// Node, as `millpond node ls` shows it
-    node: NodeId,
     #[command(flatten)]
     output: PrintArgs,
 }
@@ -136,7 +115,7 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<()> {
     let control = args.cluster.control()?;
     let mut drained = None;
     let (output, change) = match args.command {
-        NodeCommand::Ls(args) => (args.output, None),
+        NodeCommand::Ls(output) => (output, None),
         NodeCommand::Cordon(args) => (args.output, Some((args.node, NodeUpdate::Cordoned(true)))),
         NodeCommand::Drain(args) => {
             drained = (!args.no_wait).then_some(args.node);
