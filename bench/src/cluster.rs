@@ -1,24 +1,13 @@
-//! Clusters of real processes: a coordinator, cache nodes and mounts, each with a free loopback port and a temporary
-//! directory of its own.
-//!
-//! All processes are killed and all mounts unmounted when the [`Cluster`] is dropped. If that happens during a
-//! panic, the ends of all logs are printed.
+//! The clusters that scenarios measure: those of `millpond-test-cluster`, with the settings of a
+//! [`ClusterSpec`], library clients, and the use of the UFS.
 
-mod binaries;
-mod coordinators;
-mod environment;
 mod foreign_mount;
-mod fuse;
 mod juicefs;
 mod library_client;
 mod memory;
-mod metrics;
-mod mount;
 mod parent_watch;
-mod process;
 mod store_mount;
 mod ufs_usage;
-mod wait;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,42 +18,40 @@ use anyhow::{Context as _, Result, bail, ensure};
 use millpond_client::{ClientConfig, FileSystem};
 use millpond_process::Size;
 use parking_lot::Mutex;
-use tempfile::TempDir;
 
 use crate::measure::interrupt;
 use crate::scenario::Context;
 
-pub use binaries::{Binaries, declare_millpond_mode, own_program};
-pub use coordinators::{CoordinatorGroup, CoordinatorPlace, in_network_namespace};
 pub(crate) use foreign_mount::ForeignMount;
-pub use fuse::{fuse_or_skip, is_mounted, unmount_lazily};
 pub(crate) use juicefs::JuiceFsVolume;
 pub(crate) use library_client::LibraryClient;
 pub(crate) use memory::MEMORY_BESIDE_LIMIT;
 pub use memory::{memory_limit_for, peak_rss, rss};
-pub use metrics::{ScrapedMetrics, http_get};
-pub use mount::MountProcess;
-pub(crate) use mount::{READ_ONLY, option_flags};
+pub use millpond_test_cluster::{
+    AS_MILLPOND, Binaries, CoordinatorGroup, CoordinatorPlace, ManagedProcess, MountProcess,
+    STOPS_WITHIN, ScrapedMetrics, declare_millpond_mode, http_get, in_network_namespace,
+    is_mounted, own_program, unmount_lazily, wait_for, wait_until,
+};
+pub(crate) use millpond_test_cluster::{
+    READ_ONLY, READY, foreign_command, log_tail, option_flags, run_to_end, sleep_until,
+};
 pub use parent_watch::exit_with_parent;
-pub use process::ManagedProcess;
-pub(crate) use process::{foreign_command, log_tail, run_to_end};
 pub(crate) use store_mount::{LONG_TTL, StoreMount};
 pub use ufs_usage::UfsUsage;
-pub(crate) use wait::sleep_until;
-pub use wait::{wait_for, wait_until};
 
-/// First argument of `millpond-bench` that turns it into the `millpond` program.
-pub const AS_MILLPOND: &str = "as-millpond";
+/// Name of the coordinator's process and of its data directory.
+const COORDINATOR: &str = "coordinator";
 
-/// Time limit for a process to print its ready line, also in a debug build on a busy machine.
-pub(crate) const READY: Duration = Duration::from_secs(60);
-/// Time limit for a process to end after SIGTERM.
-pub const STOPS_WITHIN: Duration = Duration::from_secs(20);
 /// Time limit for a `millpond` command.
 const COMMAND: Duration = Duration::from_secs(300);
 
 /// Maximum number of passes over the data until no byte comes from the UFS.
 const WARM_PASSES: usize = 5;
+
+/// Reports whether the running test can mount. If not, prints that it is skipped.
+pub fn fuse_or_skip() -> bool {
+    millpond_s3_fixture::mount_or_skip(millpond_fuse::preflight::check_right())
+}
 
 /// Size and settings of a cluster. Texts have the form that the command-line flags take.
 #[derive(Debug, Clone)]
@@ -159,11 +146,9 @@ pub type ProcessCluster = Cluster;
 /// A running cluster of processes. Its methods block.
 #[derive(Debug)]
 pub struct Cluster {
-    // Order matters: clients and mounts end before the nodes that they read from, and the directory goes last.
+    // Order matters: clients end before the nodes that they read from.
     clients: Mutex<Vec<LibraryClient>>,
-    mounts: Vec<MountProcess>,
-    nodes: Vec<ManagedProcess>,
-    coordinator: ManagedProcess,
+    running: millpond_test_cluster::Cluster,
     coordinator_addr: String,
     /// Use of the UFS by library clients that have ended.
     ended_clients: Mutex<UfsUsage>,
@@ -171,7 +156,6 @@ pub struct Cluster {
     names: AtomicUsize,
     spec: ClusterSpec,
     binaries: Binaries,
-    dir: TempDir,
 }
 
 impl Cluster {
@@ -193,19 +177,32 @@ impl Cluster {
         let dir = tempfile::Builder::new()
             .prefix("millpond-cluster-")
             .tempdir_in(parent)?;
-        let coordinator = start_coordinator(&binaries, dir.path(), &spec)?;
-        let listen = coordinator.ready_field("listen");
+        let mut flags = vec![
+            "--block-size",
+            &spec.block_size,
+            "--heartbeat-interval",
+            &spec.heartbeat,
+            "--death-timeout",
+            &spec.death_timeout,
+            "--log-level",
+            &spec.log_level,
+        ];
+        let mut listen = "127.0.0.1:0";
+        if spec.public_ip.is_some() {
+            listen = "0.0.0.0:0";
+            flags.push("--open-join");
+        }
+        let place = CoordinatorPlace::at(listen.to_owned(), dir.path().join(COORDINATOR));
+        let running = millpond_test_cluster::Cluster::start(&binaries, dir, vec![place], &flags)?;
+        let listen = running.process(COORDINATOR).ready_field("listen");
         let mut cluster = Self {
             coordinator_addr: listen.replace("0.0.0.0", "127.0.0.1"),
             clients: Mutex::default(),
             ended_clients: Mutex::default(),
             names: AtomicUsize::new(0),
-            mounts: Vec::new(),
-            nodes: Vec::new(),
-            coordinator,
+            running,
             spec,
             binaries,
-            dir,
         };
         for _ in 0..cluster.spec.nodes {
             cluster.add_node()?;
@@ -221,7 +218,7 @@ impl Cluster {
 
     /// Returns the process of the coordinator.
     pub fn coordinator(&mut self) -> &mut ManagedProcess {
-        &mut self.coordinator
+        self.running.process_mut(COORDINATOR)
     }
 
     /// Returns `HOST:PORT` of the coordinator. It stays the same after a restart.
@@ -241,34 +238,34 @@ impl Cluster {
 
     /// Returns the process of cache node `index`, in order of start.
     pub fn node(&mut self, index: usize) -> &mut ManagedProcess {
-        &mut self.nodes[index]
+        &mut self.running.nodes[index]
     }
 
     /// Returns `HOST:PORT` of the metrics of all cache nodes, in order of start.
     pub fn node_admins(&self) -> Vec<String> {
         let admin = |node: &ManagedProcess| node.ready_field("admin").to_owned();
-        self.nodes.iter().map(admin).collect()
+        self.running.nodes.iter().map(admin).collect()
     }
 
     /// Returns the process ids of the coordinator and of all nodes, in order of start.
     pub fn pids(&self) -> Vec<u32> {
-        let all = [&self.coordinator].into_iter().chain(&self.nodes);
+        let all = std::iter::once(self.running.process(COORDINATOR)).chain(&self.running.nodes);
         all.map(ManagedProcess::pid).collect()
     }
 
     /// Returns the processes of all cache nodes, in order of start.
     pub fn nodes(&mut self) -> &mut [ManagedProcess] {
-        &mut self.nodes
+        &mut self.running.nodes
     }
 
     /// Returns mount `index`, in order of start.
     pub fn mount(&mut self, index: usize) -> &mut MountProcess {
-        &mut self.mounts[index]
+        &mut self.running.mounts[index]
     }
 
     /// Returns the directory with the data and the logs of all processes. It is removed with the cluster.
     pub fn dir(&self) -> &Path {
-        self.dir.path()
+        self.running.dir()
     }
 
     /// Starts another cache node and returns its index.
@@ -285,34 +282,23 @@ impl Cluster {
     /// # Errors
     /// If the node does not join.
     pub fn add_node_with(&mut self, coordinator: &str, flags: &[&str]) -> Result<usize> {
-        let index = self.nodes.len();
-        let data = self.node_dir(index);
-        let mut command = self.binaries.command("cache-node");
-        command
-            .args(["--join", coordinator])
-            .arg("--data-dir")
-            .arg(&data)
-            .args(["--listen", &format!("{}:0", self.ip())])
-            .args(["--admin", "127.0.0.1:0"])
+        let index = self.running.nodes.len();
+        let listen = format!("{}:0", self.ip());
+        let mut node = self.binaries.command("cache-node");
+        node.args(["--listen", &listen])
             .args(["--memory", &self.spec.node_memory])
             .args(["--disk-capacity", &self.spec.node_disk])
             .args(["--log-level", &self.spec.log_level])
             .args(["--local-socket", self.spec.local_socket()])
-            .args(["--encryption", &self.spec.encryption])
-            .args(flags);
-        let log = self.dir.path().join(format!("node-{index}.log"));
-        self.nodes.push(ManagedProcess::start(
-            &format!("node-{index}"),
-            command,
-            &log,
-            READY,
-        )?);
+            .args(["--encryption", &self.spec.encryption]);
+        self.running
+            .add_node(&format!("node-{index}"), node, coordinator, flags)?;
         Ok(index)
     }
 
     /// Returns the data directory of node `index`.
     pub fn node_dir(&self, index: usize) -> PathBuf {
-        self.dir.path().join(format!("node-{index}"))
+        self.dir().join(format!("node-{index}"))
     }
 
     /// Adds the UFS `uri` to the mount table of the cluster, at `path` of its namespace.
@@ -333,8 +319,9 @@ impl Cluster {
     /// # Errors
     /// If the mount does not start.
     pub fn add_mount(&mut self, flags: &[&str]) -> Result<usize> {
-        self.mounts.push(self.new_mount(flags)?);
-        Ok(self.mounts.len() - 1)
+        let mount = self.new_mount(flags)?;
+        self.running.mounts.push(mount);
+        Ok(self.running.mounts.len() - 1)
     }
 
     /// Does the same as [`add_mount`](Self::add_mount), but the caller owns the mount.
@@ -380,7 +367,7 @@ impl Cluster {
 
     /// Returns the current metrics of node `index`.
     pub(crate) fn node_metrics(&self, index: usize) -> Result<ScrapedMetrics> {
-        ScrapedMetrics::scrape(self.nodes[index].ready_field("admin"))
+        ScrapedMetrics::scrape(self.running.nodes[index].ready_field("admin"))
     }
 
     /// Returns the total use of the UFS so far by all running nodes, all library clients and `mounts`.
@@ -465,54 +452,8 @@ impl Cluster {
     /// # Errors
     /// If a process does not end in time or with exit code 0, or a mount is left behind.
     pub fn shutdown(mut self) -> Result<()> {
-        // Mounts first and the coordinator last, so that each process ends while those that it
-        // depends on still run.
-        for mount in &mut self.mounts {
-            mount.stop()?;
-        }
-        for process in self.nodes.iter_mut().chain([&mut self.coordinator]) {
-            process.stop_if_running(STOPS_WITHIN)?;
-        }
-        Ok(())
+        self.running.shutdown()
     }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        // The logs are removed with the directory of the cluster.
-        if std::thread::panicking() {
-            let mounts = self.mounts.iter().map(|mount| &mount.process);
-            for process in [&self.coordinator]
-                .into_iter()
-                .chain(&self.nodes)
-                .chain(mounts)
-            {
-                process.print_log();
-            }
-        }
-    }
-}
-
-/// Starts the coordinator of a new cluster, with its data and its log in `dir`.
-fn start_coordinator(
-    binaries: &Binaries,
-    dir: &Path,
-    spec: &ClusterSpec,
-) -> Result<ManagedProcess> {
-    let mut command = binaries.command("coordinator");
-    match spec.public_ip {
-        Some(_) => command.args(["--listen", "0.0.0.0:0", "--open-join"]),
-        None => command.args(["--listen", "127.0.0.1:0"]),
-    };
-    command
-        .arg("--data-dir")
-        .arg(dir.join("coordinator"))
-        .args(["--admin", "127.0.0.1:0"])
-        .args(["--block-size", &spec.block_size])
-        .args(["--heartbeat-interval", &spec.heartbeat])
-        .args(["--death-timeout", &spec.death_timeout])
-        .args(["--log-level", &spec.log_level]);
-    ManagedProcess::start("coordinator", command, &dir.join("coordinator.log"), READY)
 }
 
 /// Counts the objects in a status document whose `state` is `active`, at any depth.

@@ -78,7 +78,7 @@ pub fn run(context: &Context, args: &ControlArgs) -> Result<Vec<Row>> {
     let mut group = match args.coordinator.is_empty() {
         true => {
             context.step("control: starting coordinators");
-            let places = CoordinatorPlace::on_loopback(COORDINATORS, context.dir())?;
+            let places = CoordinatorPlace::on_loopback(COORDINATORS, context.dir());
             let binaries = Binaries::here()?;
             Some(CoordinatorGroup::start(&binaries, context.dir(), places)?)
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, raise};
 use rustix::fs::{FileType, fstat};
 
-use super::wait::sleep_until;
+use super::sleep_until;
 
 /// Time between SIGTERM and SIGKILL.
 const ORDERLY: Duration = Duration::from_secs(15);

@@ -58,7 +58,7 @@ impl World {
 #[test]
 fn coordinators_are_upgraded_one_by_one_while_the_group_works() {
     let dir = tempfile::tempdir().unwrap();
-    let places = CoordinatorPlace::on_loopback(3, dir.path()).unwrap();
+    let places = CoordinatorPlace::on_loopback(3, dir.path());
     let binaries = Binaries::build().unwrap();
     let group = CoordinatorGroup::start(&binaries, dir.path(), places).unwrap();
     let runtime = Runtime::new().unwrap();

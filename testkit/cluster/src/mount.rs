@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Result, bail};
 
-use super::{
+use crate::{
     Binaries, ManagedProcess, READY, STOPS_WITHIN, ScrapedMetrics, is_mounted, unmount_lazily,
 };
 
 /// The flag of `millpond mount` for a mount that refuses writes.
-pub(crate) const READ_ONLY: &str = "--read-only";
+pub const READ_ONLY: &str = "--read-only";
 
 /// Returns the flags `--option=KEY=VALUE` that give `options` to `millpond mount` or `millpond mounts add`.
-pub(crate) fn option_flags(options: &BTreeMap<String, String>) -> Vec<String> {
+pub fn option_flags(options: &BTreeMap<String, String>) -> Vec<String> {
     let flag = |(key, value)| format!("--option={key}={value}");
     options.iter().map(flag).collect()
 }
@@ -21,7 +22,7 @@ pub(crate) fn option_flags(options: &BTreeMap<String, String>) -> Vec<String> {
 /// A mount of the namespace or of one UFS, and its process. Killed and unmounted when dropped.
 #[derive(Debug)]
 pub struct MountProcess {
-    pub(super) process: ManagedProcess,
+    pub(crate) process: ManagedProcess,
     dir: PathBuf,
 }
 
@@ -94,19 +95,29 @@ impl MountProcess {
         name: &str,
         flags: &[&str],
     ) -> Result<Self> {
+        let mut mount = binaries.command("millpond");
+        mount.args(["mount", "--coordinator", coordinator]);
+        Self::start(name, mount, parent, flags)
+    }
+
+    /// Starts `mount`, a command `millpond mount` with its source, for the directory `name` in
+    /// `parent`. Its state and its log lie beside that.
+    pub(crate) fn start(
+        name: &str,
+        mut mount: Command,
+        parent: &Path,
+        flags: &[&str],
+    ) -> Result<Self> {
         let dir = parent.join(name);
-        std::fs::create_dir(&dir)?;
-        let mut command = binaries.command("millpond");
-        command
-            .arg("mount")
+        std::fs::create_dir_all(&dir)?;
+        mount
             .arg(&dir)
-            .args(["--coordinator", coordinator])
             .arg("--state-dir")
             .arg(parent.join(format!("{name}.state")))
             .args(["--admin", "127.0.0.1:0"])
             .args(flags);
         let log = parent.join(format!("{name}.log"));
-        let process = ManagedProcess::start(name, command, &log, READY)?;
+        let process = ManagedProcess::start(name, mount, &log, READY)?;
         Ok(Self { process, dir })
     }
 

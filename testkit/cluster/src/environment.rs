@@ -1,6 +1,7 @@
 //! Environment variables that control tests.
 
 use std::ffi::OsString;
+use std::process::Command;
 
 use millpond_process::config::ENV_PREFIX;
 
@@ -29,11 +30,14 @@ pub(crate) fn cargo_variables() -> impl Iterator<Item = OsString> {
     })
 }
 
-/// Returns the names of the variables that configure Millpond's processes, except the log level.
-// A setting that was meant for another process must not reach the started ones. Only the log level is meant for all.
-pub(crate) fn inherited_settings() -> impl Iterator<Item = OsString> {
-    std::env::vars_os().map(|(name, _)| name).filter(|name| {
-        let name = name.to_string_lossy();
-        name.starts_with(ENV_PREFIX) && name != "MILLPOND_LOG"
-    })
+/// Keeps `command` from inheriting the variables that configure Millpond's processes, except the
+/// log level. Variables that were set for the command itself stay.
+// A setting that was meant for another process must not reach the started ones.
+pub(crate) fn drop_inherited_settings(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        let is_setting = name.to_string_lossy().starts_with(ENV_PREFIX) && name != "MILLPOND_LOG";
+        if is_setting && command.get_envs().all(|(own, _)| own != name) {
+            command.env_remove(name);
+        }
+    }
 }

@@ -13,8 +13,8 @@ use millpond_process::ready;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::environment;
-use super::wait::wait_for;
+use crate::environment::drop_inherited_settings;
+use crate::wait::wait_for;
 
 /// Number of log lines that a failed test prints.
 const LOG_TAIL: usize = 120;
@@ -24,17 +24,12 @@ const LOG_TAIL: usize = 120;
 pub struct ManagedProcess {
     name: String,
     child: Child,
-    command: ProcessCommand,
-    ready_line: String,
-}
-
-/// Program, arguments and environment of a process, kept for its restart.
-#[derive(Debug, Clone)]
-struct ProcessCommand {
-    program: PathBuf,
-    args: Vec<OsString>,
-    variables: Vec<(OsString, OsString)>,
+    /// Kept for a restart.
+    command: Command,
     log: PathBuf,
+    /// Length of the log when this process began. Earlier ones of the same name wrote those bytes.
+    log_start: usize,
+    ready_line: String,
     ready_within: Duration,
 }
 
@@ -45,23 +40,55 @@ impl ManagedProcess {
     /// # Errors
     /// If the process ends first, or prints no ready line within `ready_within`. The error contains the end of the log.
     pub fn start(name: &str, command: Command, log: &Path, ready_within: Duration) -> Result<Self> {
-        let command = ProcessCommand {
-            program: command.get_program().into(),
-            args: command.get_args().map(Into::into).collect(),
-            variables: command
-                .get_envs()
-                .filter_map(|(name, value)| Some((name.into(), value?.into())))
-                .collect(),
-            log: log.to_owned(),
-            ready_within,
-        };
-        let (child, ready_line) = command.spawn(name)?;
+        let mut process = Self::spawn(name, command, log)?;
+        process.wait_ready(ready_within)?;
+        Ok(process)
+    }
+
+    /// Does the same as [`start`](Self::start) without waiting for the ready line.
+    ///
+    /// # Errors
+    /// If the program cannot be run.
+    pub fn spawn(name: &str, mut command: Command, log: &Path) -> Result<Self> {
+        // A restart appends to the log, because a failed test needs what the process before it wrote.
+        let file = open_log(log)?;
+        let log_start = usize::try_from(file.metadata()?.len())?;
+        drop_inherited_settings(&mut command);
+        let spawned = command
+            // The end of this pipe tells a process of `millpond-bench` that its parent is gone.
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(file)
+            .spawn();
+        let child =
+            spawned.with_context(|| format!("cannot start {}", command.get_program().display()))?;
         Ok(Self {
             name: name.to_owned(),
             child,
             command,
-            ready_line,
+            log: log.to_owned(),
+            log_start,
+            ready_line: String::new(),
+            ready_within: crate::READY,
         })
+    }
+
+    /// Waits for the ready line of a process that was [spawned](Self::spawn).
+    ///
+    /// # Errors
+    /// If the process ends first, or prints no ready line within `within`. The error contains the
+    /// end of the log.
+    pub fn wait_ready(&mut self, within: Duration) -> Result<()> {
+        self.ready_within = within;
+        let line = read_ready_line(&mut self.child, Some(open_log(&self.log)?), within);
+        self.ready_line =
+            line.with_context(|| format!("{} did not start{}", self.name, self.tail()))?;
+        Ok(())
+    }
+
+    /// Returns the name that the process was started with.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// Returns the value of `field` in the ready line.
@@ -83,11 +110,38 @@ impl ManagedProcess {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Returns the content of the log.
+    /// Returns the content of the log, with the lines of earlier processes.
     pub fn log(&self) -> String {
-        std::fs::read(&self.command.log)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default()
+        self.log_from(0)
+    }
+
+    /// Returns the part of the log that was written since the last start.
+    pub fn own_log(&self) -> String {
+        self.log_from(self.log_start)
+    }
+
+    fn log_from(&self, offset: usize) -> String {
+        let bytes = std::fs::read(&self.log).unwrap_or_default();
+        String::from_utf8_lossy(bytes.get(offset..).unwrap_or_default()).into_owned()
+    }
+
+    /// Waits until the process has logged `count` lines with `text`, and returns the last of them.
+    ///
+    /// # Errors
+    /// If it ends first, or takes longer than `within`. The error contains the end of the log.
+    pub fn wait_for_log(&mut self, text: &str, count: usize, within: Duration) -> Result<String> {
+        let found = wait_for(within, || {
+            // Before the read, so that the last lines of a process that ends are seen.
+            let has_ended = !self.is_running();
+            let log = self.own_log();
+            let line = log
+                .lines()
+                .filter(|line| line.contains(text))
+                .nth(count - 1);
+            (line.is_some() || has_ended).then(|| line.map(str::to_owned))
+        });
+        let missing = || format!("{text:?} was not logged {count} times{}", self.tail());
+        found.ok().flatten().with_context(missing)
     }
 
     /// Kills the process with SIGKILL and waits for its end.
@@ -152,33 +206,34 @@ impl ManagedProcess {
     }
 
     /// Kills the process if it still runs, then starts it again with the same flags, data directory and addresses, and
-    /// waits for its ready line.
+    /// waits for its ready line. It inherits variables that the first command had removed.
     ///
     /// # Errors
     /// If it does not start.
     pub fn restart(&mut self) -> Result<()> {
         self.kill9();
+        let mut args: Vec<OsString> = self.command.get_args().map(Into::into).collect();
         // A port that the system chose is requested again, because others know the process by it.
         for (flag, field) in [("--listen", "listen"), ("--admin", "admin")] {
             if let (Some(at), Some(addr)) = (
-                self.command.args.iter().position(|arg| arg == flag),
+                args.iter().position(|arg| arg == flag),
                 ready::field(&self.ready_line, field),
             ) {
-                self.command.args[at + 1] = addr.into();
+                args[at + 1] = addr.into();
             }
         }
-        (self.child, self.ready_line) = self.command.spawn(&self.name)?;
+        let mut command = Command::new(self.command.get_program());
+        let variables = self.command.get_envs();
+        command
+            .args(args)
+            .envs(variables.filter_map(|(name, value)| Some((name, value?))));
+        *self = Self::start(&self.name, command, &self.log, self.ready_within)?;
         Ok(())
-    }
-
-    /// Prints the last lines of the log to standard error.
-    pub(super) fn print_log(&self) {
-        let _ = writeln!(std::io::stderr(), "{}", self.tail());
     }
 
     /// Returns the last lines of the log, for error messages.
     fn tail(&self) -> String {
-        log_tail(&self.name, &self.command.log)
+        log_tail(&self.name, &self.log)
     }
 }
 
@@ -188,47 +243,38 @@ impl Drop for ManagedProcess {
     }
 }
 
-impl ProcessCommand {
-    /// Starts the process and waits until it is ready. Returns it with its ready line.
-    fn spawn(&self, name: &str) -> Result<(Child, String)> {
-        // A restart appends to the log, because a failed test needs what the process before it wrote.
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&self.log)?;
-        let mut command = Command::new(&self.program);
-        for name in environment::inherited_settings() {
-            command.env_remove(name);
-        }
-        let mut child = command
-            .args(&self.args)
-            .envs(self.variables.iter().map(|(name, value)| (name, value)))
-            // The end of this pipe tells the process that its parent is gone. See `exit_with_parent`.
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(log.try_clone()?)
-            .spawn()
-            .with_context(|| format!("cannot start {}", self.program.display()))?;
-        let stdout = child.stdout.take().context("stdout is a pipe")?;
-        match wait_ready(&mut child, stdout, log, self.ready_within) {
-            Ok(ready_line) => Ok((child, ready_line)),
-            Err(error) => {
-                let _ = child.kill();
-                let _ = child.wait();
-                Err(error.context(format!("{name} did not start{}", log_tail(name, &self.log))))
-            }
-        }
-    }
+fn open_log(log: &Path) -> std::io::Result<File> {
+    OpenOptions::new().create(true).append(true).open(log)
 }
 
-/// Returns the ready line of `child` as soon as it is printed. Fails if the process ends first or takes longer than
-/// `within`. All of its output goes to `log`.
-fn wait_ready(
-    child: &mut Child,
-    stdout: ChildStdout,
-    log: File,
-    within: Duration,
-) -> Result<String> {
+/// Returns the ready line of a `child` that the caller manages itself, and whose standard output
+/// is a pipe. It must be the first line.
+///
+/// # Panics
+/// If the process prints something else, ends first, or is not ready [in time](crate::READY). It is
+/// killed then.
+#[allow(clippy::panic, reason = "only tests use it, and the test cannot go on")]
+pub fn ready_line(child: &mut Child) -> String {
+    let first = read_ready_line(child, None, crate::READY);
+    if !first.as_deref().is_ok_and(is_ready_line) {
+        let _ = child.kill();
+        panic!("the process did not start: {first:?}");
+    }
+    first.unwrap_or_default()
+}
+
+fn is_ready_line(line: &str) -> bool {
+    line.split(' ').next() == Some("ready")
+}
+
+/// Returns the ready line of `child` as soon as it is printed, and copies all of its output to
+/// `log`. Without a log, returns the first line. Fails if the process ends first or takes longer
+/// than `within`.
+fn read_ready_line(child: &mut Child, log: Option<File>, within: Duration) -> Result<String> {
+    let stdout = child
+        .stdout
+        .take()
+        .context("its output is no unread pipe")?;
     let (found, ready) = mpsc::sync_channel(1);
     // The thread ends with the process, at the end of its standard output.
     std::thread::spawn(move || copy_stdout(stdout, log, &found));
@@ -242,20 +288,22 @@ fn wait_ready(
     }
 }
 
-/// Copies the output of a process to its log until the process ends, and sends the ready line to `found`.
-fn copy_stdout(stdout: ChildStdout, mut log: File, found: &mpsc::SyncSender<String>) {
+/// Reads the output of a process until it ends, for [`read_ready_line`].
+fn copy_stdout(stdout: ChildStdout, mut log: Option<File>, found: &mpsc::SyncSender<String>) {
     // Reading goes on after the ready line, because a process blocks when its pipe is full.
     for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-        let _ = writeln!(log, "{line}");
-        if line.starts_with("ready ") {
-            // Further ready lines find the channel full or closed.
+        if let Some(log) = &mut log {
+            let _ = writeln!(log, "{line}");
+        }
+        if log.is_none() || is_ready_line(&line) {
+            // Further lines find the channel full or closed.
             let _ = found.try_send(line);
         }
     }
 }
 
 /// Returns the last lines of the file `log` with a heading that names the process, for error messages.
-pub(crate) fn log_tail(name: &str, log: &Path) -> String {
+pub fn log_tail(name: &str, log: &Path) -> String {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<_> = text.lines().collect();
@@ -273,7 +321,7 @@ fn panic_missing_field(name: &str, field: &str, ready_line: &str) -> ! {
 }
 
 /// Returns a command that runs the `program` of another product, without credentials and proxies of the user.
-pub(crate) fn foreign_command(program: &str) -> Command {
+pub fn foreign_command(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy().to_uppercase();
@@ -293,10 +341,8 @@ pub(crate) fn foreign_command(program: &str) -> Command {
 ///
 /// # Errors
 /// If it does not end within `within`. It is killed then.
-pub(crate) fn run_to_end(mut command: Command, within: Duration) -> Result<Output> {
-    for name in environment::inherited_settings() {
-        command.env_remove(name);
-    }
+pub fn run_to_end(mut command: Command, within: Duration) -> Result<Output> {
+    drop_inherited_settings(&mut command);
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -384,7 +430,28 @@ mod tests {
         assert_eq!(process.ready_field("listen"), "7");
         process.restart().unwrap();
         assert_eq!(process.ready_field("listen"), "7");
-        assert_eq!(process.command.args.last().unwrap(), "7");
+        assert_eq!(process.command.get_args().last().unwrap(), "7");
+    }
+
+    #[test]
+    fn lines_of_an_earlier_process_do_not_end_the_wait_for_a_log_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, within) = (dir.path().join("log"), Duration::from_secs(10));
+        let spawn = |script| ManagedProcess::spawn("x", shell(script), &log).unwrap();
+        let mut first = spawn("echo try 1 >&2; echo try 2 >&2; exec sleep 60");
+        assert_eq!(first.wait_for_log("try", 2, within).unwrap(), "try 2");
+        let mut second = spawn("echo try 3 >&2");
+        assert!(second.wait_for_log("try", 2, within).is_err());
+        assert_eq!(second.log(), "try 1\ntry 2\ntry 3\n");
+    }
+
+    #[test]
+    #[should_panic(expected = "hello")]
+    fn without_a_log_the_ready_line_must_be_the_first() {
+        let mut command = shell("echo hello; echo ready");
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        ready_line(&mut child);
+        child.wait().unwrap();
     }
 
     #[test]

@@ -7,7 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
 
-use super::{AS_MILLPOND, environment};
+use crate::environment;
+
+/// First argument of `millpond-bench` that turns it into the `millpond` program.
+pub const AS_MILLPOND: &str = "as-millpond";
 
 /// The programs `coordinator`, `cache-node` and `millpond`.
 #[derive(Debug, Clone)]
@@ -22,6 +25,8 @@ enum ProgramSource {
     Dir(PathBuf),
     /// This executable, which runs as each of the programs when its first argument is [`AS_MILLPOND`].
     This(PathBuf),
+    /// The program `millpond`, which contains both servers.
+    Millpond(PathBuf),
 }
 
 /// `true` if this executable understands [`AS_MILLPOND`].
@@ -51,6 +56,19 @@ pub fn own_program() -> Result<Option<PathBuf>> {
 }
 
 impl Binaries {
+    /// Returns the programs that lie beside `program`, a path from `CARGO_BIN_EXE_*`. Cargo builds
+    /// only those of the test's own package.
+    pub fn beside(program: &str) -> Self {
+        let source = ProgramSource::Dir(Path::new(program).with_file_name(""));
+        Self { source }
+    }
+
+    /// Returns the program `millpond` at `path` in the role of all programs.
+    pub fn of_millpond(path: &str) -> Self {
+        let source = ProgramSource::Millpond(path.into());
+        Self { source }
+    }
+
     /// Builds all programs of the workspace, with the target directory and profile of the running test. With
     /// `MILLPOND_BIN_DIR` set, uses the programs there and builds nothing.
     ///
@@ -82,12 +100,13 @@ impl Binaries {
     /// Returns a command that runs `program`, which is `coordinator`, `cache-node` or `millpond`. The caller adds the
     /// arguments.
     pub fn command(&self, program: &str) -> Command {
-        let exe = match &self.source {
+        let (exe, mode) = match &self.source {
             ProgramSource::Dir(dir) => return Command::new(dir.join(program)),
-            ProgramSource::This(exe) => exe,
+            ProgramSource::This(exe) => (exe, Some(AS_MILLPOND)),
+            ProgramSource::Millpond(exe) => (exe, None),
         };
         let mut command = Command::new(exe);
-        command.arg(AS_MILLPOND);
+        command.args(mode);
         match program {
             "coordinator" => command.arg("dev-coordinator"),
             "cache-node" => command.arg("dev-node"),
@@ -110,7 +129,8 @@ fn build_programs() -> Result<Binaries> {
         Some(name) => &["--profile", name],
     };
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
+        .ancestors()
+        .nth(2)
         .context("no workspace")?;
     // The same command as `cargo test --workspace`, so that its artifacts are up to date. A build of the programs alone
     // would select other features of the dependencies and compile them again.
