@@ -21,9 +21,7 @@ fn count_nodes_heard_within(status: &Value, ms: u128) -> usize {
 fn a_node_finds_the_other_coordinators_when_its_first_one_dies() {
     let mut cluster = Cluster::start(3, 10);
     cluster.node("node", 0);
-    let mut killed = cluster.coordinators.remove(&0).unwrap();
-    killed.kill().unwrap();
-    killed.wait().unwrap();
+    cluster.kill_coordinator(0);
     let since = Instant::now();
     wait_for("a heartbeat through another coordinator", || {
         let ago = since.elapsed().as_millis();
@@ -45,9 +43,7 @@ fn a_node_finds_the_other_coordinators_when_its_first_one_dies() {
     assert_eq!(status["nodes"][0]["version"], env!("CARGO_PKG_VERSION"));
 
     // After a restart, the node is told of the dead coordinator alone, and must remember the others.
-    let mut node = cluster.nodes.remove("node").unwrap();
-    node.kill().unwrap();
-    node.wait().unwrap();
+    cluster.kill("node");
     let since = Instant::now();
     cluster.node("node", 0);
     wait_for("a heartbeat after the restart", || {

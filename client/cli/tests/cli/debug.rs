@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
+use millpond_test_cluster::free_addrs;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::support::cluster::free_addrs;
 use super::support::lake::Lake;
 use super::support::mount_fixture::{MountFixture, can_mount, succeeds};
 use super::support::process::{Process, isolated_millpond};

@@ -5,10 +5,11 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 
+use millpond_test_cluster::free_addrs;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::support::cluster::{Cluster, free_addrs};
+use super::support::cluster::Cluster;
 use super::support::mount_fixture::{MILLPOND, MountFixture, succeeds, wait_for};
 use super::support::process::{Process, isolated_millpond};
 
@@ -165,10 +166,10 @@ fn blocked_udp_is_told_from_a_dead_node_and_a_dead_coordinator_is_named() {
     ];
     cluster.node_by("third", 0, isolated_millpond(), &flags);
     std::thread::spawn(move || forward(&tcp, &listen));
-    drop(Process(cluster.nodes.remove("second").unwrap()));
+    cluster.kill("second");
     wait_for("a leader", || cluster.leader().is_some());
     let follower = (cluster.leader().unwrap_or(0) + 1) % 3;
-    drop(Process(cluster.coordinators.remove(&follower).unwrap()));
+    cluster.kill_coordinator(follower);
     // The dead coordinator is known only from the group.
     let findings = doctor(&dir, &["--coordinator", &cluster.addrs[(follower + 1) % 3]]);
     assert_found(

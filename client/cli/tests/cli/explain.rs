@@ -7,7 +7,8 @@ use std::process::Command;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::support::cluster::free_addrs;
+use millpond_test_cluster::free_addrs;
+
 use super::support::lake::Lake;
 use super::support::mount_fixture::{MILLPOND, can_mount};
 use super::support::slow::{slow_link, while_repeating, while_starved};
@@ -92,10 +93,10 @@ fn a_slow_network_node_mount_and_kernel_are_named() {
     is_slow.store(true, Relaxed);
     assert_names(&lake, "gpu/network", "network", "millpond doctor");
     is_slow.store(false, Relaxed);
-    while_starved(&lake.nodes["node-1"], || {
+    while_starved(lake.process("node-1"), || {
         assert_names(&lake, "gpu/node", "node_memory", "processor")
     });
-    while_starved(&lake.mounts["gpu"], || {
+    while_starved(lake.process("gpu"), || {
         assert_names(&lake, "gpu/mount", "mount", "processor")
     });
 

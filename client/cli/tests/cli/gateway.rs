@@ -5,11 +5,12 @@ use std::process::{Command, Stdio};
 
 use millpond_process::ready;
 use millpond_s3_fixture::S3Client;
+use millpond_test_cluster::ready_line;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::support::cluster::Cluster;
-use super::support::mount_fixture::{MILLPOND, ready_line, succeeds};
+use super::support::mount_fixture::{MILLPOND, succeeds};
 
 #[tokio::test]
 async fn a_gateway_serves_the_directory_of_its_bucket_until_it_is_stopped() {

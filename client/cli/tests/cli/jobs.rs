@@ -101,7 +101,8 @@ fn a_data_set_is_loaded_while_a_node_dies_read_without_the_store_diagnosed_and_f
         lake.store.counters()
     );
 
-    for name in lake.nodes.keys().copied().collect::<Vec<_>>() {
+    let names: Vec<_> = lake.nodes.iter().map(|it| it.name().to_owned()).collect();
+    for name in &names {
         lake.start_node_with_disk_switch(name);
     }
     fs::write(&slow, "").unwrap();
@@ -152,7 +153,7 @@ fn a_job_with_a_long_list_survives_the_leader_and_its_node() {
         number(&job["progress"]["done_files"]) > 10
     });
     let leader = lake.leader().unwrap();
-    lake.coordinators.get_mut(&leader).unwrap().kill().unwrap();
+    lake.kill_coordinator(leader);
     assert_eq!(follow(&lake, &mut done, |_| true)["state"], "running");
     lake.kill_node(&format!("node-{}", running["node"]));
     let ended = follow(&lake, &mut done, has_ended);
@@ -169,7 +170,7 @@ fn the_first_job_needs_no_word_from_a_leader_that_has_died() {
     let mut lake = Lake::start(3, 1, &[]);
     lake.put_files("set", 1, 1000);
     let leader = lake.leader().unwrap();
-    lake.coordinators.get_mut(&leader).unwrap().kill().unwrap();
+    lake.kill_coordinator(leader);
     wait_for("a new leader", || {
         lake.leader().is_some_and(|new| new != leader)
     });

@@ -84,7 +84,7 @@ fn locks_hold_on_all_mounts_and_end_with_their_owners() {
     f.tell("flock exclusive");
     assert!(f.is_busy());
     let began = Instant::now();
-    let stopped = Pid::from_raw(cluster.mounts["one"].id() as i32);
+    let stopped = Pid::from_raw(cluster.process("one").pid() as i32);
     kill(stopped, Signal::SIGSTOP).unwrap();
     assert_eq!(f.answer(), "ok");
     assert!(began.elapsed() < 3 * cluster.lease, "{:?}", began.elapsed());
@@ -188,9 +188,7 @@ fn locks_survive_the_death_of_the_leading_coordinator() {
         leader = cluster.leader();
         leader.is_some()
     });
-    let mut killed = cluster.coordinators.remove(&leader.unwrap()).unwrap();
-    killed.kill().unwrap();
-    killed.wait().unwrap();
+    cluster.kill_coordinator(leader.unwrap());
     wait_for("another leader", || {
         cluster.leader().is_some_and(|now| Some(now) != leader)
     });

@@ -6,11 +6,12 @@ use std::process::{Child, Command, Stdio};
 
 use millpond_process::ready;
 use millpond_s3_fixture::{HttpReply, S3Client, mount_or_skip, pattern};
+use millpond_test_cluster::ready_line;
 use nix::mount::{MntFlags, umount2};
 use tempfile::TempDir;
 
 use super::support::cluster::Cluster;
-use super::support::mount_fixture::{MILLPOND, ready_line, succeeds};
+use super::support::mount_fixture::{MILLPOND, succeeds};
 
 /// A gateway on disks of its own. It is killed, and they are unmounted, when this is dropped.
 struct Server {

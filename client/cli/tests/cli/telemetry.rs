@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 
 use millpond_process::ready;
 use millpond_s3_fixture::S3Client;
+use millpond_test_cluster::{free_addrs, ready_line};
 use nix::sys::signal::Signal;
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 use opentelemetry_proto::tonic::metrics::v1::number_data_point::Value;
 use tokio::runtime::Runtime;
 
-use super::support::cluster::{Cluster, free_addrs};
+use super::support::cluster::Cluster;
 use super::support::collector::Collector;
-use super::support::mount_fixture::{MountFixture, ready_line, succeeds, wait_for};
+use super::support::mount_fixture::{MountFixture, succeeds, wait_for};
 use super::support::process::{Process, isolated_millpond};
 
 /// Mounts the store of `fixture` by `command`, with exports to `url`, and reads its 20 files.

@@ -3,7 +3,8 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use super::support::cluster::free_addrs;
+use millpond_test_cluster::free_addrs;
+
 use super::support::lake::Lake;
 use super::support::mount_fixture::{MILLPOND, wait_for};
 use super::support::slow::slow_link;

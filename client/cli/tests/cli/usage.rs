@@ -90,6 +90,6 @@ fn reads_and_their_cost_are_counted_by_mount_client_node_and_prefix_across_a_cha
             .contains(r#"millpond_usage_client_read_bytes_total{client="job=a\"b\\<c>"} 2097152"#),
         "{metrics}"
     );
-    lake.coordinators.get_mut(&leader).unwrap().kill().unwrap();
+    lake.kill_coordinator(leader);
     wait_for("the totals at the new leader", || is_complete(&lake));
 }

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use millpond_csi::pb::volume_capability::access_mode::Mode;
 use millpond_s3_fixture::S3Op;
+use millpond_test_cluster::ready_line;
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::Signal;
 use tonic::Code;
 
 use super::super::support::kubelet::{CsiRequest, Kubelet, Volume, capability, claim};
-use super::super::support::mount_fixture::{ready_line, wait_for};
+use super::super::support::mount_fixture::wait_for;
 use super::super::support::process::Process;
 use super::{MIB, bucket_claim, bucket_volume, errno, fault, keys, read, start_store};
 

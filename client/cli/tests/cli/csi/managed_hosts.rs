@@ -9,11 +9,11 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use millpond_fuse::mountinfo;
+use millpond_test_cluster::free_addrs;
 use millpond_ufs::keyset::Keyset;
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 
-use super::super::support::cluster::free_addrs;
 use super::super::support::kubelet::{Kubelet, Volume, text};
 use super::{MIB, bucket_volume, errno, keys, read, start_store};
 

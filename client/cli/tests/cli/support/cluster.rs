@@ -1,34 +1,23 @@
-//! A cluster of real processes for tests.
+//! A cluster of `millpond-test-cluster` in which `millpond` has all roles, and commands against it.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::process::Command;
 use std::time::Duration;
 
-use millpond_process::ready;
+use millpond_test_cluster::{Binaries, CoordinatorPlace, http_get};
 use serde_json::Value;
-use tempfile::TempDir;
 
 use super::locker::Locker;
-use super::mount_fixture::{MILLPOND, can_mount, millpond, ready_line, succeeds};
-use super::process::Process;
+use super::mount_fixture::{MILLPOND, can_mount, millpond, succeeds};
 
 /// Coordinators, and the nodes and mounts that a test starts. All are killed at the end of the test.
 pub(crate) struct Cluster {
-    temp: TempDir,
+    running: millpond_test_cluster::Cluster,
     pub(crate) addrs: Vec<String>,
     /// Time without contact after which a mount loses its locks.
     pub(crate) lease: Duration,
-    pub(crate) coordinators: BTreeMap<usize, Child>,
-    pub(crate) mounts: BTreeMap<&'static str, Child>,
-    pub(crate) nodes: BTreeMap<&'static str, Child>,
-    /// Addresses of metrics, by the names of nodes and mounts, and `coordinator-0` and so on.
-    admins: BTreeMap<String, String>,
 }
 
 impl Cluster {
@@ -50,90 +39,56 @@ impl Cluster {
 
     /// Starts coordinators.
     pub(crate) fn start(coordinators: usize, lease: u64) -> Self {
-        let mut cluster = Self {
-            temp: tempfile::tempdir().unwrap(),
-            addrs: free_addrs(coordinators),
+        let dir = tempfile::tempdir_in(std::env::temp_dir().canonicalize().unwrap()).unwrap();
+        let places = CoordinatorPlace::on_loopback(coordinators, dir.path());
+        let (binaries, flag) = (
+            Binaries::of_millpond(MILLPOND),
+            format!("--lock-lease={lease}s"),
+        );
+        let running =
+            millpond_test_cluster::Cluster::start(&binaries, dir, places, &[&flag]).unwrap();
+        Self {
+            addrs: running.coordinators.addrs(),
             lease: Duration::from_secs(lease),
-            coordinators: BTreeMap::new(),
-            mounts: BTreeMap::new(),
-            nodes: BTreeMap::new(),
-            admins: BTreeMap::new(),
-        };
-        let secret = fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(cluster.path("secret"));
-        secret.unwrap().write_all(&[b's'; 64]).unwrap();
-        cluster.start_coordinators();
-        cluster
+            running,
+        }
     }
 
     /// Kills all coordinators, and starts them again with empty data directories.
     pub(crate) fn lose_coordinators(&mut self) {
-        for (i, mut child) in std::mem::take(&mut self.coordinators) {
-            child.kill().unwrap();
-            child.wait().unwrap();
-            fs::remove_dir_all(self.path(&format!("coordinator-{i}"))).unwrap();
+        for i in 0..self.addrs.len() {
+            self.kill_coordinator(i);
+            fs::remove_dir_all(self.coordinators.data_dir(i)).unwrap();
         }
         self.start_coordinators();
     }
 
     /// Starts the coordinators that do not run.
     pub(crate) fn start_coordinators(&mut self) {
-        // All are started before the first is waited for: none is ready before a majority runs.
-        let absent = (0..self.addrs.len()).filter(|i| !self.coordinators.contains_key(i));
-        let all: Vec<_> = absent.map(|i| (i, self.coordinator(i))).collect();
-        for (i, mut child) in all {
-            self.wait_ready(&format!("coordinator-{i}"), &mut child);
-            self.coordinators.insert(i, child);
-        }
-    }
-
-    /// Waits until the process `name` has reported that it is ready, and remembers the address of its metrics.
-    fn wait_ready(&mut self, name: &str, child: &mut Child) {
-        let line = ready_line(child);
-        let admin = ready::field(&line, "admin").unwrap();
-        self.admins.insert(name.to_owned(), admin.to_owned());
+        self.coordinators.start_absent().unwrap();
     }
 
     /// Returns the path of `name` in the temporary directory of the cluster. Mounts are at the path of their name.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.temp.path().canonicalize().unwrap().join(name)
-    }
-
-    /// Starts the coordinator with the index `i`, without waiting for it.
-    fn coordinator(&self, i: usize) -> Child {
-        let mut command = Command::new(MILLPOND);
-        command
-            .args(["dev-coordinator", "--admin", "127.0.0.1:0", "--lock-lease"])
-            .arg(format!("{}s", self.lease.as_secs()))
-            .args(["--listen", &self.addrs[i]])
-            .arg("--data-dir")
-            .arg(self.path(&format!("coordinator-{i}")));
-        if self.addrs.len() > 1 {
-            let peers = self.addrs.join(",");
-            command.args(["--peers", &peers]).arg("--secret-file");
-            command.arg(self.path("secret"));
-        }
-        command.stdout(Stdio::piped()).spawn().unwrap()
+        self.dir().join(name)
     }
 
     /// Mounts the directory /data of the namespace, with further `flags` of `millpond mount`.
-    pub(crate) fn mount_with(&mut self, name: &'static str, flags: &[&str]) {
+    pub(crate) fn mount_with(&mut self, name: &str, flags: &[&str]) {
         self.mount_by(name, Command::new(MILLPOND), flags);
     }
 
     /// Replaces the mount `name` by one without CAP_SYS_PTRACE. Returns `false` if setpriv(1) is missing.
-    pub(crate) fn mount_without_ptrace(&mut self, name: &'static str) -> bool {
+    pub(crate) fn mount_without_ptrace(&mut self, name: &str) -> bool {
         let mut command = Command::new("setpriv");
         command.args(["--bounding-set", "-sys_ptrace", "--inh-caps", "-sys_ptrace"]);
         if command.arg("true").status().is_err() {
             return false;
         }
         self.unmount(name);
-        let mut before = self.mounts.remove(name).unwrap();
-        before.wait().unwrap();
+        self.process_mut(name)
+            .wait_exit(Duration::from_secs(60))
+            .unwrap();
         let mut command = Command::new("setpriv");
         command.args(["--bounding-set", "-sys_ptrace", "--inh-caps", "-sys_ptrace"]);
         command.arg(MILLPOND);
@@ -143,13 +98,12 @@ impl Cluster {
 
     /// Kills the coordinator with the index `i`.
     pub(crate) fn kill_coordinator(&mut self, i: usize) {
-        drop(Process(self.coordinators.remove(&i).unwrap()));
+        self.kill(&format!("coordinator-{i}"));
     }
 
-    /// Kills the process of the mount `name`, and unmounts it.
-    pub(crate) fn kill_mount(&mut self, name: &str) {
-        drop(Process(self.mounts.remove(name).unwrap()));
-        self.unmount(name);
+    /// Kills the process `name`, which must be known. A mount is unmounted.
+    pub(crate) fn kill(&mut self, name: &str) {
+        assert!(self.running.kill(name), "there is no process {name}");
     }
 
     /// Unmounts the mount `name`, if it is mounted.
@@ -158,7 +112,7 @@ impl Cluster {
     }
 
     /// Mounts /data by the command `millpond`, which may start the program through another one.
-    pub(crate) fn mount_by(&mut self, name: &'static str, millpond: Command, flags: &[&str]) {
+    pub(crate) fn mount_by(&mut self, name: &str, millpond: Command, flags: &[&str]) {
         self.mount_path(
             name,
             "/data",
@@ -168,31 +122,12 @@ impl Cluster {
     }
 
     /// Mounts `path` of the namespace through `millpond`, with no other flags than `flags`.
-    pub(crate) fn mount_path(
-        &mut self,
-        name: &'static str,
-        path: &str,
-        mut millpond: Command,
-        flags: &[&str],
-    ) {
-        let dir = self.path(name);
-        fs::create_dir_all(&dir).unwrap();
-        let source = format!("{}{path}", self.addrs.join(","));
-        let mut child = millpond
-            .args(["mount", &source])
-            .arg(&dir)
-            .args(["--admin", "127.0.0.1:0", "--state-dir"])
-            .arg(self.path(&format!("{name}.state")))
-            .args(flags)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        self.wait_ready(name, &mut child);
-        self.mounts.insert(name, child);
+    pub(crate) fn mount_path(&mut self, name: &str, path: &str, millpond: Command, flags: &[&str]) {
+        self.add_mount(name, millpond, path, flags).unwrap();
     }
 
     /// Starts a node that is told only the address of the coordinator `join`.
-    pub(crate) fn node(&mut self, name: &'static str, join: usize) {
+    pub(crate) fn node(&mut self, name: &str, join: usize) {
         self.node_by(
             name,
             join,
@@ -204,21 +139,15 @@ impl Cluster {
     /// Starts a node with `millpond`, a command for the program. `flags` must name its address and its disk capacity.
     pub(crate) fn node_by(
         &mut self,
-        name: &'static str,
+        name: &str,
         join: usize,
         mut millpond: Command,
         flags: &[&str],
     ) {
-        let mut child = millpond
-            .args(["dev-node", "--join", &self.addrs[join], "--data-dir"])
-            .arg(self.path(name))
-            .args(["--admin", "127.0.0.1:0", "--memory", "256MiB"])
-            .args(flags)
-            .stdout(Stdio::piped())
-            .spawn()
+        millpond.args(["dev-node", "--memory", "256MiB"]);
+        self.running
+            .add_node(name, millpond, &self.addrs[join], flags)
             .unwrap();
-        self.wait_ready(name, &mut child);
-        self.nodes.insert(name, child);
     }
 
     /// Runs `millpond` with `args` to its end.
@@ -231,14 +160,11 @@ impl Cluster {
         command.output().unwrap()
     }
 
-    /// Returns the metrics of the process `name`, with the HTTP header of the reply.
+    /// Returns the metrics of the process `name`.
     pub(crate) fn metrics(&self, name: &str) -> String {
-        let mut connection = TcpStream::connect(&self.admins[name]).unwrap();
-        let request = "GET /metrics HTTP/1.0\r\n\r\n";
-        connection.write_all(request.as_bytes()).unwrap();
-        let mut reply = String::new();
-        connection.read_to_string(&mut reply).unwrap();
-        reply
+        http_get(self.process(name).ready_field("admin"), "/metrics")
+            .unwrap()
+            .1
     }
 
     /// Starts a program that opens `file` through the mount `mount`.
@@ -266,33 +192,16 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for name in self.mounts.keys() {
-            self.unmount(name);
-        }
-        for child in self
-            .mounts
-            .values_mut()
-            .chain(self.nodes.values_mut())
-            .chain(self.coordinators.values_mut())
-        {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+impl Deref for Cluster {
+    type Target = millpond_test_cluster::Cluster;
+
+    fn deref(&self) -> &Self::Target {
+        &self.running
     }
 }
 
-/// Returns `n` free addresses, outside of the range from which the kernel chooses ports.
-pub(crate) fn free_addrs(n: usize) -> Vec<String> {
-    // Counted for the whole program, so that two tests never get the same port.
-    static TRIED: AtomicU32 = AtomicU32::new(0);
-    let first = 20_000 + std::process::id() % 8_000;
-    let mut held: Vec<TcpListener> = Vec::new();
-    while held.len() < n {
-        let port = first + TRIED.fetch_add(1, Ordering::Relaxed);
-        held.extend(TcpListener::bind(("127.0.0.1", port as u16)));
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.running
     }
-    let addrs = held.iter().map(|l| l.local_addr().unwrap().to_string());
-    addrs.collect()
 }

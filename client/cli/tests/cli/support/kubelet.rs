@@ -15,6 +15,7 @@ use millpond_csi::pb::volume_capability::access_mode::Mode;
 use millpond_csi::pb::volume_capability::{AccessMode, AccessType, MountVolume};
 use millpond_csi::pb::{self, VolumeCapability};
 use millpond_fuse::mountinfo;
+use millpond_test_cluster::ready_line;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -24,7 +25,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use super::mount_fixture::{can_mount, ready_line, wait_for};
+use super::mount_fixture::{can_mount, wait_for};
 use super::process::{Process, isolated_millpond};
 
 pub(crate) type TextMap = BTreeMap<String, String>;

@@ -118,17 +118,12 @@ impl Lake {
 
     /// Kills a node.
     pub(crate) fn kill_node(&mut self, name: &str) {
-        let mut node = self.nodes.remove(name).unwrap();
-        node.kill().unwrap();
-        node.wait().unwrap();
+        self.kill(name);
     }
 
     /// Starts the node `name`, whose disk is slow while the file `slow-disk` exists. If it runs, it is killed first, and so
     /// has its blocks only on disk.
-    pub(crate) fn start_node_with_disk_switch(&mut self, name: &'static str) {
-        if self.nodes.contains_key(name) {
-            self.kill_node(name);
-        }
+    pub(crate) fn start_node_with_disk_switch(&mut self, name: &str) {
         let command = with_slow_disk(&self.path("slow-disk"));
         self.node_by(
             name,

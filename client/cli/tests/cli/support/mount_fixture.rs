@@ -1,13 +1,13 @@
 //! A local store and a mount point for tests.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millpond_fuse::{mountinfo, preflight};
+use millpond_test_cluster::{Wait, ready_line};
 use tempfile::TempDir;
 
 /// Path of the program.
@@ -106,18 +106,6 @@ impl Drop for MountFixture {
     }
 }
 
-/// Waits until `child` has reported that it is ready, and returns the line with its addresses.
-pub(crate) fn ready_line(child: &mut Child) -> String {
-    let mut line = String::new();
-    let stdout = child.stdout.take().unwrap();
-    BufReader::new(stdout).read_line(&mut line).unwrap();
-    if !line.starts_with("ready") {
-        let _ = child.kill();
-        panic!("{line:?}");
-    }
-    line
-}
-
 /// Returns the output of a command that must have succeeded.
 pub(crate) fn succeeds(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -135,10 +123,7 @@ pub(crate) fn millpond(args: &[&str], path: &Path) -> Output {
 }
 
 /// Waits until `condition` holds, at most a minute. `what` describes it.
-pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "waited 60 s for: {what}");
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
+#[track_caller]
+pub(crate) fn wait_for(what: &str, condition: impl FnMut() -> bool) {
+    Wait::at_most(Duration::from_secs(60)).until(what, condition);
 }

@@ -5,14 +5,13 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use millpond_test_cluster::ManagedProcess;
 
 use super::mount_fixture::{MILLPOND, succeeds};
 
@@ -74,12 +73,11 @@ fn copy(mut from: TcpStream, mut to: TcpStream, is_slow: Arc<AtomicBool>) {
 }
 
 /// Runs `work` while `process` gets the processor only for a tenth of the time, as under a low CPU limit.
-pub(crate) fn while_starved<T>(process: &Child, work: impl FnOnce() -> T) -> T {
-    let pid = Pid::from_raw(process.id() as i32);
+pub(crate) fn while_starved<T>(process: &ManagedProcess, work: impl FnOnce() -> T) -> T {
     let starve = || {
-        kill(pid, Signal::SIGSTOP).unwrap();
+        process.freeze().unwrap();
         thread::sleep(Duration::from_millis(135));
-        kill(pid, Signal::SIGCONT).unwrap();
+        process.resume().unwrap();
         thread::sleep(Duration::from_millis(15));
     };
     while_repeating(starve, work)

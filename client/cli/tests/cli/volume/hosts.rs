@@ -133,9 +133,7 @@ fn two_mounts_agree_with_a_model_after_many_kills() {
 fn cluster_with(volume: &TestVolume, option: &str) -> Cluster {
     let mut cluster = volume.cluster(option);
     for name in ["one", "two"] {
-        let mut command = Command::new(MILLPOND);
-        command.stderr(File::create(cluster.path(&format!("{name}.log"))).unwrap());
-        cluster.mount_by(name, command, &[]);
+        cluster.mount_with(name, &[]);
     }
     cluster
 }
@@ -199,7 +197,7 @@ fn holders_of_locks_write_in_turn_and_one_that_was_frozen_overwrites_nothing() {
         (&*first.ask("flock exclusive"), &*first.ask("write")),
         ("ok", "ok")
     );
-    let frozen = Pid::from_raw(cluster.mounts["one"].id() as i32);
+    let frozen = Pid::from_raw(cluster.process("one").pid() as i32);
     kill(frozen, Signal::SIGSTOP).unwrap();
     let (locked, written) = (
         second.ask("flock exclusive"),

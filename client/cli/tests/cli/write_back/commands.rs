@@ -113,7 +113,7 @@ fn a_backlog_is_exported_from_the_cluster_and_from_shards_alone() {
     ]);
     assert_same(&read_tree(&pond.path("exported")), &saved);
 
-    pond.kill_mount("writer");
+    pond.kill("writer");
     pond.kill_coordinator(0);
     for node in &NODES[..3] {
         pond.kill_node(node);

@@ -5,11 +5,12 @@ use std::process::Stdio;
 
 use millpond_process::ready;
 use millpond_s3_fixture::{HttpReply, S3Client};
+use millpond_test_cluster::ready_line;
 use tokio::runtime::Runtime;
 
 use super::fixture::{Fixture, MIB, assert_same, content, read_tree, save, tree_of};
 use crate::cli::support::kubelet::Kubelet;
-use crate::cli::support::mount_fixture::{ready_line, wait_for};
+use crate::cli::support::mount_fixture::wait_for;
 use crate::cli::support::process::{Process, isolated_millpond};
 
 /// A gateway with the bucket `data`.

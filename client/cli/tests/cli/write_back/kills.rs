@@ -103,7 +103,7 @@ fn kill_one(pond: &mut Fixture, rng: &mut StdRng, round: u64) {
         }
         1 => {
             let writer = WRITERS.choose(rng).unwrap();
-            pond.kill_mount(writer);
+            pond.kill(writer);
             pond.mount(writer);
         }
         _ => {

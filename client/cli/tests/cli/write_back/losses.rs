@@ -3,23 +3,17 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use millpond_s3_fixture::S3Op;
 use nix::errno::Errno;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 
 use super::fixture::{
     Fixture, MIB, NODES, Tree, assert_same, content, errno, read_tree, save, tree_of,
 };
 use crate::cli::support::mount_fixture::wait_for;
 use crate::cli::support::process::isolated_millpond;
-
-fn signal(child: &Child, signal: Signal) {
-    kill(Pid::from_raw(child.id() as i32), signal).unwrap();
-}
 
 fn wait_for_first_part(pond: &Fixture) {
     wait_for("a shard on the first node", || {
@@ -41,7 +35,7 @@ fn a_backlog_survives_the_death_of_all_processes() {
     pond.flush();
     pond.block_shipping();
     saved.extend(pond.save_checkpoint("waiting"));
-    pond.kill_mount("writer");
+    pond.kill("writer");
     for (i, node) in NODES[..3].iter().enumerate() {
         pond.kill_coordinator(i);
         pond.kill_node(node);
@@ -323,14 +317,7 @@ fn drained_nodes_hand_their_shards_over() {
     for (old, new) in [(NODES[0], NODES[2]), (NODES[1], NODES[3])] {
         pond.start_node(new);
         pond.run(&["node", "drain", old, "--no-wait"]);
-        wait_for("the node to leave", || {
-            pond.nodes
-                .get_mut(old)
-                .unwrap()
-                .try_wait()
-                .unwrap()
-                .is_some()
-        });
+        wait_for("the node to leave", || !pond.process_mut(old).is_running());
         assert_eq!(pond.log()["degraded"], 0);
     }
     assert_same(&read_tree(&pond.mount("reader")), &saved);
@@ -349,11 +336,11 @@ fn a_shipper_that_wakes_late_does_not_bring_a_removed_file_back() {
         pond.store.reset_counters();
         save(pond.at("model"), b"removed later").unwrap();
         wait_for("an attempt to ship", || pond.store.counters().writes > 0);
-        signal(&pond.nodes[stalled], Signal::SIGSTOP);
+        pond.process(stalled).freeze().unwrap();
         pond.flush();
         fs::remove_file(pond.at("model")).unwrap();
         pond.flush();
-        signal(&pond.nodes[stalled], Signal::SIGCONT);
+        pond.process(stalled).resume().unwrap();
         // Nothing must happen, so there is no condition to wait for.
         std::thread::park_timeout(Duration::from_secs(4));
         pond.assert_ships(&tree_of(&[]));
@@ -391,9 +378,9 @@ fn a_writer_that_stalls_for_two_terms_never_commits_collected_shards() {
     let mut writer = writer.stdin(Stdio::piped()).spawn().unwrap();
     writer.stdin.as_mut().unwrap().write_all(&bytes).unwrap();
     wait_for_first_part(&pond);
-    signal(&pond.mounts["writer"], Signal::SIGSTOP);
+    pond.process("writer").freeze().unwrap();
     std::thread::park_timeout(Duration::from_secs(135));
-    signal(&pond.mounts["writer"], Signal::SIGCONT);
+    pond.process("writer").resume().unwrap();
     assert!(writer.wait().unwrap().success());
     pond.kill_node(NODES[0]);
     pond.assert_ships(&tree_of(&[("model", &bytes)]));

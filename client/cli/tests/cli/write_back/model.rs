@@ -117,10 +117,8 @@ impl World {
                 self.pond.start_node(new);
                 self.pond.run(&["node", "drain", node, "--no-wait"]);
                 (0..changes).for_each(|_| self.change());
-                let process = self.pond.nodes.get_mut(node).unwrap();
-                wait_for("the node to leave", || {
-                    process.try_wait().unwrap().is_some()
-                });
+                let process = self.pond.process_mut(node);
+                wait_for("the node to leave", || !process.is_running());
                 self.nodes.retain(|it| *it != node);
                 self.nodes.push(new);
             }
