@@ -1,9 +1,8 @@
 //! Tests of groups of real coordinator processes: kills, restarts, new members, and coordinators with another secret.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
-use std::path::PathBuf;
-use std::process::Stdio;
+use std::ops::{Deref, DerefMut};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,88 +15,56 @@ use millpond_net::tls::KeyRequest;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::group_client::GroupClient;
 use millpond_proto::{ClusterView, ErrorKind, MountPath, NodeId};
+use millpond_test_cluster::{Binaries, CoordinatorGroup, CoordinatorPlace, ManagedProcess};
 use tempfile::TempDir;
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{Child, Command};
 use tokio_util::task::TaskTracker;
 
-/// Coordinator processes on fixed ports of this machine, with one secret.
+/// Coordinator processes with one secret. They restart without `--peers`, unless a test gives it.
 pub(crate) struct Group {
-    dir: TempDir,
+    running: CoordinatorGroup,
+    /// The addresses of the members, and a spare one.
     pub(crate) addrs: Vec<String>,
-    pub(crate) running: BTreeMap<usize, Child>,
-    /// The name of the file with the secret.
-    secret: &'static str,
+    pub(crate) dir: TempDir,
 }
 
 impl Group {
     /// Starts `n` coordinators at the same time: none is ready before all run.
-    pub(crate) async fn start(n: usize) -> Self {
+    pub(crate) fn start(n: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let group = Self {
-            addrs: free_addrs(n + 1),
-            running: BTreeMap::new(),
-            secret: "secret",
+        let binaries = Binaries::beside(env!("CARGO_BIN_EXE_coordinator"));
+        let places = CoordinatorPlace::on_loopback(n + 1, dir.path());
+        let running =
+            CoordinatorGroup::new(&binaries, dir.path(), places, &["--admin", "none"]).unwrap();
+        let addrs = running.addrs();
+        let peers = addrs[..n].join(",");
+        let mut group = Self {
+            running,
+            addrs,
             dir,
         };
-        group.write_secret("secret", &"s3cret-".repeat(8));
-        let mut group = group;
-        let peers = group.addrs[..n].join(",");
-        let starting: Vec<_> = (0..n)
-            .map(|i| group.command(i, &["--peers", &peers]))
-            .map(spawn)
-            .collect();
-        for (i, child) in starting.into_iter().enumerate() {
-            let child = ready(child).await.unwrap();
-            group.running.insert(i, child);
+        for i in 0..n {
+            group.spawn_with(i, &["--peers", &peers]);
         }
+        (0..n).for_each(|i| group.wait_ready(i).unwrap());
         group
     }
 
-    /// Creates a file with the secret `text` in the group's directory.
-    fn write_secret(&self, name: &str, text: &str) {
-        use std::os::unix::fs::OpenOptionsExt;
-        let mut options = std::fs::OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(0o600);
-        let mut file = file.open(self.path(name)).unwrap();
-        std::io::Write::write_all(&mut file, text.as_bytes()).unwrap();
-    }
-
-    /// Returns the path of `name` in the group's directory.
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    /// Returns the command that starts coordinator `i` with its own data directory.
-    pub(crate) fn command(&self, i: usize, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_coordinator"));
-        command
-            .arg("--data-dir")
-            .arg(self.path(&i.to_string()))
-            .arg("--secret-file")
-            .arg(self.path(self.secret))
-            .args(["--listen", &self.addrs[i], "--admin", "none"])
-            .args(args)
-            .env_remove("MILLPOND_LOG")
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .kill_on_drop(true);
+    /// Returns the command that starts coordinator `i` with `args` and the usual log level.
+    pub(crate) fn command_with(&self, i: usize, args: &[&str]) -> Command {
+        let mut command = self.command(i);
+        command.args(args).env_remove("MILLPOND_LOG");
         command
     }
 
-    pub(crate) async fn restart(&mut self, i: usize) {
-        self.restart_with(i, &[]).await;
+    /// Starts coordinator `i` with `args`, without waiting for it.
+    pub(crate) fn spawn_with(&mut self, i: usize, args: &[&str]) -> &mut ManagedProcess {
+        let command = self.command_with(i, args);
+        self.spawn(i, command).unwrap()
     }
 
     /// Starts coordinator `i` with `args`, and waits until it serves.
-    pub(crate) async fn restart_with(&mut self, i: usize, args: &[&str]) {
-        let child = ready(spawn(self.command(i, args))).await.unwrap();
-        self.running.insert(i, child);
-    }
-
-    /// Kills coordinator `i` with SIGKILL.
-    pub(crate) async fn kill(&mut self, i: usize) {
-        self.running.remove(&i).unwrap().kill().await.unwrap();
+    pub(crate) fn restart_with(&mut self, i: usize, args: &[&str]) {
+        self.spawn_with(i, args).wait_ready(PATIENCE).unwrap();
     }
 
     /// Returns a client that knows all coordinators, and retries.
@@ -108,35 +75,20 @@ impl Group {
         };
         ControlClient::with_config(self.addrs.clone(), config).unwrap()
     }
+}
 
-    /// Returns the number of the coordinator at `addr`.
-    fn index(&self, addr: &str) -> usize {
-        self.addrs.iter().position(|a| a == addr).unwrap()
+impl Deref for Group {
+    type Target = CoordinatorGroup;
+
+    fn deref(&self) -> &CoordinatorGroup {
+        &self.running
     }
 }
 
-pub(crate) fn spawn(mut command: Command) -> Child {
-    command.spawn().unwrap()
-}
-
-/// Waits for the ready line. Returns `None` if the process ended instead.
-pub(crate) async fn ready(mut child: Child) -> Option<Child> {
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let line = tokio::time::timeout(PATIENCE, lines.next_line()).await;
-    line.expect("neither ready nor ended").unwrap()?;
-    Some(child)
-}
-
-/// Returns free addresses below port 32768. The system gives those to nobody by itself, so a killed coordinator finds
-/// its address free again.
-fn free_addrs(n: usize) -> Vec<String> {
-    let mut held: Vec<TcpListener> = Vec::new();
-    while held.len() < n {
-        let port = rand::random_range(20_000..32_000);
-        held.extend(TcpListener::bind(("127.0.0.1", port)));
+impl DerefMut for Group {
+    fn deref_mut(&mut self) -> &mut CoordinatorGroup {
+        &mut self.running
     }
-    let addrs = held.iter().map(|l| l.local_addr().unwrap().to_string());
-    addrs.collect()
 }
 
 /// Lists the coordinators until `wanted` returns `true`. `what` names the condition in the failure.
@@ -264,7 +216,7 @@ fn kill_time() -> Duration {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_keeps_acknowledged_changes_when_coordinators_are_killed() {
-    let mut group = Group::start(3).await;
+    let mut group = Group::start(3);
     let client = group.client();
     let tasks = TaskTracker::new();
     let mut cluster = None;
@@ -279,15 +231,15 @@ async fn a_group_keeps_acknowledged_changes_when_coordinators_are_killed() {
             1 => members.iter().find(|m| !m.leads).unwrap().addr.clone(),
             _ => leader(&members).unwrap().addr.clone(),
         };
-        let victim = group.index(&victim);
-        group.kill(victim).await;
+        let victim = group.index_at(&victim).unwrap();
+        group.kill(victim);
         // Another coordinator leads, and accepts changes.
         let killed = Instant::now();
         add_mount(&client, &format!("/after{round}")).await;
         repaired.push(killed.elapsed());
         stop.store(true, Ordering::Relaxed);
         let acknowledged = changing.await.unwrap();
-        group.restart(victim).await;
+        group.restart_with(victim, &[]);
 
         let status = fresh_status(&client).await;
         let known = *cluster.get_or_insert(status.view.cluster);
@@ -321,7 +273,7 @@ async fn a_group_keeps_acknowledged_changes_when_coordinators_are_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn coordinators_enter_lead_and_leave_and_need_the_secret() {
-    let mut group = Group::start(1).await;
+    let mut group = Group::start(1);
     let client = group.client();
     let mount = MountPath::parse("/data").unwrap();
     let options = [("secret_access_key".to_owned(), "hush".to_owned())];
@@ -330,15 +282,14 @@ async fn coordinators_enter_lead_and_leave_and_need_the_secret() {
 
     // The second waits until it is added. Both sign with the same authority.
     let first = group.addrs[0].clone();
-    let second = spawn(group.command(1, &["--wait"]));
+    group.spawn_with(1, &["--wait"]);
     let added = async {
         while client.add_coordinator(&group.addrs[1]).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(PATIENCE, added).await.unwrap();
-    let second = ready(second).await;
-    group.running.insert(1, second.unwrap());
+    group.wait_ready(1).unwrap();
     let members = group_where(&client, "two voters", |g| {
         g.iter().filter(|m| m.votes).count() == 2
     })
@@ -365,7 +316,7 @@ async fn coordinators_enter_lead_and_leave_and_need_the_secret() {
         .await
         .unwrap();
     assert_eq!(left.len(), 1);
-    group.kill(0).await;
+    group.kill(0);
     let status = fresh_status(&client).await;
     assert!(status.view.mounts.at(&mount).is_some());
     let last = client.remove_coordinator(other.id).await.unwrap_err();
@@ -378,23 +329,14 @@ async fn coordinators_enter_lead_and_leave_and_need_the_secret() {
     let mut stranger = GroupClient::connect(clear).await.unwrap();
     let refused = stranger.lead(pb::LeadRequest {}).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::PermissionDenied);
-    group.write_secret("other", &"another-".repeat(8));
-    group.secret = "other";
+    group.change_secret("other", &"another-".repeat(8)).unwrap();
     // Its log is sealed with the group's secret.
-    std::fs::remove_dir_all(group.path("0")).unwrap();
-    let mut command = group.command(0, &["--join", &group.addrs[1]]);
-    command.stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
-    let refusal = async {
-        loop {
-            let line = log.next_line().await.unwrap().expect("the process ended");
-            if line.contains("not in the group yet") {
-                return line;
-            }
-        }
-    };
-    let refusal = tokio::time::timeout(PATIENCE, refusal).await.unwrap();
+    std::fs::remove_dir_all(group.data_dir(0)).unwrap();
+    let member = group.addrs[1].clone();
+    let stranger = group.spawn_with(0, &["--join", &member]);
+    let refusal = stranger
+        .wait_for_log("not in the group yet", 1, PATIENCE)
+        .unwrap();
     assert!(refusal.contains(&group.addrs[1]), "{refusal}");
     let members = client.coordinators().await.unwrap();
     assert_eq!(members.len(), 1, "{members:?}");
@@ -402,7 +344,7 @@ async fn coordinators_enter_lead_and_leave_and_need_the_secret() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_secret_can_be_changed_while_the_group_works() {
-    let mut group = Group::start(3).await;
+    let mut group = Group::start(3);
     let client = group.client();
     let mut mounts = 0;
     let mut works = async || {
@@ -412,21 +354,21 @@ async fn the_secret_can_be_changed_while_the_group_works() {
         assert_eq!(status.view.mounts.iter().count(), mounts);
     };
     works().await;
-    group.write_secret("new", &"another-".repeat(8));
-    let old = group.path("secret").display().to_string();
-    group.secret = "new";
+    let old = group.secret_file.as_ref().unwrap().display().to_string();
+    group.change_secret("new", &"another-".repeat(8)).unwrap();
     // In turn, coordinators know only the old secret, both, and only the new one.
     for with_old in [&["--old-secret-file", &old][..], &[]] {
         for i in 0..3 {
-            group.kill(i).await;
-            group.restart_with(i, with_old).await;
+            group.kill(i);
+            group.restart_with(i, with_old);
             group_where(&client, "led", |g| leader(g).is_some()).await;
             works().await;
         }
     }
 
     // The old secret opens nothing any more.
-    group.kill(0).await;
-    group.secret = "secret";
-    assert!(ready(spawn(group.command(0, &[]))).await.is_none());
+    group.kill(0);
+    group.secret_file = Some(old.into());
+    let refused = group.spawn_with(0, &[]);
+    assert!(refused.wait_ready(PATIENCE).is_err() && !refused.is_running());
 }

@@ -3,23 +3,20 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use super::common::{PATIENCE, connect, mount, status};
-use millpond_process::ready::field;
 use millpond_proto::wire::pb::WatchRequest;
+use millpond_test_cluster::{ManagedProcess, run_to_end};
 use rand::{Rng, SeedableRng};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::process::{Child, Command};
 
 /// A coordinator process, which is killed when this is dropped.
 pub(crate) struct Process {
-    pub(crate) child: Child,
+    pub(crate) running: ManagedProcess,
     pub(crate) listen: SocketAddr,
-    admin: String,
-    ready: String,
 }
 
 /// Returns the command that starts a coordinator on `dir`, at a free port.
@@ -30,51 +27,33 @@ fn command(dir: &Path, args: &[&str]) -> Command {
         .arg(dir)
         .args(["--listen", "127.0.0.1:0"])
         .args(args)
-        .env_remove("MILLPOND_LOG")
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
+        .env_remove("MILLPOND_LOG");
     command
 }
 
 impl Process {
     /// Starts a coordinator, and waits until it serves.
-    pub(crate) async fn start(dir: &Path, args: &[&str]) -> Self {
+    pub(crate) fn start(dir: &Path, args: &[&str]) -> Self {
         let mut command = command(dir, args);
         if !args.contains(&"--admin") {
             command.args(["--admin", "none"]);
         }
-        let mut child = command.stderr(Stdio::null()).spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let line = tokio::time::timeout(PATIENCE, lines.next_line()).await;
-        let ready = line
-            .unwrap()
-            .unwrap()
-            .expect("the process ended before it was ready");
-        let value = |key| field(&ready, key).unwrap().to_owned();
-        Self {
-            child,
-            listen: value("listen").parse().unwrap(),
-            admin: value("admin"),
-            ready,
-        }
+        let log = dir.join("test.log");
+        let running = ManagedProcess::start("coordinator", command, &log, PATIENCE).unwrap();
+        let listen = running.ready_field("listen").parse().unwrap();
+        Self { running, listen }
     }
 
-    async fn kill(mut self) {
-        self.child.kill().await.unwrap();
+    fn kill(mut self) {
+        self.running.kill9();
     }
 }
 
 /// Runs a process that must end soon, and returns its exit code and output.
-async fn output(mut command: Command) -> (Option<i32>, String) {
-    let output = tokio::time::timeout(PATIENCE, command.output()).await;
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = output.expect("the process did not end").unwrap();
-    let text = [stdout, stderr].concat();
-    (status.code(), String::from_utf8(text).unwrap())
+fn output(command: Command) -> (Option<i32>, String) {
+    let output = run_to_end(command, PATIENCE).unwrap();
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.code(), String::from_utf8(text).unwrap())
 }
 
 /// Adds mounts until the coordinator is killed. Returns the acknowledged ones.
@@ -102,12 +81,16 @@ async fn acknowledged_changes_survive_kill_9_at_any_point() {
     for round in 0..8 {
         // Some processes are killed before they serve, the very first one among them.
         if round % 2 == 0 {
-            let mut early = command(dir.path(), &["--admin", "none"]).spawn().unwrap();
+            let (early, log) = (
+                command(dir.path(), &["--admin", "none"]),
+                dir.path().join("test.log"),
+            );
+            let mut early = ManagedProcess::spawn("early", early, &log).unwrap();
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..150))).await;
-            early.kill().await.unwrap();
+            early.kill9();
         }
-        let process = Process::start(dir.path(), &[]).await;
-        let id = field(&process.ready, "cluster").unwrap().to_owned();
+        let process = Process::start(dir.path(), &[]);
+        let id = process.running.ready_field("cluster").to_owned();
         // The early process of round 0 may have been killed before the cluster had an id.
         assert_eq!(
             *cluster.get_or_insert_with(|| id.clone()),
@@ -131,7 +114,7 @@ async fn acknowledged_changes_survive_kill_9_at_any_point() {
         let adding =
             tokio_util::task::TaskTracker::new().spawn(add_until_killed(process.listen, round));
         tokio::time::sleep(Duration::from_millis(rng.random_range(50..500))).await;
-        process.kill().await;
+        process.kill();
         let added = adding.await.unwrap();
         eprintln!("round {round}: {} acknowledged", added.len());
         acknowledged.extend(added);
@@ -145,9 +128,9 @@ async fn acknowledged_changes_survive_kill_9_at_any_point() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_coordinator_with_the_same_data_directory_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let first = Process::start(dir.path(), &[]).await;
-    let pid = first.child.id().unwrap();
-    let (code, text) = output(command(dir.path(), &["--admin", "none"])).await;
+    let first = Process::start(dir.path(), &[]);
+    let pid = first.running.pid();
+    let (code, text) = output(command(dir.path(), &["--admin", "none"]));
     assert_eq!(code, Some(1), "{text}");
     assert!(text.contains("in use by another coordinator"), "{text}");
     assert!(text.contains(&format!("pid {pid}")), "{text}");
@@ -156,12 +139,12 @@ async fn a_second_coordinator_with_the_same_data_directory_is_refused() {
     status(&mut connect(first.listen).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_log_is_named_and_not_changed() {
+#[test]
+fn a_damaged_log_is_named_and_not_changed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("raft.redb");
     std::fs::write(&file, "this is no database").unwrap();
-    let (code, text) = output(command(dir.path(), &["--admin", "none"])).await;
+    let (code, text) = output(command(dir.path(), &["--admin", "none"]));
     assert_eq!(code, Some(1), "{text}");
     assert!(text.contains(file.to_str().unwrap()), "{text}");
     assert_eq!(
@@ -185,14 +168,14 @@ async fn a_taken_port_is_named() {
         command
             .args([flag, &addr, other, "127.0.0.1:0", "--data-dir"])
             .arg(dir.path());
-        let (code, text) = output(command).await;
+        let (code, text) = output(command);
         assert_eq!(code, Some(1), "{text}");
         assert!(text.contains(&addr) && text.contains(flag), "{text}");
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_configuration_is_named_and_exits_with_2() {
+#[test]
+fn wrong_configuration_is_named_and_exits_with_2() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("coordinator.toml");
     std::fs::write(&file, "heartbeat_intervall = \"2s\"\n").unwrap();
@@ -208,7 +191,7 @@ async fn wrong_configuration_is_named_and_exits_with_2() {
         (&["--death-timeout", "1s"], &["death_timeout", "heartbeat"]),
     ];
     for (args, expected) in cases {
-        let (code, text) = output(command(&dir.path().join("data"), args)).await;
+        let (code, text) = output(command(&dir.path().join("data"), args));
         assert_eq!(code, Some(2), "{args:?}: {text}");
         for part in expected {
             assert!(text.contains(part), "{args:?}: {part:?} not in {text}");
@@ -219,16 +202,15 @@ async fn wrong_configuration_is_named_and_exits_with_2() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_block_size_is_fixed_by_the_first_start() {
     let dir = tempfile::tempdir().unwrap();
-    let first = Process::start(dir.path(), &["--block-size", "1MiB"]).await;
+    let first = Process::start(dir.path(), &["--block-size", "1MiB"]);
     let (view, _) = status(&mut connect(first.listen).await).await;
     assert_eq!(view.block_size.bytes(), 1 << 20);
-    first.kill().await;
+    first.kill();
 
     let (code, text) = output(command(
         dir.path(),
         &["--admin", "none", "--block-size", "4MiB"],
-    ))
-    .await;
+    ));
     assert_eq!(code, Some(2), "{text}");
     assert!(
         text.contains("1 MiB") && text.contains("fixed at bootstrap"),
@@ -236,11 +218,8 @@ async fn the_block_size_is_fixed_by_the_first_start() {
     );
 
     // It starts without the flag, and with the same size.
-    Process::start(dir.path(), &[]).await.kill().await;
-    Process::start(dir.path(), &["--block-size", "1MiB"])
-        .await
-        .kill()
-        .await;
+    Process::start(dir.path(), &[]).kill();
+    Process::start(dir.path(), &["--block-size", "1MiB"]).kill();
 }
 
 /// Sends an HTTP request to the admin endpoint, and returns the whole answer.
@@ -256,17 +235,10 @@ async fn get(addr: &str, path: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_and_health_are_served_until_sigterm_ends_the_process() {
     let dir = tempfile::tempdir().unwrap();
-    let mut process = Process::start(dir.path(), &["--admin", "127.0.0.1:0"]).await;
-    assert!(
-        get(&process.admin, "/healthz")
-            .await
-            .starts_with("HTTP/1.1 200")
-    );
-    assert!(
-        get(&process.admin, "/readyz")
-            .await
-            .starts_with("HTTP/1.1 200")
-    );
+    let mut process = Process::start(dir.path(), &["--admin", "127.0.0.1:0"]);
+    let admin = process.running.ready_field("admin").to_owned();
+    assert!(get(&admin, "/healthz").await.starts_with("HTTP/1.1 200"));
+    assert!(get(&admin, "/readyz").await.starts_with("HTTP/1.1 200"));
     let mut client = connect(process.listen).await;
     client.add_mount(mount("/a", &[])).await.unwrap();
     let mut watch = client
@@ -278,7 +250,7 @@ async fn metrics_and_health_are_served_until_sigterm_ends_the_process() {
 
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let metrics = get(&process.admin, "/metrics").await;
+        let metrics = get(&admin, "/metrics").await;
         let expected = [
             "millpond_coordinator_mounts 1",
             "millpond_coordinator_epoch 0",
@@ -293,18 +265,13 @@ async fn metrics_and_health_are_served_until_sigterm_ends_the_process() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
-    let pid = process.child.id().unwrap().to_string();
-    let signalled = std::process::Command::new("kill")
-        .args(["-TERM", &pid])
-        .status();
-    assert!(signalled.unwrap().success());
-    let ended = tokio::time::timeout(PATIENCE, process.child.wait()).await;
-    assert_eq!(ended.unwrap().unwrap().code(), Some(0));
+    assert!(process.running.is_running());
+    process.running.stop_if_running(PATIENCE).unwrap();
     assert!(!matches!(watch.message().await, Ok(Some(_))));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_printed_configuration_can_be_loaded() {
+#[test]
+fn the_printed_configuration_can_be_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let args = [
         "--print-config",
@@ -312,7 +279,7 @@ async fn the_printed_configuration_can_be_loaded() {
         "250ms",
         "--open-join",
     ];
-    let (code, printed) = output(command(dir.path(), &args)).await;
+    let (code, printed) = output(command(dir.path(), &args));
     assert_eq!(code, Some(0), "{printed}");
     for line in [
         "heartbeat_interval = \"250ms\"",
@@ -324,6 +291,6 @@ async fn the_printed_configuration_can_be_loaded() {
     let file = dir.path().join("c.toml");
     std::fs::write(&file, &printed).unwrap();
     let args = ["--print-config", "--config", file.to_str().unwrap()];
-    let (code, again) = output(command(dir.path(), &args)).await;
+    let (code, again) = output(command(dir.path(), &args));
     assert_eq!((code, again), (Some(0), printed));
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::common::{self, Client, connect, csr};
 use super::process::Process;
 use millpond_proto::wire::pb;
-use tokio::process::Child;
+use millpond_test_cluster::ManagedProcess;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -21,8 +21,8 @@ const STREAMS: usize = 200;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Returns the memory that the process uses, in bytes.
-fn memory(child: &Child) -> u64 {
-    let status = format!("/proc/{}/status", child.id().unwrap());
+fn memory(process: &ManagedProcess) -> u64 {
+    let status = format!("/proc/{}/status", process.pid());
     let status = std::fs::read_to_string(status).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.unwrap().trim().trim_end_matches(" kB");
@@ -78,7 +78,7 @@ async fn a_change_reaches_every_watcher() {
         .unwrap_or(FEW);
     let dir = tempfile::tempdir().unwrap();
     // Nobody sends heartbeats for the nodes.
-    let coordinator = Process::start(dir.path(), &["--death-timeout", "1h"]).await;
+    let coordinator = Process::start(dir.path(), &["--death-timeout", "1h"]);
     let addr = coordinator.listen;
     let mut client = connect(addr).await;
 
@@ -94,7 +94,7 @@ async fn a_change_reaches_every_watcher() {
     let (view, _) = common::status(&mut client).await;
     assert_eq!(view.serving().count(), watchers / 10);
     let epochs = view.epoch.0;
-    let alone = memory(&coordinator.child);
+    let alone = memory(&coordinator.running);
 
     let (ready, mut is_ready) = tokio::sync::mpsc::channel(watchers);
     let mut following = JoinSet::new();
@@ -108,7 +108,7 @@ async fn a_change_reaches_every_watcher() {
     for _ in 0..watchers {
         timeout(PATIENCE, is_ready.recv()).await.unwrap().unwrap();
     }
-    let watched = memory(&coordinator.child);
+    let watched = memory(&coordinator.running);
 
     let changed = Instant::now();
     client.add_mount(common::mount("/data", &[])).await.unwrap();
@@ -121,6 +121,6 @@ async fn a_change_reaches_every_watcher() {
         last.duration_since(changed),
         alone >> 20,
         watched >> 20,
-        memory(&coordinator.child) >> 20
+        memory(&coordinator.running) >> 20
     );
 }

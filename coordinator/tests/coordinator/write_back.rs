@@ -376,12 +376,12 @@ async fn each_role_has_its_own_operations() {
     cluster.coordinator.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn a_large_rename_and_a_full_backlog_reach_every_coordinator() {
-    let mut group = Group::start(3).await;
+    let mut group = Group::start(3);
     let mut writer = Writer::start(group.client()).await;
-    group.kill(2).await;
+    group.kill(2);
     writer.sync(None, 0).await.unwrap();
     println!(
         "median and mean commit, empty: {:?}",
@@ -432,14 +432,14 @@ async fn a_large_rename_and_a_full_backlog_reach_every_coordinator() {
         writer.sync(Some(LogOp::Hurry(0)), 0).await.unwrap();
     }
 
-    group.restart(2).await;
+    group.restart_with(2, &[]);
     let members = group_where(&writer.client, "all answer", |all| {
         all.iter().all(|it| !it.silent)
     })
     .await;
     let late = members.iter().find(|it| it.addr == group.addrs[2]).unwrap();
     // Without the first one, a change needs the one that was away.
-    group.kill(0).await;
+    group.kill(0);
     writer.sync(Some(LogOp::Hurry(0)), 0).await.unwrap();
     writer.client.transfer_lead(late.id).await.unwrap();
     let before = std::mem::take(&mut writer.log);
