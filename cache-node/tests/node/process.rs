@@ -1,14 +1,13 @@
 //! Tests of the `cache-node` program: its answers to bad input, and its behaviour while no coordinator answers.
 
-use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use millpond_test_cluster::ManagedProcess;
+use nix::sys::signal::Signal;
+use tempfile::NamedTempFile;
 
 /// An address at which no coordinator answers: TCP port 1 of the loopback interface.
 const NOBODY: &str = "127.0.0.1:1";
@@ -18,77 +17,37 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running node. It is killed when the test ends.
 struct Node {
-    child: Child,
-    lines: Receiver<String>,
-    seen: Vec<String>,
+    process: ManagedProcess,
+    _log: NamedTempFile,
 }
 
 impl Node {
     /// Starts a node with small tiers, without an admin endpoint, and with the arguments `more`.
     fn start(data_dir: &Path, more: &[&str]) -> Self {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_cache-node"))
+        let mut command = Command::new(env!("CARGO_BIN_EXE_cache-node"));
+        command
             .args(["--listen", "127.0.0.1:0", "--admin", "none"])
             .args(["--memory", "64MiB", "--disk-capacity", "64MiB"])
             .arg("--data-dir")
             .arg(data_dir)
             .args(more)
-            .env_remove("MILLPOND_LOG")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        let (sender, lines) = sync_channel(10_000);
-        std::thread::spawn(move || {
-            for line in stderr.lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        Self {
-            child,
-            lines,
-            seen: Vec::new(),
-        }
+            .env_remove("MILLPOND_LOG");
+        let log = NamedTempFile::new().unwrap();
+        let process = ManagedProcess::spawn("node", command, log.path()).unwrap();
+        Self { process, _log: log }
     }
 
-    /// Reads stderr until `count` lines contain `text`. Returns `false` if stderr ends before.
-    fn wait_for(&mut self, text: &str, count: usize) -> bool {
-        let end = Instant::now() + PATIENCE;
-        while self.count(text) < count {
-            match self
-                .lines
-                .recv_timeout(end.saturating_duration_since(Instant::now()))
-            {
-                Ok(line) => self.seen.push(line),
-                Err(RecvTimeoutError::Disconnected) => return false,
-                Err(RecvTimeoutError::Timeout) => {
-                    panic!("{text:?} was not logged {count} times: {:#?}", self.seen)
-                }
-            }
-        }
-        true
-    }
-
-    /// Returns the number of lines that contain `text`, of those that were read from stderr so far.
-    fn count(&self, text: &str) -> usize {
-        self.seen.iter().filter(|line| line.contains(text)).count()
+    /// Waits until `count` lines of stderr contain `text`.
+    fn wait_for(&mut self, text: &str, count: usize) {
+        self.process.wait_for_log(text, count, PATIENCE).unwrap();
     }
 
     /// Waits for the end of the process. Returns its exit status and its stderr.
     fn end(mut self) -> (ExitStatus, String) {
-        self.wait_for("text that is never logged", usize::MAX);
-        let status = self.child.wait().unwrap();
-        (status, self.seen.join("\n"))
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        (
+            self.process.wait_exit(PATIENCE).unwrap(),
+            self.process.log(),
+        )
     }
 }
 
@@ -102,10 +61,11 @@ fn an_unreachable_coordinator_is_tried_again_and_reported_once() {
         "info,millpond_cache_node=debug",
     ];
     let mut node = Node::start(dir.path(), &more);
-    assert!(node.wait_for("still no coordinator", 3), "{:#?}", node.seen);
-    assert_eq!(node.count("cannot join yet"), 1, "{:#?}", node.seen);
-    assert!(node.count(NOBODY) > 0);
-    kill(Pid::from_raw(node.child.id() as i32), Signal::SIGTERM).unwrap();
+    node.wait_for("still no coordinator", 3);
+    let log = node.process.log();
+    assert_eq!(log.matches("cannot join yet").count(), 1, "{log}");
+    assert!(log.contains(NOBODY), "{log}");
+    node.process.signal(Signal::SIGTERM).unwrap();
     let (status, text) = node.end();
     assert_eq!(status.code(), Some(0), "{text}");
 }
@@ -115,7 +75,7 @@ fn a_second_node_with_the_same_data_directory_names_the_first() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = Node::start(dir.path(), &["--join", NOBODY]);
     first.wait_for("cannot join yet", 1);
-    let pid = first.child.id();
+    let pid = first.process.pid();
     let (status, text) = Node::start(dir.path(), &["--join", NOBODY]).end();
     assert_eq!(status.code(), Some(1), "{text}");
     let expected = format!("is in use by another cache-node (pid {pid})");

@@ -3,6 +3,7 @@
 use millpond_cache_node::hand_over::HandOver;
 use millpond_proto::wire::manage::{BlockChange, CacheCall};
 use millpond_store::Block;
+use millpond_test_cluster::Wait;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -119,11 +120,9 @@ impl Cluster {
 }
 
 async fn until(is_met: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE / 2;
-    while !is_met() {
-        assert!(Instant::now() < deadline, "waited in vain");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+    let wait = Wait::at_most(PATIENCE / 2).every(Duration::from_millis(2));
+    wait.until_async("the blocks of the ring", async || is_met())
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
