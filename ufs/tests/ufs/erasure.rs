@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use millpond_proto::ErrorKind;
+use millpond_test_cluster::Wait;
 use millpond_ufs::erasure::{CheckMode, DiskState};
 use millpond_ufs::object_call::{KeyBatch, KeyQuery, ObjectCall, ObjectInfo, ObjectTags};
 use millpond_ufs::{Attributes, Condition, read_to_bytes};
@@ -19,15 +20,9 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use self::disks::{Damage, Disks, assert_has, choices, content, files_below, get, put, root_names};
 use super::support::text_map;
 
-async fn wait_until(mut condition: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), wait)
-        .await
-        .unwrap();
+async fn wait_until(condition: impl AsyncFnMut() -> bool) {
+    let wait = Wait::at_most(Duration::from_secs(60)).every(Duration::from_millis(50));
+    wait.until_async("the state of the disks", condition).await;
 }
 
 fn flip(shard: &std::path::Path, at: usize) {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use millpond_proto::checksum::{crc32c, pieces};
 use millpond_proto::{BlockId, FileId};
 use millpond_store::{Block, Hit, TierStats};
+use millpond_test_cluster::Wait;
 
 /// Longer than any step of these tests takes. A step that exceeds it hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
@@ -52,13 +53,8 @@ pub(crate) fn assert_right(hit: &Hit, id: &BlockId, block_len: usize, offset: u3
 
 /// Waits for a condition. Fails the test with its description, `what`, if it does not become true.
 pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    let waited = tokio::time::timeout(PATIENCE, wait).await;
-    assert!(waited.is_ok(), "still not so: {what}");
+    let wait = Wait::at_most(PATIENCE).every(Duration::from_millis(2));
+    wait.until_async(what, async || condition()).await;
 }
 
 /// Returns the disk space of all block files below `dir` in bytes, including those being written.

@@ -6,12 +6,13 @@ use std::ops::Deref;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millpond_client::{ClientConfig, FileSystem};
 use millpond_fuse::{MountOptions, MountedFs, preflight};
 use millpond_s3_fixture::S3Fixture;
 pub(crate) use millpond_s3_fixture::skip;
+use millpond_test_cluster::Wait;
 use millpond_ufs::memory::MemoryStore;
 use nix::mount::{MntFlags, umount2};
 use parking_lot::Mutex;
@@ -180,12 +181,10 @@ pub(crate) fn pattern(seed: u64, len: usize) -> Vec<u8> {
 }
 
 /// Waits until `condition` is true, at most 20 s.
-pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !condition() {
-        assert!(Instant::now() < deadline, "waited 20 s for: {what}");
-        std::thread::park_timeout(Duration::from_millis(10));
-    }
+#[track_caller]
+pub(crate) fn wait_for(what: &str, condition: impl FnMut() -> bool) {
+    let wait = Wait::at_most(Duration::from_secs(20)).every(Duration::from_millis(10));
+    wait.until(what, condition);
 }
 
 /// Returns the names in a directory, sorted.

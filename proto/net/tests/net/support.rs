@@ -18,6 +18,7 @@ use millpond_net::{NetError, quic, tcp};
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::{BlockId, ClusterId, Epoch, ErrorKind, FileId, NodeId};
+use millpond_test_cluster::Wait;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -55,11 +56,8 @@ pub(crate) fn deadline_in(ms: u64) -> Instant {
 
 /// Waits until `met` returns true; panics if that takes too long.
 pub(crate) async fn eventually(what: &str, mut met: impl FnMut() -> bool) {
-    let deadline = deadline_in(15_000);
-    while !met() {
-        assert!(Instant::now() < deadline, "never happened: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let wait = Wait::at_most(Duration::from_secs(15)).every(Duration::from_millis(5));
+    wait.until_async(what, async || met()).await;
 }
 
 /// The behaviour of the service.

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture};
+use millpond_test_cluster::Wait;
 use millpond_ufs::environment::Environment;
 use millpond_ufs::inodes::{Patch, VersionHold};
 use millpond_ufs::memory::MemoryStore;
@@ -224,13 +225,7 @@ pub(crate) fn context() -> UfsContext {
     }
 }
 
-pub(crate) async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let met = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(180), met)
-        .await
-        .expect(what);
+pub(crate) async fn wait_for(what: &str, condition: impl AsyncFnMut() -> bool) {
+    let wait = Wait::at_most(Duration::from_secs(180));
+    wait.until_async(what, condition).await;
 }

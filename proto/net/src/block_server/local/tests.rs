@@ -10,6 +10,7 @@ use millpond_proto::wire::local::{
     CHALLENGE_LEN, Challenge, Hello, LocalPayload, LocalRequest, LocalResponse, RESPONSE_LEN,
 };
 use millpond_proto::{BlockId, Epoch, FileId};
+use millpond_test_cluster::Wait;
 use tokio::net::UnixStream;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -228,11 +229,8 @@ async fn wait_for_close(stream: &UnixStream) {
 
 /// Waits until `met` returns true; panics with `what` if that takes too long.
 async fn eventually(what: &str, mut met: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !met() {
-        assert!(Instant::now() < deadline, "never happened: {what}");
-        sleep(Duration::from_millis(5)).await;
-    }
+    let wait = Wait::at_most(Duration::from_secs(60)).every(Duration::from_millis(5));
+    wait.until_async(what, async || met()).await;
 }
 
 #[tokio::test]
