@@ -30,6 +30,7 @@ mod rename;
 mod upload;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use millpond_ufs::Ufs;
 use millpond_write_log::Layout;
@@ -49,6 +50,8 @@ pub(crate) struct WriteBackUfs {
     /// Runs from the time at which the store fails until it answers again.
     probe: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
     marks: Arc<tokio::sync::Mutex<Marks>>,
+    /// True if the last read has found the store without its mark.
+    was_bare: Arc<AtomicBool>,
 }
 
 impl WriteBackUfs {
@@ -65,6 +68,7 @@ impl WriteBackUfs {
             layout,
             probe: Arc::default(),
             marks: Arc::default(),
+            was_bare: Arc::default(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A host's proof that it has the shared directory, and not the bare mount point.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join_all, ready};
@@ -48,10 +49,13 @@ impl WriteBackUfs {
         let Some(id) = self.named_mark().filter(|id| marks.found != Some(*id)) else {
             return Ok(());
         };
-        match self
-            .ask_unchecked(has_mark(store, id), ready(Some(())))
-            .await
-        {
+        let question = has_mark(store, id);
+        // A bare mount point counts as down for reads, but it does answer.
+        let answer = match self.was_bare.load(Ordering::Relaxed) {
+            true => Answer::Store(question.await),
+            false => self.ask_unchecked(question, ready(Some(()))).await,
+        };
+        match answer {
             Answer::Store(Ok(true)) => marks.found = Some(id),
             Answer::Store(Ok(false)) => return Err(lacks_mark(store, id)),
             Answer::Store(Err(_)) | Answer::LastKnown(()) => {}
@@ -65,6 +69,8 @@ impl WriteBackUfs {
             return Ok(());
         };
         let has_it = Box::pin(has_mark(store, id)).await;
+        self.was_bare
+            .store(matches!(has_it, Ok(false)), Ordering::Relaxed);
         if has_it.unwrap_or_else(|error| error.kind() != ErrorKind::NotFound) {
             return Ok(());
         }
