@@ -443,7 +443,7 @@ impl AgentHost for NodeHost {
         self.tasks.spawn(async move {
             info!(ufs = trial.ufs, "trying a store that is to be mounted");
             let attempt = async {
-                let options = MetadataOptions::driver_options(&trial.options);
+                let options = MetadataOptions::store_options(&trial.ufs, &trial.options);
                 let opening = millpond_stack::open(&trial.ufs, &options, context, Role::Trial);
                 let mut findings = try_out_opened(&trial.ufs, opening).await;
                 findings.extend(millpond_write_back::owner_finding(&trial.ufs, &options));

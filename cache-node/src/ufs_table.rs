@@ -96,7 +96,7 @@ impl UfsTable {
 fn key_of(mount: &Mount) -> UfsKey {
     (
         mount.ufs.clone(),
-        MetadataOptions::driver_options(&mount.options),
+        MetadataOptions::store_options(&mount.ufs, &mount.options),
         log_of(mount),
     )
 }

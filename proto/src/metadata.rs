@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::StoreKind;
 use crate::credentials::{ANONYMOUS_READ_OPTION, NODES_ONLY_OPTION};
 use crate::hedge::HEDGE_BUDGET_OPTION;
 use crate::mount::MountTableError;
@@ -123,6 +124,24 @@ impl MetadataOptions {
             ttl,
             stale_if_error,
         })
+    }
+
+    /// Returns the options with which the store at `uri` is opened: the
+    /// [`driver_options`](Self::driver_options), and those of Millpond that its driver follows too.
+    pub fn store_options(
+        uri: &str,
+        options: &BTreeMap<String, String>,
+    ) -> BTreeMap<String, String> {
+        let mut passed = Self::driver_options(options);
+        if StoreKind::of(uri) == StoreKind::Hub {
+            // It caches the commits of branches, and refuses to publish what a token can read.
+            let followed = [MODE_OPTION, TTL_OPTION, STALE_OPTION, ANONYMOUS_READ_OPTION];
+            let found = followed
+                .iter()
+                .filter_map(|key| options.get_key_value(*key));
+            passed.extend(found.map(|(key, value)| (key.clone(), value.clone())));
+        }
+        passed
     }
 
     /// Returns `options` without those that Millpond itself interprets. The rest belongs to the driver of the store.

@@ -354,7 +354,7 @@ impl StoreTrialArgs {
         options: &BTreeMap<String, String>,
     ) -> anyhow::Result<ControlClient> {
         // Options about the freshness of metadata are for clients. The driver of the store does not know them.
-        let own = MetadataOptions::driver_options(options);
+        let own = MetadataOptions::store_options(uri, options);
         let context = crate::connect::ufs_context();
         let opened = millpond_stack::open(uri, &own, context, Role::Trial).await;
         if let Some(volume) = opened.as_ref().ok().and_then(|ufs| ufs.inodes()) {

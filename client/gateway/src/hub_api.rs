@@ -17,6 +17,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
 use millpond_client::Attr;
+use millpond_proto::path::join;
 use millpond_proto::{Mount, MountId};
 use millpond_ufs::hub::{HUB_URI, HubAccess, HubRefusal, HubRevision, HubVersion, admits_by_hub};
 use parking_lot::Mutex;
@@ -29,7 +30,7 @@ use self::route::HubCall;
 use crate::access::rights::{NEEDS_KEY, PathUse, denied};
 use crate::error::{invalid, no_such_key, not_implemented, read_error, s3_error};
 use crate::objects::headers::header_text;
-use crate::objects::key_path::{is_name, join};
+use crate::objects::key_path::is_name;
 use crate::served::ServedFiles;
 use crate::server::memory::{guarded, no_memory};
 
@@ -108,6 +109,12 @@ impl HubApi {
             }
             HubCall::Tree(path) => tree(served, &dir, path, is_set(request, "recursive")).await,
             HubCall::PathsInfo => paths_info(served, &dir, body).await,
+            // Clients take the hash from one request and the bytes from the next. A branch may
+            // move in between.
+            HubCall::Download(path) if revision.commit().is_none() => {
+                let found = revision.at(commit.as_deref().unwrap_or_default());
+                path_in(&dir, &path).and_then(|_| redirect(&found.download_path(&path)))
+            }
             HubCall::Download(path) => match path_in(&dir, &path) {
                 Ok(path) => self.checked.send(served, &path, request).await,
                 Err(error) => Err(error),
@@ -216,6 +223,15 @@ async fn find_commit(served: &ServedFiles, root: &str, revision: &HubRevision) -
     }
 }
 
+/// Sends the client on to `path` of this API.
+fn redirect(path: &str) -> S3Result<HttpResponse> {
+    let location = HeaderValue::try_from(format!("{PREFIX}{path}")).map_err(|_| no_such_key())?;
+    let mut response = HttpResponse::default();
+    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
+    response.headers_mut().insert(header::LOCATION, location);
+    Ok(response)
+}
+
 /// Sends the description at `path`.
 async fn info(served: &ServedFiles, path: &str) -> S3Result<HttpResponse> {
     let file = served
@@ -237,6 +253,16 @@ async fn tree(
     path: String,
     is_recursive: bool,
 ) -> S3Result<HttpResponse> {
+    // The nodes know that a directory is absent. For its listing, the hub would be asked.
+    if !served
+        .fs
+        .stat(&path_in(dir, &path)?)
+        .await
+        .map_err(read_error)?
+        .is_dir()
+    {
+        return Err(no_such_key());
+    }
     let (mut waiting, mut entries) = (vec![path], Vec::new());
     while let Some(path) = waiting.pop() {
         let mut pages = served.fs.pages(&path_in(dir, &path)?);

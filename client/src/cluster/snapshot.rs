@@ -210,7 +210,7 @@ impl LazyStore {
     fn new(mount: &Mount) -> Self {
         Self {
             uri: mount.ufs.clone(),
-            options: MetadataOptions::driver_options(&mount.options),
+            options: MetadataOptions::store_options(&mount.ufs, &mount.options),
             reached_through: nodes_only_mount(mount),
             log: log_of(mount),
             opened: OnceCell::new(),
@@ -223,7 +223,7 @@ impl LazyStore {
         self.uri == mount.ufs
             && self.reached_through == nodes_only_mount(mount)
             && self.log == log_of(mount)
-            && self.options == MetadataOptions::driver_options(&mount.options)
+            && self.options == MetadataOptions::store_options(&mount.ufs, &mount.options)
     }
 
     /// Uses `ufs` as this store, which must not be open yet.

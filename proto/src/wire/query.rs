@@ -235,7 +235,9 @@ impl PathInMount {
     /// Returns the key under which the ring finds the node that caches this path's metadata. `ufs` is the UFS URI of
     /// the mount.
     pub fn ring_key(&self, ufs: &str) -> BlockId {
-        let uri = format!("{ufs}\n{}", self.below);
+        // One node decides which commit a branch of the hub stands for, in all its directories.
+        let is_hub = crate::StoreKind::of(ufs) == crate::StoreKind::Hub;
+        let uri = format!("{ufs}\n{}", if is_hub { "" } else { &self.below });
         let file = FileId::derive(&uri, &FileVersion::Modified(0), 0);
         BlockId::new(file, 0)
     }
@@ -393,6 +395,7 @@ mod tests {
         assert_eq!(at("a/b").ring_key("s3://x"), at("a/b").ring_key("s3://x"));
         assert_ne!(at("a/b").ring_key("s3://x"), at("a/c").ring_key("s3://x"));
         assert_ne!(at("a/b").ring_key("s3://x"), at("a/b").ring_key("s3://y"));
+        assert_eq!(at("org").ring_key("hf://"), at("org/m/a").ring_key("hf://"));
     }
 
     #[test]

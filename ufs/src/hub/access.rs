@@ -31,6 +31,8 @@ pub struct HubAccess {
     client: HubClient,
     /// By the digest of a token and the URL of a repository.
     verdicts: Remembered<(String, String), Option<HubRefusal>>,
+    /// For requests without a token, by that URL.
+    public: Remembered<String, Option<HubRefusal>>,
 }
 
 impl HubAccess {
@@ -46,6 +48,7 @@ impl HubAccess {
             client: HubClient::new(&options, &Environment::of_process(), limiter)?,
             // A rate limit is no outage here: the holder of a token can bring one about.
             verdicts: Remembered::new(&options, UfsError::is_unanswered)?.short_lived(),
+            public: Remembered::new(&options, |error| error.kind().is_transient())?.short_lived(),
         })
     }
 
@@ -60,8 +63,15 @@ impl HubAccess {
         token: Option<&str>,
     ) -> Result<Option<HubRefusal>, UfsError> {
         let url = format!("{}/auth-check", self.client.repository_url(revision));
+        let public = || self.public.get(&url, self.ask(&url, None).boxed());
+        if token.is_none() {
+            return public().await;
+        }
         let key = (token_digest(token), url.clone());
-        self.verdicts.get(&key, self.ask(&url, token).boxed()).await
+        match self.verdicts.get(&key, self.ask(&url, token).boxed()).await {
+            Err(_) if matches!(public().await, Ok(None)) => Ok(None),
+            verdict => verdict,
+        }
     }
 
     /// Returns the hub's own error for a failure of the mount to read `revision`, if it has one.

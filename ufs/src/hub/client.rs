@@ -9,7 +9,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use futures::TryStreamExt as _;
 use millpond_proto::ErrorKind;
 use moka::sync::Cache;
-use reqwest::header::{AUTHORIZATION, LINK, RANGE};
+use reqwest::header::{AUTHORIZATION, HeaderName, LINK, RANGE};
 use reqwest::{Method, Response};
 use serde::de::DeserializeOwned;
 
@@ -23,7 +23,7 @@ use crate::layer::RequestLimiter;
 use crate::object::{check_length, install_crypto};
 use crate::options::{OptionSet, RetryPolicy};
 use crate::ufs::ByteStream;
-use crate::uri::{Scheme, UfsUri, encode_path};
+use crate::uri::{Scheme, UfsUri};
 
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
 
@@ -33,8 +33,11 @@ const MAX_JSON: usize = 256 << 20;
 /// Longest pause that the hub can ask for. Its windows last five minutes.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
-/// Most tokens whose pauses are kept.
-const MAX_PAUSES: u64 = 4096;
+/// Most pauses, and most redirects, that are kept.
+const MAX_KEPT: u64 = 4096;
+
+/// Time for which the target of a redirect is used. The hub signs it for an hour.
+const REDIRECT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Sends the requests of one mount. Debug output shows no token.
 pub(super) struct HubClient {
@@ -44,6 +47,8 @@ pub(super) struct HubClient {
     /// The end of the pause for a token's digest, and for downloads (`true`) or the API. The hub
     /// counts each of these apart.
     pauses: Cache<(String, bool), Instant>,
+    /// The URL at another host to which the hub has sent the last download from a URL.
+    redirects: Cache<String, String>,
 }
 
 /// An error as the hub has sent it.
@@ -126,7 +131,11 @@ impl HubClient {
             endpoint,
             token: token.map(|token| token.trim().to_owned()),
             requests: HttpRequests::new(options, policy, HttpAuth::Nobody, limiter)?,
-            pauses: Cache::new(MAX_PAUSES),
+            pauses: Cache::new(MAX_KEPT),
+            redirects: Cache::builder()
+                .max_capacity(MAX_KEPT)
+                .time_to_live(REDIRECT_LIFETIME)
+                .build(),
         })
     }
 
@@ -190,8 +199,7 @@ impl HubClient {
             return Err(UfsError::new(ErrorKind::Busy, op, url, cause));
         }
         let token = token.map(|token| (AUTHORIZATION, format!("Bearer {token}")));
-        let range = range.map(|range| (RANGE, format!("bytes={}-{}", range.start, range.end - 1)));
-        let headers: Vec<_> = token.into_iter().chain(range).collect();
+        let headers: Vec<_> = token.into_iter().chain(range.map(range_header)).collect();
         let response = self.requests.send(op, Method::GET, url, &headers).await?;
         if let Some(pause) = pause_asked_by(&response) {
             self.pauses
@@ -234,6 +242,25 @@ impl HubClient {
         ))
     }
 
+    /// Asks for `range` of the file at `url`, or where the hub has lately redirected that.
+    // The hub limits its requests, and a large model has tens of thousands of blocks.
+    async fn get_range(&self, url: &str, range: &Range<u64>) -> Result<Response, UfsError> {
+        let op = UfsOp::Read;
+        if let Some(target) = self.redirects.get(url) {
+            let headers = [range_header(range)];
+            match self.requests.send(op, Method::GET, &target, &headers).await {
+                Ok(response) if response.status().is_success() => return Ok(response),
+                _ => self.redirects.invalidate(url),
+            }
+        }
+        let response = self.get(op, url, self.token(), Some(range)).await?;
+        let target = response.url().as_str();
+        if response.status().is_success() && !target.starts_with(&format!("{}/", self.endpoint)) {
+            self.redirects.insert(url.to_owned(), target.to_owned());
+        }
+        Ok(response)
+    }
+
     /// Returns `range` of the file at `path` in `commit`, which has `size` bytes.
     pub(super) async fn download(
         &self,
@@ -246,15 +273,8 @@ impl HubClient {
             UfsOp::Read,
             self.uri_of(&format!("{}/{path}", commit.directory())),
         );
-        let url = format!(
-            "{}/{}{}/resolve/{}/{}",
-            self.endpoint,
-            commit.kind_prefix(),
-            commit.repository,
-            commit.revision,
-            encode_path(path)
-        );
-        let response = self.get(op, &url, self.token(), Some(&range)).await?;
+        let url = format!("{}{}", self.endpoint, commit.download_path(path));
+        let response = self.get_range(&url, &range).await?;
         let head = HttpHead::from_response(&response);
         match head.status {
             206 if head.range.as_ref() == Some(&range) && head.total == Some(size) => {}
@@ -271,6 +291,10 @@ impl fmt::Debug for HubClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "HubClient({})", self.endpoint)
     }
+}
+
+fn range_header(range: &Range<u64>) -> (HeaderName, String) {
+    (RANGE, format!("bytes={}-{}", range.start, range.end - 1))
 }
 
 /// Returns a text that tells tokens apart, and grants nothing.

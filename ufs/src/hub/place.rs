@@ -86,7 +86,16 @@ impl HubRevision {
         self.directory() + INFO
     }
 
-    pub(super) fn kind_prefix(&self) -> String {
+    /// Returns the path of the URL from which the hub sends `file` of this revision.
+    pub fn download_path(&self, file: &str) -> String {
+        let (kind, file) = (self.kind_prefix(), crate::uri::encode_path(file));
+        format!(
+            "/{kind}{}/resolve/{}/{file}",
+            self.repository, self.revision
+        )
+    }
+
+    fn kind_prefix(&self) -> String {
         match self.kind {
             "models" => String::new(),
             kind => format!("{kind}/"),

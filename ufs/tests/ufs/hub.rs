@@ -52,11 +52,17 @@ async fn a_repository_is_listed_once_and_read() {
             assert_eq!(read(&*ufs, path).await.unwrap(), content);
         }
         let version = entries[2].metadata.version.as_ref().unwrap();
+        hub.state().requests = 0;
         assert_eq!(
             read_to_bytes(&*ufs, "weights", version, 10..12)
                 .await
                 .unwrap(),
             [7, 7][..]
+        );
+        assert_eq!(
+            hub.state().requests,
+            1,
+            "only where the hub has redirected to"
         );
         let other = read_to_bytes(&*ufs, "config", version, 0..2).await;
         assert_eq!(other.unwrap_err().kind(), ErrorKind::Stale);

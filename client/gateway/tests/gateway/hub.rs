@@ -49,9 +49,12 @@ impl Tier {
     ) -> HttpReply {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
         let (client, path) = (self.cluster.client(), format!("/v1/hub/{path}"));
-        client
-            .send(method, &path, query, headers, body.as_bytes())
-            .await
+        let body = body.as_bytes();
+        let reply = client.send(method, &path, query, headers, body).await;
+        match reply.header("location") {
+            Some(next) => client.send(method, next, "", headers, body).await,
+            None => reply,
+        }
     }
 
     async fn get(&self, url: &str, token: &str) -> HttpReply {
@@ -97,6 +100,56 @@ async fn many_downloads_of_two_revisions_cost_the_hub_one() {
         .await;
     assert!(older.body == tier.weights);
     assert_eq!(tier.hub.state().sent, tier.weights.len());
+    tier.cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_download_stays_with_its_commit_and_a_moved_branch_shows_after_its_time() {
+    let tier = Tier::start(&[("anonymous_read", "true"), ("metadata_ttl", "1ms")]).await;
+    let (client, url) = (tier.cluster.client(), "/v1/hub/org/m/resolve/main/config");
+    let head = client.send("HEAD", url, "", &[], b"").await;
+    tier.hub.commit("org/m", &[("config", b"[]")]);
+    let moved = async { while tier.get("org/m/resolve/main/config", "").await.text() != "[]" {} };
+    let limit = std::time::Duration::from_secs(30);
+    tokio::time::timeout(limit, moved).await.unwrap();
+    let location = head.header("location").unwrap();
+    assert_eq!(
+        client.send("GET", location, "", &[], b"").await.text(),
+        "{}"
+    );
+    tier.cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_is_not_lent_to_everybody() {
+    let options = [
+        ("anonymous_read", "true"),
+        ("bearer_token", HubFixture::TOKEN),
+    ];
+    let tier = Tier::start(&options).await;
+    let reply = tier.get("org/private/resolve/main/config", "").await;
+    assert!(reply.status >= 400, "{}", reply.text());
+    tier.cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cached_public_files_and_absent_directories_are_known_during_a_rate_limit() {
+    let tier = Tier::start(&[("hub_rights", "true"), ("metadata_ttl", "1ms")]).await;
+    for (failure, token) in [(None, ""), (Some(429), ""), (Some(429), "hf_new")] {
+        tier.hub.state().failure = failure;
+        assert_eq!(
+            tier.get("org/m/resolve/main/config", token).await.text(),
+            "{}"
+        );
+        let absent = format!(
+            "api/models/org/m/tree/main/absent{}{token}",
+            failure.is_some()
+        );
+        assert_eq!(
+            tier.refusal(&absent, token).await,
+            (404, "EntryNotFound".to_owned())
+        );
+    }
     tier.cluster.end().await;
 }
 
