@@ -11,17 +11,17 @@ use released_names::{has_field, unknown_arguments};
 #[path = "../../src/cli.rs"]
 #[allow(dead_code, reason = "only the definition of the command line is used")]
 mod cli;
-#[path = "../../../client/cli/tests/cli/support/released_names.rs"]
+#[path = "../../../cli/tests/cli/support/released_names.rs"]
 mod released_names;
 
 const NONE: [&str; 0] = [];
 
 /// A released record with every field.
-const RECORD: &str = include_str!("../../../client/cli/tests/released/millpond-bench-record.json");
+const RECORD: &str = include_str!("../../../cli/tests/released/millpond-bench-record.json");
 
 #[test]
 fn released_subcommands_and_flags_are_understood() {
-    let released = include_str!("../../../client/cli/tests/released/millpond-bench-arguments.txt");
+    let released = include_str!("../../../cli/tests/released/millpond-bench-arguments.txt");
     assert_eq!(unknown_arguments(&mut cli::Cli::command(), released), NONE);
 }
 
@@ -34,7 +34,7 @@ fn records_and_comparisons_have_all_released_fields() {
 
     let comparison = RunComparison::of(&record, &record, 0.05);
     let comparison = serde_json::to_value(comparison).unwrap();
-    let fields = include_str!("../../../client/cli/tests/released/millpond-bench-comparison.txt");
+    let fields = include_str!("../../../cli/tests/released/millpond-bench-comparison.txt");
     let missing = fields
         .lines()
         .filter(|field| !has_field(&comparison, field));

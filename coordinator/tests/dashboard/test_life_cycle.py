@@ -1,4 +1,4 @@
-"""The life of one data set, in the browser. `client/cli/tests/cli/jobs.rs` has the same by commands."""
+"""The life of one data set, in the browser. `cli/tests/cli/jobs.rs` has the same by commands."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from testkit.processes import run, wait_until
 from cluster import MIB, WebCluster
 from tab import Tab
 
-SLOW_DISK = Path(__file__).parents[3] / "client/cli/tests/cli/support/slow_disk.c"
+SLOW_DISK = Path(__file__).parents[3] / "cli/tests/cli/support/slow_disk.c"
 FILES = [f"set/{number:05}" for number in range(48)]
 
 

@@ -1,5 +1,5 @@
 //! A store under test. With `suite.rs` and `writes.rs`, this file is also a part of the tests of
-//! write-back, which need a cluster (`client/cli/tests/cli/write_back/conformance.rs`).
+//! write-back, which need a cluster (`cli/tests/cli/write_back/conformance.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

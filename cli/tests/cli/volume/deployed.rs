@@ -66,7 +66,7 @@ fn the_job_of_the_compose_example_formats_a_volume_once_and_adds_it() {
     let (runtime, cluster) = (Runtime::new().unwrap(), Cluster::start(1, 10));
     let store = runtime.block_on(S3Fixture::start());
     store.create_bucket("sample");
-    let mut script = include_str!("../../../../../deploy/compose/bootstrap").to_owned();
+    let mut script = include_str!("../../../../deploy/compose/bootstrap").to_owned();
     for (container, here) in [
         ("http://store:8333", store.endpoint()),
         (

@@ -1,11 +1,11 @@
 //! The conformance suite of `ufs` over write-back: while nothing can be shipped, and with
 //! everything shipped before each call.
 
-#[path = "../../../../../ufs/tests/ufs/conformance/store.rs"]
+#[path = "../../../../ufs/tests/ufs/conformance/store.rs"]
 mod store;
-#[path = "../../../../../ufs/tests/ufs/conformance/suite.rs"]
+#[path = "../../../../ufs/tests/ufs/conformance/suite.rs"]
 mod suite;
-#[path = "../../../../../ufs/tests/ufs/conformance/writes.rs"]
+#[path = "../../../../ufs/tests/ufs/conformance/writes.rs"]
 mod writes;
 
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use super::support::mount_fixture::{MILLPOND, succeeds};
 /// Returns the path of an example.
 fn example(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../deploy")
+        .join("../deploy")
         .join(name)
 }
 

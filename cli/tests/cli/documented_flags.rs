@@ -125,7 +125,7 @@ fn the_page_about_configuration_lists_every_flag() {
         ("command", commands_table(&millpond)),
     ];
 
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/CONFIGURATION.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/CONFIGURATION.md");
     let actual = std::fs::read_to_string(&page).unwrap();
     let mut expected = actual.clone();
     for (name, table) in tables {
