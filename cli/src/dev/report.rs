@@ -6,6 +6,10 @@ use serde::Serialize;
 use crate::node_transport::NodeTransport;
 use crate::output::{self, human};
 
+/// The line below the figures of a debug build.
+const NOT_OPTIMISED: &str = "This build is not optimised, and many times slower than a release. \
+    For real figures: cargo run --release --bin millpond -- dev\n";
+
 /// The results of all passes.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct DevReport {
@@ -179,6 +183,9 @@ impl DevReport {
             },
             table.trim_fmt(),
         );
+        if cfg!(debug_assertions) {
+            text.push_str(NOT_OPTIMISED);
+        }
         text.push_str(&format!(
             "UFS bytes / unique bytes, cold and warm together: {:.2}\n\n",
             self.ufs_amplification,
@@ -285,6 +292,7 @@ mod tests {
             text.contains("50.0 %") && text.contains("differs at byte 7"),
             "{text}"
         );
+        assert_eq!(text.contains("--release"), cfg!(debug_assertions));
         assert_eq!(report().faults(), (3, 6));
     }
 
