@@ -11,162 +11,66 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::Registry;
 
+use millpond_net::metrics::CallOutcome;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::{ErrorKind, NodeStats};
 use millpond_store::{BlockStore, BreakerState, DiskHealth};
 
 pub use self::store::StoreCollector;
 
-/// The metrics of one node.
-#[derive(Debug)]
-pub struct NodeMetrics {
-    started: Instant,
-    block_reads: Family<ReadLabels, Counter>,
-    fills: Family<FillLabels, Counter>,
-    fill_duration: Family<FillLabels, Histogram>,
-    /// Number of fills, including those that wait.
-    pub fills_in_flight: Gauge,
-    /// Bytes of blocks sent to clients and nodes.
-    pub served_bytes: Counter,
-    /// Number of reads sent to the UFS for block data.
-    pub ufs_reads: Counter,
-    /// Number of fills that another fill's read from the UFS has served.
-    pub joined_fills: Counter,
-    /// Bytes of blocks received from the UFS.
-    pub ufs_bytes: Counter,
-    /// Bytes of blocks received from other nodes.
-    pub peer_bytes: Counter,
-    puts: Family<PutLabels, Counter>,
-    drained: Family<PutLabels, Counter>,
-    drain_left: Gauge,
-    metadata_answers: Family<MetadataLabels, Counter>,
-    /// Number of metadata requests sent to the UFS: one per path or page of a listing.
-    pub metadata_requests: Counter,
-    /// Memory that cached names take.
-    pub(crate) name_bytes: Gauge,
-    /// Epoch of the cluster view in use.
-    pub epoch: Gauge,
-    /// Number of heartbeats that a coordinator acknowledged.
-    pub heartbeats: Counter,
-    /// Number of heartbeats that failed.
-    pub heartbeat_failures: Counter,
+millpond_proto::metrics! {
+    /// The metrics of one node.
+    pub struct NodeMetrics {
+        /// The start of the node.
+        started: Instant => Instant::now(),
+        /// Block requests by tier and outcome
+        block_reads: Family<ReadLabels, Counter> = "block_reads",
+        /// Fills by source and outcome
+        fills: Family<FillLabels, Counter> = "fills",
+        /// Time from the start of a fill to its end
+        fill_duration: Family<FillLabels, Histogram> = "fill_duration" in Seconds =>
+            Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.001, 2.0, 16))),
+        /// Fills that are running or waiting
+        pub fills_in_flight: Gauge = "fills_in_flight",
+        /// Block bytes sent to clients and nodes
+        pub served_bytes: Counter = "served" in Bytes,
+        /// Ranged reads sent to the UFS for block data
+        pub ufs_reads: Counter = "ufs_reads",
+        /// Fills that the ranged read of another fill served
+        pub joined_fills: Counter = "joined_fills",
+        /// Block bytes received from the UFS
+        pub ufs_bytes: Counter = "ufs_read" in Bytes,
+        /// Bytes of blocks received from other nodes.
+        pub peer_bytes: Counter,
+        /// Blocks that clients and other nodes offered, by outcome
+        puts: Family<PutLabels, Counter> = "put_blocks",
+        /// Blocks handed over to their new owners, by outcome
+        drained: Family<PutLabels, Counter> = "drained_blocks",
+        /// Blocks that are still to be handed over
+        drain_left: Gauge = "drain_left",
+        /// Answered metadata requests by operation and source
+        metadata_answers: Family<MetadataLabels, Counter> = "metadata_answers",
+        /// Metadata requests sent to the UFS
+        // One per path or page of a listing.
+        pub metadata_requests: Counter = "metadata_requests",
+        /// Memory that cached attributes and listings take
+        pub(crate) name_bytes: Gauge = "names" in Bytes,
+        /// Epoch of the view in use
+        pub epoch: Gauge = "epoch",
+        /// Heartbeats that a coordinator acknowledged
+        pub heartbeats: Counter = "heartbeats",
+        /// Heartbeats that no coordinator acknowledged
+        pub heartbeat_failures: Counter = "heartbeat_failures",
+    }
 }
 
 impl NodeMetrics {
     /// Registers the node's metrics under `millpond_node_`.
     pub fn new(registry: &mut Registry) -> Arc<Self> {
-        let metrics = Self {
-            started: Instant::now(),
-            block_reads: Family::default(),
-            fills: Family::default(),
-            fill_duration: Family::new_with_constructor(|| {
-                Histogram::new(exponential_buckets(0.001, 2.0, 16))
-            }),
-            fills_in_flight: Gauge::default(),
-            served_bytes: Counter::default(),
-            ufs_reads: Counter::default(),
-            joined_fills: Counter::default(),
-            ufs_bytes: Counter::default(),
-            peer_bytes: Counter::default(),
-            puts: Family::default(),
-            drained: Family::default(),
-            drain_left: Gauge::default(),
-            metadata_answers: Family::default(),
-            metadata_requests: Counter::default(),
-            name_bytes: Gauge::default(),
-            epoch: Gauge::default(),
-            heartbeats: Counter::default(),
-            heartbeat_failures: Counter::default(),
-        };
-        let node = registry.sub_registry_with_prefix("millpond_node");
-        node.register(
-            "block_reads",
-            "Block requests by tier and outcome",
-            metrics.block_reads.clone(),
-        );
-        node.register(
-            "fills",
-            "Fills by source and outcome",
-            metrics.fills.clone(),
-        );
-        node.register_with_unit(
-            "fill_duration",
-            "Time from the start of a fill to its end",
-            Unit::Seconds,
-            metrics.fill_duration.clone(),
-        );
-        node.register(
-            "fills_in_flight",
-            "Fills that are running or waiting",
-            metrics.fills_in_flight.clone(),
-        );
-        node.register_with_unit(
-            "served",
-            "Block bytes sent to clients and nodes",
-            Unit::Bytes,
-            metrics.served_bytes.clone(),
-        );
-        node.register(
-            "ufs_reads",
-            "Ranged reads sent to the UFS for block data",
-            metrics.ufs_reads.clone(),
-        );
-        node.register(
-            "joined_fills",
-            "Fills that the ranged read of another fill served",
-            metrics.joined_fills.clone(),
-        );
-        node.register_with_unit(
-            "ufs_read",
-            "Block bytes received from the UFS",
-            Unit::Bytes,
-            metrics.ufs_bytes.clone(),
-        );
-        node.register(
-            "put_blocks",
-            "Blocks that clients and other nodes offered, by outcome",
-            metrics.puts.clone(),
-        );
-        node.register(
-            "drained_blocks",
-            "Blocks handed over to their new owners, by outcome",
-            metrics.drained.clone(),
-        );
-        node.register(
-            "drain_left",
-            "Blocks that are still to be handed over",
-            metrics.drain_left.clone(),
-        );
-        node.register(
-            "metadata_answers",
-            "Answered metadata requests by operation and source",
-            metrics.metadata_answers.clone(),
-        );
-        node.register(
-            "metadata_requests",
-            "Metadata requests sent to the UFS",
-            metrics.metadata_requests.clone(),
-        );
-        node.register_with_unit(
-            "names",
-            "Memory that cached attributes and listings take",
-            Unit::Bytes,
-            metrics.name_bytes.clone(),
-        );
-        node.register("epoch", "Epoch of the view in use", metrics.epoch.clone());
-        node.register(
-            "heartbeats",
-            "Heartbeats that a coordinator acknowledged",
-            metrics.heartbeats.clone(),
-        );
-        node.register(
-            "heartbeat_failures",
-            "Heartbeats that no coordinator acknowledged",
-            metrics.heartbeat_failures.clone(),
-        );
-        Arc::new(metrics)
+        let registry = registry.sub_registry_with_prefix("millpond_node");
+        Arc::new(Self::register(registry))
     }
 
     /// Counts an answer about the attributes of a path.
@@ -187,18 +91,18 @@ impl NodeMetrics {
 
     /// Counts a block request that was answered from `tier`.
     pub fn count_served(&self, tier: Tier) {
-        self.count_read(tier, OutcomeLabel::Ok);
+        self.count_read(tier, CallOutcome::Ok);
     }
 
     /// Counts a block request that was answered with an error.
     pub fn count_failed(&self, kind: ErrorKind) {
-        self.count_read(Tier::None, OutcomeLabel::Error(kind));
+        self.count_read(Tier::None, CallOutcome::Failed(kind));
     }
 
     /// Counts a block request with its outcome.
-    fn count_read(&self, tier: Tier, outcome: OutcomeLabel) {
+    fn count_read(&self, tier: Tier, outcome: CallOutcome) {
         let labels = ReadLabels {
-            tier: TierLabel(tier),
+            tier: tier.name(),
             outcome,
         };
         self.block_reads.get_or_create(&labels).inc();
@@ -207,8 +111,8 @@ impl NodeMetrics {
     /// Counts the end of a fill from `source` and its duration. `failure` is `None` if it succeeded.
     pub fn count_fill(&self, source: Tier, failure: Option<ErrorKind>, elapsed: Duration) {
         let labels = FillLabels {
-            source: TierLabel(source),
-            outcome: failure.map_or(OutcomeLabel::Ok, OutcomeLabel::Error),
+            source: source.name(),
+            outcome: failure.map_or(CallOutcome::Ok, CallOutcome::Failed),
         };
         self.fills.get_or_create(&labels).inc();
         let histogram = self.fill_duration.get_or_create(&labels);
@@ -228,8 +132,8 @@ impl NodeMetrics {
     /// Returns the number of block requests answered from `tier`.
     pub fn served_count(&self, tier: Tier) -> u64 {
         let labels = ReadLabels {
-            tier: TierLabel(tier),
-            outcome: OutcomeLabel::Ok,
+            tier: tier.name(),
+            outcome: CallOutcome::Ok,
         };
         self.block_reads.get_or_create(&labels).get()
     }
@@ -238,8 +142,8 @@ impl NodeMetrics {
     fn failed_count(&self) -> u64 {
         let of_kind = |kind| {
             let labels = ReadLabels {
-                tier: TierLabel(Tier::None),
-                outcome: OutcomeLabel::Error(kind),
+                tier: Tier::None.name(),
+                outcome: CallOutcome::Failed(kind),
             };
             self.block_reads.get_or_create(&labels).get()
         };
@@ -352,25 +256,27 @@ impl EncodeLabelValue for PutOutcome {
             Self::Kept => "kept",
             Self::Present => "present",
             Self::Full => "full",
-            Self::Refused(kind) => return OutcomeLabel::Error(*kind).encode(encoder),
+            Self::Refused(kind) => return CallOutcome::Failed(*kind).encode(encoder),
         };
         EncodeLabelValue::encode(&name, encoder)
     }
 }
 
-/// The source of an answer about a path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum AnswerSource {
-    /// The node's cache.
-    Memory,
-    /// The UFS, asked for this request or for another one that it joined.
-    Ufs,
+millpond_proto::label_enum! {
+    /// The source of an answer about a path.
+    pub enum AnswerSource {
+        /// The node's cache.
+        Memory = "memory",
+        /// The UFS, asked for this request or for another one that it joined.
+        Ufs = "ufs",
+    }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum MetadataOp {
-    Stat,
-    List,
+millpond_proto::label_enum! {
+    enum MetadataOp {
+        Stat = "stat",
+        List = "list",
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -379,66 +285,14 @@ struct MetadataLabels {
     from: AnswerSource,
 }
 
-impl EncodeLabelValue for AnswerSource {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let name = match self {
-            Self::Memory => "memory",
-            Self::Ufs => "ufs",
-        };
-        EncodeLabelValue::encode(&name, encoder)
-    }
-}
-
-impl EncodeLabelValue for MetadataOp {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let name = match self {
-            Self::Stat => "stat",
-            Self::List => "list",
-        };
-        EncodeLabelValue::encode(&name, encoder)
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ReadLabels {
-    tier: TierLabel,
-    outcome: OutcomeLabel,
+    tier: &'static str,
+    outcome: CallOutcome,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FillLabels {
-    source: TierLabel,
-    outcome: OutcomeLabel,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct TierLabel(Tier);
-
-impl EncodeLabelValue for TierLabel {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let name = match self.0 {
-            Tier::None => "none",
-            Tier::Memory => "memory",
-            Tier::Disk => "disk",
-            Tier::Peer => "peer",
-            Tier::Ufs => "ufs",
-        };
-        EncodeLabelValue::encode(&name, encoder)
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum OutcomeLabel {
-    Ok,
-    Error(ErrorKind),
-}
-
-impl EncodeLabelValue for OutcomeLabel {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let name = match self {
-            Self::Ok => "ok",
-            Self::Error(kind) => kind.label(),
-        };
-        EncodeLabelValue::encode(&name, encoder)
-    }
+    source: &'static str,
+    outcome: CallOutcome,
 }

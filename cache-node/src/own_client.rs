@@ -1,6 +1,5 @@
 //! Clients of the cluster that run in a node's process: for its gateway, and for the listings of its jobs.
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -22,10 +21,7 @@ pub(crate) async fn connect(
     config: ClientConfig,
 ) -> anyhow::Result<FileSystem> {
     let state_dir = node.data_dir.join(name);
-    std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&state_dir)?;
+    millpond_disk::make_private_dir(&state_dir)?;
     // The client exchanges this copy of the node's certificate for one of its own, so it needs no token.
     let identity = TlsIdentity::load(&node.data_dir)?.context("the node has no certificate")?;
     identity.save(&state_dir)?;

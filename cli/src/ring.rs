@@ -95,12 +95,12 @@ fn cells(block: &BlockReport) -> [String; 4] {
     // "here" is the mount or the client that made the report.
     let here = match block.here {
         Tier::None => None,
-        tier => Some(format!("here:{}", tier_name(tier))),
+        tier => Some(format!("here:{}", tier.name())),
     };
     let nodes = block.cached.iter();
     let mut cached: Vec<_> = here
         .into_iter()
-        .chain(nodes.map(|c| format!("{}:{}", c.node, tier_name(c.tier))))
+        .chain(nodes.map(|c| format!("{}:{}", c.node, c.tier.name())))
         .chain(block.silent.iter().map(|node| format!("{node}:no answer")))
         .collect();
     if cached.is_empty() {
@@ -112,15 +112,4 @@ fn cells(block: &BlockReport) -> [String; 4] {
         block.owners.join(" "),
         cached.join(" "),
     ]
-}
-
-/// Returns the printed name of a tier.
-fn tier_name(tier: Tier) -> &'static str {
-    match tier {
-        Tier::None => "none",
-        Tier::Memory => "memory",
-        Tier::Disk => "disk",
-        Tier::Peer => "peer",
-        Tier::Ufs => "ufs",
-    }
 }

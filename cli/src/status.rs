@@ -209,7 +209,7 @@ impl NodeRow {
 
     /// Returns the node's state, with the progress of a drain or a hand-over.
     fn state_and_progress(&self) -> String {
-        let name = state_name(self.state).to_owned();
+        let name = self.state.name().to_owned();
         // Dead and departed nodes send no heartbeats, so they are not called silent.
         let is_live = matches!(
             self.state,
@@ -323,17 +323,6 @@ fn scrub_progress(stats: NodeStats) -> String {
     match stats.scrub_bad_blocks {
         0 => progress,
         bad => format!("{progress}, {bad} bad"),
-    }
-}
-
-/// Returns the printed name of a node's state.
-fn state_name(state: MemberState) -> &'static str {
-    match state {
-        MemberState::Joining => "joining",
-        MemberState::Active => "active",
-        MemberState::Draining => "draining",
-        MemberState::Left => "left",
-        MemberState::Dead => "dead",
     }
 }
 

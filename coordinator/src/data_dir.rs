@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use millpond_disk::LockableFile;
@@ -30,10 +30,7 @@ impl CoordinatorDataDir {
             path: path.to_owned(),
             source,
         };
-        let mut builder = std::fs::DirBuilder::new();
-        // `recursive` also makes an existing directory no error.
-        builder.recursive(true).mode(0o700);
-        builder.create(path).map_err(failed)?;
+        millpond_disk::make_private_dir(path).map_err(failed)?;
         let mut lock = OpenOptions::new()
             .read(true)
             .write(true)

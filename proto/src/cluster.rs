@@ -101,21 +101,23 @@ pub struct Member {
     pub incarnation: u64,
 }
 
-/// The state of a node's membership.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub enum MemberState {
-    /// Has joined and does not own blocks yet.
-    Joining,
-    /// Owns blocks and serves them.
-    Active,
-    /// Serves the blocks that it has cached, but owns none.
-    Draining,
-    /// Has left the cluster in an orderly way.
-    Left,
-    /// Stopped sending heartbeats.
-    Dead,
+crate::named_enum! {
+    /// The state of a node's membership.
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+    pub enum MemberState {
+        /// Has joined and does not own blocks yet.
+        Joining = "joining",
+        /// Owns blocks and serves them.
+        Active = "active",
+        /// Serves the blocks that it has cached, but owns none.
+        Draining = "draining",
+        /// Has left the cluster in an orderly way.
+        Left = "left",
+        /// Stopped sending heartbeats.
+        Dead = "dead",
+    }
 }
 
 impl MemberState {

@@ -5,65 +5,42 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A kind of failure, named after what the caller should do. Every public error type of every package returns one from
-/// `kind()`; no code decides by the text of a message.
-///
-/// `wire/status.rs` maps the kinds to codes of gRPC and QUIC, `errno.rs` of the FUSE adapter to errno, and `error.rs`
-/// of the gateway to codes of S3. No other place may map them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum ErrorKind {
-    /// The object does not exist: give up.
-    NotFound,
-    /// The call or the configuration is wrong: correct it.
-    Invalid,
-    /// This side never supports the operation: do not retry.
-    Unsupported,
-    /// The caller lacks a permission, or the mount is read-only: get the permission.
-    Denied,
-    /// The epoch or version is outdated: refresh it and retry once. If the object changed, reopen it.
-    Stale,
-    /// A queue or quota is full: back off, or use the next replica or the UFS.
-    Busy,
-    /// The other side cannot be reached: use the next replica, then the UFS.
-    Unavailable,
-    /// The deadline passed: act as for `Unavailable` if time is left.
-    Timeout,
-    /// A checksum did not match: drop the copy and fetch the data again.
-    Corrupt,
-    /// An invariant is broken: report a bug.
-    Internal,
+crate::named_enum! {
+    /// A kind of failure, named after what the caller should do. Every public error type of every
+    /// package returns one from `kind()`; no code decides by the text of a message.
+    ///
+    /// `wire/status.rs` maps the kinds to codes of gRPC and QUIC, `errno.rs` of the FUSE adapter to
+    /// errno, and `error.rs` of the gateway to codes of S3. No other place may map them.
+    #[derive(Serialize, Deserialize)]
+    pub enum ErrorKind {
+        /// The object does not exist: give up.
+        NotFound = "not_found",
+        /// The call or the configuration is wrong: correct it.
+        Invalid = "invalid",
+        /// This side never supports the operation: do not retry.
+        Unsupported = "unsupported",
+        /// The caller lacks a permission, or the mount is read-only: get the permission.
+        Denied = "denied",
+        /// The epoch or version is outdated: refresh it and retry once. If the object changed, reopen it.
+        Stale = "stale",
+        /// A queue or quota is full: back off, or use the next replica or the UFS.
+        Busy = "busy",
+        /// The other side cannot be reached: use the next replica, then the UFS.
+        Unavailable = "unavailable",
+        /// The deadline passed: act as for `Unavailable` if time is left.
+        Timeout = "timeout",
+        /// A checksum did not match: drop the copy and fetch the data again.
+        Corrupt = "corrupt",
+        /// An invariant is broken: report a bug.
+        Internal = "internal",
+    }
 }
 
 impl ErrorKind {
-    /// All kinds, for exhaustive tests.
-    pub const ALL: [Self; 10] = [
-        Self::NotFound,
-        Self::Invalid,
-        Self::Unsupported,
-        Self::Denied,
-        Self::Stale,
-        Self::Busy,
-        Self::Unavailable,
-        Self::Timeout,
-        Self::Corrupt,
-        Self::Internal,
-    ];
-
     /// Returns the kind's name as a value of metric labels, such as `not_found`.
     // Dashboards and alerts select by these values, so they must not change with the text for people.
     pub const fn label(self) -> &'static str {
-        match self {
-            Self::NotFound => "not_found",
-            Self::Invalid => "invalid",
-            Self::Unsupported => "unsupported",
-            Self::Denied => "denied",
-            Self::Stale => "stale",
-            Self::Busy => "busy",
-            Self::Unavailable => "unavailable",
-            Self::Timeout => "timeout",
-            Self::Corrupt => "corrupt",
-            Self::Internal => "internal",
-        }
+        self.name()
     }
 
     /// Reports whether the same call to the same side may succeed a moment later.

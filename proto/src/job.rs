@@ -177,21 +177,23 @@ impl JobSpec {
     }
 }
 
-/// The state of a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub enum JobState {
-    /// Waits for a cache node, or for earlier jobs.
-    Queued,
-    /// A cache node runs it.
-    Running,
-    /// Ended without a failure.
-    Done,
-    /// Ended, and at least one path failed.
-    Failed,
-    /// An operator ended it.
-    Cancelled,
+crate::named_enum! {
+    /// The state of a job.
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+    pub enum JobState {
+        /// Waits for a cache node, or for earlier jobs.
+        Queued = "queued",
+        /// A cache node runs it.
+        Running = "running",
+        /// Ended without a failure.
+        Done = "done",
+        /// Ended, and at least one path failed.
+        Failed = "failed",
+        /// An operator ended it.
+        Cancelled = "cancelled",
+    }
 }
 
 impl JobState {
@@ -203,13 +205,7 @@ impl JobState {
 
 impl fmt::Display for JobState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Queued => "queued",
-            Self::Running => "running",
-            Self::Done => "done",
-            Self::Failed => "failed",
-            Self::Cancelled => "cancelled",
-        })
+        f.pad(self.name())
     }
 }
 

@@ -32,7 +32,7 @@
 //! | [`schedule`] | loads that a mount's options schedule |
 //! | [`usage`], [`price`] | counters of reads and of requests to stores, and their price |
 //! | [`reachability`] | the nodes that a process cannot reach |
-//! | [`metrics!`] | declares and registers Prometheus metrics |
+//! | [`metrics!`], [`label_enum!`], [`named_enum!`] | declare Prometheus metrics, and enums with names |
 //! | [`clock`] | times in Unix milliseconds and nanoseconds |
 //! | [`error`] | [`ErrorKind`]: what the caller should do about a failure |
 //! | [`refusal`] | [`Refusal`]: why a change of the namespace is refused, one errno each |

@@ -33,43 +33,45 @@ struct ErrorDetail {
     source: Option<CauseLink>,
 }
 
-/// An operation on a store, as errors name it and metrics count it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum UfsOp {
-    /// Parsing of the URI and the options, and creation of the driver.
-    Open,
-    /// [`Ufs::stat`](crate::Ufs::stat).
-    Stat,
-    /// [`Ufs::list`](crate::Ufs::list).
-    List,
-    /// [`Ufs::read`](crate::Ufs::read).
-    Read,
-    /// [`Ufs::read_link`](crate::Ufs::read_link).
-    ReadLink,
-    /// [`Ufs::put`](crate::Ufs::put).
-    Put,
-    /// [`Ufs::upload`](crate::Ufs::upload), and each part of one.
-    Upload,
-    /// [`Ufs::copy`](crate::Ufs::copy).
-    Copy,
-    /// [`Ufs::rename`](crate::Ufs::rename).
-    Rename,
-    /// [`Ufs::remove`](crate::Ufs::remove).
-    Remove,
-    /// [`Ufs::create_dir`](crate::Ufs::create_dir).
-    CreateDir,
-    /// [`Ufs::remove_dir`](crate::Ufs::remove_dir).
-    RemoveDir,
-    /// [`Ufs::symlink`](crate::Ufs::symlink) and [`Ufs::hard_link`](crate::Ufs::hard_link).
-    Link,
-    /// [`Ufs::make_special`](crate::Ufs::make_special).
-    MakeSpecial,
-    /// [`Ufs::attributes`](crate::Ufs::attributes).
-    GetAttributes,
-    /// [`Ufs::set_attributes`](crate::Ufs::set_attributes).
-    SetAttributes,
-    /// [`Ufs::sync`](crate::Ufs::sync).
-    Sync,
+millpond_proto::label_enum! {
+    /// An operation on a store, as errors name it and metrics count it.
+    #[derive(Serialize, Deserialize)]
+    pub enum UfsOp {
+        /// Parsing of the URI and the options, and creation of the driver.
+        Open = "open",
+        /// [`Ufs::stat`](crate::Ufs::stat).
+        Stat = "stat",
+        /// [`Ufs::list`](crate::Ufs::list).
+        List = "list",
+        /// [`Ufs::read`](crate::Ufs::read).
+        Read = "read",
+        /// [`Ufs::read_link`](crate::Ufs::read_link).
+        ReadLink = "read_link",
+        /// [`Ufs::put`](crate::Ufs::put).
+        Put = "put",
+        /// [`Ufs::upload`](crate::Ufs::upload), and each part of one.
+        Upload = "upload",
+        /// [`Ufs::copy`](crate::Ufs::copy).
+        Copy = "copy",
+        /// [`Ufs::rename`](crate::Ufs::rename).
+        Rename = "rename",
+        /// [`Ufs::remove`](crate::Ufs::remove).
+        Remove = "remove",
+        /// [`Ufs::create_dir`](crate::Ufs::create_dir).
+        CreateDir = "create_dir",
+        /// [`Ufs::remove_dir`](crate::Ufs::remove_dir).
+        RemoveDir = "remove_dir",
+        /// [`Ufs::symlink`](crate::Ufs::symlink) and [`Ufs::hard_link`](crate::Ufs::hard_link).
+        Link = "link",
+        /// [`Ufs::make_special`](crate::Ufs::make_special).
+        MakeSpecial = "make_special",
+        /// [`Ufs::attributes`](crate::Ufs::attributes).
+        GetAttributes = "get_attributes",
+        /// [`Ufs::set_attributes`](crate::Ufs::set_attributes).
+        SetAttributes = "set_attributes",
+        /// [`Ufs::sync`](crate::Ufs::sync).
+        Sync = "sync",
+    }
 }
 
 impl UfsOp {

@@ -32,6 +32,7 @@ pub struct UfsMetrics {
 }
 
 millpond_proto::metrics! {
+    #[derive(Clone)]
     struct CallMetrics {
         /// Calls to the under-store by operation and outcome
         requests: Family<CallLabels, Counter> = "millpond_ufs_requests",
@@ -85,9 +86,9 @@ impl UfsMetrics {
     pub fn new(registry: &mut Registry) -> Self {
         Self {
             store: Arc::default(),
-            erasure: ErasureMetrics::new(registry),
-            volumes: VolumeFamilies::new(registry),
-            calls: CallMetrics::new(registry),
+            erasure: ErasureMetrics::register(registry),
+            volumes: VolumeFamilies::register(registry),
+            calls: CallMetrics::register(registry),
         }
     }
 
@@ -208,31 +209,6 @@ impl<T> From<&Result<T, UfsError>> for UfsOutcome {
             Ok(_) => Self::Ok,
             Err(error) => Self::Failed(error.kind()),
         }
-    }
-}
-
-impl EncodeLabelValue for UfsOp {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        match self {
-            Self::Open => "open",
-            Self::Stat => "stat",
-            Self::List => "list",
-            Self::Read => "read",
-            Self::ReadLink => "read_link",
-            Self::Put => "put",
-            Self::Upload => "upload",
-            Self::Copy => "copy",
-            Self::Rename => "rename",
-            Self::Remove => "remove",
-            Self::CreateDir => "create_dir",
-            Self::RemoveDir => "remove_dir",
-            Self::Link => "link",
-            Self::MakeSpecial => "make_special",
-            Self::GetAttributes => "get_attributes",
-            Self::SetAttributes => "set_attributes",
-            Self::Sync => "sync",
-        }
-        .encode(encoder)
     }
 }
 

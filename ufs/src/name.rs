@@ -47,10 +47,7 @@ pub(crate) fn unfinished_id() -> String {
 
 /// Returns the temporary name of the file `name`, shortened to the longest that file systems allow.
 pub(crate) fn unfinished_name(name: &str, id: &str) -> String {
-    let mut end = name.len().min(MAX_KEPT);
-    while !name.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end = name.floor_char_boundary(MAX_KEPT);
     format!("{UNFINISHED}{id}-{}", &name[..end])
 }
 

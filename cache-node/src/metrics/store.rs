@@ -3,17 +3,16 @@
 use std::fmt::Error;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Unit;
 
+use millpond_process::metrics::export;
 use millpond_proto::wire::frame::Tier;
 use millpond_store::stats::ScrubStats;
 use millpond_store::{BlockStore, BreakerState, DiskAccess, DiskHealth, RefusalReason, TierStats};
-
-use super::TierLabel;
 
 /// Exports the counters of one store.
 #[derive(Debug)]
@@ -32,15 +31,12 @@ impl Collector for StoreCollector {
 /// Encodes the used bytes, the capacity, the held bytes and the number of blocks of each tier.
 fn encode_tiers(encoder: &mut DescriptorEncoder<'_>, stats: &TierStats) -> Result<(), Error> {
     let mut per_tier = |name: &str, help: &str, unit: Option<&Unit>, memory, disk| {
-        let family = Family::<TierLabels, Gauge>::default();
+        let family = Family::<_, Gauge>::default();
         for (tier, value) in [(Tier::Memory, memory), (Tier::Disk, disk)] {
-            let labels = TierLabels {
-                tier: TierLabel(tier),
-            };
+            let labels = [("tier", tier.name())];
             family.get_or_create(&labels).set(signed(value));
         }
-        let metric = encoder.encode_descriptor(name, help, unit, family.metric_type())?;
-        family.encode(metric)
+        export(encoder, name, help, unit, &family)
     };
     let bytes = Some(&Unit::Bytes);
     per_tier(
@@ -76,13 +72,13 @@ fn encode_tiers(encoder: &mut DescriptorEncoder<'_>, stats: &TierStats) -> Resul
 /// Encodes the counts of blocks that were refused, evicted, dropped or lost.
 fn encode_losses(encoder: &mut DescriptorEncoder<'_>, stats: &TierStats) -> Result<(), Error> {
     let corrupt = ConstGauge::new(signed(stats.corrupt));
-    let metric = encoder.encode_descriptor(
+    export(
+        encoder,
         "millpond_node_corrupt_blocks",
         "Copies dropped since start because a checksum did not match",
         None,
-        corrupt.metric_type(),
+        &corrupt,
     )?;
-    corrupt.encode(metric)?;
 
     let refused = Family::<RefusedLabels, Counter>::default();
     for why in RefusalReason::ALL {
@@ -95,13 +91,13 @@ fn encode_losses(encoder: &mut DescriptorEncoder<'_>, stats: &TierStats) -> Resu
     refused
         .get_or_create(&too_large)
         .inc_by(stats.memory_refused);
-    let metric = encoder.encode_descriptor(
+    export(
+        encoder,
         "millpond_node_refused_blocks",
         "Blocks that a tier refused, by reason; out: the disk fails and is bypassed",
         None,
-        refused.metric_type(),
+        &refused,
     )?;
-    refused.encode(metric)?;
 
     encode_counter(
         encoder,
@@ -155,25 +151,25 @@ fn encode_disks(encoder: &mut DescriptorEncoder<'_>, disks: &[DiskHealth]) -> Re
             }
         }
     }
-    let metric = encoder.encode_descriptor(
+    export(
+        encoder,
         "millpond_node_disk_state",
         "1 for the present state of the disk below a directory: normal, or probing or out while it is bypassed",
         None,
-        states.metric_type(),
-    )?;
-    states.encode(metric)
+        &states,
+    )
 }
 
 /// Encodes the progress and the results of the scrub.
 fn encode_scrub(encoder: &mut DescriptorEncoder<'_>, scrub: &ScrubStats) -> Result<(), Error> {
     let scrubbed = ConstCounter::new(scrub.bytes);
-    let metric = encoder.encode_descriptor(
+    export(
+        encoder,
         "millpond_node_scrubbed",
         "Bytes of blocks on disk that the scrub verified",
         Some(&Unit::Bytes),
-        scrubbed.metric_type(),
+        &scrubbed,
     )?;
-    scrubbed.encode(metric)?;
     encode_counter(
         encoder,
         "millpond_node_scrub_bad_blocks",
@@ -187,13 +183,13 @@ fn encode_scrub(encoder: &mut DescriptorEncoder<'_>, scrub: &ScrubStats) -> Resu
         scrub.passes,
     )?;
     let progress = ConstGauge::new(scrub.permille as f64 / 1000.0);
-    let metric = encoder.encode_descriptor(
+    export(
+        encoder,
         "millpond_node_scrub_progress",
         "How much of this pass of the scrub is done; 0 between passes",
         Some(&Unit::Ratios),
-        progress.metric_type(),
-    )?;
-    progress.encode(metric)
+        &progress,
+    )
 }
 
 /// Encodes one counter without labels.
@@ -203,9 +199,7 @@ fn encode_counter(
     help: &str,
     value: u64,
 ) -> Result<(), Error> {
-    let counter = ConstCounter::new(value);
-    let metric = encoder.encode_descriptor(name, help, None, counter.metric_type())?;
-    counter.encode(metric)
+    export(encoder, name, help, None, &ConstCounter::new(value))
 }
 
 /// Returns `value` as Prometheus gauges need it, at most `i64::MAX`.
@@ -214,20 +208,15 @@ fn signed(value: u64) -> i64 {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct TierLabels {
-    tier: TierLabel,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RefusedLabels {
-    tier: TierLabel,
+    tier: &'static str,
     reason: &'static str,
 }
 
 impl RefusedLabels {
     const fn new(tier: Tier, why: RefusalReason) -> Self {
         Self {
-            tier: TierLabel(tier),
+            tier: tier.name(),
             reason: why.name(),
         }
     }

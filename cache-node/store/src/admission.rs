@@ -25,50 +25,28 @@ impl Admission {
     }
 }
 
-/// The reason why a tier did not store a block.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum RefusalReason {
-    /// The block is larger than the whole tier.
-    TooLarge,
-    /// Too many bytes are being written at the moment.
-    Busy,
-    /// Held blocks fill the tier, and none of them has been idle long enough to be evicted.
-    Held,
-    /// The file system is full, or a disk quota is used up.
-    Full,
-    /// The write failed.
-    Failed,
-    /// The disk is failing, so writes bypass it.
-    Bypassed,
-    /// The store is shutting down.
-    Closed,
+millpond_proto::named_enum! {
+    /// The reason why a tier did not store a block.
+    #[derive(PartialOrd, Ord)]
+    pub enum RefusalReason {
+        /// The block is larger than the whole tier.
+        TooLarge = "too_large",
+        /// Too many bytes are being written at the moment.
+        Busy = "busy",
+        /// Held blocks fill the tier, and none of them has been idle long enough to be evicted.
+        Held = "held",
+        /// The file system is full, or a disk quota is used up.
+        Full = "full",
+        /// The write failed.
+        Failed = "failed",
+        /// The disk is failing, so writes bypass it.
+        Bypassed = "out",
+        /// The store is shutting down.
+        Closed = "closed",
+    }
 }
 
 impl RefusalReason {
-    /// Every reason, in the order in which they are counted.
-    pub const ALL: [Self; 7] = [
-        Self::TooLarge,
-        Self::Busy,
-        Self::Held,
-        Self::Full,
-        Self::Failed,
-        Self::Bypassed,
-        Self::Closed,
-    ];
-
-    /// Returns the value of the metric label `reason`.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::TooLarge => "too_large",
-            Self::Busy => "busy",
-            Self::Held => "held",
-            Self::Full => "full",
-            Self::Failed => "failed",
-            Self::Bypassed => "out",
-            Self::Closed => "closed",
-        }
-    }
-
     /// Returns the reason for a write that failed with `error`.
     pub(crate) fn from_error(error: &io::Error) -> Self {
         match millpond_disk::is_full(error) {

@@ -13,46 +13,23 @@ use serde::Serialize;
 
 use crate::node_transport::NodeTransport;
 
-/// A stage on the way from a program to the data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Hop {
-    Kernel,
-    Mount,
-    Network,
-    NodeMemory,
-    NodeDisk,
-    Store,
-    RateLimits,
-}
-
-const HOPS: [Hop; 7] = [
-    Hop::Kernel,
-    Hop::Mount,
-    Hop::Network,
-    Hop::NodeMemory,
-    Hop::NodeDisk,
-    Hop::Store,
-    Hop::RateLimits,
-];
-
-/// Seconds at each of [`HOPS`].
-type Seconds = [f64; HOPS.len()];
-
-impl Hop {
-    /// Returns the hop's name in text.
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Kernel => "kernel",
-            Self::Mount => "mount",
-            Self::Network => "network",
-            Self::NodeMemory => "node memory",
-            Self::NodeDisk => "node disk",
-            Self::Store => "store",
-            Self::RateLimits => "rate limits",
-        }
+millpond_proto::named_enum! {
+    /// A stage on the way from a program to the data.
+    #[derive(PartialOrd, Ord, Serialize)]
+    #[serde(rename_all = "snake_case")]
+    pub(super) enum Hop {
+        Kernel = "kernel",
+        Mount = "mount",
+        Network = "network",
+        NodeMemory = "node memory",
+        NodeDisk = "node disk",
+        Store = "store",
+        RateLimits = "rate limits",
     }
 }
+
+/// Seconds at each of [`Hop::ALL`].
+type Seconds = [f64; Hop::ALL.len()];
 
 /// The reads of one period.
 #[derive(Debug, Default, Clone)]
@@ -181,7 +158,7 @@ impl Observation {
     /// Adds the hops behind the mount from `remote`, as if the same bytes had been fetched that way.
     pub(super) fn extend_to(&mut self, remote: &Self) {
         let scale = ratio(self.bytes as f64, remote.bytes as f64);
-        for hop in HOPS.into_iter().filter(|hop| *hop > Hop::Mount) {
+        for hop in Hop::ALL.into_iter().filter(|hop| *hop > Hop::Mount) {
             self.seconds[hop as usize] += remote.at(hop) * scale;
         }
         self.elapsed += remote.elapsed.mul_f64(scale);
@@ -205,7 +182,8 @@ impl Observation {
 
     /// Returns the share of each hop.
     pub(super) fn shares(&self) -> BTreeMap<Hop, f64> {
-        HOPS.into_iter()
+        Hop::ALL
+            .into_iter()
             .map(|hop| {
                 (
                     hop,
@@ -217,7 +195,8 @@ impl Observation {
 
     /// Returns the hop with the most time.
     pub(super) fn slowest(&self) -> Hop {
-        HOPS.into_iter()
+        Hop::ALL
+            .into_iter()
             .max_by(|a, b| self.at(*a).total_cmp(&self.at(*b)))
             .unwrap_or(Hop::Kernel)
     }

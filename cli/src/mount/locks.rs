@@ -21,10 +21,7 @@ pub(super) fn open(
 fn client_name(dir: &Path) -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = format!("{}:{}", host.trim(), dir.display());
-    let mut end = name.len().min(MAX_CLIENT_NAME);
-    while !name.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end = name.floor_char_boundary(MAX_CLIENT_NAME);
     // Coordinators refuse names with control characters.
     name[..end].chars().filter(|c| !c.is_control()).collect()
 }

@@ -2,9 +2,10 @@
 
 use millpond_client::FileSystem;
 use millpond_process::memory::{ShrinkableCache, watch};
+use millpond_process::metrics::export;
 use millpond_process::{Size, UsageError};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric as _};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Unit;
@@ -87,21 +88,21 @@ impl Collector for MemoryCollector {
             uses.get_or_create(&label).set(signed(bytes));
         }
         let bytes = Some(&Unit::Bytes);
-        let metric = encoder.encode_descriptor(
+        export(
+            &mut encoder,
             "millpond_client_memory",
             "Memory by purpose",
             bytes,
-            uses.metric_type(),
+            &uses,
         )?;
-        uses.encode(metric)?;
         let limit = ConstGauge::new(signed(memory.tier_limit));
-        let metric = encoder.encode_descriptor(
+        export(
+            &mut encoder,
             "millpond_client_memory_tier_limit",
             "Present limit of the memory tier, which is lowered while memory is short",
             bytes,
-            limit.metric_type(),
-        )?;
-        limit.encode(metric)
+            &limit,
+        )
     }
 }
 

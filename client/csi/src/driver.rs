@@ -1,7 +1,6 @@
 //! The driver's process: its state directory, socket and services.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,7 +129,7 @@ impl Driver {
 
 /// Creates `dir` for this user alone if it is missing, and returns its resolved path.
 fn create_private(dir: &Path) -> Result<PathBuf, StartError> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    let created = millpond_disk::make_private_dir(dir);
     let resolved = created.and_then(|()| dir.canonicalize());
     resolved.map_err(StartError::io("use the state directory", dir))
 }

@@ -108,7 +108,7 @@ impl Adapter {
         let timer = self.mount.metrics.start(FuseOp::Forget);
         let mut inodes = self.mount.inodes.lock();
         let gone = inodes.forget(ino.0, nlookup);
-        self.mount.metrics.inodes.set(inodes.len() as i64);
+        self.mount.metrics.exported.inodes.set(inodes.len() as i64);
         drop(inodes);
         if gone {
             self.mount.open.handle_cache.remove(ino.0);

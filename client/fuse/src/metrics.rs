@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -26,126 +26,82 @@ pub struct FuseMetrics {
     latencies: [LatencyHistogram; OPS],
     /// The sum of the durations of each operation, in microseconds.
     total_us: [Counter; OPS],
-    /// Reads that took [`STALL`] or longer.
-    stalls: Counter,
-    read_bytes: Counter,
-    written_bytes: Counter,
-    pub(crate) inodes: Gauge,
-    pub(crate) open_files: Gauge,
-    pub(crate) passthrough_opens: Counter,
     /// One gauge per state; the current state's is 1.
-    passthrough: [Gauge; 4],
+    passthrough: [Gauge; Passthrough::ALL.len()],
+    pub(crate) exported: Exported,
 }
 
-/// Operations as the metrics distinguish them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum FuseOp {
-    Lookup,
-    Getattr,
-    /// `open` and `create`.
-    Open,
-    Read,
-    Release,
-    Opendir,
-    Readdir,
-    Readdirplus,
-    Readlink,
-    Xattr,
-    Statfs,
-    Forget,
-    /// Every call that changes files, names or attributes, and `close` and `fsync`, which upload
-    /// them.
-    Write,
-    /// Lock calls.
-    Other,
+millpond_proto::metrics! {
+    /// The metrics that Prometheus reads.
+    pub(crate) struct Exported {
+        /// Requests from the kernel by operation and outcome
+        requests: Family<FuseRequestLabels, Counter> = "requests",
+        /// Time from a request to its reply
+        // 1 us to about 16 s.
+        durations: Family<OpLabels, Histogram> = "request_duration_seconds" =>
+            Family::new_with_constructor(|| Histogram::new(exponential_buckets(1e-6, 4.0, 13))),
+        /// Bytes of file data given to the kernel
+        read_bytes: Counter = "read_bytes",
+        /// Bytes of file data taken from the kernel
+        written_bytes: Counter = "written_bytes",
+        /// Reads that took 100 ms or more
+        stalls: Counter = "stalls",
+        /// Inodes that the kernel knows
+        pub(crate) inodes: Gauge = "inodes",
+        /// Files that are open
+        pub(crate) open_files: Gauge = "open_files",
+        /// Opens of files that the kernel then reads itself
+        pub(crate) passthrough_opens: Counter = "passthrough_opens",
+        /// 1 for whether the kernel reads files of the local disk tier itself, or why not
+        passthrough: Family<PassthroughLabels, Gauge> = "passthrough",
+    }
 }
 
-/// Result of a request, as the metrics distinguish them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum FuseOutcome {
-    /// Answered from memory, without waiting.
-    Hit,
-    /// Answered after waiting for a task.
-    Miss,
-    /// The name or attribute does not exist.
-    NotFound,
-    /// Refused because the mount is read-only.
-    ReadOnly,
-    /// Failed.
-    Error,
+millpond_proto::label_enum! {
+    /// Operations as the metrics distinguish them.
+    pub(crate) enum FuseOp {
+        Lookup = "lookup",
+        Getattr = "getattr",
+        /// `open` and `create`.
+        Open = "open",
+        Read = "read",
+        Release = "release",
+        Opendir = "opendir",
+        Readdir = "readdir",
+        Readdirplus = "readdirplus",
+        Readlink = "readlink",
+        Xattr = "xattr",
+        Statfs = "statfs",
+        Forget = "forget",
+        /// Every call that changes files, names or attributes, and `close` and `fsync`, which upload
+        /// them.
+        Write = "write",
+        /// Lock calls.
+        Other = "other",
+    }
 }
 
-const OPS: usize = 14;
-const OUTCOMES: usize = 5;
+millpond_proto::label_enum! {
+    /// Result of a request, as the metrics distinguish them.
+    pub(crate) enum FuseOutcome {
+        /// Answered from memory, without waiting.
+        Hit = "hit",
+        /// Answered after waiting for a task.
+        Miss = "miss",
+        /// The name or attribute does not exist.
+        NotFound = "not_found",
+        /// Refused because the mount is read-only.
+        ReadOnly = "read_only",
+        /// Failed.
+        Error = "error",
+    }
+}
 
-const ALL_OPS: [FuseOp; OPS] = [
-    FuseOp::Lookup,
-    FuseOp::Getattr,
-    FuseOp::Open,
-    FuseOp::Read,
-    FuseOp::Release,
-    FuseOp::Opendir,
-    FuseOp::Readdir,
-    FuseOp::Readdirplus,
-    FuseOp::Readlink,
-    FuseOp::Xattr,
-    FuseOp::Statfs,
-    FuseOp::Forget,
-    FuseOp::Write,
-    FuseOp::Other,
-];
-
-const ALL_OUTCOMES: [FuseOutcome; OUTCOMES] = [
-    FuseOutcome::Hit,
-    FuseOutcome::Miss,
-    FuseOutcome::NotFound,
-    FuseOutcome::ReadOnly,
-    FuseOutcome::Error,
-];
+const OPS: usize = FuseOp::ALL.len();
+const OUTCOMES: usize = FuseOutcome::ALL.len();
 
 /// A read that takes this long counts as a stall.
 const STALL: Duration = Duration::from_millis(100);
-
-impl FuseOp {
-    /// Returns the operation's label.
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Lookup => "lookup",
-            Self::Getattr => "getattr",
-            Self::Open => "open",
-            Self::Read => "read",
-            Self::Release => "release",
-            Self::Opendir => "opendir",
-            Self::Readdir => "readdir",
-            Self::Readdirplus => "readdirplus",
-            Self::Readlink => "readlink",
-            Self::Xattr => "xattr",
-            Self::Statfs => "statfs",
-            Self::Forget => "forget",
-            Self::Write => "write",
-            Self::Other => "other",
-        }
-    }
-}
-
-impl EncodeLabelValue for FuseOp {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        EncodeLabelValue::encode(&self.name(), encoder)
-    }
-}
-
-impl EncodeLabelValue for FuseOutcome {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let name = match self {
-            Self::Hit => "hit",
-            Self::Miss => "miss",
-            Self::NotFound => "not_found",
-            Self::ReadOnly => "read_only",
-            Self::Error => "error",
-        };
-        EncodeLabelValue::encode(&name, encoder)
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FuseRequestLabels {
@@ -163,99 +119,32 @@ struct PassthroughLabels {
     state: Passthrough,
 }
 
-impl EncodeLabelValue for Passthrough {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-        EncodeLabelValue::encode(&self.word(), encoder)
-    }
-}
-
 impl FuseMetrics {
     /// Registers the metrics with `registry`.
     pub fn new(registry: &mut Registry) -> Self {
-        let requests = Family::<FuseRequestLabels, Counter>::default();
-        let durations = Family::<OpLabels, Histogram>::new_with_constructor(|| {
-            // 1 us to about 16 s.
-            Histogram::new(exponential_buckets(1e-6, 4.0, 13))
-        });
-        let read_bytes = Counter::default();
-        let written_bytes = Counter::default();
-        let stalls = Counter::default();
-        let inodes = Gauge::default();
-        let open_files = Gauge::default();
-        let passthrough_opens = Counter::default();
-        let passthrough = Family::<PassthroughLabels, Gauge>::default();
-        registry.register(
-            "millpond_fuse_requests",
-            "Requests from the kernel by operation and outcome",
-            requests.clone(),
-        );
-        registry.register(
-            "millpond_fuse_request_duration_seconds",
-            "Time from a request to its reply",
-            durations.clone(),
-        );
-        registry.register(
-            "millpond_fuse_read_bytes",
-            "Bytes of file data given to the kernel",
-            read_bytes.clone(),
-        );
-        registry.register(
-            "millpond_fuse_written_bytes",
-            "Bytes of file data taken from the kernel",
-            written_bytes.clone(),
-        );
-        registry.register(
-            "millpond_fuse_stalls",
-            "Reads that took 100 ms or more",
-            stalls.clone(),
-        );
-        registry.register(
-            "millpond_fuse_inodes",
-            "Inodes that the kernel knows",
-            inodes.clone(),
-        );
-        registry.register(
-            "millpond_fuse_open_files",
-            "Files that are open",
-            open_files.clone(),
-        );
-        registry.register(
-            "millpond_fuse_passthrough_opens",
-            "Opens of files that the kernel then reads itself",
-            passthrough_opens.clone(),
-        );
-        registry.register(
-            "millpond_fuse_passthrough",
-            "1 for whether the kernel reads files of the local disk tier itself, or why not",
-            passthrough.clone(),
-        );
+        let exported = Exported::register(registry.sub_registry_with_prefix("millpond_fuse"));
         let counter = |op, outcome| {
-            requests
-                .get_or_create(&FuseRequestLabels { op, outcome })
-                .clone()
+            let labels = FuseRequestLabels { op, outcome };
+            exported.requests.get_or_create_owned(&labels)
+        };
+        let histogram = |op| exported.durations.get_or_create_owned(&OpLabels { op });
+        let gauge = |state| {
+            let labels = PassthroughLabels { state };
+            exported.passthrough.get_or_create_owned(&labels)
         };
         Self {
-            requests: ALL_OPS.map(|op| ALL_OUTCOMES.map(|outcome| counter(op, outcome))),
-            durations: ALL_OPS.map(|op| durations.get_or_create(&OpLabels { op }).clone()),
-            latencies: ALL_OPS.map(|_| LatencyHistogram::new()),
-            total_us: ALL_OPS.map(|_| Counter::default()),
-            stalls,
-            read_bytes,
-            written_bytes,
-            inodes,
-            open_files,
-            passthrough_opens,
-            passthrough: Passthrough::ALL.map(|state| {
-                passthrough
-                    .get_or_create(&PassthroughLabels { state })
-                    .clone()
-            }),
+            requests: FuseOp::ALL.map(|op| FuseOutcome::ALL.map(|outcome| counter(op, outcome))),
+            durations: FuseOp::ALL.map(histogram),
+            latencies: FuseOp::ALL.map(|_| LatencyHistogram::new()),
+            total_us: FuseOp::ALL.map(|_| Counter::default()),
+            passthrough: Passthrough::ALL.map(gauge),
+            exported,
         }
     }
 
     /// Returns the bytes of file data sent to the kernel.
     pub fn read_bytes(&self) -> u64 {
-        self.read_bytes.get()
+        self.exported.read_bytes.get()
     }
 
     /// Returns the number of requests of all kinds.
@@ -265,12 +154,12 @@ impl FuseMetrics {
 
     /// Returns the number of reads that took [`STALL`] or longer.
     pub(crate) fn stalls(&self) -> u64 {
-        self.stalls.get()
+        self.exported.stalls.get()
     }
 
     /// Returns the statistics of each operation that was requested at least once, by its label.
     pub(crate) fn operations(&self) -> BTreeMap<String, OperationStats> {
-        let stats = ALL_OPS.map(|op| {
+        let stats = FuseOp::ALL.map(|op| {
             let latency_us = self.latencies[op as usize].counts();
             let stats = OperationStats {
                 requests: self.requests_of(op),
@@ -300,12 +189,12 @@ impl FuseMetrics {
 
     /// Counts bytes of file data sent to the kernel.
     pub(crate) fn add_read_bytes(&self, bytes: usize) {
-        self.read_bytes.inc_by(bytes as u64);
+        self.exported.read_bytes.inc_by(bytes as u64);
     }
 
     /// Counts bytes of file data received from the kernel.
     pub(crate) fn add_written_bytes(&self, bytes: usize) {
-        self.written_bytes.inc_by(bytes as u64);
+        self.exported.written_bytes.inc_by(bytes as u64);
     }
 
     /// Starts the timer of one request.
@@ -345,6 +234,15 @@ pub(crate) struct OpTimer {
 }
 
 impl OpTimer {
+    /// Counts a request that has waited for a task and ended with `result`, which it returns.
+    pub(crate) fn count<T, E>(self, result: Result<T, E>) -> Result<T, E> {
+        self.finish(match result {
+            Ok(_) => FuseOutcome::Miss,
+            Err(_) => FuseOutcome::Error,
+        });
+        result
+    }
+
     /// Counts the request with its outcome and latency.
     pub(crate) fn finish(self, outcome: FuseOutcome) {
         let op = self.op as usize;
@@ -354,7 +252,7 @@ impl OpTimer {
         self.metrics.latencies[op].note(took);
         self.metrics.total_us[op].inc_by(took.as_micros() as u64);
         if self.op == FuseOp::Read && took >= STALL {
-            self.metrics.stalls.inc();
+            self.metrics.exported.stalls.inc();
         }
     }
 }
@@ -367,10 +265,10 @@ mod tests {
 
     #[test]
     fn tables_are_in_the_order_of_the_enums() {
-        for (at, op) in ALL_OPS.into_iter().enumerate() {
+        for (at, op) in FuseOp::ALL.into_iter().enumerate() {
             assert_eq!(op as usize, at);
         }
-        for (at, outcome) in ALL_OUTCOMES.into_iter().enumerate() {
+        for (at, outcome) in FuseOutcome::ALL.into_iter().enumerate() {
             assert_eq!(outcome as usize, at);
         }
     }

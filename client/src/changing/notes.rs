@@ -3,13 +3,13 @@
 //! A note is a file of lines. Each is a JSON value with its checksum, so that a half-written line is recognised. The
 //! file is locked while its client lives, so that work in progress is not taken for interrupted work.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use millpond_disk::LockableFile;
+use millpond_disk::{LockableFile, make_private_dir};
 use millpond_proto::checksum::crc32c;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -202,11 +202,6 @@ impl Note {
             );
         }
     }
-}
-
-/// Creates `dir` if necessary, accessible to this user only.
-pub(crate) fn make_private_dir(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Locks the file for this process. Returns `false` if another process has the lock.

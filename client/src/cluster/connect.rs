@@ -306,13 +306,7 @@ pub(crate) async fn standalone(
 /// Makes the directory `dir`, accessible to this user only.
 // It will hold a private key.
 fn make_private_dir(dir: &Path) -> Result<(), ClientError> {
-    use std::os::unix::fs::DirBuilderExt as _;
-
-    let made = std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir);
-    made.map_err(|source| ClientError::State {
+    millpond_disk::make_private_dir(dir).map_err(|source| ClientError::State {
         action: "make the state directory",
         path: dir.display().to_string(),
         source: Arc::new(source),

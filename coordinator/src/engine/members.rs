@@ -276,13 +276,7 @@ pub fn not_live_refusal(member: &Member) -> CommandRefused {
 
 /// Returns the name of a member's state in messages, logs and metrics.
 pub const fn state_name(state: MemberState) -> &'static str {
-    match state {
-        MemberState::Joining => "joining",
-        MemberState::Active => "active",
-        MemberState::Draining => "draining",
-        MemberState::Left => "left",
-        MemberState::Dead => "dead",
-    }
+    state.name()
 }
 
 /// Returns the member that a join describes.

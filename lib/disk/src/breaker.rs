@@ -12,28 +12,16 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// A failure within this time after a recovery counts as a relapse, and makes the next pause longer.
 const RELAPSE_PERIOD: Duration = Duration::from_secs(120);
 
-/// The state of a disk for one kind of operation, reads or writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum BreakerState {
-    /// The disk works and gets requests.
-    Normal,
-    /// A request failed. Requests bypass the disk until a probe has ended.
-    Probing,
-    /// A probe failed. Requests bypass the disk, and further probes follow at growing intervals.
-    Out,
-}
-
-impl BreakerState {
-    /// All states, the best first.
-    pub const ALL: [Self; 3] = [Self::Normal, Self::Probing, Self::Out];
-
-    /// Returns the state's name in metrics and logs.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Normal => "normal",
-            Self::Probing => "probing",
-            Self::Out => "out",
-        }
+millpond_proto::named_enum! {
+    /// The state of a disk for one kind of operation, reads or writes.
+    #[derive(PartialOrd, Ord)]
+    pub enum BreakerState {
+        /// The disk works and gets requests.
+        Normal = "normal",
+        /// A request failed. Requests bypass the disk until a probe has ended.
+        Probing = "probing",
+        /// A probe failed. Requests bypass the disk, and further probes follow at growing intervals.
+        Out = "out",
     }
 }
 

@@ -30,84 +30,39 @@ impl Component {
     }
 }
 
-/// Metrics of a [`BlockClient`](crate::block_client::BlockClient).
-#[derive(Debug, Default)]
-pub struct BlockClientMetrics {
-    /// Requests sent to peers, by operation and outcome.
-    pub requests: Family<BlockRequestLabels, Counter>,
-    /// Open connections to peers.
-    pub connections: Gauge,
-    /// Attempts to connect, by outcome.
-    pub connects: Family<OutcomeLabels, Counter>,
-    /// Bytes of block data received.
-    pub received_bytes: Counter,
-    /// Bytes of block data sent to peers that accepted them.
-    pub sent_bytes: Counter,
-    /// Page pieces that did not match their checksum.
-    pub corrupt_pages: Counter,
-    /// Number of times that a peer was paused after a failure.
-    pub breaker_opens: Counter,
-    /// Bytes of block data received, by transport.
-    // Not a label of `received_bytes`: the same name with and without a label would count every byte twice.
-    pub read_bytes: Family<TransportLabels, Counter>,
-    /// Failures of Unix sockets, after which the network was used instead.
-    pub local_failures: Family<LocalFailureLabels, Counter>,
-    /// Open descriptors of block files.
-    pub descriptors: Gauge,
+millpond_proto::metrics! {
+    /// Metrics of a [`BlockClient`](crate::block_client::BlockClient).
+    #[derive(Default)]
+    pub struct BlockClientMetrics {
+        /// Requests sent to peers
+        pub requests: Family<BlockRequestLabels, Counter> = "requests",
+        /// Open connections to peers
+        pub connections: Gauge = "connections",
+        /// Connection attempts
+        pub connects: Family<OutcomeLabels, Counter> = "connects",
+        /// Bytes of block data received from peers
+        pub received_bytes: Counter = "received_bytes",
+        /// Bytes of block data sent to peers that accepted them
+        pub sent_bytes: Counter = "sent_bytes",
+        /// Page pieces received that did not match their checksum
+        pub corrupt_pages: Counter = "corrupt_pages",
+        /// Number of times that a peer was paused after a failure
+        pub breaker_opens: Counter = "breaker_opens",
+        /// Bytes of block data received from peers, by transport
+        // Not a label of `received_bytes`: the same name with and without a label would count every byte twice.
+        pub read_bytes: Family<TransportLabels, Counter> = "read_bytes",
+        /// Failures on sockets of nodes on this host, after which the network was used
+        pub local_failures: Family<LocalFailureLabels, Counter> = "local_failures",
+        /// Open descriptors of block files of nodes on this host
+        pub descriptors: Gauge = "descriptors",
+    }
 }
 
 impl BlockClientMetrics {
     /// Creates the metrics and registers them as `millpond_<component>_peer_…`.
     pub fn new(registry: &mut Registry, component: Component) -> Self {
-        let m = Self::default();
-        let name = |noun: &str| format!("millpond_{}_peer_{noun}", component.name());
-        registry.register(
-            name("requests"),
-            "Requests sent to peers",
-            m.requests.clone(),
-        );
-        registry.register(
-            name("connections"),
-            "Open connections to peers",
-            m.connections.clone(),
-        );
-        registry.register(name("connects"), "Connection attempts", m.connects.clone());
-        registry.register(
-            name("received_bytes"),
-            "Bytes of block data received from peers",
-            m.received_bytes.clone(),
-        );
-        registry.register(
-            name("sent_bytes"),
-            "Bytes of block data sent to peers that accepted them",
-            m.sent_bytes.clone(),
-        );
-        registry.register(
-            name("corrupt_pages"),
-            "Page pieces received that did not match their checksum",
-            m.corrupt_pages.clone(),
-        );
-        registry.register(
-            name("breaker_opens"),
-            "Number of times that a peer was paused after a failure",
-            m.breaker_opens.clone(),
-        );
-        registry.register(
-            name("read_bytes"),
-            "Bytes of block data received from peers, by transport",
-            m.read_bytes.clone(),
-        );
-        registry.register(
-            name("local_failures"),
-            "Failures on sockets of nodes on this host, after which the network was used",
-            m.local_failures.clone(),
-        );
-        registry.register(
-            name("descriptors"),
-            "Open descriptors of block files of nodes on this host",
-            m.descriptors.clone(),
-        );
-        m
+        let prefix = format!("millpond_{}_peer", component.name());
+        Self::register(registry.sub_registry_with_prefix(prefix))
     }
 
     /// Counts a request to a peer that has ended.
@@ -147,79 +102,35 @@ impl BlockClientMetrics {
     }
 }
 
-/// Metrics of a [`BlockServer`](crate::block_server::BlockServer).
-#[derive(Debug, Default)]
-pub struct BlockServerMetrics {
-    /// Answered requests, by operation and outcome.
-    pub requests: Family<BlockRequestLabels, Counter>,
-    /// Open connections.
-    pub connections: Gauge,
-    /// Requests that are being served.
-    pub in_flight: Gauge,
-    /// Bytes of responses that are held until the peer acknowledges them.
-    pub in_flight_bytes: Gauge,
-    /// Requests and connections that were refused before they were served.
-    pub rejected: Family<RejectLabels, Counter>,
-    /// Bytes of block data passed to the network.
-    pub sent_bytes: Counter,
-    /// Bytes of blocks received from callers.
-    pub received_bytes: Counter,
-    /// Open connections to the Unix socket.
-    pub local_connections: Gauge,
-    /// Answers on the Unix socket, by kind of data.
-    pub local_answers: Family<LocalAnswerLabels, Counter>,
+millpond_proto::metrics! {
+    /// Metrics of a [`BlockServer`](crate::block_server::BlockServer).
+    #[derive(Default)]
+    pub struct BlockServerMetrics {
+        /// Block requests answered
+        pub requests: Family<BlockRequestLabels, Counter> = "served_requests",
+        /// Open connections from clients and peers
+        pub connections: Gauge = "served_connections",
+        /// Block requests being served
+        pub in_flight: Gauge = "served_requests_in_flight",
+        /// Response bytes held until acknowledged
+        pub in_flight_bytes: Gauge = "served_in_flight_bytes",
+        /// Requests and connections refused before they were served
+        pub rejected: Family<RejectLabels, Counter> = "rejected_requests",
+        /// Bytes of block data passed to the network
+        pub sent_bytes: Counter = "sent_bytes",
+        /// Bytes of blocks received from callers
+        pub received_bytes: Counter = "received_bytes",
+        /// Open connections of clients on this host to the Unix socket
+        pub local_connections: Gauge = "local_connections",
+        /// Answers on the Unix socket, by kind of data
+        pub local_answers: Family<LocalAnswerLabels, Counter> = "local_answers",
+    }
 }
 
 impl BlockServerMetrics {
     /// Creates the metrics and registers them as `millpond_node_…`.
     pub fn new(registry: &mut Registry) -> Self {
-        let m = Self::default();
-        registry.register(
-            "millpond_node_served_requests",
-            "Block requests answered",
-            m.requests.clone(),
-        );
-        registry.register(
-            "millpond_node_served_connections",
-            "Open connections from clients and peers",
-            m.connections.clone(),
-        );
-        registry.register(
-            "millpond_node_served_requests_in_flight",
-            "Block requests being served",
-            m.in_flight.clone(),
-        );
-        registry.register(
-            "millpond_node_served_in_flight_bytes",
-            "Response bytes held until acknowledged",
-            m.in_flight_bytes.clone(),
-        );
-        registry.register(
-            "millpond_node_rejected_requests",
-            "Requests and connections refused before they were served",
-            m.rejected.clone(),
-        );
-        registry.register(
-            "millpond_node_sent_bytes",
-            "Bytes of block data passed to the network",
-            m.sent_bytes.clone(),
-        );
-        registry.register(
-            "millpond_node_received_bytes",
-            "Bytes of blocks received from callers",
-            m.received_bytes.clone(),
-        );
-        registry.register(
-            "millpond_node_local_connections",
-            "Open connections of clients on this host to the Unix socket",
-            m.local_connections.clone(),
-        );
-        registry.register(
-            "millpond_node_local_answers",
-            "Answers on the Unix socket, by kind of data",
-            m.local_answers.clone(),
-        );
-        m
+        Self::register(registry.sub_registry_with_prefix("millpond_node"))
     }
 
     /// Counts a request of a caller that has ended.
@@ -289,29 +200,9 @@ pub struct LocalAnswerLabels {
     pub answer: LocalAnswer,
 }
 
-/// Defines an enum whose values encode as the given label values.
-macro_rules! label_enum {
-    ($(#[$doc:meta])* $name:ident { $($(#[$value_doc:meta])* $value:ident = $word:literal),* $(,)? }) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum $name {
-            $($(#[$value_doc])* $value),*
-        }
-
-        impl EncodeLabelValue for $name {
-            fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
-                let word: &str = match self {
-                    $(Self::$value => $word),*
-                };
-                EncodeLabelValue::encode(&word, encoder)
-            }
-        }
-    };
-}
-
-label_enum! {
+millpond_proto::label_enum! {
     /// The reason for which a request or connection was refused.
-    RejectReason {
+    pub enum RejectReason {
         /// The request could not be decoded, or did not arrive in time.
         Malformed = "malformed",
         /// The limit of requests or bytes in flight was reached.
@@ -323,9 +214,9 @@ label_enum! {
     }
 }
 
-label_enum! {
+millpond_proto::label_enum! {
     /// The path on which data arrive from a node.
-    DataTransport {
+    pub enum DataTransport {
         /// A QUIC connection.
         Quic = "quic",
         /// A TCP connection with encryption.
@@ -339,9 +230,9 @@ label_enum! {
     }
 }
 
-label_enum! {
+millpond_proto::label_enum! {
     /// A failure on the Unix socket of a node on this host.
-    LocalFailure {
+    pub enum LocalFailure {
         /// The connection was refused, or the process that listens is not the node.
         Connect = "connect",
         /// The connection broke, or a message could not be decoded.
@@ -355,9 +246,9 @@ label_enum! {
     }
 }
 
-label_enum! {
+millpond_proto::label_enum! {
     /// The kind of data in an answer on the Unix socket.
-    LocalAnswer {
+    pub enum LocalAnswer {
         /// A descriptor of the block's file.
         Descriptor = "descriptor",
         /// The bytes themselves.
@@ -367,9 +258,9 @@ label_enum! {
     }
 }
 
-label_enum! {
+millpond_proto::label_enum! {
     /// The operation of a request; see [`NodeOp`].
-    OpLabel {
+    pub enum OpLabel {
         /// A read that fetches missing blocks.
         Read = "read",
         /// A read of cached data only.

@@ -113,21 +113,23 @@ pub enum NodeOp {
     Batch,
 }
 
-/// The place from which the answering node took the data.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Tier {
-    /// The node has no data, or the response is not about data.
-    #[default]
-    None,
-    /// The node's memory.
-    Memory,
-    /// The node's disk.
-    Disk,
-    /// Another cache node.
-    Peer,
-    /// The UFS, read for this request or for another one that this one waited for.
-    Ufs,
+crate::named_enum! {
+    /// The place from which the answering node took the data.
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    pub enum Tier {
+        /// The node has no data, or the response is not about data.
+        #[default]
+        None = "none",
+        /// The node's memory.
+        Memory = "memory",
+        /// The node's disk.
+        Disk = "disk",
+        /// Another cache node.
+        Peer = "peer",
+        /// The UFS, read for this request or for another one that this one waited for.
+        Ufs = "ufs",
+    }
 }
 
 /// A request to a cache node.

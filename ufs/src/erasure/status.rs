@@ -161,6 +161,7 @@ type ByStore<M> = Family<[(&'static str, String); 1], M>;
 
 millpond_proto::metrics! {
     /// The metrics of all erasure-coded stores that a process has open.
+    #[derive(Clone)]
     pub(crate) struct ErasureMetrics {
         /// Further disks of an erasure-coded store that may fail without loss
         tolerated_failures: ByStore<Gauge> = "millpond_ec_tolerated_failures",

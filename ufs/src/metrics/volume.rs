@@ -10,6 +10,7 @@ type Labels = [(&'static str, String); 1];
 
 millpond_proto::metrics! {
     /// The metrics of all volumes that a process has open.
+    #[derive(Clone)]
     pub(super) struct VolumeFamilies {
         /// Time since the last backup of a volume's database began, or since its format
         backup_age: Family<Labels, Gauge> = "millpond_volume_backup_age_seconds",

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
-use rustix::buffer::spare_capacity;
+use millpond_disk::read_up_to;
 use rustix::fs::{Advice, CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
@@ -177,19 +177,8 @@ impl OpenBlockFile<'_> {
         if self.from == ReadFrom::Cache {
             return read_cached(&self.file, offset, len).map(Some);
         }
-        // Not zeroed first: blocks are large, and each byte is about to be overwritten.
-        let mut buffer = Vec::with_capacity(len);
-        while buffer.len() < len {
-            let at = offset + buffer.len() as u64;
-            match rustix::io::pread(&self.file, spare_capacity(&mut buffer), at) {
-                Ok(0) => return Ok(None),
-                Ok(_) | Err(Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        // The allocator may provide more capacity than requested, and `pread` fills all of it.
-        buffer.truncate(len);
-        Ok(Some(buffer))
+        let bytes = read_up_to(&self.file, offset, len)?;
+        Ok((bytes.len() == len).then_some(bytes))
     }
 
     /// Returns the plain file. Injected faults do not reach it.

@@ -22,25 +22,14 @@ const READ_ERRORS: u32 = 3;
 /// next write too.
 const WRITE_ERRORS: u32 = 1;
 
-/// A kind of access to a disk. Each has a breaker of its own, because a full disk can still be read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum DiskAccess {
-    /// Reading blocks.
-    Read,
-    /// Writing and removing blocks.
-    Write,
-}
-
-impl DiskAccess {
-    /// Both kinds.
-    pub const ALL: [Self; 2] = [Self::Read, Self::Write];
-
-    /// Returns the name in metrics and logs.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Write => "write",
-        }
+millpond_proto::named_enum! {
+    /// A kind of access to a disk. Each has a breaker of its own, because a full disk can still be read.
+    #[derive(PartialOrd, Ord)]
+    pub enum DiskAccess {
+        /// Reading blocks.
+        Read = "read",
+        /// Writing and removing blocks.
+        Write = "write",
     }
 }
 

@@ -2,9 +2,9 @@
 //!
 //! `volumes/KEY` is also the state directory of the volume's mount, which adds its log, certificate and staged writes.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use millpond_disk::LockableFile;
@@ -179,7 +179,7 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), Status> {
     }
     let write = || -> io::Result<()> {
         let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        millpond_disk::make_private_dir(dir)?;
         let next = path.with_added_extension("next");
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(0o600);

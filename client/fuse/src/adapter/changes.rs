@@ -21,15 +21,9 @@ pub(super) fn run_change(
 ) {
     let (timer, tid) = (mount.metrics.start(FuseOp::Write), caller::current());
     let request = async move {
-        let answer = |changed| match changed {
-            Some(Ok(())) => {
-                timer.finish(FuseOutcome::Miss);
-                reply.ok();
-            }
-            Some(Err(error)) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(log_failure(op, &error));
-            }
+        let answer = |changed: Option<_>| match changed.map(|result| timer.count(result)) {
+            Some(Ok(())) => reply.ok(),
+            Some(Err(error)) => reply.error(log_failure(op, &error)),
             None => reply.error(Errno::EINTR),
         };
         caller::answer_when_done(tid, work, answer).await;

@@ -140,6 +140,7 @@ pub(super) fn remove_handle(mount: &MountState, fh: u64) {
         mount.kernel.passthrough.count_release(ino);
         mount.inodes.lock().release(ino);
         drop(open);
-        mount.metrics.open_files.set(mount.open.files.len() as i64);
+        let count = mount.open.files.len();
+        mount.metrics.exported.open_files.set(count as i64);
     }
 }

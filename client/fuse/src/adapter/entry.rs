@@ -181,7 +181,7 @@ fn kernel_entry(
     version: Option<FileId>,
 ) -> Result<KernelEntry, Errno> {
     let lookup = lookup.ok_or(Errno::ESTALE)?;
-    mount.metrics.inodes.set(inodes.len() as i64);
+    mount.metrics.exported.inodes.set(inodes.len() as i64);
     let fresh = mount.attr_defaults.file_attr(lookup.ino, attr);
     Ok(KernelEntry {
         attr: shown_attr(inodes, lookup, version, fresh),

@@ -9,7 +9,7 @@ use tracing::Instrument;
 use super::kept_locks;
 use super::lock_request::{LockRequest, lock_path, locked_file};
 use crate::errno::errno_of_lock;
-use crate::metrics::{FuseOp, FuseOutcome};
+use crate::metrics::FuseOp;
 use crate::mount_state::MountState;
 
 /// Answers with a lock that conflicts with the wanted one, or with `F_UNLCK` if there is none.
@@ -17,9 +17,8 @@ pub(super) fn getlk(mount: &Arc<MountState>, wanted: LockRequest, reply: ReplyLo
     let timer = mount.metrics.start(FuseOp::Other);
     let task = Arc::clone(mount);
     let request = async move {
-        match conflicting_lock(&task, wanted).await {
+        match timer.count(conflicting_lock(&task, wanted).await) {
             Ok(Some((lock, same_mount))) => {
-                timer.finish(FuseOutcome::Miss);
                 let kind = match lock.kind {
                     LockKind::Shared => libc::F_RDLCK,
                     LockKind::Exclusive => libc::F_WRLCK,
@@ -28,14 +27,8 @@ pub(super) fn getlk(mount: &Arc<MountState>, wanted: LockRequest, reply: ReplyLo
                 let pid = if same_mount { lock.pid } else { 0 };
                 reply.locked(lock.range.first, lock.range.last, kind, pid);
             }
-            Ok(None) => {
-                timer.finish(FuseOutcome::Miss);
-                reply.locked(wanted.bytes.0, wanted.bytes.1, libc::F_UNLCK, 0);
-            }
-            Err(errno) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(errno);
-            }
+            Ok(None) => reply.locked(wanted.bytes.0, wanted.bytes.1, libc::F_UNLCK, 0),
+            Err(errno) => reply.error(errno),
         }
     };
     mount.spawn(request.instrument(tracing::debug_span!("test lock", ino = wanted.ino.0)));

@@ -166,7 +166,7 @@ fn reply_opened(
     let fh = takeover::add_file(mount, opened, request, registration);
     match passed {
         Some(passed) => {
-            mount.metrics.passthrough_opens.inc();
+            mount.metrics.exported.passthrough_opens.inc();
             let mut flags = session::passed_flags(flags.0 & libc::O_DIRECT != 0);
             flags.set(FopenFlags::FOPEN_NOFLUSH, !mount.open.gets_locks);
             reply.opened_passthrough(fh, flags, &passed.kernel_file);

@@ -64,16 +64,12 @@ pub(super) fn read(
             (Err(_), Some(draft)) => Box::pin(draft.read(offset, size)).await,
             (read, _) => read.inspect(|data| task.note_read(open.ino, &file, offset, data)),
         };
-        match read {
+        match timer.count(read) {
             Ok(data) => {
                 task.metrics.add_read_bytes(data.len());
-                timer.finish(FuseOutcome::Miss);
                 reply.data(&data);
             }
-            Err(error) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(task.log_read_failure(open.ino, offset, size, tid, &error));
-            }
+            Err(error) => reply.error(task.log_read_failure(open.ino, offset, size, tid, &error)),
         }
     };
     mount.run(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
@@ -95,16 +91,12 @@ fn read_draft(
     }
     let (task, tid) = (Arc::clone(mount), caller::current());
     let request = async move {
-        match draft.read(offset, size).await {
+        match timer.count(draft.read(offset, size).await) {
             Ok(data) => {
                 task.metrics.add_read_bytes(data.len());
-                timer.finish(FuseOutcome::Miss);
                 reply.data(&data);
             }
-            Err(error) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(task.log_read_failure(ino, offset, size, tid, &error));
-            }
+            Err(error) => reply.error(task.log_read_failure(ino, offset, size, tid, &error)),
         }
     };
     mount.spawn(request.instrument(tracing::debug_span!("read", offset, bytes = size)));

@@ -224,7 +224,7 @@ fn fill_entries<'a, L: DirReply>(
             break;
         }
     }
-    mount.metrics.inodes.set(inodes.len() as i64);
+    mount.metrics.exported.inodes.set(inodes.len() as i64);
     drop(inodes);
     if let Some(saved) = &mount.saved {
         let following = entries.map(|(number, shown)| (number, shown.name));

@@ -11,7 +11,7 @@ use super::{entry, hard_links, open, open_readers, read_only, setid_bits, volume
 use crate::callers::caller;
 use crate::callers::caller::CallingUser;
 use crate::control;
-use crate::metrics::{FuseOp, FuseOutcome};
+use crate::metrics::FuseOp;
 use crate::mount_state::{MountState, log_failure};
 use crate::quota;
 use crate::reply::ReplyAttr;
@@ -77,15 +77,9 @@ pub(super) fn setattr(
     let timer = mount.metrics.start(FuseOp::Write);
     let (task, tid, user) = (Arc::clone(mount), caller::current(), CallingUser::current());
     let request = async move {
-        let answer = |changed| match changed {
-            Some(Ok((attr, valid))) => {
-                timer.finish(FuseOutcome::Miss);
-                reply.attr(&task.kernel_ttl(valid), &attr);
-            }
-            Some(Err(errno)) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(errno);
-            }
+        let answer = |changed: Option<_>| match changed.map(|result| timer.count(result)) {
+            Some(Ok((attr, valid))) => reply.attr(&task.kernel_ttl(valid), &attr),
+            Some(Err(errno)) => reply.error(errno),
             None => reply.error(Errno::EINTR),
         };
         let work = async {

@@ -17,7 +17,7 @@ use super::lock_request::{LockRequest, lock_path, locked_file, share_written};
 use crate::callers::caller;
 use crate::errno::errno_of_lock;
 use crate::kernel_cache::invalidation;
-use crate::metrics::{FuseOp, FuseOutcome};
+use crate::metrics::FuseOp;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 use crate::open_files::locks::{BOTH, FCNTL, FLOCK, FileLocks, LockHolder};
@@ -37,15 +37,9 @@ pub(super) fn setlk(mount: &Arc<MountState>, wanted: LockRequest, waits: bool, r
             true => Box::pin(kept_locks::change_lock(&task, wanted, waits)).await,
             false => Box::pin(change_lock(&task, wanted, waits)).await,
         };
-        match changed {
-            Ok(()) => {
-                timer.finish(FuseOutcome::Miss);
-                reply.ok();
-            }
-            Err(errno) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(errno);
-            }
+        match timer.count(changed) {
+            Ok(()) => reply.ok(),
+            Err(errno) => reply.error(errno),
         }
     };
     let request = request.instrument(tracing::debug_span!("lock", ino = wanted.ino.0));

@@ -199,15 +199,9 @@ pub(super) fn change_xattr(
     let (name, value) = (name.to_owned(), value.map(Bytes::copy_from_slice));
     let (task, tid) = (Arc::clone(mount), caller::current());
     mount.run_to_end(async move {
-        let answer = |changed| match changed {
-            Some(Ok(())) => {
-                timer.finish(FuseOutcome::Miss);
-                reply.ok();
-            }
-            Some(Err(errno)) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(errno);
-            }
+        let answer = |changed: Option<_>| match changed.map(|result| timer.count(result)) {
+            Some(Ok(())) => reply.ok(),
+            Some(Err(errno)) => reply.error(errno),
             None => reply.error(Errno::EINTR),
         };
         let work = Box::pin(store_change(&task, ino, name, value, mode));

@@ -21,31 +21,24 @@ use parking_lot::Mutex;
 
 use crate::callers::proc_status::has_sys_admin;
 
-/// Tells if the kernel reads files of the cache directory itself, or why not.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Passthrough {
-    /// The kernel may.
-    Available,
-    /// This process lacks CAP_SYS_ADMIN.
-    NoRight,
-    /// The kernel does not support it, or not for the file system of the cache directory.
-    NoKernel,
-    /// There is no cache directory, or passthrough is switched off.
-    Off,
+millpond_proto::label_enum! {
+    /// Tells if the kernel reads files of the cache directory itself, or why not.
+    pub enum Passthrough {
+        /// The kernel may.
+        Available = "available",
+        /// This process lacks CAP_SYS_ADMIN.
+        NoRight = "no_right",
+        /// The kernel does not support it, or not for the file system of the cache directory.
+        NoKernel = "no_kernel",
+        /// There is no cache directory, or passthrough is switched off.
+        Off = "off",
+    }
 }
 
 impl Passthrough {
-    /// All states, in the order of their discriminants.
-    pub(crate) const ALL: [Self; 4] = [Self::Available, Self::NoRight, Self::NoKernel, Self::Off];
-
     /// Returns the state's name in metrics and logs.
     pub const fn word(self) -> &'static str {
-        match self {
-            Self::Available => "available",
-            Self::NoRight => "no_right",
-            Self::NoKernel => "no_kernel",
-            Self::Off => "off",
-        }
+        self.name()
     }
 }
 

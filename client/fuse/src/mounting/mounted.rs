@@ -214,7 +214,7 @@ impl MountedFs {
             open_files: mount.open.files.len() + mount.open.handle_cache.len(),
             open_dirs: mount.open.dirs.len(),
             passthrough: mount.kernel.passthrough.state(),
-            passthrough_opens: mount.metrics.passthrough_opens.get(),
+            passthrough_opens: mount.metrics.exported.passthrough_opens.get(),
             io_uring: false,
         }
     }

@@ -134,8 +134,8 @@ async fn serve(
     restore(&mount).await?;
     mount.gate.open();
     let (inodes, open_files) = (mount.inodes.lock().len(), mount.open.files.len());
-    mount.metrics.inodes.set(inodes as i64);
-    mount.metrics.open_files.set(open_files as i64);
+    mount.metrics.exported.inodes.set(inodes as i64);
+    mount.metrics.exported.open_files.set(open_files as i64);
     tracing::info!(mount = %dir.display(), inodes, open_files, "took the mount over");
     let mounted = MountedFs::start_services(dir, Arc::clone(&mount), session, Some(own), kept);
     if !mount.fs.config().coordinators.is_empty() {

@@ -64,7 +64,8 @@ pub(crate) fn add_file(
         open.save();
     }
     mount.open.files.insert_at(fh, open);
-    mount.metrics.open_files.set(mount.open.files.len() as i64);
+    let count = mount.open.files.len();
+    mount.metrics.exported.open_files.set(count as i64);
     FileHandle(fh)
 }
 

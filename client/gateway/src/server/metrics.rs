@@ -13,15 +13,22 @@ use s3s::{Body, HttpResponse};
 
 type Labels<const N: usize> = [(&'static str, String); N];
 
-/// The metrics of all operations.
-#[derive(Debug)]
-pub(crate) struct RequestMetrics {
-    requests: Family<Labels<2>, Counter>,
-    seconds: Family<Labels<1>, Histogram>,
-    received: Family<Labels<1>, Counter>,
-    sent: Family<Labels<1>, Counter>,
-    /// The series of each operation, for each status that it had. They save a request its labels.
-    known: RwLock<HashMap<String, Vec<Series>>>,
+millpond_proto::metrics! {
+    /// The metrics of all operations.
+    pub(crate) struct RequestMetrics {
+        /// Requests by operation and HTTP status
+        requests: Family<Labels<2>, Counter> = "millpond_gateway_requests",
+        /// Time until the response begins
+        // From 0.1 ms to a minute.
+        seconds: Family<Labels<1>, Histogram> = "millpond_gateway_request_duration_seconds" =>
+            Family::new_with_constructor(|| Histogram::new(exponential_buckets(1e-4, 2.0, 20))),
+        /// Bytes in bodies of requests
+        received: Family<Labels<1>, Counter> = "millpond_gateway_received_bytes",
+        /// Bytes in bodies of responses
+        sent: Family<Labels<1>, Counter> = "millpond_gateway_sent_bytes",
+        /// The series of each operation, for each status that it had. They save a request its labels.
+        known: RwLock<HashMap<String, Vec<Series>>>,
+    }
 }
 
 /// The series that count requests with one operation and status.
@@ -35,37 +42,8 @@ struct Series {
 }
 
 impl RequestMetrics {
-    pub(crate) fn register(registry: &mut Registry) -> Self {
-        let metrics = Self {
-            requests: Family::default(),
-            // From 0.1 ms to a minute.
-            seconds: Family::new_with_constructor(|| {
-                Histogram::new(exponential_buckets(1e-4, 2.0, 20))
-            }),
-            received: Family::default(),
-            sent: Family::default(),
-            known: RwLock::default(),
-        };
-        registry.register(
-            "millpond_gateway_requests",
-            "Requests by operation and HTTP status",
-            metrics.requests.clone(),
-        );
-        registry.register(
-            "millpond_gateway_request_duration_seconds",
-            "Time until the response begins",
-            metrics.seconds.clone(),
-        );
-        registry.register(
-            "millpond_gateway_received_bytes",
-            "Bytes in bodies of requests",
-            metrics.received.clone(),
-        );
-        registry.register(
-            "millpond_gateway_sent_bytes",
-            "Bytes in bodies of responses",
-            metrics.sent.clone(),
-        );
+    pub(crate) fn new(registry: &mut Registry) -> Self {
+        let metrics = Self::register(registry);
         // Rates need a sample from before the first request.
         metrics.add_series("GetObject", 200);
         metrics

@@ -52,7 +52,7 @@ impl ApiRouter {
         web: WebOptions,
         registry: SharedRegistry,
     ) -> Self {
-        let metrics = RequestMetrics::register(&mut registry.lock());
+        let metrics = RequestMetrics::new(&mut registry.lock());
         Self {
             s3: S3Api::new(&served, &web),
             grpc: grpc_api::routes(Arc::clone(&served)).await,

@@ -19,12 +19,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use millpond_disk::{is_full, wait_for_room};
+use millpond_disk::{is_full, make_private_dir, wait_for_room};
 use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::changing::notes::{NoteDirectory, make_private_dir};
+use crate::changing::notes::NoteDirectory;
 use crate::data::budget::WriteBudget;
 use crate::data::memory::{LocalMemory, TierReservation};
 use crate::records::SharedRecords;

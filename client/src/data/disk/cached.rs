@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
+use millpond_disk::read_up_to;
 use millpond_proto::FileId;
 use millpond_proto::checksum::crc32c;
 use parking_lot::Mutex;
-use rustix::buffer::spare_capacity;
 
 use super::layout::CacheDirLayout;
 use super::pages::{self, PAGE, PageSet};
@@ -434,19 +434,3 @@ const ENTRIES_AT_ONCE: u64 = 8192;
 
 /// Pages that are verified at a time.
 const VERIFIED_AT_ONCE: u64 = 16;
-
-/// Reads `len` bytes at `offset`, or fewer at the end of the file, into a buffer that is not cleared first.
-fn read_up_to(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-    let mut buffer = Vec::with_capacity(len);
-    while buffer.len() < len {
-        let at = offset + buffer.len() as u64;
-        match rustix::io::pread(file, spare_capacity(&mut buffer), at) {
-            Ok(0) => break,
-            Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    // The allocator may provide more capacity than was asked for.
-    buffer.truncate(len);
-    Ok(buffer)
-}

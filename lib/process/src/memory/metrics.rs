@@ -3,11 +3,12 @@
 use std::fmt::Error;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
 use super::allocator;
+use crate::metrics::export;
 
 /// Measures the memory of the process for each request of the metrics.
 #[derive(Debug)]
@@ -17,9 +18,7 @@ impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
         let mut gauge = |name: &str, help: &str, bytes: u64| {
             let gauge = ConstGauge::new(i64::try_from(bytes).unwrap_or(i64::MAX));
-            let metric =
-                encoder.encode_descriptor(name, help, Some(&Unit::Bytes), gauge.metric_type())?;
-            gauge.encode(metric)
+            export(&mut encoder, name, help, Some(&Unit::Bytes), &gauge)
         };
         if let Some(resident) = allocator::resident() {
             // Named as by Prometheus' own client libraries.

@@ -178,7 +178,7 @@ fn register(
     } else if !inodes.claim(parent, name, kind, ino) {
         return Ok(None);
     }
-    mount.metrics.inodes.set(inodes.len() as i64);
+    mount.metrics.exported.inodes.set(inodes.len() as i64);
     if !inodes.is_numbered(ino) {
         return Ok(None);
     }

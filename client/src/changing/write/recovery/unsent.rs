@@ -5,10 +5,10 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use millpond_disk::make_private_dir;
 use serde::{Deserialize, Serialize};
 
 use crate::changing::ChangeService;
-use crate::changing::notes::make_private_dir;
 use crate::changing::write::draft::life::{NOT_CLOSED, WRITER_KILLED};
 
 /// Name of the directory of unsent files, within the staging directory.

@@ -1,0 +1,38 @@
+//! Calls of the file system that several packages make in the same way.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use rustix::buffer::spare_capacity;
+use rustix::io::{Errno, pread};
+
+/// Creates `dir` and the directories above it if they are missing, accessible to this user only.
+///
+/// # Errors
+/// If a directory cannot be created.
+pub fn make_private_dir(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+/// Reads `len` bytes at `offset`, or fewer at the end of the file. Blocks the thread.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn read_up_to(file: impl AsFd, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    // Not zeroed first: blocks are large, and each byte is about to be overwritten.
+    let mut buffer = Vec::with_capacity(len);
+    while buffer.len() < len {
+        let at = offset + buffer.len() as u64;
+        match pread(&file, spare_capacity(&mut buffer), at) {
+            Ok(0) => break,
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    // The allocator may provide more capacity than requested, and `pread` fills all of it.
+    buffer.truncate(len);
+    Ok(buffer)
+}
