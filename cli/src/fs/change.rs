@@ -72,17 +72,21 @@ pub(super) async fn mkdir(args: MkdirArgs, cluster: &ClusterArgs) -> anyhow::Res
 
 /// Runs `millpond fs touch`.
 pub(super) async fn touch(args: TouchArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    glob::with_matches(&args.target, cluster, &args.paths, async |fs, paths| {
-        for path in &paths {
-            touch_one(fs, path).await?;
+    let (session, texts) = args.target.open_paths(cluster, &args.paths).await?;
+    let touched = session.run(async |fs| {
+        for text in texts.chunks(1) {
+            for path in glob::expand_all(fs, text).await? {
+                touch_one(fs, &path, path == text[0]).await?;
+            }
         }
         Ok(())
-    })
-    .await
+    });
+    touched.await
 }
 
-/// Sets the modification time of `path` to now. If nothing exists there, creates an empty file.
-async fn touch_one(fs: &FileSystem, path: &str) -> anyhow::Result<()> {
+/// Sets the modification time of `path` to now. If nothing exists there, and the path `is_named`
+/// and no part of a pattern, creates an empty file.
+async fn touch_one(fs: &FileSystem, path: &str, is_named: bool) -> anyhow::Result<()> {
     match fs.stat(path).await {
         Ok(_) => {
             let change = AttributeChange {
@@ -91,7 +95,7 @@ async fn touch_one(fs: &FileSystem, path: &str) -> anyhow::Result<()> {
             };
             fs.set_attributes(path, &change).await?;
         }
-        Err(error) if error.kind() == ErrorKind::NotFound => {
+        Err(error) if is_named && error.kind() == ErrorKind::NotFound => {
             fs.make_file(path, &Attributes::default()).await?;
         }
         Err(error) => return Err(error.into()),

@@ -1,6 +1,6 @@
 //! Applies the client's patterns to the files of this host, the namespace and stores.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::str::FromStr;
 
 use anyhow::bail;
@@ -49,15 +49,17 @@ pub(super) async fn expand(tree: &FileTree, path: &str) -> anyhow::Result<Vec<St
     if !is_pattern(path) && !path.contains('{') {
         return Ok(vec![path.to_owned()]);
     }
-    let found = find_matches(tree, path).await?;
-    if !found.is_empty() {
-        return Ok(found);
+    let found = find_matches(tree, &[path.to_owned()]).await?;
+    if !found[0].is_empty() {
+        return Ok(found.into_iter().flatten().collect());
     }
     let mut texts = alternatives(path)?;
     texts.retain(|text| text != path);
-    let searches = stream::iter(&texts).map(|text| find_matches(tree, text));
-    let matches: Vec<_> = searches.buffered(PARALLEL_LISTINGS).try_collect().await?;
-    if matches.iter().all(Vec::is_empty) {
+    let matches = find_matches(tree, &texts).await?;
+    let is_found = |(text, found): (&String, &BTreeSet<_>)| {
+        !found.is_empty() && is_pattern(text) == is_pattern(path)
+    };
+    if !texts.iter().zip(&matches).any(is_found) {
         if is_pattern(path) {
             bail!("nothing matches {path}");
         }
@@ -65,7 +67,13 @@ pub(super) async fn expand(tree: &FileTree, path: &str) -> anyhow::Result<Vec<St
     }
     // A missing name stays in the list, so that the command reports it.
     let paths = texts.into_iter().zip(matches);
-    let paths = paths.flat_map(|(text, found)| if is_pattern(&text) { found } else { vec![text] });
+    let paths = paths.flat_map(|(text, found)| {
+        if is_pattern(&text) {
+            found
+        } else {
+            [text].into()
+        }
+    });
     let mut seen = HashSet::new();
     Ok(paths.filter(|path| seen.insert(path.clone())).collect())
 }
@@ -79,69 +87,92 @@ fn alternatives(pattern: &str) -> Result<Vec<String>, UsageError> {
     })
 }
 
-/// Returns `path` if it exists, and else the paths that its wildcards match, sorted.
-async fn find_matches(tree: &FileTree, path: &str) -> anyhow::Result<Vec<String>> {
-    if !is_too_long(path) && tree.find_attr(path).await?.is_some() {
-        return Ok(vec![path.to_owned()]);
+/// The rest of a pattern, with the index of the text that it comes from.
+type Search = (usize, PathPattern);
+
+/// Returns for each of `texts` itself if it exists, and else the paths that its wildcards match.
+async fn find_matches(tree: &FileTree, texts: &[String]) -> anyhow::Result<Vec<BTreeSet<String>>> {
+    let look_ups = stream::iter(texts).map(|text| exists(tree, text));
+    let existing: Vec<_> = look_ups.buffered(PARALLEL_LISTINGS).try_collect().await?;
+    let mut found = vec![BTreeSet::new(); texts.len()];
+    // By directory, so that the texts share its listing.
+    let mut ahead = HashMap::<String, Vec<Search>>::new();
+    for (index, text) in texts.iter().enumerate() {
+        if existing[index] {
+            found[index].insert(text.clone());
+        } else if is_pattern(text) {
+            let top = if text.starts_with('/') { "/" } else { "" };
+            let pattern = PathPattern::new(text.strip_prefix("./").unwrap_or(text));
+            ahead.entry(top.into()).or_default().push((index, pattern));
+        }
     }
-    if !is_pattern(path) {
-        return Ok(Vec::new());
-    }
-    let top = if path.starts_with('/') { "/" } else { "" };
-    let pattern = PathPattern::new(path.strip_prefix("./").unwrap_or(path));
-    let (mut found, mut ahead) = (BTreeSet::new(), vec![(top.to_owned(), pattern)]);
+    // Several `**` reach a directory in many ways.
+    let mut seen = HashSet::new();
     while !ahead.is_empty() {
         let mut searches = stream::iter(std::mem::take(&mut ahead))
-            .map(|(dir, pattern)| search(tree, dir, pattern))
+            .map(|(dir, patterns)| search(tree, dir, patterns))
             .buffer_unordered(PARALLEL_LISTINGS);
         while let Some(entries) = searches.try_next().await? {
-            for (path, rest) in entries {
+            for (index, path, rest) in entries {
                 match rest {
-                    Some(rest) => ahead.push((path, rest)),
-                    None => drop(found.insert(path)),
+                    Some(rest) if seen.insert((index, path.clone(), rest.position())) => {
+                        ahead.entry(path).or_default().push((index, rest));
+                    }
+                    Some(_) => {}
+                    None => drop(found[index].insert(path)),
                 }
             }
         }
     }
-    Ok(found.into_iter().collect())
+    Ok(found)
 }
 
-/// Reports whether `path` exceeds the limits of Linux and the namespace, as a list in braces may.
+/// Reports whether `path` exists. A list in braces may be too long to ask for it.
+async fn exists(tree: &FileTree, path: &str) -> anyhow::Result<bool> {
+    Ok(!is_too_long(path) && tree.find_attr(path).await?.is_some())
+}
+
+/// Reports whether `path` exceeds the limits of Linux and the namespace.
 fn is_too_long(path: &str) -> bool {
     path.len() > 4096 || path.split('/').any(|name| name.len() > 255)
 }
 
-/// Returns the entries of `dir` that `pattern` leads to, each with the pattern that applies below it.
+/// Returns the entries of `dir` that `patterns` lead to, each with the pattern that applies below it.
 async fn search(
     tree: &FileTree,
     dir: String,
-    pattern: PathPattern,
-) -> anyhow::Result<Vec<(String, Option<PathPattern>)>> {
-    let (mut found, rest) = (Vec::new(), pattern.rest());
-    // A name without wildcards needs no listing, and may be `..` or a link.
-    if let Some(name) = pattern.literal() {
-        let path = join(&dir, name);
-        if !is_too_long(&path) && (rest.is_some() || tree.find_attr(&path).await?.is_some()) {
-            found.push((path, rest.clone()));
-        }
-        if !pattern.is_deep() {
-            return Ok(found);
+    mut patterns: Vec<Search>,
+) -> anyhow::Result<Vec<(usize, String, Option<PathPattern>)>> {
+    let mut found = Vec::new();
+    for (index, pattern) in &patterns {
+        // A name without wildcards needs no listing, and may be `..` or a link.
+        let Some(name) = pattern.literal() else {
+            continue;
+        };
+        let (path, rest) = (join(&dir, name), pattern.rest());
+        if (rest.is_some() && !is_too_long(&path)) || exists(tree, &path).await? {
+            found.push((*index, path, rest));
         }
     }
+    patterns.retain(|(_, pattern)| pattern.literal().is_none() || pattern.is_deep());
     // `dir` may end in names that were added without a look-up. It may not exist, or be a file.
-    if !matches!(&*dir, "" | "/") && !tree.find_attr(&dir).await?.is_some_and(|it| it.is_dir()) {
+    let is_top = matches!(&*dir, "" | "/");
+    if patterns.is_empty() || !(is_top || tree.find_attr(&dir).await?.is_some_and(|it| it.is_dir()))
+    {
         return Ok(found);
     }
     let mut pages = tree.list(&dir);
     while let Some(page) = pages.try_next().await? {
-        for entry in page {
-            let (name, is_dir) = (&*entry.name, entry.attr.is_dir());
-            if is_dir && pattern.enters(name) {
-                found.push((join(&dir, name), Some(pattern.clone())));
-            }
-            let is_match = pattern.literal().is_none() && pattern.matches_first(name);
-            if is_match && (is_dir || rest.is_none()) {
-                found.push((join(&dir, name), rest.clone()));
+        for (index, pattern) in &patterns {
+            let (has_wildcard, rest) = (pattern.literal().is_none(), pattern.rest());
+            for entry in &page {
+                let (name, is_dir) = (&*entry.name, entry.attr.is_dir());
+                if is_dir && pattern.enters(name) {
+                    found.push((*index, join(&dir, name), Some(pattern.clone())));
+                }
+                if has_wildcard && (is_dir || rest.is_none()) && pattern.matches_first(name) {
+                    found.push((*index, join(&dir, name), rest.clone()));
+                }
             }
         }
     }
@@ -312,10 +343,23 @@ mod tests {
             ("{m,n}", &["{m,n}"]),
             ("{m,n}/*", &["{m,n}/y"]),
             ("{x,y}", &["{x,y}"]),
+            ("\\{m,n\\}/y", &["{m,n}/y"]),
         ] {
             assert_eq!(found(pattern).await.unwrap(), paths, "{pattern}");
         }
-        assert!(found("l-*/none*").await.unwrap_err().contains("l-*/none*"));
+        for pattern in ["l-*/none*", "{m,none*}", "l-\\{1,2\\}"] {
+            assert!(found(pattern).await.unwrap_err().contains(pattern));
+        }
+    }
+
+    #[tokio::test]
+    async fn many_deep_wildcards_end_soon() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().to_str().unwrap();
+        let path = format!("{top}/{}x", "d/".repeat(40));
+        std::fs::create_dir_all(&path).unwrap();
+        let pattern = format!("{top}/{}x", "**/*/".repeat(15));
+        assert_eq!(expand(&FileTree::Local, &pattern).await.unwrap(), [path]);
     }
 
     #[test]

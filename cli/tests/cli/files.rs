@@ -172,7 +172,7 @@ fn changes_by_fs_commands_are_in_the_store() {
         (has("moved/a.txt"), has("new.txt")),
         (b"first second".into(), b"third".into())
     );
-    run(store, &["touch", "/empty", "/new.txt"]);
+    run(store, &["touch", "/empty", "/em*", "/new.txt"]);
     assert_eq!(
         (has("empty"), has("new.txt")),
         (Vec::new(), b"third".into())

@@ -48,8 +48,8 @@ mod _native {
     use crate::{
         buffer::use_huge_pages, call::Call, client::Client, completions::Completions,
         connections::disconnect, connections::stats, file_list::FileList, location::Entry,
-        log::start_logging, patterns::expand_braces, patterns::match_paths, reader::Reader,
-        settings::parse_size, writer::Writer,
+        log::start_logging, patterns::expand_braces, patterns::is_pattern, patterns::match_paths,
+        reader::Reader, settings::parse_size, writer::Writer,
     };
 
     #[pymodule_init]

@@ -30,3 +30,9 @@ pub(crate) fn match_paths(patterns: Vec<String>, paths: Vec<PathBuf>) -> Vec<usi
     };
     (0..paths.len()).filter(is_match).collect()
 }
+
+/// Reports whether `text` has to be matched against names.
+#[pyfunction]
+pub(crate) fn is_pattern(text: PathBuf) -> bool {
+    millpond_client::is_pattern(&text.to_string_lossy())
+}

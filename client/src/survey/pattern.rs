@@ -90,6 +90,11 @@ impl PathPattern {
         (part.text.starts_with('.') || !name.starts_with('.')) && part.name.matches(name)
     }
 
+    /// Returns the number of names that a search has matched to get here.
+    pub const fn position(&self) -> usize {
+        self.at
+    }
+
     /// Returns the pattern without its first name; `None` if that is the only one.
     pub fn rest(&self) -> Option<Self> {
         (self.at + 1 < self.parts.len()).then(|| Self {
@@ -108,9 +113,9 @@ impl PathPattern {
     }
 }
 
-/// Reports whether `text` contains a wildcard.
+/// Reports whether `text` contains a wildcard, or escaped braces such as `\{a,b\}`.
 pub fn is_pattern(text: &str) -> bool {
-    text.contains(['*', '?', '['])
+    text.contains(['*', '?', '[']) || text.contains("\\}")
 }
 
 /// Returns the longest beginning of `path` that can only mean itself.
@@ -153,7 +158,8 @@ pub fn expand_braces(pattern: &str, limit: usize) -> Option<Vec<String>> {
     for piece in pattern.split_inclusive('}') {
         let group = piece
             .strip_suffix('}')
-            .and_then(|open| open.rsplit_once('{'));
+            .and_then(|open| open.rsplit_once('{'))
+            .filter(|(before, inside)| !before.ends_with('\\') && !inside.ends_with('\\'));
         let group = group.and_then(|(before, inside)| Some((before, choices(inside, limit)?)));
         let (before, choices) = group.unwrap_or_else(|| (piece, vec![String::new()]));
         if texts.len() * choices.len() > limit {

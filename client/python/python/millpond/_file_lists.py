@@ -6,7 +6,6 @@ import abc
 import errno
 import os
 from collections.abc import Callable, Iterable, Sequence
-from glob import has_magic
 from typing import Any, BinaryIO
 
 from millpond import _native
@@ -183,11 +182,11 @@ def find_files(
             if left_out := set(others).difference(choose(files, others) if choose and others else ()):
                 files = files.select([index for index in range(len(files)) if index not in left_out])
     except FileNotFoundError:
-        if not has_magic(text) and ("{" not in text or _native.expand_braces(text) == [text]):
+        if not _native.is_pattern(text) and ("{" not in text or _native.expand_braces(text) == [text]):
             raise
         files = _match(text, options, ignored)
     if not len(files):
-        kind = f" that ends with {' or '.join(suffixes)}" if any(suffixes) and not has_magic(text) else ""
+        kind = f" that ends with {' or '.join(suffixes)}" if any(suffixes) and not _native.is_pattern(text) else ""
         raise FileNotFoundError(errno.ENOENT, f"found no file{kind}", text)
     return files
 
@@ -208,10 +207,10 @@ def select_files(paths: Sequence[AnyPath], options: Options | None) -> FileList:
 
 def _match(pattern: str, options: Options | None, ignored: str | None) -> FileList:
     """Returns the files that match a pattern with wildcards, with braces, or both."""
-    if not has_magic(pattern):
+    if not _native.is_pattern(pattern):
         return select_files(_native.expand_braces(pattern), options)
     names = pattern.split("/")
-    first = next(at for at, name in enumerate(names) if has_magic(name) or "{" in name)
+    first = next(at for at, name in enumerate(names) if _native.is_pattern(name) or "{" in name)
     directory, below = "/".join(names[:first]) or ("/" if first else "."), "/".join(names[first:])
     patterns = _native.expand_braces(below)
     if any(_is_ignored(text, ignored) for text in patterns):
