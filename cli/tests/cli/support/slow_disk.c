@@ -1,11 +1,19 @@
-/* Preloaded into a cache node: opening a block's file takes 100 ms while the file named by SLOW_DISK_SWITCH exists. */
+/* Preloaded into a cache node: while the file named by SLOW_DISK_SWITCH exists, nothing is in the page cache, and opening
+ * a block's file takes 100 ms. */
 #define _GNU_SOURCE
+#include <errno.h>
 #include <fcntl.h>
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 #include <unistd.h>
+
+static int is_slow(void) {
+    const char *path = getenv("SLOW_DISK_SWITCH");
+    return path && access(path, F_OK) == 0;
+}
 
 /* Block files are called <32 hexadecimal digits>.<index>. */
 static int is_block(const char *path) {
@@ -18,9 +26,16 @@ int open64(const char *path, int flags, ...) {
     va_start(rest, flags);
     int mode = va_arg(rest, int);
     va_end(rest);
-    const char *slow = getenv("SLOW_DISK_SWITCH");
-    if (slow && is_block(path) && access(slow, F_OK) == 0) {
+    if (is_block(path) && is_slow()) {
         usleep(100000);
     }
     return syscall(SYS_openat, AT_FDCWD, path, flags, mode);
+}
+
+ssize_t preadv2(int fd, const struct iovec *parts, int count, off_t offset, int flags) {
+    if ((flags & RWF_NOWAIT) && is_slow()) {
+        errno = EAGAIN;
+        return -1;
+    }
+    return syscall(SYS_preadv2, fd, parts, count, offset, 0L, flags);
 }
