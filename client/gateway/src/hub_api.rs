@@ -144,7 +144,12 @@ impl HubApi {
             .filter(|token| !token.contains(':'));
         let scope = match token {
             Some(_) => served.scope_of_key(None, &request.headers),
-            None => served.scope_by_token(&request.headers).await?,
+            None => match served.scope_by_token(&request.headers).await {
+                Err(error) if *error.code() == S3ErrorCode::InvalidAccessKeyId => {
+                    return Err(hub_error(StatusCode::UNAUTHORIZED, "", WRONG_TOKEN));
+                }
+                scope => scope?,
+            },
         };
         let (view, below) = (served.fs.view(), revision.directory());
         let dir = |mount: &Mount| join(mount.path.as_str(), &below);

@@ -40,6 +40,8 @@ pub struct HubState {
     pub failure: Option<u16>,
     /// True if the first byte of each file is sent wrongly.
     pub damages: bool,
+    /// True if the next request gets no answer.
+    pub hangs_once: bool,
     /// The number of requests.
     pub requests: usize,
     /// The bytes of files that were sent.
@@ -72,8 +74,15 @@ impl HubFixture {
                 while let Ok((stream, _)) = listener.accept().await {
                     let state = Arc::clone(&state);
                     let service = service_fn(move |request: Request<Incoming>| {
-                        let response = state.lock().answer(&request, redirect);
-                        std::future::ready(Ok::<_, Infallible>(response))
+                        let mut state = state.lock();
+                        let hangs = std::mem::take(&mut state.hangs_once);
+                        let response = state.answer(&request, redirect);
+                        async move {
+                            if hangs {
+                                std::future::pending::<()>().await;
+                            }
+                            Ok::<_, Infallible>(response)
+                        }
                     });
                     let io = TokioIo::new(stream);
                     let connection = http1::Builder::new().serve_connection(io, service);

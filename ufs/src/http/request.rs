@@ -120,7 +120,7 @@ impl HttpRequests {
                 }
                 Err(error) if is_last || error.is_builder() => {
                     let tried = started.elapsed();
-                    return Err(transport_error(&self.redactor, op, url, &error, tried));
+                    return Err(transport_error(&self.redactor, op, url, error, tried));
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -171,7 +171,7 @@ impl HttpRequests {
             .bytes_stream()
             .map(move |piece| {
                 piece.map_err(|error| {
-                    transport_error(&redactor, UfsOp::Read, &url, &error, started.elapsed())
+                    transport_error(&redactor, UfsOp::Read, &url, error, started.elapsed())
                 })
             })
             .boxed()
@@ -208,9 +208,11 @@ fn transport_error(
     redactor: &Redactor,
     op: UfsOp,
     url: &str,
-    error: &reqwest::Error,
+    error: reqwest::Error,
     tried: Duration,
 ) -> UfsError {
+    // After a redirect, that URL may be signed.
+    let error = error.without_url();
     let (kind, cause) = if error.is_connect() {
         (ErrorKind::Unavailable, "cannot connect to the server")
     } else if error.is_timeout() {
@@ -221,7 +223,7 @@ fn transport_error(
     UfsError::new(kind, op, url, cause)
         .with_tried(tried)
         .with_hint("check the URI and that the server is up")
-        .with_source(chain(error, |text| redactor.scrub(text)))
+        .with_source(chain(&error, |text| redactor.scrub(text)))
 }
 
 /// Returns the pause that a response with the status 429 asks for, in `Retry-After` or as in

@@ -68,9 +68,11 @@ impl HubAccess {
             return public().await;
         }
         let key = (token_digest(token), url.clone());
-        match self.verdicts.get(&key, self.ask(&url, token).boxed()).await {
-            Err(_) if matches!(public().await, Ok(None)) => Ok(None),
-            verdict => verdict,
+        // The public verdict has to be known before a rate limit begins.
+        let own = self.verdicts.get(&key, self.ask(&url, token).boxed());
+        match futures::join!(own, public()) {
+            (Err(_), Ok(None)) => Ok(None),
+            (verdict, _) => verdict,
         }
     }
 

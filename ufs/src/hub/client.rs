@@ -39,6 +39,9 @@ const MAX_KEPT: u64 = 4096;
 /// Time for which the target of a redirect is used. The hub signs it for an hour.
 const REDIRECT_LIFETIME: Duration = Duration::from_secs(600);
 
+/// Longest wait for such a target, before the hub is asked for a new one.
+const REDIRECT_PATIENCE: Duration = Duration::from_secs(3);
+
 /// Sends the requests of one mount. Debug output shows no token.
 pub(super) struct HubClient {
     endpoint: String,
@@ -119,8 +122,12 @@ impl HubClient {
             return Err(options.invalid("allow_http", "false, but the endpoint is plain HTTP"));
         }
         let given = options.text("bearer_token");
+        // A personal token is not lent to everybody. With a colon, it is a key of our gateways.
+        let is_public = options.flag("anonymous_read", false)?;
+        let found = environment.get("HF_TOKEN");
+        let found = found.filter(|token| !is_public && !token.contains(':'));
         let token = match options.text("credentials") {
-            None | Some("auto") => given.or_else(|| environment.get("HF_TOKEN")),
+            None | Some("auto") => given.or(found),
             Some("static") => given,
             Some("anonymous") => None,
             _ => return Err(options.invalid("credentials", "expected auto, static or anonymous")),
@@ -248,8 +255,9 @@ impl HubClient {
         let op = UfsOp::Read;
         if let Some(target) = self.redirects.get(url) {
             let headers = [range_header(range)];
-            match self.requests.send(op, Method::GET, &target, &headers).await {
-                Ok(response) if response.status().is_success() => return Ok(response),
+            let sent = self.requests.send(op, Method::GET, &target, &headers);
+            match tokio::time::timeout(REDIRECT_PATIENCE, sent).await {
+                Ok(Ok(response)) if response.status().is_success() => return Ok(response),
                 _ => self.redirects.invalidate(url),
             }
         }

@@ -14,6 +14,9 @@ const INFO: &str = ":info";
 /// Characters that are encoded in a revision.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
+/// Characters that are encoded in the path of a file. Some clients end a path at a `;`.
+const ENCODED_IN_PATH: &AsciiSet = &ENCODED.remove(b'/');
+
 /// A branch, tag or commit of a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HubRevision {
@@ -88,7 +91,10 @@ impl HubRevision {
 
     /// Returns the path of the URL from which the hub sends `file` of this revision.
     pub fn download_path(&self, file: &str) -> String {
-        let (kind, file) = (self.kind_prefix(), crate::uri::encode_path(file));
+        let (kind, file) = (
+            self.kind_prefix(),
+            utf8_percent_encode(file, ENCODED_IN_PATH),
+        );
         format!(
             "/{kind}{}/resolve/{}/{file}",
             self.repository, self.revision

@@ -1,12 +1,13 @@
 //! `hf://` against a hub on the loopback device.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use millpond_proto::{ErrorKind, FileId};
 use millpond_s3_fixture::HubFixture;
-use millpond_ufs::{Ufs, UfsContext, UfsError, open, read_to_bytes};
+use millpond_ufs::{Environment, Ufs, UfsContext, UfsError, open, read_to_bytes};
 
 const WEIGHTS: &[u8] = &[7; 5000];
 const FILES: [(&str, &[u8]); 3] = [
@@ -117,6 +118,38 @@ async fn a_token_opens_repositories_and_follows_no_redirect() {
         .await
         .unwrap_err();
     assert!(error.to_string().contains("hub_rights"), "{error}");
+}
+
+#[tokio::test]
+async fn the_token_of_the_process_is_used_unless_it_is_a_key_or_the_mount_is_public() {
+    let hub = HubFixture::start().await;
+    hub.commit("org/m", &FILES);
+    for (token, is_public, is_sent) in [
+        (HubFixture::TOKEN, "false", true),
+        (HubFixture::TOKEN, "true", false),
+        ("KEY:secret", "false", false),
+    ] {
+        let variables = [("HF_TOKEN".to_owned(), token.to_owned())];
+        let mut context = UfsContext::detached();
+        context.environment = Arc::new(Environment::new(variables.into(), None));
+        let options = hub.options(&[("credentials", "auto"), ("anonymous_read", is_public)]);
+        let ufs = open("hf://", &options, context).await.unwrap();
+        assert_eq!(read(&*ufs, "org/m/config").await.unwrap(), "{}");
+        let sent = std::mem::take(&mut hub.state().tokens);
+        assert_eq!(!sent.is_empty(), is_sent, "{token} {is_public}");
+    }
+}
+
+#[tokio::test]
+async fn a_redirect_that_hangs_is_renewed() {
+    let hub = HubFixture::start().await;
+    hub.commit("org/m", &FILES);
+    let ufs = mount(&hub, "hf://org/m", &[("timeout", "10m")]).await;
+    for hangs in [false, true] {
+        hub.state().hangs_once = hangs;
+        let read = tokio::time::timeout(Duration::from_secs(60), read(&*ufs, "weights"));
+        assert_eq!(read.await.unwrap().unwrap(), WEIGHTS);
+    }
 }
 
 #[tokio::test]

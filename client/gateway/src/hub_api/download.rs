@@ -25,18 +25,32 @@ use crate::served::ServedFiles;
 /// Most files that are remembered as intact.
 const MAX_CHECKED: usize = 16_384;
 
-/// The files that were sent whole, each with `true` if it had its hash.
+/// The result of sending a file whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Checked {
+    Intact,
+    Wrong,
+    /// Intact now, but a client may still have the beginning of a wrong copy.
+    Healed,
+}
+
+/// The files that were sent whole.
 // A store can check only the files that it reads in one request.
 #[derive(Debug, Default, Clone)]
-pub(super) struct CheckedFiles(Arc<Mutex<HashMap<FileId, bool>>>);
+pub(super) struct CheckedFiles(Arc<Mutex<HashMap<FileId, Checked>>>);
 
 impl CheckedFiles {
     fn note(&self, file: FileId, is_intact: bool) {
         let mut files = self.0.lock();
         if files.len() >= MAX_CHECKED {
-            files.retain(|_, is_intact| !*is_intact);
+            files.retain(|_, checked| *checked != Checked::Intact);
         }
-        files.insert(file, is_intact);
+        let checked = files.entry(file).or_insert(Checked::Intact);
+        *checked = match (is_intact, *checked) {
+            (false, _) => Checked::Wrong,
+            (true, Checked::Intact) => Checked::Intact,
+            (true, _) => Checked::Healed,
+        };
     }
 
     /// Sends the file at `path`. If its hash is wrong, the caches drop it, and the connection breaks
@@ -56,13 +70,17 @@ impl CheckedFiles {
         let (id, size, version) = (file.file_id(), file.attr().size, version_of(file.attr())?);
         let etag = format!("\"{}\"", version.hash);
         let headers = &request.headers;
+        let checked = self.0.lock().get(&id).copied();
+        // Clients resume a broken download, and would complete a damaged file. A whole answer makes
+        // them begin again.
+        let was_wrong = matches!(checked, Some(Checked::Wrong | Checked::Healed));
         let range = header_text(headers, header::RANGE)
+            .filter(|range| !(was_wrong && range.ends_with('-')))
             .filter(|_| header_text(headers, header::IF_RANGE).is_none_or(|known| known == etag))
             .and_then(|range| Range::parse(range).ok());
         let selection = selected(range, size)?;
-        let (is_whole, is_intact) = (selection == (0..size), self.0.lock().get(&id).copied());
-        // Clients resume a broken download, and would complete the damaged file that way.
-        if is_intact == Some(false) && !is_whole {
+        let is_whole = selection == (0..size);
+        if checked == Some(Checked::Wrong) && !is_whole {
             return Err(hub_error(StatusCode::BAD_GATEWAY, "", &damaged(path)));
         }
         let mut response = HttpResponse::default();
@@ -92,7 +110,7 @@ impl CheckedFiles {
         }
         let body = ObjectBody::open(Arc::clone(&file), selection, &served.memory).await;
         let body = body.map_err(read_error)?;
-        if !is_whole || is_intact == Some(true) {
+        if !is_whole || checked == Some(Checked::Intact) {
             return Ok(response.map(|_| body.into()));
         }
         let (files, mut check, path) = (self.clone(), version.check(size), path.to_owned());

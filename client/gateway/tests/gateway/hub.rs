@@ -135,7 +135,11 @@ async fn a_token_is_not_lent_to_everybody() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_public_files_and_absent_directories_are_known_during_a_rate_limit() {
     let tier = Tier::start(&[("hub_rights", "true"), ("metadata_ttl", "1ms")]).await;
-    for (failure, token) in [(None, ""), (Some(429), ""), (Some(429), "hf_new")] {
+    for (failure, token) in [
+        (None, HubFixture::OTHER_TOKEN),
+        (Some(429), ""),
+        (Some(429), "hf_new"),
+    ] {
         tier.hub.state().failure = failure;
         assert_eq!(
             tier.get("org/m/resolve/main/config", token).await.text(),
@@ -220,8 +224,8 @@ async fn without_hub_rights_only_an_access_key_is_served() {
     let tier = Tier::start(&[("bearer_token", HubFixture::TOKEN)]).await;
     let url = "org/private/resolve/main/config";
     assert_eq!(tier.get(url, KEY).await.text(), "{}");
-    for token in ["", HubFixture::TOKEN, "READER:wrong"] {
-        assert_eq!(tier.get(url, token).await.status, 403, "{token}");
+    for (token, status) in [("", 403), (HubFixture::TOKEN, 403), ("READER:wrong", 401)] {
+        assert_eq!(tier.get(url, token).await.status, status, "{token}");
     }
     assert!(
         tier.hub
@@ -284,15 +288,17 @@ async fn a_file_with_a_wrong_hash_is_neither_completed_nor_kept() {
     assert_eq!(tier.get("org/m/resolve/main/config", "").await.status, 500);
     let url = "org/m/resolve/main/weights";
     assert!(tier.get(url, "").await.body.len() < tier.weights.len());
-    let rest = tier
-        .send("GET", url, &[("range", "bytes=4000000-")], "")
-        .await;
-    assert!(rest.status >= 500, "{}", rest.status);
+    let (resumed, part) = ([("range", "bytes=4000000-")], [("range", "bytes=0-9")]);
+    let again = tier.send("GET", url, &resumed, "").await;
+    assert!(again.status == 200 && again.body.len() < tier.weights.len());
+    assert_eq!(tier.send("GET", url, &part, "").await.status, 502);
 
     tier.hub.state().damages = false;
     assert_eq!(tier.get("org/m/resolve/main/config", "").await.text(), "{}");
     assert!(tier.get(url, "").await.body == tier.weights);
-    let range = [("range", "bytes=4000000-")];
-    assert!(tier.send("GET", url, &range, "").await.body == tier.weights[4_000_000..]);
+    assert!(tier.send("GET", url, &part, "").await.body == tier.weights[..10]);
+    // The first client still has the wrong beginning.
+    let again = tier.send("GET", url, &resumed, "").await;
+    assert!(again.status == 200 && again.body == tier.weights);
     tier.cluster.end().await;
 }
