@@ -13,7 +13,6 @@ mod lookups;
 mod names;
 mod pending;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -319,13 +318,7 @@ fn drop_local_times(metadata: &mut Metadata) {
     (metadata.atime, metadata.ctime) = (None, None);
 }
 
-impl fmt::Debug for NodeMetadata {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeMetadata")
-            .field("bytes", &self.names.lock().bytes())
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(NodeMetadata as it { bytes: it.names.lock().bytes() });
 
 #[cfg(test)]
 mod tests;

@@ -130,13 +130,7 @@ pub struct Consensus {
     has_founded: AtomicBool,
 }
 
-impl std::fmt::Debug for Consensus {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Consensus")
-            .field("id", &self.id)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(Consensus { id });
 
 impl Consensus {
     /// Opens the log in `dir`. A coordinator with an empty log gets a random id from `new_ids`: it may have lost its

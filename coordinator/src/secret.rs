@@ -7,7 +7,6 @@
 //!
 //! Nodes and clients never see the secret.
 
-use std::fmt;
 use std::fs::OpenOptions;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -172,11 +171,7 @@ impl KeyType for AuthoritySeed {
     }
 }
 
-impl fmt::Debug for GroupSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("GroupSecret")
-    }
-}
+millpond_proto::debug_fields!(GroupSecret {});
 
 /// The key that seals values on disk: AES-256-GCM with a random nonce for each value. That is safe for 2³² values (NIST
 /// SP 800-38D, 8.3), more than any log will have.
@@ -231,11 +226,7 @@ impl Sealer {
     }
 }
 
-impl fmt::Debug for Sealer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Sealer")
-    }
-}
+millpond_proto::debug_fields!(Sealer {});
 
 /// The reason why the group's secret cannot be used.
 #[derive(Debug, thiserror::Error)]

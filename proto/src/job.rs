@@ -68,29 +68,26 @@ impl TryFrom<String> for ListId {
     }
 }
 
-/// The action of a job on each file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub enum JobKind {
-    /// Reads the blocks from the store into the cache.
-    Load,
-    /// Removes the blocks from the cache.
-    Free,
-    /// Protects the cached blocks from eviction.
-    Pin,
-    /// Ends that protection.
-    Unpin,
+crate::named_enum! {
+    /// The action of a job on each file.
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+    pub enum JobKind {
+        /// Reads the blocks from the store into the cache.
+        Load = "load",
+        /// Removes the blocks from the cache.
+        Free = "free",
+        /// Protects the cached blocks from eviction.
+        Pin = "pin",
+        /// Ends that protection.
+        Unpin = "unpin",
+    }
 }
 
 impl fmt::Display for JobKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Load => "load",
-            Self::Free => "free",
-            Self::Pin => "pin",
-            Self::Unpin => "unpin",
-        })
+        f.pad(self.name())
     }
 }
 

@@ -33,6 +33,7 @@
 //! | [`usage`], [`price`] | counters of reads and of requests to stores, and their price |
 //! | [`reachability`] | the nodes that a process cannot reach |
 //! | [`metrics!`], [`label_enum!`], [`named_enum!`] | declare Prometheus metrics, and enums with names |
+//! | [`debug_fields!`] | debug output without secrets and bulky data |
 //! | [`clock`] | times in Unix milliseconds and nanoseconds |
 //! | [`error`] | [`ErrorKind`]: what the caller should do about a failure |
 //! | [`refusal`] | [`Refusal`]: why a change of the namespace is refused, one errno each |
@@ -46,6 +47,7 @@ pub mod checksum;
 pub mod clock;
 pub mod cluster;
 pub mod credentials;
+mod debug;
 pub mod error;
 pub mod hedge;
 pub mod id;

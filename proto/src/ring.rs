@@ -158,15 +158,7 @@ impl Ring {
     }
 }
 
-impl fmt::Debug for Ring {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ring")
-            .field("epoch", &self.epoch)
-            .field("nodes", &self.nodes.len())
-            .field("points", &self.order.len())
-            .finish()
-    }
-}
+crate::debug_fields!(Ring as it { epoch, nodes: it.nodes.len(), points: it.order.len() });
 
 /// The owners of a block in order of preference: at most [`MAX_OWNERS`], all distinct.
 #[derive(Clone, Copy)]

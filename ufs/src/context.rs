@@ -1,6 +1,5 @@
 //! The metrics, environment and limits that a process passes when it opens a store.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -42,11 +41,7 @@ pub struct WriteBackLayer(pub(crate) Arc<WrapStore>);
 
 type WrapStore = dyn Fn(Arc<dyn Ufs>) -> Arc<dyn Ufs> + Send + Sync;
 
-impl fmt::Debug for WriteBackLayer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WriteBackLayer")
-    }
-}
+millpond_proto::debug_fields!(WriteBackLayer {});
 
 /// A limit on the calls that a process has in flight at all its stores together. Clones share the
 /// limit.

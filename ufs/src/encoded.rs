@@ -30,7 +30,6 @@ mod upload;
 mod writing;
 
 use std::borrow::Cow;
-use std::fmt;
 use std::sync::{Arc, Once};
 
 use millpond_proto::{ErrorKind, Refusal};
@@ -185,11 +184,4 @@ impl EncodedUfs {
     }
 }
 
-impl fmt::Debug for EncodedUfs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EncodedUfs")
-            .field("inner", &self.inner)
-            .field("uri_prefix", &self.uri_prefix)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(EncodedUfs { inner, uri_prefix });

@@ -1,7 +1,6 @@
 //! The environment variables from which credentials may come, as a value.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// Environment variables and the home directory, read once at the start of the process. Debug
@@ -85,14 +84,7 @@ impl Environment {
     }
 }
 
-impl fmt::Debug for Environment {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Environment")
-            .field("variables", &self.variables.keys())
-            .field("home", &self.home)
-            .finish()
-    }
-}
+millpond_proto::debug_fields!(Environment as it { variables: it.variables.keys(), home });
 
 /// Parses the lines `NAME=value` of a `.env` file into variables, with names in upper case.
 /// `export`, `set` or `$env:` may stand before a name, as shells have it. `#` begins a comment.

@@ -46,9 +46,9 @@ mod upload;
 mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -240,13 +240,7 @@ impl ErasureStore {
     }
 }
 
-impl fmt::Debug for ErasureStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ErasureStore")
-            .field("settings", &self.settings)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(ErasureStore { settings });
 
 fn since_1970() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()

@@ -1,7 +1,6 @@
 //! The file with the keys of an encrypted mount: a cleartext keyset of Tink in JSON
 //! (<https://developers.google.com/tink/design/keysets>), with keys for AES-GCM-HKDF streaming.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
@@ -255,13 +254,7 @@ impl Keyset {
     }
 }
 
-impl fmt::Debug for ContentKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ContentKey")
-            .field("id", &self.id)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(ContentKey { id });
 
 /// Reads a text file, unless all users of the host can read or change it.
 fn read_private(path: &Path) -> io::Result<String> {

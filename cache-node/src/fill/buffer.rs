@@ -91,14 +91,7 @@ impl Drop for BlockBuffer {
     }
 }
 
-impl std::fmt::Debug for BlockBuffer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BlockBuffer")
-            .field("len", &self.len)
-            .field("published", &self.published())
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(BlockBuffer as it { len, published: it.published() });
 
 /// A published range of the buffer, as the owner of a [`Bytes`].
 struct BlockPart {

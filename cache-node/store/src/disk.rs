@@ -38,7 +38,6 @@ mod scrub;
 mod shared_file;
 mod upkeep;
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -407,12 +406,8 @@ impl DiskTier {
     }
 }
 
-impl fmt::Debug for DiskTier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DiskTier")
-            .field("dir", &self.dir())
-            .field("used", &self.used())
-            .field("capacity", &self.capacity())
-            .finish()
-    }
-}
+millpond_proto::debug_fields!(DiskTier as it {
+    dir: it.dir(),
+    used: it.used(),
+    capacity: it.capacity(),
+});

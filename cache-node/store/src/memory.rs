@@ -1,7 +1,6 @@
 //! The memory tier: whole blocks in memory.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -395,14 +394,7 @@ impl MemoryTierInner {
     }
 }
 
-impl fmt::Debug for MemoryTier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemoryTier")
-            .field("used", &self.used())
-            .field("capacity", &self.capacity())
-            .finish()
-    }
-}
+millpond_proto::debug_fields!(MemoryTier as it { used: it.used(), capacity: it.capacity() });
 
 /// Returns the memory that a block takes in bytes, with overhead.
 fn weight(block: &Block) -> u64 {

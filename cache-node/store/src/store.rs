@@ -5,7 +5,6 @@ mod expiry;
 mod write_buffer;
 
 use std::collections::HashSet;
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -338,11 +337,4 @@ impl BlockStoreInner {
     }
 }
 
-impl fmt::Debug for BlockStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BlockStore")
-            .field("memory", &self.inner.memory)
-            .field("disks", &self.inner.disks)
-            .finish()
-    }
-}
+millpond_proto::debug_fields!(BlockStore as it { memory: it.inner.memory, disks: it.inner.disks });

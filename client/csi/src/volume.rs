@@ -9,7 +9,6 @@ mod secrets;
 mod source;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::PathBuf;
 
 use tonic::Status;
@@ -201,13 +200,7 @@ impl VolumeRules {
     }
 }
 
-impl fmt::Debug for SourceAccess {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SourceAccess")
-            .field("source", &self.source)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(SourceAccess { source });
 
 /// The attribute in which the kubelet names the pod.
 const POD_NAME: &str = "csi.storage.k8s.io/pod.name";

@@ -52,11 +52,7 @@ pub(crate) struct HubApi {
     checked: CheckedFiles,
 }
 
-impl std::fmt::Debug for HubApi {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("HubApi")
-    }
-}
+millpond_proto::debug_fields!(HubApi {});
 
 impl HubApi {
     /// Answers `request`, whose path begins with [`PREFIX`].

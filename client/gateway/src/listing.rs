@@ -14,7 +14,6 @@ mod level;
 mod tests;
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -188,13 +187,7 @@ async fn remove_expired(waiting: Weak<Mutex<VecDeque<WaitingWalk>>>) {
     drop(expired);
 }
 
-impl fmt::Debug for KeyListings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KeyListings")
-            .field("waiting", &self.waiting.lock().len())
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(KeyListings as it { waiting: it.waiting.lock().len() });
 
 impl ListQuery {
     /// Returns the query for the entries of `directory`, or with `recursive` for all keys below it.

@@ -12,7 +12,6 @@
 mod changing;
 mod reading;
 
-use std::fmt;
 use std::sync::Arc;
 
 use millpond_proto::path::join;
@@ -145,14 +144,7 @@ impl Place {
     }
 }
 
-impl fmt::Debug for FileRef {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FileRef")
-            .field("path", &self.path)
-            .field("inode", &self.inode)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(FileRef { path, inode });
 
 fn stale(path: &str) -> ClientError {
     ClientError::Stale {

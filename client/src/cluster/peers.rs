@@ -1,7 +1,6 @@
 //! The cache nodes: connections to them, and how fast and how reliably each one answers.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -289,13 +288,7 @@ impl Peers {
     }
 }
 
-impl fmt::Debug for Peers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Peers")
-            .field("client", &self.client)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(Peers { client });
 
 /// The latest response times of one node.
 #[derive(Debug, Default)]

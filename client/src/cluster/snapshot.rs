@@ -1,7 +1,6 @@
 //! One view of the cluster, with the hash ring and the opened stores that belong to it.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -264,14 +263,7 @@ fn nodes_only_mount(mount: &Mount) -> Option<MountId> {
     is_behind.then_some(mount.id)
 }
 
-impl fmt::Debug for LazyStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LazyStore")
-            .field("uri", &self.uri)
-            .field("opened", &self.opened.initialized())
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(LazyStore as it { uri, opened: it.opened.initialized() });
 
 #[cfg(test)]
 mod tests {

@@ -33,7 +33,6 @@ mod scan;
 mod space;
 mod writer;
 
-use std::fmt;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -236,15 +235,11 @@ impl Inner {
     }
 }
 
-impl fmt::Debug for LocalDisk {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LocalDisk")
-            .field("dir", &self.inner.layout.dir().path())
-            .field("used", &self.inner.used.load(Ordering::Relaxed))
-            .field("capacity", &self.inner.capacity)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(LocalDisk as it {
+    dir: it.inner.layout.dir().path(),
+    used: it.inner.used.load(Ordering::Relaxed),
+    capacity: it.inner.capacity,
+});
 
 /// Returns how many cached files may be kept open.
 fn most_open() -> usize {

@@ -8,7 +8,6 @@
 mod extent;
 mod tier;
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -272,22 +271,9 @@ impl Drop for TierReservation {
     }
 }
 
-impl fmt::Debug for TierReservation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TierReservation")
-            .field("left", &self.left)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(TierReservation { left });
 
-impl fmt::Debug for LocalMemory {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LocalMemory")
-            .field("capacity", &self.capacity())
-            .field("live", &self.live_bytes())
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(LocalMemory as it { capacity: it.capacity(), live: it.live_bytes() });
 
 #[cfg(test)]
 mod tests;

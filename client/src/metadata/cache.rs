@@ -6,7 +6,6 @@ mod directory;
 mod listings;
 mod pending;
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -453,14 +452,7 @@ fn is_cacheable(asked: &LookupContext) -> bool {
     asked.trust.mode != MetadataMode::Strict
 }
 
-impl fmt::Debug for MetadataCache {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MetadataCache")
-            .field("default", &self.default)
-            .field("bytes", &self.bytes())
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(MetadataCache as it { default, bytes: it.bytes() });
 
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,6 @@ mod shared_listing;
 mod store_listing;
 
 use std::collections::HashSet;
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -104,13 +103,7 @@ impl ListingPage {
     }
 }
 
-impl fmt::Debug for ListingPage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ListingPage")
-            .field("entries", &self.entries.len())
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(ListingPage as it { entries: it.entries.len() });
 
 /// Pages of a directory that are listed ahead.
 const PAGES_AHEAD: usize = 10;

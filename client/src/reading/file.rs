@@ -2,7 +2,6 @@
 
 mod own_buffers;
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -450,12 +449,8 @@ impl Drop for FileHandle {
     }
 }
 
-impl fmt::Debug for FileHandle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FileHandle")
-            .field("path", &self.file.path)
-            .field("file", &self.file.id)
-            .field("size", &self.file.size)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(FileHandle as it {
+    path: it.file.path,
+    file: it.file.id,
+    size: it.file.size,
+});

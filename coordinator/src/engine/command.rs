@@ -361,31 +361,27 @@ pub struct AccessKeyRecord {
     pub read_only: bool,
 }
 
-/// The role that a token gives to a process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum TokenRole {
-    /// A cache node.
-    Node,
-    /// A client.
-    Client,
-    /// An operator, who may change the cluster.
-    Operator,
-    /// A viewer, who sees everything except credentials, and changes nothing.
-    Viewer,
-    /// A program that sends requests to gateways. Coordinators grant it nothing.
-    S3,
+millpond_proto::named_enum! {
+    /// The role that a token gives to a process.
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum TokenRole {
+        /// A cache node.
+        Node = "node",
+        /// A client.
+        Client = "client",
+        /// An operator, who may change the cluster.
+        Operator = "operator",
+        /// A viewer, who sees everything except credentials, and changes nothing.
+        Viewer = "viewer",
+        /// A program that sends requests to gateways. Coordinators grant it nothing.
+        S3 = "s3",
+    }
 }
 
 impl fmt::Display for TokenRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Node => "node",
-            Self::Client => "client",
-            Self::Operator => "operator",
-            Self::Viewer => "viewer",
-            Self::S3 => "s3",
-        })
+        f.write_str(self.name())
     }
 }
 
@@ -393,16 +389,10 @@ impl std::str::FromStr for TokenRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        [
-            Self::Node,
-            Self::Client,
-            Self::Operator,
-            Self::Viewer,
-            Self::S3,
-        ]
-        .into_iter()
-        .find(|role| role.to_string() == text)
-        .ok_or_else(|| format!("{text:?} is not node, client, operator, viewer or s3"))
+        Self::ALL
+            .into_iter()
+            .find(|role| role.name() == text)
+            .ok_or_else(|| format!("{text:?} is not node, client, operator, viewer or s3"))
     }
 }
 
@@ -464,15 +454,7 @@ pub struct NewMount {
     pub options: BTreeMap<String, String>,
 }
 
-impl fmt::Debug for NewMount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NewMount")
-            .field("path", &self.path)
-            .field("ufs", &self.ufs)
-            .field("options", &RedactedOptions(&self.options))
-            .finish()
-    }
-}
+millpond_proto::debug_fields!(NewMount as it { path, ufs, options: RedactedOptions(&it.options) });
 
 /// A change of a mount's options. Its `Debug` output hides secret options.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -487,15 +469,7 @@ pub struct MountChange {
     pub unset: BTreeSet<String>,
 }
 
-impl fmt::Debug for MountChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MountChange")
-            .field("path", &self.path)
-            .field("set", &RedactedOptions(&self.set))
-            .field("unset", &self.unset)
-            .finish()
-    }
-}
+millpond_proto::debug_fields!(MountChange as it { path, set: RedactedOptions(&it.set), unset });
 
 /// The options of a mount for `Debug` output, with `***` in place of secrets.
 struct RedactedOptions<'a>(&'a BTreeMap<String, String>);

@@ -259,11 +259,7 @@ impl GroupSearch for CoordinatorPeers {
     }
 }
 
-impl std::fmt::Debug for CoordinatorPeers {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CoordinatorPeers").finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(CoordinatorPeers {});
 
 /// Awaits `call`, which was sent to the coordinator at `addr`, and returns its answer if that arrives within `limit`.
 ///

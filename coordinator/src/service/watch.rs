@@ -144,10 +144,4 @@ impl Drop for ViewStream {
     }
 }
 
-impl std::fmt::Debug for ViewStream {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ViewStream")
-            .field("last", &self.last.as_ref().map(|view| view.version))
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(ViewStream as it { last: it.last.as_ref().map(|view| view.version) });

@@ -20,7 +20,6 @@ mod response;
 mod tcp;
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -364,13 +363,7 @@ impl BlockClient {
     }
 }
 
-impl fmt::Debug for BlockClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BlockClient")
-            .field("peers", &self.shared.peers.lock().len())
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(BlockClient as it { peers: it.shared.peers.lock().len() });
 
 impl ClientState {
     /// Sends `request` over the network, and waits for the head of the response. `local_wait` was spent in vain on

@@ -1,7 +1,6 @@
 //! The cluster's certificate authority. A coordinator creates it once, and it signs the keys of all processes that
 //! join.
 
-use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -208,11 +207,7 @@ impl ClusterCa {
     }
 }
 
-impl fmt::Debug for ClusterCa {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterCa").finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(ClusterCa {});
 
 /// Returns the content of the certificate of an authority that is created now.
 fn authority_params(name: &str) -> CertificateParams {

@@ -18,7 +18,6 @@ mod handshake;
 mod records;
 mod socket;
 
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -193,13 +192,7 @@ impl TcpIdentity {
     }
 }
 
-impl fmt::Debug for TcpIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TcpIdentity")
-            .field("encryption", &self.encryption)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(TcpIdentity { encryption });
 
 /// Returns the TLS settings of a node that demands encryption, or does not.
 fn server_settings(

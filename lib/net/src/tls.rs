@@ -188,13 +188,7 @@ impl TlsIdentity {
     }
 }
 
-impl fmt::Debug for TlsIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TlsIdentity")
-            .field("role", &self.role().ok())
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(TlsIdentity as it { role: it.role().ok() });
 
 /// A new key, and the request to certify it. The authority chooses the names in the certificate.
 pub struct KeyRequest {
@@ -230,11 +224,7 @@ impl KeyRequest {
     }
 }
 
-impl fmt::Debug for KeyRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KeyRequest").finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(KeyRequest {});
 
 /// Returns the TLS settings for accepting QUIC connections. Callers must show a certificate of the same cluster.
 ///

@@ -2,8 +2,6 @@
 //!
 //! A name always has the same ciphertext, so that a path can be looked up without a listing.
 
-use std::fmt;
-
 use aes_siv::KeyInit as _;
 use aes_siv::siv::Aes256Siv;
 use base64::Engine as _;
@@ -40,8 +38,4 @@ impl NameCipher {
     }
 }
 
-impl fmt::Debug for NameCipher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("NameCipher")
-    }
-}
+millpond_proto::debug_fields!(NameCipher {});

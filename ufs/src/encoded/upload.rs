@@ -4,9 +4,9 @@
 //! parts of its own. A call that fails or is dropped takes bytes with it, so the upload is then
 //! refused as `InUse`, and the writer sends the file again.
 
+use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::{fmt, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -217,10 +217,4 @@ pub(super) fn spool_error(uri: &str, error: &io::Error) -> UfsError {
         .with_hint("check that the directory in TMPDIR, or /tmp, is writable and has room")
 }
 
-impl fmt::Debug for EncodedUpload {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EncodedUpload")
-            .field("uri", &self.uri)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(EncodedUpload { uri });

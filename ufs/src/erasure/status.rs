@@ -50,29 +50,30 @@ pub struct DiskStatus {
     pub free: u64,
 }
 
-/// The state of a disk. All but `Ok` count as a failed disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DiskState {
-    /// It has every change.
-    Ok,
-    /// It has missed changes.
-    Behind,
-    /// It is new, and lacks objects.
-    Rebuilding,
-    /// Its label or one of its directories is gone.
-    Damaged,
-    /// This process cannot write to it.
-    ReadOnly,
-    /// A call has not returned in time.
-    Hanging,
-    /// It answers with errors.
-    Failed,
-    /// The directory does not exist.
-    Missing,
-    /// The directory is empty, as a mount point without its disk is.
-    Empty,
-    /// The directory has other contents.
-    Foreign,
+millpond_proto::named_enum! {
+    /// The state of a disk. All but `Ok` count as a failed disk.
+    pub enum DiskState {
+        /// It has every change.
+        Ok = "ok",
+        /// It has missed changes.
+        Behind = "behind",
+        /// It is new, and lacks objects.
+        Rebuilding = "rebuilding",
+        /// Its label or one of its directories is gone.
+        Damaged = "damaged",
+        /// This process cannot write to it.
+        ReadOnly = "read-only",
+        /// A call has not returned in time.
+        Hanging = "hanging",
+        /// It answers with errors.
+        Failed = "failed",
+        /// The directory does not exist.
+        Missing = "missing",
+        /// The directory is empty, as a mount point without its disk is.
+        Empty = "empty",
+        /// The directory has other contents.
+        Foreign = "foreign",
+    }
 }
 
 impl DiskState {
@@ -84,18 +85,7 @@ impl DiskState {
 
 impl fmt::Display for DiskState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Ok => "ok",
-            Self::Behind => "behind",
-            Self::Rebuilding => "rebuilding",
-            Self::Damaged => "damaged",
-            Self::ReadOnly => "read-only",
-            Self::Hanging => "hanging",
-            Self::Failed => "failed",
-            Self::Missing => "missing",
-            Self::Empty => "empty",
-            Self::Foreign => "foreign",
-        })
+        f.write_str(self.name())
     }
 }
 

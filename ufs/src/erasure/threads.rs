@@ -2,10 +2,10 @@
 //! that hangs blocks neither the others nor the runtime and its shutdown.
 
 use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{fmt, io};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -120,10 +120,4 @@ impl Drop for Ticket {
     }
 }
 
-impl fmt::Debug for DiskThreads {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DiskThreads")
-            .field("overdue", &self.overdue)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(DiskThreads { overdue });

@@ -419,13 +419,7 @@ fn status_of(code: &str) -> u16 {
     }
 }
 
-impl fmt::Debug for SignedClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SignedClient")
-            .field("url", &self.url)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(SignedClient { url });
 
 /// Percent-encodes a key for a URL and for the header that names a copy's source.
 pub(super) fn encode_key(key: &str) -> String {

@@ -2,7 +2,6 @@
 
 mod volume;
 
-use std::fmt;
 use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
@@ -645,18 +644,6 @@ fn unexpected_answer(op: UfsOp, uri: String) -> UfsError {
     UfsError::new(ErrorKind::Internal, op, uri, cause)
 }
 
-impl fmt::Debug for RemoteUfs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RemoteUfs")
-            .field("opened", &self.opened)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(RemoteUfs { opened });
 
-impl fmt::Debug for RemoteUpload {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RemoteUpload")
-            .field("uri", &self.uri)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(RemoteUpload { uri });

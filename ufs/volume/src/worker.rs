@@ -19,24 +19,15 @@ const FAILING_LEASES: u32 = 2;
 /// Longest time that a process which ends gives to the election, to garbage, and to compaction.
 const LAST_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Task {
-    Collection,
-    Compaction,
-    Backup,
+millpond_proto::named_enum! {
+    pub(crate) enum Task {
+        Collection = "garbage collection",
+        Compaction = "compaction",
+        Backup = "backup",
+    }
 }
 
 impl Task {
-    pub(crate) const ALL: [Self; 3] = [Self::Collection, Self::Compaction, Self::Backup];
-
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Collection => "garbage collection",
-            Self::Compaction => "compaction",
-            Self::Backup => "backup",
-        }
-    }
-
     pub(crate) const fn rounds_per_lease(self) -> u32 {
         match self {
             Self::Collection | Self::Compaction => 3,

@@ -94,16 +94,7 @@ pub(crate) struct DirCursor {
     inherited: Option<DirPosition>,
 }
 
-impl std::fmt::Debug for DirCursor {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DirCursor")
-            .field("path", &self.path)
-            .field("base", &self.base)
-            .field("window", &self.window.len())
-            .field("at_end", &self.at_end)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(DirCursor as it { path, base, window: it.window.len(), at_end });
 
 impl DirCursor {
     /// Makes a cursor before the first entry of `path`. Lists nothing yet.

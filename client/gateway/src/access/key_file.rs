@@ -1,7 +1,6 @@
 //! Access keys from a file or the environment.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -174,14 +173,7 @@ impl AccessKeys {
     }
 }
 
-impl fmt::Debug for AccessKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AccessKeys")
-            .field("count", &self.keys.load().keys.len())
-            .field("file", &self.file)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(AccessKeys as it { count: it.keys.load().keys.len(), file });
 
 /// Reads the keys in the file `path`. Blocks.
 fn read(path: &Path) -> Result<KeyTable, KeysError> {

@@ -1,6 +1,5 @@
 //! The body of a response: a range of a file, read piece by piece while it is sent.
 
-use std::fmt;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -274,10 +273,4 @@ impl From<ObjectBody> for StreamingBlob {
     }
 }
 
-impl fmt::Debug for ObjectBody {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ObjectBody")
-            .field("left", &self.left)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(ObjectBody { left });

@@ -5,7 +5,6 @@
 //! write, in the order in which the ranges came.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -74,14 +73,7 @@ struct DeferredWrite {
     range: Range<u64>,
 }
 
-impl fmt::Debug for DeferredWrite {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DeferredWrite")
-            .field("file", &self.file.id)
-            .field("range", &self.range)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(DeferredWrite as it { file: it.file.id, range });
 
 impl WriteQueue {
     /// Returns an empty queue.

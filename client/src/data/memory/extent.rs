@@ -1,6 +1,5 @@
 //! A contiguous part of a piece in memory.
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -101,14 +100,7 @@ impl Drop for Extent {
     }
 }
 
-impl fmt::Debug for Extent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Extent")
-            .field("range", &self.range())
-            .field("origin", &self.origin)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(Extent as it { range: it.range(), origin });
 
 /// Extents that together cover one range of a piece; nearly always a single one.
 #[derive(Debug, Clone)]

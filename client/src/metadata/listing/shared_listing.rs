@@ -1,7 +1,6 @@
 //! A listing in flight that all concurrent readers of the directory share.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::{Arc, Weak};
 
 use millpond_names::{ListingId, NamesPage};
@@ -287,8 +286,4 @@ impl ListingReader {
     }
 }
 
-impl fmt::Debug for Listings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Listings").finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(Listings {});

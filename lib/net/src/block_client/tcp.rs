@@ -1,6 +1,5 @@
 //! A pool of TCP connections to one peer. Each connection carries one request at a time.
 
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -130,11 +129,7 @@ impl Drop for TcpLease {
     }
 }
 
-impl fmt::Debug for TcpLease {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TcpLease").finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(TcpLease {});
 
 impl PeerState {
     /// Returns an idle or new connection for one request, by `deadline`. With [`Encryption::Off`] it is in the clear if

@@ -9,7 +9,6 @@
 
 mod connection;
 
-use std::fmt;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -110,13 +109,7 @@ impl LocalSocket {
     }
 }
 
-impl fmt::Debug for LocalSocket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LocalSocket")
-            .field("name", &self.guard.name)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(LocalSocket as it { name: it.guard.name });
 
 impl SocketGuard {
     /// Returns the socket's name and a new secret to `caller`, if it is a client on this host that may read every

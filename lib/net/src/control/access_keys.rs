@@ -1,7 +1,6 @@
 //! The access keys of a cluster, with which programs sign their requests to gateways.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -82,11 +81,4 @@ impl From<pb::ListAccessKeysResponse> for AccessKeyList {
     }
 }
 
-impl fmt::Debug for ClusterAccessKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterAccessKey")
-            .field("paths", &self.paths)
-            .field("read_only", &self.read_only)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(ClusterAccessKey { paths, read_only });

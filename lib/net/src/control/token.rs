@@ -1,6 +1,5 @@
 //! Join tokens: credentials for processes that have no certificate yet.
 
-use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -91,13 +90,7 @@ impl FromStr for JoinToken {
     }
 }
 
-impl fmt::Debug for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinToken")
-            .field("id", &self.id)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(JoinToken { id });
 
 #[cfg(test)]
 mod tests {

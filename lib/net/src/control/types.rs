@@ -1,7 +1,6 @@
 //! Arguments and results of calls to the coordinators.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use millpond_proto::wire::{BadMessage, pb};
@@ -113,14 +112,7 @@ impl From<pb::Trial> for StoreTrial {
     }
 }
 
-impl fmt::Debug for StoreTrial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StoreTrial")
-            .field("id", &self.id)
-            .field("ufs", &self.ufs)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(StoreTrial { id, ufs });
 
 /// The checks that are made before a mount is added or changed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,6 @@
 //! - It waits for room to send only while its buffer is full. Otherwise the kernel would wake a thread for each batch of
 //!   packets that has left.
 
-use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
@@ -234,11 +233,7 @@ impl UdpPoller for RoomPoller {
     }
 }
 
-impl fmt::Debug for RoomPoller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RoomPoller").finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(RoomPoller {});
 
 #[cfg(test)]
 mod tests {

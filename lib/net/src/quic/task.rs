@@ -4,7 +4,6 @@
 //! with several threads, each batch of packets then wakes threads and moves between their CPUs. Here they take turns in
 //! one task, so a batch is received, decrypted and copied while it is in one CPU's cache.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::net::UdpSocket;
@@ -147,8 +146,4 @@ impl Runtime for EndpointTask {
     }
 }
 
-impl fmt::Debug for EndpointTask {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EndpointTask").finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(EndpointTask {});

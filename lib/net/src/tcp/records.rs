@@ -110,14 +110,8 @@ impl RecordKey {
     }
 }
 
-/// Leaves the key out.
-impl fmt::Debug for RecordKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RecordKey")
-            .field("sequence", &self.sequence)
-            .finish_non_exhaustive()
-    }
-}
+// Leaves the key out.
+millpond_proto::debug_fields!(RecordKey { sequence });
 
 /// A buffer that is borrowed from the thread's spare ones. Empty while none is.
 #[derive(Default)]

@@ -59,11 +59,7 @@ struct Host {
     proof: Option<String>,
 }
 
-impl std::fmt::Debug for Host {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Host")
-    }
-}
+millpond_proto::debug_fields!(Host {});
 
 impl FileRead for Host {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>, Error> {

@@ -3,7 +3,6 @@
 //! So an outdated row costs a second attempt, and never a wrong result.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Range;
 use std::time::Instant;
 
@@ -80,8 +79,4 @@ impl RowCache {
     }
 }
 
-impl fmt::Debug for RowCache {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RowCache").finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(RowCache {});
