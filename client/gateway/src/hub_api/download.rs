@@ -70,17 +70,19 @@ impl CheckedFiles {
         let (id, size, version) = (file.file_id(), file.attr().size, version_of(file.attr())?);
         let etag = format!("\"{}\"", version.hash);
         let headers = &request.headers;
-        let checked = self.0.lock().get(&id).copied();
-        // Clients resume a broken download, and would complete a damaged file. A whole answer makes
-        // them begin again.
-        let was_wrong = matches!(checked, Some(Checked::Wrong | Checked::Healed));
         let range = header_text(headers, header::RANGE)
-            .filter(|range| !(was_wrong && range.ends_with('-')))
             .filter(|_| header_text(headers, header::IF_RANGE).is_none_or(|known| known == etag))
             .and_then(|range| Range::parse(range).ok());
         let selection = selected(range, size)?;
-        let is_whole = selection == (0..size);
-        if checked == Some(Checked::Wrong) && !is_whole {
+        let (is_whole, checked) = (selection == (0..size), self.0.lock().get(&id).copied());
+        // Clients resume a broken download, and would complete the damaged file that way. A whole
+        // answer instead would make some of them begin again without end.
+        let may_be_damaged = match checked {
+            Some(Checked::Wrong) => true,
+            Some(Checked::Healed) => matches!(range, Some(Range::Int { last: None, .. })),
+            Some(Checked::Intact) | None => false,
+        };
+        if may_be_damaged && !is_whole {
             return Err(hub_error(StatusCode::BAD_GATEWAY, "", &damaged(path)));
         }
         let mut response = HttpResponse::default();

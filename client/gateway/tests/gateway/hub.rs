@@ -289,8 +289,7 @@ async fn a_file_with_a_wrong_hash_is_neither_completed_nor_kept() {
     let url = "org/m/resolve/main/weights";
     assert!(tier.get(url, "").await.body.len() < tier.weights.len());
     let (resumed, part) = ([("range", "bytes=4000000-")], [("range", "bytes=0-9")]);
-    let again = tier.send("GET", url, &resumed, "").await;
-    assert!(again.status == 200 && again.body.len() < tier.weights.len());
+    assert_eq!(tier.send("GET", url, &resumed, "").await.status, 502);
     assert_eq!(tier.send("GET", url, &part, "").await.status, 502);
 
     tier.hub.state().damages = false;
@@ -298,7 +297,6 @@ async fn a_file_with_a_wrong_hash_is_neither_completed_nor_kept() {
     assert!(tier.get(url, "").await.body == tier.weights);
     assert!(tier.send("GET", url, &part, "").await.body == tier.weights[..10]);
     // The first client still has the wrong beginning.
-    let again = tier.send("GET", url, &resumed, "").await;
-    assert!(again.status == 200 && again.body == tier.weights);
+    assert_eq!(tier.send("GET", url, &resumed, "").await.status, 502);
     tier.cluster.end().await;
 }
