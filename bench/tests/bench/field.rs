@@ -119,6 +119,9 @@ fn an_interrupted_comparison_leaves_no_mount_and_no_file() {
     let Some((product, _)) = others.find(|(_, programs)| programs.iter().copied().all(has)) else {
         return millpond_s3_fixture::skip("no other product is installed");
     };
+    if !has("fio") {
+        return millpond_s3_fixture::skip("there is no fio");
+    }
     let _page_cache = lock_page_cache();
     let dir = tempfile::tempdir().unwrap();
     let mounts = || {
