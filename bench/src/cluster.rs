@@ -415,8 +415,10 @@ impl Cluster {
             .args(["--coordinator", self.coordinator_addr()]);
         let output = run_to_end(command, COMMAND)?;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{}: {stderr}", output.status);
-        Ok(String::from_utf8(output.stdout)?)
+        let (status, stdout) = (output.status, String::from_utf8(output.stdout)?);
+        // A job prints the reasons of its failures there.
+        ensure!(status.success(), "{status}: {stderr}{stdout}");
+        Ok(stdout)
     }
 
     /// Returns the output of `millpond status` as JSON.
