@@ -45,7 +45,8 @@ pub struct StoreConfig {
     pub disks: Vec<DiskConfig>,
     /// Bytes of blocks that may wait to be written to disk. This memory is not part of the memory tier.
     pub write_buffer: u64,
-    /// Longest time that an insert waits for room in the write buffer. After that the block is not written to disk.
+    /// Longest time that an insert waits for room in the write buffer. After that the block is not
+    /// written to disk. Loads wait longer.
     pub write_wait: Duration,
     /// Speed and schedule of the scrub in each directory.
     pub scrub: ScrubConfig,

@@ -14,6 +14,11 @@ use tracing::warn;
 use crate::admission::{Admission, DiskOutcome, RefusalReason};
 use crate::block::{Block, has_expired};
 use crate::disks::Disks;
+use crate::policy::Demand;
+
+/// Longest wait of a loaded block for room. Its job has no use for it unless it is kept, and a busy
+/// disk may pause for seconds.
+const LOAD_WAIT: Duration = Duration::from_secs(10);
 
 // tokio counts the permits of one request in 32 bits. In units of 1 KiB they suffice for any buffer below 4 TiB.
 /// Bytes per permit of the buffer's semaphore.
@@ -92,7 +97,11 @@ impl WriteBuffer {
         // A block larger than the whole buffer takes all permits, so it is written alone.
         let permits = u32::try_from(permits.min(self.permits)).unwrap_or(u32::MAX);
         let acquire = Arc::clone(&self.room).acquire_many_owned(permits);
-        let permit = match timeout(self.max_wait, acquire).await {
+        let patience = match block.demand == Demand::Load {
+            true => self.max_wait.max(LOAD_WAIT),
+            false => self.max_wait,
+        };
+        let permit = match timeout(patience, acquire).await {
             Ok(Ok(permit)) => permit,
             Ok(Err(_)) => return refused(RefusalReason::Closed),
             Err(_) => return refused(RefusalReason::Busy),

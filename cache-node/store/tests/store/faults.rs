@@ -9,7 +9,7 @@ use futures::future::join_all;
 use millpond_proto::wire::frame::Tier;
 use millpond_store::disk::FileOp;
 use millpond_store::{
-    Admission, BlockStore, BreakerState, DiskAccess, DiskConfig, RefusalReason, StoreConfig,
+    Admission, BlockStore, BreakerState, Demand, DiskAccess, DiskConfig, RefusalReason, StoreConfig,
 };
 use rustix::io::Errno;
 use tokio::time::timeout;
@@ -472,4 +472,33 @@ async fn a_shutdown_ends_although_a_read_hangs() {
     abandon_a_read(&store, &disk).await;
     timeout(PATIENCE, store.shutdown()).await.unwrap();
     assert!(disk.hanging() > 0);
+}
+
+#[tokio::test]
+async fn a_load_outlasts_a_pause_of_the_disk_and_a_read_does_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, _heals) = FaultyDisk::new();
+    let config = StoreConfig {
+        disks: vec![DiskConfig {
+            write_limit: PATIENCE,
+            faults: disk.faults(),
+            ..DiskConfig::new(dir.path().join("blocks"), ROOM, None)
+        }],
+        write_buffer: LEN as u64,
+        write_wait: Duration::from_millis(10),
+        ..StoreConfig::new(0, None, None)
+    };
+    let store = BlockStore::open(config).await.unwrap();
+    disk.hang(|op| op == FileOp::Rename);
+    let (first, loaded) = (id(1, 0), id(1, 1));
+    let _fills_the_buffer = store.insert(first, block(&first, LEN)).await;
+    let load = store.insert(loaded, block(&loaded, LEN).with_demand(Demand::Load));
+    let read = async {
+        let busy = Admission::Refused(RefusalReason::Busy);
+        assert_eq!(insert(&store, 2).await, busy);
+        assert_eq!(insert(&store, 3).await, busy);
+        disk.heal();
+    };
+    let (inserted, ()) = futures::join!(load, read);
+    assert_eq!(inserted.on_disk().await, Some(Admission::Accepted));
 }
