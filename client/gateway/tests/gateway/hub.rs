@@ -99,6 +99,11 @@ async fn many_downloads_of_two_revisions_cost_the_hub_one() {
         .get(&format!("org/m/resolve/{:040x}/weights", 0), "")
         .await;
     assert!(older.body == tier.weights);
+    let resumed = [("range", "bytes=4000000-")];
+    let rest = tier
+        .send("GET", "org/m/resolve/main/weights", &resumed, "")
+        .await;
+    assert!(rest.status == 206 && rest.body == tier.weights[4_000_000..]);
     assert_eq!(tier.hub.state().sent, tier.weights.len());
     tier.cluster.end().await;
 }
