@@ -15,7 +15,6 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use arc_swap::ArcSwapOption;
 use futures::future::BoxFuture;
 use millpond_net::address::{UnservedAddress, check_advertised, listen_tcp};
 use millpond_process::{AdminServer, ProcessError, Readiness, shared_registry};
@@ -268,7 +267,6 @@ async fn open_context(
     Ok(CoordinatorContext {
         consensus,
         peers,
-        authority: ArcSwapOption::empty(),
         liveness: Mutex::new(NodeLiveness::new(config.death_timeout)),
         leases: Mutex::default(),
         first_capacity: OnceLock::new(),

@@ -127,13 +127,14 @@ impl ControlService {
         }
     }
 
-    /// Returns the certificate authority. It is missing until this coordinator has read the replicated state.
-    fn authority(&self) -> Result<Arc<Authority>, CallFailure> {
-        let authority = self.context.authority.load_full();
-        authority.ok_or_else(|| {
+    /// Returns the certificate authority of the replicated state.
+    // Not a kept copy: for a moment after a restore, that would sign certificates that nobody trusts.
+    fn authority(&self) -> Result<Authority, CallFailure> {
+        let (cert, key) = self.context.recorded_authority().ok_or_else(|| {
             let message = "this coordinator is not in its group yet, /readyz says why; try again";
             CallFailure::new(ErrorKind::Unavailable, message)
-        })
+        })?;
+        Ok(Authority::from_recorded(&cert, &key.0)?)
     }
 
     /// Returns the current cluster view.

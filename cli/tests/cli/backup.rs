@@ -66,7 +66,8 @@ fn running_nodes_return_to_a_restored_group_with_their_blocks() {
         (&before["cluster"], &before["mounts"])
     );
     assert!(after["epoch"].as_u64() > before["epoch"].as_u64());
-    assert_ne!(after["nodes"][0]["used"], 0);
+    // The first node may have handed all blocks over to the second.
+    assert!((0..2).any(|at| after["nodes"][at]["used"] != 0));
     lake.run(&["load", "/data/set", "--wait", "--token-file", &token]);
     lake.wait_for_cached("/data/set", "pinned_bytes", 4000);
 }

@@ -1,7 +1,6 @@
 //! Brings a coordinator into its group, and records the identity and the certificate authority of a new cluster.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_process::Readiness;
@@ -49,18 +48,17 @@ pub(super) async fn enter_cluster(
     consensus.record_entered().await?;
     let (cluster, authority) =
         wait_for_identity(context, config.block_size, dir, readiness).await?;
-    use_authority(context, authority)?;
+    use_authority(context, &authority)?;
     Ok(cluster)
 }
 
-/// Signs certificates with `authority` from now on, and shows nodes and clients a certificate that it signed.
+/// Shows nodes and clients a certificate that `authority` signed from now on.
 pub(super) fn use_authority(
     context: &CoordinatorContext,
-    authority: Authority,
+    authority: &Authority,
 ) -> Result<(), AuthorityError> {
     let own = authority.issue_identity()?;
     context.peers.serve_cluster(&own)?;
-    context.authority.store(Some(Arc::new(authority)));
     Ok(())
 }
 

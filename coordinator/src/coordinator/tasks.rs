@@ -73,26 +73,17 @@ pub(super) fn start_cluster_tasks(
     tasks.spawn(write_back::maintain_logs(Arc::clone(context)));
 }
 
-/// Follows the certificate authority in the replicated state, which an operator may replace: signs certificates with
-/// the new one from then on, and shows nodes and clients a certificate that it signed.
+/// Follows the certificate authority in the replicated state, which an operator may replace: shows nodes and clients
+/// a certificate that the new one signed.
 async fn follow_authority(context: Arc<CoordinatorContext>) {
     let mut published = context.consensus.published();
     loop {
-        let recorded = {
-            let state = published.borrow_and_update();
-            state.ca_pem.clone().zip(state.ca_key.clone())
-        };
-        let current = context.authority.load_full();
-        let is_new = |cert: &str| {
-            current
-                .as_ref()
-                .is_none_or(|known| known.cert_pem() != cert)
-        };
-        if let Some((cert, key)) = recorded
-            && is_new(&cert)
+        published.mark_unchanged();
+        if let Some((cert, key)) = context.recorded_authority()
+            && context.peers.served_authority().as_ref() != Some(&cert)
         {
             let taken = Authority::from_recorded(&cert, &key.0);
-            match taken.and_then(|authority| use_authority(&context, authority)) {
+            match taken.and_then(|authority| use_authority(&context, &authority)) {
                 Ok(()) => tracing::warn!(
                     "the cluster's certificate authority was replaced: earlier certificates are invalid"
                 ),

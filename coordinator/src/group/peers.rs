@@ -111,6 +111,11 @@ impl CoordinatorPeers {
         Ok(())
     }
 
+    /// Returns the certificate of the authority that signed the one that nodes and clients are shown.
+    pub fn served_authority(&self) -> Option<Arc<str>> {
+        self.cluster.load().as_ref()?.authority.clone()
+    }
+
     /// Returns the TLS settings for a caller that asked for the server `name`. `None` before the cluster has its
     /// certificate authority.
     pub(super) fn server_tls_for(&self, name: Option<&str>) -> Option<Arc<ServerTls>> {

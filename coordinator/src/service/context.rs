@@ -4,17 +4,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use millpond_proto::{ErrorKind, MemberState};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::LatestViewChange;
 use super::write_back::LogQueue;
-use crate::authority::Authority;
 use crate::engine::members::state_name;
 use crate::engine::{
-    AppliedCommand, ClusterCommand, ClusterOp, CommandAnswer, CommandOrigin, CommandRefused, Effect,
+    AppliedCommand, ClusterCommand, ClusterOp, CommandAnswer, CommandOrigin, CommandRefused,
+    Effect, SecretText,
 };
 use crate::group::CoordinatorPeers;
 use crate::job_board::JobBoard;
@@ -33,8 +32,6 @@ pub struct CoordinatorContext {
     pub consensus: Consensus,
     /// Connections to the other coordinators.
     pub peers: Arc<CoordinatorPeers>,
-    /// Signs certificates. `None` until the replicated state has the authority.
-    pub authority: ArcSwapOption<Authority>,
     /// The last heartbeat of each node.
     pub liveness: Mutex<NodeLiveness>,
     /// The leases of clients with file locks.
@@ -77,6 +74,13 @@ pub struct CoordinatorContext {
 }
 
 impl CoordinatorContext {
+    /// Returns the certificate and the key of the authority; `None` until the replicated state has them.
+    pub fn recorded_authority(&self) -> Option<(Arc<str>, Arc<SecretText>)> {
+        let published = self.consensus.published();
+        let state = published.borrow();
+        state.ca_pem.clone().zip(state.ca_key.clone())
+    }
+
     /// Commits a command, logs and counts its effects, and returns the answer.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ use millpond_proto::wire::status::grpc_status;
 use tonic::Status;
 
 use super::ProposalError;
+use crate::authority::AuthorityError;
 use crate::engine::CommandRefused;
 use crate::raft::{CommitError, GroupError, PeerError};
 
@@ -70,6 +71,7 @@ from_errors!(
     CommandRefused,
     MountTableError,
     BadMessage,
+    AuthorityError,
     NetError,
     GroupError,
     PeerError,
