@@ -42,7 +42,7 @@ async fn without_keys_a_gateway_serves_all_programs_of_this_host() {
     cluster.store.put("lake", "k", "content");
     let open = GatewayOptions {
         keys: None,
-        ..options_of_gateway(&cluster.dir)
+        ..options_of_gateway(cluster.servers.dir())
     };
     let gateway = GatewayServer::start(cluster.fs.clone(), open.clone())
         .await
@@ -78,7 +78,7 @@ async fn requests_in_progress_end_before_the_gateway() {
     cluster.store.put_generated("lake", "k", SIZE as u64, 1);
     let open = GatewayOptions {
         keys: None,
-        ..options_of_gateway(&cluster.dir)
+        ..options_of_gateway(cluster.servers.dir())
     };
     let gateway = GatewayServer::start(cluster.fs.clone(), open)
         .await
@@ -107,13 +107,13 @@ async fn a_gateway_with_a_certificate_speaks_https() {
     cluster.store.put("lake", "k", "content");
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let files = CertificateFiles {
-        certificate: cluster.dir.path().join("gateway.pem"),
-        key: cluster.dir.path().join("gateway.key"),
+        certificate: cluster.servers.dir().join("gateway.pem"),
+        key: cluster.servers.dir().join("gateway.key"),
     };
     let options = GatewayOptions {
         keys: None,
         certificate: Some(files.clone()),
-        ..options_of_gateway(&cluster.dir)
+        ..options_of_gateway(cluster.servers.dir())
     };
     let missing = options.check().unwrap_err().to_string();
     assert!(missing.contains("gateway.pem"), "{missing}");

@@ -1,24 +1,16 @@
-//! A coordinator, a cache node and a gateway, as tasks of the test.
+//! A gateway as a task of the test, in front of a cluster of one node.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
+use std::path::Path;
 
-use millpond_cache_node::{NodeConfig, node};
 use millpond_client::{ClientConfig, FileSystem};
-use millpond_coordinator::{Coordinator, CoordinatorConfig, FirstStart};
 use millpond_gateway::{AccessKeys, Buckets, GatewayOptions, GatewayServer};
-use millpond_net::block_client::Transport;
 use millpond_net::control::ControlClient;
-use millpond_net::tcp::Encryption;
-use millpond_process::{Size, init_crypto, shared_registry};
-use millpond_proto::{BlockSize, MountPath};
+use millpond_process::{init_crypto, shared_registry};
+use millpond_proto::MountPath;
 use millpond_s3_fixture::{HttpReply, S3Client, S3Fixture};
-use tempfile::TempDir;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use millpond_test_cluster::{Binaries, CoordinatorPlace};
 
 /// A free port of the loopback device.
 pub(super) const ANY_PORT: SocketAddr =
@@ -32,10 +24,7 @@ pub(super) struct Cluster {
     pub(super) store: S3Fixture,
     pub(super) gateway: GatewayServer,
     pub(super) fs: FileSystem,
-    coordinator: Coordinator,
-    node: JoinHandle<anyhow::Result<()>>,
-    stop: CancellationToken,
-    pub(super) dir: TempDir,
+    pub(super) servers: millpond_test_cluster::Cluster,
 }
 
 impl Cluster {
@@ -51,15 +40,8 @@ impl Cluster {
         init_crypto();
         let store = S3Fixture::start().await;
         store.create_bucket(LAKE);
-        let dir = tempfile::tempdir().unwrap();
-        let coordinator = Coordinator::start(coordinator_config(&dir)).await.unwrap();
-        let coordinators = vec![coordinator.addr().to_string()];
-        let (stop, (ready, joined)) = (CancellationToken::new(), oneshot::channel());
-        let running = node::run(node_config(&dir, &coordinators), stop.clone(), |started| {
-            let _ = ready.send(started);
-        });
-        let node = TaskTracker::new().spawn(running);
-        joined.await.unwrap();
+        let servers = start_servers();
+        let coordinators = servers.coordinators.addrs();
 
         let control = ControlClient::new(coordinators.clone()).unwrap();
         let mut options = store.options();
@@ -74,23 +56,20 @@ impl Cluster {
         }
         let config = ClientConfig {
             coordinators,
-            state_dir: dir.path().join("client"),
+            state_dir: servers.dir().join("client"),
             ..ClientConfig::default()
         };
         let fs = FileSystem::connect(config, &shared_registry())
             .await
             .unwrap();
-        let gateway = GatewayServer::start(fs.clone(), options_of_gateway(&dir))
+        let gateway = GatewayServer::start(fs.clone(), options_of_gateway(servers.dir()))
             .await
             .unwrap();
         Self {
             store,
             gateway,
             fs,
-            coordinator,
-            node,
-            stop,
-            dir,
+            servers,
         }
     }
 
@@ -111,72 +90,40 @@ impl Cluster {
         self.client().request("HEAD", path, "", &[], b"").await
     }
 
-    /// Ends all tasks.
-    pub(super) async fn end(self) {
+    /// Ends all tasks and processes.
+    pub(super) async fn end(mut self) {
         self.gateway.shutdown().await;
         self.fs.shutdown().await;
-        self.stop.cancel();
-        self.node.await.unwrap().unwrap();
-        self.coordinator.shutdown().await;
+        self.servers.shutdown().unwrap();
         self.store.shutdown().await;
     }
 }
 
 /// Returns the settings of a gateway for all mounts, with the key `READER`.
-pub(super) fn options_of_gateway(dir: &TempDir) -> GatewayOptions {
+pub(super) fn options_of_gateway(dir: &Path) -> GatewayOptions {
     GatewayOptions {
         listen: ANY_PORT,
         buckets: Buckets::default(),
         keys: Some(AccessKeys::parse("OTHER:other\nREADER:secret").unwrap()),
         certificate: None,
         insecure_plaintext: false,
-        staging_dir: dir.path().join("staging"),
+        staging_dir: dir.join("staging"),
     }
 }
 
-fn coordinator_config(dir: &TempDir) -> CoordinatorConfig {
-    CoordinatorConfig {
-        data_dir: dir.path().join("coordinator"),
-        listen: ANY_PORT,
-        admin: None,
-        block_size: Some(BlockSize::new(1 << 20).unwrap()),
-        open_join: false,
-        advertise: None,
-        first_start: FirstStart::Alone,
-        secret_file: None,
-        old_secret_file: None,
-        heartbeat_interval: Duration::from_millis(500),
-        death_timeout: Duration::from_secs(30),
-        certificate_ttl: Duration::from_secs(7 * 24 * 3600),
-        lock_lease: Duration::from_secs(10),
-    }
-}
-
-fn node_config(dir: &TempDir, coordinators: &[String]) -> NodeConfig {
-    NodeConfig {
-        coordinators: coordinators.to_vec(),
-        token_file: None,
-        data_dir: dir.path().join("node"),
-        shard_dir: dir.path().join("shards"),
-        shard_size: None,
-        disks: Vec::new(),
-        disk_capacity: Some(Size(0)),
-        listen: ANY_PORT,
-        advertise: None,
-        admin: None,
-        memory: Size::mib(64),
-        encrypt_disks: false,
-        scrub_rate: Size(0),
-        max_connections: 4096,
-        zone: String::new(),
-        cross_zone_fills: true,
-        weight: None,
-        drain_on_exit: false,
-        drain_rate: Size::gib(1),
-        drain_timeout: None,
-        local_users: None,
-        transport: Transport::Auto,
-        quic_endpoints: 0,
-        encryption: Encryption::On,
-    }
+/// Starts a coordinator for blocks of 1 MiB, and a node without a disk.
+fn start_servers() -> millpond_test_cluster::Cluster {
+    let (binaries, dir) = (Binaries::build().unwrap(), tempfile::tempdir().unwrap());
+    let places = CoordinatorPlace::on_loopback(1, dir.path());
+    let flags = ["--block-size=1MiB", "--death-timeout=30s"];
+    let mut servers =
+        millpond_test_cluster::Cluster::start(&binaries, dir, places, &flags).unwrap();
+    let (node, join) = (binaries.command("cache-node"), servers.coordinators.addrs());
+    let flags = [
+        "--listen=127.0.0.1:0",
+        "--memory=64MiB",
+        "--disk-capacity=0",
+    ];
+    servers.add_node("node", node, &join[0], &flags).unwrap();
+    servers
 }

@@ -52,7 +52,7 @@ impl Server {
         let options = GatewayOptions {
             buckets: Buckets::default().with_parent(MountPath::root()),
             keys: Some(AccessKeys::parse(KEYS).unwrap()),
-            ..options_of_gateway(&dir)
+            ..options_of_gateway(dir.path())
         };
         let gateway = GatewayServer::start(fs.clone(), options).await.unwrap();
         let server = Self { gateway, fs, dir };
