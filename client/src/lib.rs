@@ -90,9 +90,9 @@ pub use reading::saved_version::SavedVersion;
 pub use records::{Record, RecordId, RecordKind, SharedRecords, Transaction, saved_time};
 pub use sources::SourceBytes;
 pub use survey::{
-    FindPurpose, MAX_ALTERNATIVES, NamePattern, PathPattern, WalkStep, WalkedEntries, WalkedFiles,
-    decode_list, encode_list, expand_braces, is_pattern, locate_blocks, nodes_to_ask,
-    positions_by_owner,
+    FindPurpose, FoundPath, MAX_ALTERNATIVES, Match, NamePattern, PathPattern, SearchedTree,
+    WalkStep, WalkedEntries, WalkedFiles, decode_list, encode_list, expand_braces, is_pattern,
+    is_too_long, locate_blocks, nodes_to_ask, positions_by_owner, search,
 };
 
 // Earlier names, for programs that use them.

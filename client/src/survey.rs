@@ -3,7 +3,8 @@
 //! | module | holds |
 //! |---|---|
 //! | `find` | finds all files below some paths, in many directories at a time |
-//! | `links`, `pattern` | resolves links for it; the patterns of all commands and of Python |
+//! | `links` | resolves links for it |
+//! | `pattern`, `search` | the patterns of all commands and of Python; the search for their matches |
 //! | `walk` | its results; the walk in order, for commands that print a tree |
 //! | `refresh` | makes a load list the store |
 //! | `cached` | asks the nodes which of their blocks are cached |
@@ -17,6 +18,7 @@ mod locate;
 mod path_list;
 mod pattern;
 mod refresh;
+mod search;
 mod walk;
 
 pub(crate) use cached::measure;
@@ -28,5 +30,6 @@ pub(crate) use path_list::share;
 pub use path_list::{decode_list, encode_list};
 pub use pattern::{MAX_ALTERNATIVES, NamePattern, PathPattern, expand_braces, is_pattern};
 pub(crate) use refresh::Refresher;
+pub use search::{FoundPath, Match, SearchedTree, is_too_long, search};
 pub(crate) use walk::walk_in_order;
 pub use walk::{WalkStep, WalkedEntries, WalkedFiles};

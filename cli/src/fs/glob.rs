@@ -1,21 +1,20 @@
 //! Applies the client's patterns to the files of this host, the namespace and stores.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::str::FromStr;
 
 use anyhow::bail;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, TryStreamExt};
 use millpond_client::{
-    FileSystem, MAX_ALTERNATIVES, NamePattern, PathPattern, expand_braces, is_pattern,
+    DirEntry, FileSystem, FoundPath, MAX_ALTERNATIVES, Match, NamePattern, SearchedTree,
+    expand_braces, is_pattern, is_too_long, search,
 };
 use millpond_process::UsageError;
 use millpond_proto::path::join;
 
 use super::tree_path::FileTree;
 use crate::connect::{ClusterArgs, StoreUriArgs};
-
-/// Number of directories that are listed at once.
-const PARALLEL_LISTINGS: usize = 16;
 
 /// Runs `work` on the store or namespace that contains `texts`, with the paths that they stand for.
 pub(super) async fn with_matches<T>(
@@ -41,41 +40,40 @@ pub(super) async fn expand_all(fs: &FileSystem, paths: &[String]) -> anyhow::Res
 /// Returns the paths in `tree` for which `path` stands: in the order of its braces, and then sorted.
 ///
 /// Names may contain the characters of patterns, and must stay reachable. So `path` stands for
-/// itself if it exists, and braces are expanded only if that finds something and the text does not.
+/// itself if it exists, or if it has no wildcard and none of its alternatives exists.
 ///
 /// # Errors
 /// If a path with wildcards matches nothing.
 pub(super) async fn expand(tree: &FileTree, path: &str) -> anyhow::Result<Vec<String>> {
-    if !is_pattern(path) && !path.contains('{') {
+    if (!is_pattern(path) && !path.contains('{')) || exists(tree, path).await? {
         return Ok(vec![path.to_owned()]);
     }
-    let found = find_matches(tree, &[path.to_owned()]).await?;
-    if !found[0].is_empty() {
-        return Ok(found.into_iter().flatten().collect());
-    }
-    let mut texts = alternatives(path)?;
-    texts.retain(|text| text != path);
-    let matches = find_matches(tree, &texts).await?;
-    let is_found = |(text, found): (&String, &BTreeSet<_>)| {
-        !found.is_empty() && is_pattern(text) == is_pattern(path)
-    };
-    if !texts.iter().zip(&matches).any(is_found) {
-        if is_pattern(path) {
-            bail!("nothing matches {path}");
+    let (mut results, mut found, mut has_match) =
+        (search(tree.clone(), path), BTreeSet::new(), false);
+    while let Some(result) = results.try_next().await? {
+        has_match = has_match
+            || match &result {
+                Match::Name(_, name) => !is_pattern(path) && exists(tree, name).await?,
+                _ => true,
+            };
+        match result {
+            // A missing name stays in the list, so that the command reports it.
+            Match::Name(number, name) => found.extend([(number, name)]),
+            Match::Path(number, at) => found.extend([(number, at.0)]),
+            Match::Entries(dir, page, matches) => {
+                let matches = matches.into_iter();
+                found.extend(matches.map(|(number, at)| (number, join(&dir, &page[at].name))));
+            }
         }
-        return Ok(vec![path.to_owned()]);
     }
-    // A missing name stays in the list, so that the command reports it.
-    let paths = texts.into_iter().zip(matches);
-    let paths = paths.flat_map(|(text, found)| {
-        if is_pattern(&text) {
-            found
-        } else {
-            [text].into()
+    match has_match {
+        false if is_pattern(path) => bail!("nothing matches {path}"),
+        false => Ok(vec![path.to_owned()]),
+        true => {
+            let (paths, mut seen) = (found.into_iter().map(|(_, path)| path), HashSet::new());
+            Ok(paths.filter(|path| seen.insert(path.clone())).collect())
         }
-    });
-    let mut seen = HashSet::new();
-    Ok(paths.filter(|path| seen.insert(path.clone())).collect())
+    }
 }
 
 /// Returns the texts for which the braces in `pattern` stand.
@@ -87,96 +85,23 @@ fn alternatives(pattern: &str) -> Result<Vec<String>, UsageError> {
     })
 }
 
-/// The rest of a pattern, with the index of the text that it comes from.
-type Search = (usize, PathPattern);
-
-/// Returns for each of `texts` itself if it exists, and else the paths that its wildcards match.
-async fn find_matches(tree: &FileTree, texts: &[String]) -> anyhow::Result<Vec<BTreeSet<String>>> {
-    let look_ups = stream::iter(texts).map(|text| exists(tree, text));
-    let existing: Vec<_> = look_ups.buffered(PARALLEL_LISTINGS).try_collect().await?;
-    let mut found = vec![BTreeSet::new(); texts.len()];
-    // By directory, so that the texts share its listing.
-    let mut ahead = HashMap::<String, Vec<Search>>::new();
-    for (index, text) in texts.iter().enumerate() {
-        if existing[index] {
-            found[index].insert(text.clone());
-        } else if is_pattern(text) {
-            let top = if text.starts_with('/') { "/" } else { "" };
-            let pattern = PathPattern::new(text.strip_prefix("./").unwrap_or(text));
-            ahead.entry(top.into()).or_default().push((index, pattern));
-        }
-    }
-    // Several `**` reach a directory in many ways.
-    let mut seen = HashSet::new();
-    while !ahead.is_empty() {
-        let mut searches = stream::iter(std::mem::take(&mut ahead))
-            .map(|(dir, patterns)| search(tree, dir, patterns))
-            .buffer_unordered(PARALLEL_LISTINGS);
-        while let Some(entries) = searches.try_next().await? {
-            for (index, path, rest) in entries {
-                match rest {
-                    Some(rest) if seen.insert((index, path.clone(), rest.position())) => {
-                        ahead.entry(path).or_default().push((index, rest));
-                    }
-                    Some(_) => {}
-                    None => drop(found[index].insert(path)),
-                }
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// Reports whether `path` exists. A list in braces may be too long to ask for it.
+/// Reports whether `path` exists.
 async fn exists(tree: &FileTree, path: &str) -> anyhow::Result<bool> {
     Ok(!is_too_long(path) && tree.find_attr(path).await?.is_some())
 }
 
-/// Reports whether `path` exceeds the limits of Linux and the namespace.
-fn is_too_long(path: &str) -> bool {
-    path.len() > 4096 || path.split('/').any(|name| name.len() > 255)
-}
+impl SearchedTree for FileTree {
+    type Page = Vec<DirEntry>;
+    type Error = anyhow::Error;
 
-/// Returns the entries of `dir` that `patterns` lead to, each with the pattern that applies below it.
-async fn search(
-    tree: &FileTree,
-    dir: String,
-    mut patterns: Vec<Search>,
-) -> anyhow::Result<Vec<(usize, String, Option<PathPattern>)>> {
-    let mut found = Vec::new();
-    for (index, pattern) in &patterns {
-        // A name without wildcards needs no listing, and may be `..` or a link.
-        let Some(name) = pattern.literal() else {
-            continue;
-        };
-        let (path, rest) = (join(&dir, name), pattern.rest());
-        if (rest.is_some() && !is_too_long(&path)) || exists(tree, &path).await? {
-            found.push((*index, path, rest));
-        }
+    fn look_up(&self, path: String) -> BoxFuture<'static, anyhow::Result<Option<FoundPath>>> {
+        let tree = self.clone();
+        Box::pin(async move { Ok(tree.find_attr(&path).await?.map(|attr| (path, attr))) })
     }
-    patterns.retain(|(_, pattern)| pattern.literal().is_none() || pattern.is_deep());
-    // `dir` may end in names that were added without a look-up. It may not exist, or be a file.
-    let is_top = matches!(&*dir, "" | "/");
-    if patterns.is_empty() || !(is_top || tree.find_attr(&dir).await?.is_some_and(|it| it.is_dir()))
-    {
-        return Ok(found);
+
+    fn pages(&self, dir: &str) -> BoxStream<'static, anyhow::Result<Self::Page>> {
+        self.list(dir)
     }
-    let mut pages = tree.list(&dir);
-    while let Some(page) = pages.try_next().await? {
-        for (index, pattern) in &patterns {
-            let (has_wildcard, rest) = (pattern.literal().is_none(), pattern.rest());
-            for entry in &page {
-                let (name, is_dir) = (&*entry.name, entry.attr.is_dir());
-                if is_dir && pattern.enters(name) {
-                    found.push((*index, join(&dir, name), Some(pattern.clone())));
-                }
-                if has_wildcard && (is_dir || rest.is_none()) && pattern.matches_first(name) {
-                    found.push((*index, join(&dir, name), rest.clone()));
-                }
-            }
-        }
-    }
-    Ok(found)
 }
 
 /// A pattern that selects among the files of a tree, hidden ones too.

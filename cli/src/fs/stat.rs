@@ -1,13 +1,18 @@
 //! The `millpond fs stat` command.
 
 use crate::output::printable;
-use millpond_client::{Attr, FileKind};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_client::{Attr, FileKind, FileSystem};
 use millpond_proto::ErrorKind;
 use serde::Serialize;
 
 use super::entry::FileRow;
+use super::glob;
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::{self, PrintArgs, human};
+
+/// Number of paths that are looked up at once.
+const PARALLEL_LOOK_UPS: usize = 16;
 
 /// Show the attributes of a file or directory
 ///
@@ -17,7 +22,7 @@ use crate::output::{self, PrintArgs, human};
   millpond fs stat /data/a.bin
   millpond fs stat /a.bin --uri file:///srv/data -o json")]
 pub(crate) struct StatArgs {
-    /// File or directory
+    /// File or directory, or a quoted pattern, which gives an array in JSON
     path: String,
     #[command(flatten)]
     target: StoreUriArgs,
@@ -39,27 +44,35 @@ struct StatReport {
 /// Runs `millpond fs stat`.
 pub(super) async fn run(args: StatArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let texts = std::slice::from_ref(&args.path);
-    let (session, mut paths) = args.target.open_paths(cluster, texts).await?;
-    let path = paths.pop().unwrap_or_default();
-    let attr = session.fs().stat(&path).await;
-    let target = match &attr {
-        Ok(attr) if attr.kind == FileKind::Symlink => Some(session.fs().read_link(&path).await),
-        _ => None,
-    };
-    session.close().await;
-    let target = match target {
-        // A link may point to a place that this client may not see. Its own attributes can still be shown.
-        Some(Err(error)) if error.kind() == ErrorKind::Denied => None,
-        target => target.transpose()?,
-    };
-    let report = StatReport::new(path, &attr?, target);
-    if args.output.is_json() {
-        return output::json(&report);
+    let (session, named) = args.target.open_paths(cluster, texts).await?;
+    let reports = session.run(async |fs| {
+        let paths = stream::iter(glob::expand_all(fs, &named).await?);
+        let reports = paths.map(|path| StatReport::of(fs, path));
+        reports.buffered(PARALLEL_LOOK_UPS).try_collect().await
+    });
+    let reports: Vec<StatReport> = reports.await?;
+    match (&*reports, args.output.is_json()) {
+        ([report], true) if named.contains(&report.row.path) => output::json(report),
+        (_, true) => output::json(&reports),
+        (_, false) => reports.iter().try_for_each(StatReport::print),
     }
-    report.print()
 }
 
 impl StatReport {
+    /// Looks `path` up.
+    async fn of(fs: &FileSystem, path: String) -> anyhow::Result<Self> {
+        let attr = fs.stat(&path).await?;
+        let target = match attr.kind {
+            FileKind::Symlink => match fs.read_link(&path).await {
+                // A link may point to a place that this client may not see. Its own attributes can still be shown.
+                Err(error) if error.kind() == ErrorKind::Denied => None,
+                target => Some(target?),
+            },
+            _ => None,
+        };
+        Ok(Self::new(path, &attr, target))
+    }
+
     /// Converts the attributes of `path`.
     fn new(path: String, attr: &Attr, link_target: Option<String>) -> Self {
         Self {

@@ -150,6 +150,7 @@ fn patterns_select_as_in_a_shell() {
     );
     for (pattern, reason) in [
         ("a/*.zip", "*.zip does not exist"),
+        ("a/{08.tar,*.zip}", "*.zip} does not exist"),
         ("a/{10..11}.tar", "11.tar does not exist"),
         ("{0..9999}{0..9999}", "too many"),
     ] {
@@ -158,6 +159,27 @@ fn patterns_select_as_in_a_shell() {
             job["progress"]["failures"].to_string().contains(reason),
             "{job}"
         );
+    }
+}
+
+#[test]
+fn loads_and_commands_find_the_same_files() {
+    let lake = Lake::start(1, 1, &[]);
+    let deep = "d/".repeat(30) + "f";
+    for key in ["{x,y}/f", "x/f", "x/g", "y/f", &deep] {
+        lake.store.put("lake", key, "1");
+    }
+    for (pattern, files) in [
+        ("{x,y}/*", 1),
+        ("{y,x}/*", 3),
+        ("*/f", 3),
+        ("{x,y}/g*", 1),
+        (&("**/d/".repeat(12) + "f"), 1),
+    ] {
+        let path = format!("/data/{pattern}");
+        assert_eq!(load(&lake, &[&path]), files, "{pattern}");
+        let found = lake.json(&["fs", "stat", &path]);
+        assert_eq!(found.as_array().unwrap().len() as u64, files, "{pattern}");
     }
 }
 

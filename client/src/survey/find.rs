@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream, SelectAll};
 use futures::{FutureExt as _, StreamExt as _};
 use millpond_proto::change::is_below;
 
 use super::links::{LinkResolver, is_dead_end};
-use super::pattern::{MAX_ALTERNATIVES, PathPattern, expand_braces, is_pattern, tidy};
+use super::pattern::{is_pattern, tidy};
 use super::refresh::{Refresher, is_covered};
+use super::search::{FoundPath, Match, SearchedTree, search};
 use super::walk::{WalkStep, WalkedFiles, list};
 use crate::attr::{Attr, FileKind};
 use crate::changing::ChangeService;
@@ -42,32 +44,27 @@ pub(crate) enum FindMode {
     AsRead(Option<Refresher>),
 }
 
-/// The rest of a pattern, which selects among the entries of a directory.
-#[derive(Clone)]
-struct Selection {
-    /// The path as it was named.
-    named: Arc<str>,
-    pattern: PathPattern,
-}
-
 /// The reason for a look-up.
+#[derive(Clone, Copy)]
 enum Origin {
     Named,
+    /// A link or a pattern leads there.
     Link,
-    /// The path may be a directory in which a pattern goes on.
-    Pattern(Selection),
 }
 
 /// A request that waits for its turn.
 enum Task {
     LookUp(String, Origin),
-    List(String, Option<Selection>),
+    List(String),
+    /// The search for a named path that does not exist, with the error that says so.
+    Search(String, ClientError),
 }
 
 /// The answer to a request.
 enum Answer {
-    LookedUp(String, Origin, Result<Box<(String, Attr)>, ClientError>),
-    Listed(WalkStep, Option<Selection>),
+    LookedUp(String, Origin, Result<Box<FoundPath>, ClientError>),
+    Listed(WalkStep),
+    Matched(Match<WalkedFiles>),
 }
 
 /// The state of a search.
@@ -81,8 +78,6 @@ struct Finder {
     ready: Vec<WalkStep>,
     /// Real paths that were named, matched or linked to. Each is visited once, which also ends loops.
     claimed: BTreeSet<String>,
-    /// Patterns that have matched nothing so far.
-    unmatched: BTreeSet<Arc<str>>,
 }
 
 /// Returns the files for which `roots` stand.
@@ -106,7 +101,6 @@ pub(crate) fn find(
         running: SelectAll::new(),
         ready: Vec::new(),
         claimed: BTreeSet::new(),
-        unmatched: BTreeSet::new(),
     };
     stream::unfold(finder, |mut finder| async {
         Some((finder.next().await?, finder))
@@ -123,22 +117,21 @@ impl Finder {
             }
             self.start_more();
             if self.running.is_empty() && !self.take_roots().await {
-                let path = self.unmatched.pop_first()?.to_string();
-                return Some(WalkStep::Failed(
-                    path.clone(),
-                    ClientError::NotFound { path },
-                ));
+                return None;
             }
             match self.running.next().await {
                 Some(Answer::LookedUp(_, origin, Ok(found))) => self.enter(*found, origin),
                 Some(Answer::LookedUp(path, origin, Err(error))) => self.fail(path, origin, error),
-                Some(Answer::Listed(WalkStep::Files(page), selection)) => {
-                    self.take_page(page, selection.as_ref())
+                Some(Answer::Listed(WalkStep::Files(page))) => self.take_page(page, None),
+                Some(Answer::Listed(failed)) => return Some(failed),
+                Some(Answer::Matched(Match::Name(_, path))) => {
+                    self.waiting.push(Task::LookUp(path, Origin::Named))
                 }
-                Some(Answer::Listed(WalkStep::Failed(path, error), Some(selection))) => {
-                    self.fail(path, Origin::Pattern(selection), error)
+                Some(Answer::Matched(Match::Path(_, found))) => self.enter(*found, Origin::Link),
+                Some(Answer::Matched(Match::Entries(_, page, matches))) => {
+                    let positions = matches.into_iter().map(|(_, position)| position);
+                    self.take_page(page, Some(positions.collect()));
                 }
-                Some(Answer::Listed(failed, None)) => return Some(failed),
                 None => {}
             }
         }
@@ -173,9 +166,10 @@ impl Finder {
         {
             let (resolver, resolves) = (Arc::clone(&self.resolver), self.resolves);
             self.running.push(match task {
-                Task::List(dir, selection) => list(&resolver.files, dir.into())
-                    .map(move |step| Answer::Listed(step, selection.clone()))
+                Task::List(dir) => list(&resolver.files, dir.into())
+                    .map(Answer::Listed)
                     .boxed(),
+                Task::Search(pattern, missing) => matches_of(resolver, pattern, missing),
                 Task::LookUp(path, origin) => {
                     let answer = async move {
                         let found = match resolves {
@@ -197,10 +191,6 @@ impl Finder {
     /// Queues a directory for listing, or yields a file. Skips paths that were seen before.
     fn enter(&mut self, (path, attr): (String, Attr), origin: Origin) {
         match origin {
-            Origin::Pattern(selection) if attr.is_dir() => {
-                self.waiting.push(Task::List(path, Some(selection)))
-            }
-            Origin::Pattern(_) => {}
             Origin::Named if !attr.is_dir() && !attr.is_file() => {
                 self.ready.push(WalkStep::Failed(
                     path.clone(),
@@ -208,7 +198,7 @@ impl Finder {
                 ));
             }
             _ if self.resolves && !self.claim(&path, &attr) => {}
-            _ if attr.is_dir() => self.waiting.push(Task::List(path, None)),
+            _ if attr.is_dir() => self.waiting.push(Task::List(path)),
             _ => self
                 .ready
                 .push(WalkStep::Files(WalkedFiles::single(&path, attr))),
@@ -220,13 +210,6 @@ impl Finder {
         match (origin, is_dead_end(&error)) {
             (Origin::Named, true) if self.resolves => self.reinterpret(path, error),
             (Origin::Link, true) if self.resolver.refresher.is_none() => {}
-            (Origin::Pattern(_), true) => {}
-            // A retry must repeat the pattern, and not load all of the directory.
-            (Origin::Pattern(selection), false) => {
-                self.unmatched.remove(&selection.named);
-                self.ready
-                    .push(WalkStep::Failed(selection.named.to_string(), error));
-            }
             _ => self.ready.push(WalkStep::Failed(path, error)),
         }
     }
@@ -234,48 +217,26 @@ impl Finder {
     /// Takes a named path that does not exist as a pattern, or as a name with stray characters.
     fn reinterpret(&mut self, path: String, error: ClientError) {
         let tidied = tidy(&path);
-        if tidied != path && !tidied.is_empty() {
-            return self.waiting.push(Task::LookUp(tidied, Origin::Named));
-        }
-        let Some(alternatives) = expand_braces(&path, MAX_ALTERNATIVES) else {
-            let why = "its braces stand for too many paths; use a wildcard";
-            return self.ready.push(WalkStep::Failed(
-                path.clone(),
-                ClientError::BadPath { path, why },
-            ));
-        };
-        let named: Arc<str> = path.as_str().into();
-        for text in alternatives.into_iter().rev() {
-            if is_pattern(&text) {
-                let (dir, pattern) = PathPattern::split(&text);
-                self.unmatched.insert(Arc::clone(&named));
-                let selection = Selection {
-                    named: Arc::clone(&named),
-                    pattern,
-                };
-                self.waiting
-                    .push(Task::LookUp(dir.to_owned(), Origin::Pattern(selection)));
-            } else if text == path {
-                self.ready
-                    .push(WalkStep::Failed(path.clone(), error.clone()));
-            } else {
-                self.waiting.push(Task::LookUp(text, Origin::Named));
-            }
-        }
+        self.waiting
+            .push(match tidied != path && !tidied.is_empty() {
+                true => Task::LookUp(tidied, Origin::Named),
+                false => Task::Search(path, error),
+            });
     }
 
-    /// Queues the directories and links of `page`, and hands on its files that are wanted and new.
-    fn take_page(&mut self, mut page: WalkedFiles, selection: Option<&Selection>) {
+    /// Queues the directories and links of `page`, and hands on its files that are new. Of a page
+    /// of a search, only the entries at the positions `matches` count.
+    fn take_page(&mut self, mut page: WalkedFiles, matches: Option<BTreeSet<usize>>) {
         let mut skipped = Vec::with_capacity(page.entries().len());
-        for entry in page.entries() {
+        for (position, entry) in page.entries().iter().enumerate() {
             let path = page.path_of(entry);
-            let is_wanted = match selection {
-                Some(selection) => self.select(selection, &path, &entry.name, &entry.attr),
+            let is_wanted = match &matches {
+                Some(matches) => matches.contains(&position) && self.claim(&path, &entry.attr),
                 None => !self.claimed.contains(&path),
             };
             skipped.push(!is_wanted);
             match entry.attr.kind {
-                FileKind::Directory if is_wanted => self.waiting.push(Task::List(path, None)),
+                FileKind::Directory if is_wanted => self.waiting.push(Task::List(path)),
                 FileKind::Symlink if is_wanted && self.resolves => {
                     self.waiting.push(Task::LookUp(path, Origin::Link))
                 }
@@ -286,27 +247,6 @@ impl Finder {
         self.ready.push(WalkStep::Files(page));
     }
 
-    /// Reports whether an entry is a new match of the whole pattern. Queues the search below it.
-    fn select(&mut self, selection: &Selection, path: &str, name: &str, attr: &Attr) -> bool {
-        let Selection { named, pattern } = selection;
-        let (is_match, rest) = (pattern.matches_first(name), pattern.rest());
-        if is_match && rest.is_none() {
-            self.unmatched.remove(named);
-            return self.claim(path, attr);
-        }
-        // As in a shell, `**` enters no links.
-        if attr.is_dir() && pattern.enters(name) {
-            self.waiting
-                .push(Task::List(path.to_owned(), Some(selection.clone())));
-        }
-        if let Some(pattern) = rest.filter(|_| is_match && !attr.is_file()) {
-            let named = Arc::clone(named);
-            let origin = Origin::Pattern(Selection { named, pattern });
-            self.waiting.push(Task::LookUp(path.to_owned(), origin));
-        }
-        false
-    }
-
     /// Takes on the tree at the real `path`. Returns false if it lies in one that was taken on before.
     fn claim(&mut self, path: &str, attr: &Attr) -> bool {
         let is_new = !is_covered(path, &self.claimed);
@@ -314,5 +254,55 @@ impl Finder {
             self.claimed.insert(path.to_owned());
         }
         is_new
+    }
+}
+
+/// Returns the matches of `pattern`, and the error `missing` if it stands for nothing.
+fn matches_of(
+    resolver: Arc<LinkResolver>,
+    pattern: String,
+    missing: ClientError,
+) -> BoxStream<'static, Answer> {
+    let (mut missing, has_wildcard) = (Some(missing), is_pattern(&pattern));
+    let results = search(resolver, &pattern)
+        .map(Some)
+        .chain(stream::iter([None]));
+    let answers = results.filter_map(move |result| {
+        // Plain names in braces do not make up for wildcards that match nothing.
+        let result = result.or_else(|| missing.take().map(Err));
+        if !(has_wildcard && matches!(result, Some(Ok(Match::Name(..))))) {
+            missing = None;
+        }
+        ready(result.map(|result| match result {
+            Ok(found) => Answer::Matched(found),
+            // A retry must repeat the pattern, and not load all of a directory.
+            Err(error) => Answer::Listed(WalkStep::Failed(pattern.clone(), error)),
+        }))
+    });
+    answers.boxed()
+}
+
+impl SearchedTree for Arc<LinkResolver> {
+    type Page = WalkedFiles;
+    type Error = ClientError;
+
+    fn look_up(&self, path: String) -> BoxFuture<'static, Result<Option<FoundPath>, ClientError>> {
+        let resolver = Self::clone(self);
+        Box::pin(async move {
+            match resolver.resolve(&path).await {
+                Err(error) if is_dead_end(&error) => Ok(None),
+                found => found.map(Some),
+            }
+        })
+    }
+
+    fn pages(&self, dir: &str) -> BoxStream<'static, Result<WalkedFiles, ClientError>> {
+        let pages = list(&self.files, dir.into()).filter_map(|step| {
+            ready(match step {
+                WalkStep::Files(page) => Some(Ok(page)),
+                WalkStep::Failed(_, error) => (!is_dead_end(&error)).then_some(Err(error)),
+            })
+        });
+        pages.boxed()
     }
 }

@@ -63,40 +63,34 @@ impl PathPattern {
         }
     }
 
-    /// Splits the absolute `pattern` into the directory before its first wildcard and the rest.
-    pub(super) fn split(pattern: &str) -> (&str, Self) {
-        let dir = directory_before(pattern, is_pattern);
-        (dir, Self::new(&pattern[dir.len()..]))
-    }
-
     /// Returns the first name if it has no wildcard.
-    pub fn literal(&self) -> Option<&str> {
+    pub(super) fn literal(&self) -> Option<&str> {
         Some(&*self.parts[self.at].text).filter(|text| !is_pattern(text))
     }
 
     /// Reports whether the pattern begins with `**`.
-    pub fn is_deep(&self) -> bool {
+    pub(super) fn is_deep(&self) -> bool {
         self.parts[self.at].is_deep
     }
 
     /// Reports whether the whole pattern applies in the subdirectory `name`, too.
-    pub fn enters(&self, name: &str) -> bool {
+    pub(super) fn enters(&self, name: &str) -> bool {
         self.is_deep() && !name.starts_with('.')
     }
 
     /// Reports whether the pattern's first name matches `name`.
-    pub fn matches_first(&self, name: &str) -> bool {
+    pub(super) fn matches_first(&self, name: &str) -> bool {
         let part = &self.parts[self.at];
         (part.text.starts_with('.') || !name.starts_with('.')) && part.name.matches(name)
     }
 
     /// Returns the number of names that a search has matched to get here.
-    pub const fn position(&self) -> usize {
+    pub(super) const fn position(&self) -> usize {
         self.at
     }
 
     /// Returns the pattern without its first name; `None` if that is the only one.
-    pub fn rest(&self) -> Option<Self> {
+    pub(super) fn rest(&self) -> Option<Self> {
         (self.at + 1 < self.parts.len()).then(|| Self {
             parts: Arc::clone(&self.parts),
             at: self.at + 1,
@@ -120,13 +114,8 @@ pub fn is_pattern(text: &str) -> bool {
 
 /// Returns the longest beginning of `path` that can only mean itself.
 pub(super) fn literal_prefix(path: &str) -> &str {
-    directory_before(path, |name| {
-        is_pattern(name) || name.contains(['{', '\\']) || trim(name) != name
-    })
-}
-
-/// Returns `path` up to the first name that `is_special`; all of it if there is none.
-fn directory_before(path: &str, is_special: fn(&str) -> bool) -> &str {
+    let is_special =
+        |name: &str| is_pattern(name) || name.contains(['{', '\\']) || trim(name) != name;
     let plain = path.split('/').skip(1).take_while(|name| !is_special(name));
     match plain.map(|name| name.len() + 1).sum::<usize>() {
         0 => "/",

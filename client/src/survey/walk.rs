@@ -75,6 +75,12 @@ impl WalkedFiles {
     }
 }
 
+impl AsRef<[DirEntry]> for WalkedFiles {
+    fn as_ref(&self) -> &[DirEntry] {
+        self.entries()
+    }
+}
+
 /// Returns the pages of `dir`.
 pub(super) fn list(service: &Arc<ChangeService>, dir: Arc<str>) -> BoxStream<'static, WalkStep> {
     let pages = service.pages(&dir).map(move |page| match page {
