@@ -16,8 +16,8 @@ mod queue;
 mod source;
 mod types;
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ use tracing::{Instrument, debug, info_span, warn};
 
 use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::{BlockId, ErrorKind};
+use millpond_proto::{BlockId, ErrorKind, FileId};
 use millpond_store::BlockStore;
 
 use crate::metrics::NodeMetrics;
@@ -42,6 +42,9 @@ pub use self::types::FillJob;
 use self::budget::FillBudget;
 use self::progress::Fill;
 use self::queue::FillQueue;
+
+/// Most files that are remembered as verified. Forgotten ones are verified again.
+const MAX_VERIFIED: usize = 1 << 17;
 
 /// The limits of all fills of a node.
 #[derive(Debug, Clone, Copy)]
@@ -94,6 +97,8 @@ struct FillsInner {
     limits: FillLimits,
     budget: FillBudget,
     in_flight: Mutex<HashMap<BlockId, Arc<Fill>>>,
+    /// Files that a client has found intact after the last fill of one of their blocks.
+    verified: Mutex<HashSet<FileId>>,
     queue: FillQueue,
     metrics: Arc<NodeMetrics>,
     tasks: TaskTracker,
@@ -115,6 +120,7 @@ impl Fills {
                 limits,
                 budget: FillBudget::new(limits.bytes),
                 in_flight: Mutex::default(),
+                verified: Mutex::default(),
                 queue: FillQueue::default(),
                 metrics,
                 tasks: TaskTracker::new(),
@@ -151,6 +157,7 @@ impl Fills {
             self.inner.metrics.fills_in_flight.inc();
             fill
         };
+        self.set_verified(block.file, false);
         let reader = fill.reader().for_starter();
         let guard = FillGuard {
             inner: Arc::clone(&self.inner),
@@ -171,6 +178,24 @@ impl Fills {
         // A fill that still asks other nodes is not joined. It may be asking the very node that called here, and both
         // would wait for each other.
         fill.reads_ufs().then(|| fill.reader())
+    }
+
+    /// Records whether `file` is known to match its hash. The next fill of one of its blocks ends that.
+    pub(crate) fn set_verified(&self, file: FileId, is_intact: bool) {
+        let mut verified = self.inner.verified.lock();
+        if !is_intact {
+            verified.remove(&file);
+            return;
+        }
+        if verified.len() >= MAX_VERIFIED {
+            verified.clear();
+        }
+        verified.insert(file);
+    }
+
+    /// Reports whether `file` is known to match its hash.
+    pub(crate) fn is_verified(&self, file: FileId) -> bool {
+        self.inner.verified.lock().contains(&file)
     }
 
     /// Reports whether a fill of `block` would find it at another node.

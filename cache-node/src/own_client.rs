@@ -64,7 +64,7 @@ impl JobClient {
         if let Some(files) = &*open {
             return Ok(files.clone());
         }
-        // It reads no file data, and sees each listing once.
+        // It sees each listing once, and reads files only to verify them.
         let config = ClientConfig {
             coordinators: self.control.addrs(),
             memory: ClientConfig::MIN_MEMORY,

@@ -25,6 +25,7 @@ mod cli {
     mod full_disk;
     mod gateway;
     mod hidden_keys;
+    mod hub;
     mod jobs;
     mod killed;
     mod limits;

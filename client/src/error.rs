@@ -57,6 +57,12 @@ pub enum ClientError {
         /// The path.
         path: String,
     },
+    /// The file does not match the hash that its version names. The caches have dropped it.
+    #[error("{path} did not match its hash and was dropped; read it again from its beginning")]
+    WrongHash {
+        /// The path.
+        path: String,
+    },
     /// The call did not end within its deadline.
     #[error("{action} {path} did not end within {after:?}")]
     Timeout {
@@ -222,6 +228,7 @@ impl ClientError {
             Self::Refused { refusal, .. } => refusal.kind(),
             Self::NotFound { .. } => ErrorKind::NotFound,
             Self::Stale { .. } => ErrorKind::Stale,
+            Self::WrongHash { .. } => ErrorKind::Corrupt,
             Self::Timeout { .. } => ErrorKind::Timeout,
             Self::State { .. } | Self::Unfinished { .. } => ErrorKind::Internal,
             Self::Ufs(source) => source.kind(),

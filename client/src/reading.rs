@@ -19,6 +19,7 @@ use crate::cluster::ClusterService;
 use crate::data::DataService;
 use crate::metadata::MetadataService;
 use crate::shareable::shareable;
+use file::HashChecks;
 use prefetch::Prefetch;
 
 /// The open files of one client, and its prefetching.
@@ -29,6 +30,7 @@ pub(crate) struct ReadService {
     pub(crate) data: Arc<DataService>,
     /// Number of the next handle's first stream.
     handles: AtomicU64,
+    hash_checks: HashChecks,
     pub(crate) prefetch: Arc<Prefetch>,
 }
 
@@ -37,6 +39,7 @@ shareable!(ReadService {
     metadata,
     data,
     handles,
+    hash_checks,
     prefetch
 });
 
@@ -53,6 +56,7 @@ impl ReadService {
             metadata,
             data,
             handles: AtomicU64::new(0),
+            hash_checks: HashChecks::new(),
             prefetch,
         })
     }

@@ -29,7 +29,7 @@ use serde_json::{Map, Value};
 
 pub use self::access::{HubAccess, admits_by_hub};
 pub use self::client::HubRefusal;
-pub use self::content::{HashCheck, HubVersion};
+pub use self::content::{ContentHasher, HubVersion};
 pub(crate) use self::place::HubPlace;
 pub use self::place::{HubRevision, REPOSITORY_KINDS};
 
@@ -242,11 +242,12 @@ impl Ufs for HubUfs {
                 if range != (0..size) {
                     return Ok(body);
                 }
-                let (mut check, uri) = (wanted.check(size), self.object_uri(path));
+                let (mut hasher, uri) = (wanted.hasher(size), self.object_uri(path));
                 let checked = body.map(move |piece| {
                     let piece = piece?;
                     let cause = "the bytes do not match the hash that the hub has for them";
-                    match check.add(&piece) {
+                    hasher.update(&piece);
+                    match hasher.is_intact() {
                         Some(false) => Err(UfsError::new(ErrorKind::Corrupt, op, &uri, cause)),
                         _ => Ok(piece),
                     }

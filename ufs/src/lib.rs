@@ -100,6 +100,7 @@ pub mod write;
 pub use context::UfsContext;
 pub use environment::Environment;
 pub use error::{UfsError, UfsOp};
+pub use hub::ContentHasher;
 pub use metadata::{EntryKind, Metadata, NamePage, UfsEntry};
 pub use metrics::UfsMetrics;
 pub use open::{open, open_limited};

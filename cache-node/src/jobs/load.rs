@@ -1,4 +1,5 @@
-//! The passes of a job that loads blocks: one that makes their owners fill them, and one that checks that all are cached.
+//! The passes of a job that loads blocks: one that makes their owners fill them, one that checks
+//! that all are cached, and one that verifies the files whose versions name a hash.
 
 use std::collections::HashMap;
 use std::io;
@@ -6,23 +7,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures::TryStreamExt as _;
 use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
 use millpond_client::{locate_blocks, positions_by_owner};
 use millpond_proto::error::error_chain;
 use millpond_proto::job::JobPhase;
 use millpond_proto::wire::frame::{BlockSource, Tier};
 use millpond_proto::wire::manage::{BlockChange, CacheCall};
 use millpond_proto::{BlockId, ErrorKind, NodeId};
+use millpond_ufs::ContentHasher;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::manifest::{BlockInPass, Manifest};
+use super::manifest::{BlockInPass, Manifest, ManifestFile};
 use super::run::JobRun;
 
 /// Number of batches that are worked on at a time, so that the slowest block of one does not idle the nodes.
 const BATCHES_AT_ONCE: usize = 3;
+/// Number of files that are compared with their hashes at a time.
+const VERIFIED_AT_ONCE: usize = 4;
 /// Fills that a job has in flight at one node, if its blocks are small. Readers need the rest of the node's requests.
 const SLOTS_PER_NODE: u32 = 64;
 /// A block takes one more slot for so many bytes.
@@ -91,12 +95,38 @@ impl<'a> Loader<'a> {
                 .update(|progress| progress.phase = JobPhase::Checking);
             self.pass(manifest, Pass::Check).await?;
             if !self.has_ring_changed() {
-                return Ok(());
+                return self.verify_all(manifest).await;
             }
         }
         Err(io::Error::other(
             "nodes keep joining and leaving; retry the job when `millpond status` shows a steady ring",
         ))
+    }
+
+    /// Compares the loaded files with the hashes that their versions name. A wrong one is dropped.
+    async fn verify_all(&self, manifest: &Manifest) -> io::Result<()> {
+        let (client, progress) = (&self.job.files, &self.job.progress);
+        let verify = |file: ManifestFile| async move {
+            let version = file.source.version;
+            if ContentHasher::of(&version, file.size).is_none() || progress.has_failed(&file.path) {
+                return Ok(());
+            }
+            let opened = client.open_listed(&file.path, version, file.size);
+            if let Err(error) = async { opened.await?.verify().await }.await {
+                progress.fail(&file.path, &error_chain(&error));
+                progress.update(|progress| {
+                    progress.done_bytes = progress.done_bytes.saturating_sub(file.size);
+                    progress.done_files = progress.done_files.saturating_sub(1);
+                });
+            }
+            Ok(())
+        };
+        let files = manifest
+            .pages()
+            .map_ok(|page| futures::stream::iter(page).map(io::Result::Ok));
+        (files.try_flatten())
+            .try_for_each_concurrent(VERIFIED_AT_ONCE, verify)
+            .await
     }
 
     fn ring_state(&self) -> RingState {

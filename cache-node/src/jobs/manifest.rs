@@ -87,17 +87,22 @@ impl Manifest {
         spawn_blocking(move || file.write_all_at(&page, at)).await?
     }
 
-    /// Returns all blocks for a pass, in batches that belong to one mount and fit into one call.
-    pub(super) fn batches(
-        &self,
-        block_size: BlockSize,
-    ) -> BoxStream<'static, io::Result<Vec<BlockInPass>>> {
+    /// Returns all files, a page at a time.
+    pub(super) fn pages(&self) -> BoxStream<'static, io::Result<Vec<ManifestFile>>> {
         let file = Arc::clone(&self.file);
         let pages = stream::iter(self.pages.clone()).then(move |(at, len)| {
             let file = Arc::clone(&file);
             async move { spawn_blocking(move || read_page(&file, at, len)).await? }
         });
-        pages
+        pages.boxed()
+    }
+
+    /// Returns all blocks for a pass, in batches that belong to one mount and fit into one call.
+    pub(super) fn batches(
+        &self,
+        block_size: BlockSize,
+    ) -> BoxStream<'static, io::Result<Vec<BlockInPass>>> {
+        self.pages()
             .map_ok(move |files| stream::iter(batches(files, block_size).map(Ok)))
             .try_flatten()
             .boxed()

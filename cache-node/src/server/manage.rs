@@ -11,7 +11,7 @@ use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence, Rename};
 use millpond_proto::wire::query::PathQuery;
 use millpond_proto::{BlockId, ErrorKind, MountId, NodeId};
 use millpond_store::{Demand, Policy};
-use millpond_ufs::hub::HubVersion;
+use millpond_ufs::ContentHasher;
 
 use super::access::check_path_access;
 use super::paths::encode_answer;
@@ -53,7 +53,8 @@ impl NodeService {
             CacheCall::Locate(_)
                 | CacheCall::Renamed { .. }
                 | CacheCall::PutList { .. }
-                | CacheCall::Discard { .. }
+                | CacheCall::Verified { .. }
+                | CacheCall::IsVerified(_)
         );
         if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
             let message = format!(
@@ -126,9 +127,16 @@ impl NodeService {
                 self.store.locate(&block) != Tier::None,
                 self.view.misplaced.owners(epoch),
             )),
-            CacheCall::Discard { source, file_size } => {
-                encode_answer(&self.discard(caller, &source, file_size).await?)
-            }
+            CacheCall::Verified {
+                source,
+                file_size,
+                is_intact,
+            } => encode_answer(
+                &self
+                    .accept_verified(caller, &source, file_size, is_intact)
+                    .await?,
+            ),
+            CacheCall::IsVerified(file) => encode_answer(&self.fills.is_verified(file)),
             CacheCall::GetList { id, offset } => {
                 encode_answer(&self.lists.piece(id, offset).await?)
             }
@@ -156,21 +164,26 @@ impl NodeService {
         Ok(())
     }
 
-    /// Drops the blocks of a file in which `caller` has found wrong bytes.
-    async fn discard(
+    /// Remembers a file that `caller` has found intact, or drops the blocks of a wrong one.
+    async fn accept_verified(
         &self,
         caller: &PeerIdentity,
         source: &BlockSource,
         size: u64,
+        is_intact: bool,
     ) -> Result<(), RequestRefusal> {
         let mount = self.known_mount(source.mount).await?;
         check_path_access(caller, mount.path.as_str())?;
         let ufs = self.open_ufs(&mount).await?;
         let file = ufs.file_id(&ufs.object_uri(&source.path), &source.version, size);
         // No client can tell that another file is wrong.
-        if HubVersion::parse(&source.version).is_none() {
-            let message = format!("{caller} may drop only files whose versions name a hash");
+        if ContentHasher::of(&source.version, size).is_none() {
+            let message = format!("{caller} can verify only files whose versions name a hash");
             return Err(RequestRefusal::new(ErrorKind::Denied, message));
+        }
+        self.fills.set_verified(file, is_intact);
+        if is_intact {
+            return Ok(());
         }
         let count = self.view.load().view().block_size.count(size);
         let blocks = (0..count.min(MAX_DISCARDED)).map(|index| BlockId::new(file, index));

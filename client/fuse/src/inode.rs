@@ -414,6 +414,15 @@ impl InodeTable {
         self.remove_extra_names(ino);
     }
 
+    /// Detaches `ino`, whose pages may be wrong, and binds it to a version that no file has. Programs
+    /// that have it open then cannot complete these pages with others.
+    pub(crate) fn condemn(&mut self, ino: u64) {
+        self.detach(ino);
+        if let Some(inode) = self.inodes.get_mut(&ino) {
+            (inode.attr_version, inode.end) = (Some(FileId([0; 16])), None);
+        }
+    }
+
     /// Records that the kernel gets attributes of `version` for `ino`. Returns the attributes to
     /// send instead, if a version is open or bound.
     ///

@@ -227,7 +227,7 @@ impl MountState {
     /// Logs a failed read and returns its errno. Remembers the failure, so that the kernel's second
     /// request for the same page is answered at once.
     pub(crate) fn log_read_failure(
-        &self,
+        self: &Arc<Self>,
         ino: u64,
         offset: u64,
         size: u32,
@@ -235,6 +235,10 @@ impl MountState {
         error: &ClientError,
     ) -> Errno {
         let errno = log_failure("read", error);
+        if matches!(error, ClientError::WrongHash { .. }) {
+            self.inodes.lock().condemn(ino);
+            crate::kernel_cache::invalidation::expire_name(self, ino);
+        }
         // Not after a replacement: the next attempt may find the file in another version.
         if error.kind() != ErrorKind::Stale {
             let range = offset..offset + u64::from(size);

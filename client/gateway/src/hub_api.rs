@@ -25,7 +25,7 @@ use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Result};
 use serde_json::{Value, json};
 use url::form_urlencoded;
 
-use self::download::CheckedFiles;
+use self::download::DamagedFiles;
 use self::route::HubCall;
 use crate::access::rights::{NEEDS_KEY, PathUse, denied};
 use crate::error::{invalid, no_such_key, not_implemented, read_error, s3_error};
@@ -49,7 +49,7 @@ type MountOptions = BTreeMap<String, String>;
 #[derive(Default)]
 pub(crate) struct HubApi {
     hubs: Mutex<HashMap<MountId, (MountOptions, Arc<HubAccess>)>>,
-    checked: CheckedFiles,
+    damaged: DamagedFiles,
 }
 
 millpond_proto::debug_fields!(HubApi {});
@@ -112,7 +112,7 @@ impl HubApi {
                 path_in(&dir, &path).and_then(|_| redirect(&found.download_path(&path)))
             }
             HubCall::Download(path) => match path_in(&dir, &path) {
-                Ok(path) => self.checked.send(served, &path, request).await,
+                Ok(path) => self.damaged.send(served, &path, request).await,
                 Err(error) => Err(error),
             },
         };

@@ -1,22 +1,23 @@
 //! An open file.
 
+mod hash_check;
 mod own_buffers;
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::FileId;
-use millpond_proto::wire::manage::CacheCall;
 use millpond_ufs::held::HeldVersion;
 use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::hash_check::HashCheck;
+pub(crate) use self::hash_check::HashChecks;
 use crate::attr::Attr;
 use crate::data::disk::{Backing, DiskReader};
 use crate::data::fetch::{FetchMode, OpenFile, PieceRange};
@@ -36,9 +37,6 @@ const PARALLEL_PIECES: usize = 8;
 // Copying more would occupy a thread that also serves other readers.
 const LONGEST_TRY: u32 = 2 * TRANSFER as u32;
 
-/// Longest wait for a node to drop a file.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Stream numbers that are reserved for each handle.
 // The memory tier tells streams apart by these numbers alone, so no two handles may share any.
 const SERIALS: u64 = 1 << 24;
@@ -54,6 +52,8 @@ pub struct FileHandle {
     fetched_to: AtomicU64,
     /// The file's directory, if a program has opened the handle. Its next readers will do as this one.
     directory: Option<DirectorySlot>,
+    /// The comparison with the hash that the version names, if it needs one.
+    check: Option<Arc<HashCheck>>,
     /// Keeps this version in the local disk tier although a newer one is known.
     _reader: Option<DiskReader>,
     /// Keeps this version in its volume.
@@ -73,6 +73,7 @@ impl FileHandle {
         let hold = file.version.inode().and_then(hold);
         let serial = service.handles.fetch_add(SERIALS, Ordering::Relaxed);
         Self {
+            check: service.hash_checks.join(&service.data, &file),
             service,
             file,
             attr,
@@ -131,32 +132,6 @@ impl FileHandle {
         })
     }
 
-    /// Drops this version from the caches of this client and of all nodes that answer, because it
-    /// does not match the hash that it names. Also empties the client's memory tier.
-    pub fn discard(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            let (ReadService { cluster, data, .. }, file) = (&*self.service, &self.file);
-            if let Some(peers) = &cluster.peers {
-                let snapshot = cluster.snapshot();
-                let nodes = snapshot.view().serving();
-                let nodes: Vec<_> = nodes.filter_map(|node| snapshot.peer(node.id)).collect();
-                let calls = nodes.iter().map(|node| {
-                    let (source, file_size) = (file.source(&file.version), file.size);
-                    let call = CacheCall::Discard { source, file_size };
-                    peers.client.manage::<()>(node, call, DISCARD_TIMEOUT)
-                });
-                let mut answers = join_all(calls).await.into_iter();
-                if let Some(error) = answers.find_map(Result::err) {
-                    tracing::warn!(%error, path = file.path, "a node may keep a damaged file");
-                }
-            }
-            data.memory.clear();
-            if let Some(disk) = &data.disk {
-                disk.drop_replaced(file.id);
-            }
-        })
-    }
-
     /// Returns the version that this handle reads, with everything needed to fetch it.
     pub(crate) const fn source(&self) -> &Arc<OpenFile> {
         &self.file
@@ -178,7 +153,7 @@ impl FileHandle {
         if len == 0 || offset >= self.file.size {
             return Some(Bytes::new());
         }
-        if len > LONGEST_TRY {
+        if len > LONGEST_TRY || self.due_check(self.range(offset, len)).is_some() {
             return None;
         }
         let mut counted = OriginBytes::default();
@@ -221,7 +196,8 @@ impl FileHandle {
     ///
     /// # Errors
     /// `Stale` if the object changed and the bytes are no longer to be had in the version that was opened; an error of
-    /// the store if no source has them; `Timeout`; `Unavailable` after shutdown.
+    /// the store if no source has them; `Timeout`; `Unavailable` after shutdown; [`ClientError::WrongHash`] from the read
+    /// that completes a wrong file, and from all later ones.
     ///
     /// # Cancel safety
     /// Safe; what is in flight still reaches the local memory tier.
@@ -229,9 +205,12 @@ impl FileHandle {
         if len == 0 || offset >= self.file.size {
             return Ok(Bytes::new());
         }
+        self.refuse_if_wrong()?;
         self.service.note_read(&self.file, offset);
         let mode = self.advance_stream(offset, len);
-        self.read_in_mode(offset, len, mode).await
+        let data = self.read_in_mode(offset, len, mode).await?;
+        self.check_bytes(offset, &data).await?;
+        Ok(data)
     }
 
     /// Does the same as [`read`](Self::read), but may return only the first bytes while a node still gets the others from
@@ -244,14 +223,17 @@ impl FileHandle {
             let Some(first) = self.plan(offset, len).next() else {
                 return Ok(Bytes::new());
             };
+            self.refuse_if_wrong()?;
             self.service.note_read(&self.file, offset);
             let mode = self.advance_stream(offset, len);
             let beginning = self.service.data.beginning(&self.file, part(first), mode);
-            tokio::select! {
+            let data = tokio::select! {
                 biased;
-                all = self.read_in_mode(offset, len, mode) => all,
-                Some(beginning) = beginning => Ok(beginning),
-            }
+                all = self.read_in_mode(offset, len, mode) => all?,
+                Some(beginning) = beginning => beginning,
+            };
+            self.check_bytes(offset, &data).await?;
+            Ok(data)
         })
     }
 

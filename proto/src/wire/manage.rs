@@ -16,8 +16,8 @@ pub const MAX_CALL_BLOCKS: usize = 1800;
 /// Most bytes of a list, or of paths with attributes, in one call.
 pub const MAX_CALL_BYTES: usize = 40 << 10;
 
-/// A call about a node's cache. Clients may send `Locate`, `PutList`, `Renamed` and `Discard`; only
-/// nodes may send the others.
+/// A call about a node's cache. Clients may send `Locate`, `PutList`, `Renamed`, `Verified` and
+/// `IsVerified`; only nodes may send the others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CacheCall {
     /// Asks which of these blocks the node has. Answered with a [`Presence`] for each.
@@ -114,14 +114,19 @@ pub enum CacheCall {
         /// The epoch of the ring that decides the owners.
         epoch: Epoch,
     },
-    /// Says that a file does not match the hash in its version. Answered when the node has dropped
-    /// its blocks. Refused for a version that names no hash.
-    Discard {
+    /// Says that a file was compared with the hash in its version. The node remembers an intact
+    /// file, and drops the blocks of a wrong one. Refused for a version that names no hash.
+    Verified {
         /// The object.
         source: BlockSource,
         /// Its size in bytes.
         file_size: u64,
+        /// True if it has that hash.
+        is_intact: bool,
     },
+    /// Asks whether a file was found intact after the node last fetched a block of it. Answered
+    /// with a `bool`.
+    IsVerified(crate::FileId),
 }
 
 /// The rename of a file or directory within a mount.

@@ -1,7 +1,5 @@
 //! The versions of the hub's files, and the check of their hashes.
 
-use std::fmt;
-
 use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use millpond_proto::FileVersion;
 
@@ -17,11 +15,12 @@ pub struct HubVersion {
     pub commit: String,
 }
 
-/// Compares the bytes of a whole file with its hash.
-pub struct HashCheck {
+/// Compares the bytes of a whole file with the hash that its version names.
+pub struct ContentHasher {
     hasher: Context,
     expected: String,
-    left: u64,
+    size: u64,
+    position: u64,
 }
 
 impl HubVersion {
@@ -65,32 +64,44 @@ impl HubVersion {
     }
 
     /// Begins the check of this file, which has `size` bytes.
-    pub fn check(&self, size: u64) -> HashCheck {
-        HashCheck {
+    pub(super) fn hasher(self, size: u64) -> ContentHasher {
+        ContentHasher {
             hasher: match self.hash.len() {
                 64 => Context::new(&SHA256),
                 _ => blob_hasher(size),
             },
-            expected: self.hash.clone(),
-            left: size,
+            expected: self.hash,
+            size,
+            position: 0,
         }
     }
 }
 
-impl HashCheck {
-    /// Adds the next bytes. With the last ones, reports whether the file has its hash.
-    pub fn add(&mut self, bytes: &[u8]) -> Option<bool> {
+impl ContentHasher {
+    /// Begins the check of a file of `size` bytes. Returns `None` if `version` names no hash.
+    pub fn of(version: &FileVersion, size: u64) -> Option<Self> {
+        Some(HubVersion::parse(version)?.hasher(size))
+    }
+
+    /// Returns the number of bytes that were added.
+    pub const fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Adds the next bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
-        self.left = self.left.saturating_sub(bytes.len() as u64);
-        (self.left == 0).then(|| hex::encode(self.hasher.clone().finish()) == self.expected)
+        self.position += bytes.len() as u64;
+    }
+
+    /// Reports whether the file has its hash. Returns `None` while bytes are missing.
+    pub fn is_intact(&self) -> Option<bool> {
+        let hash = || hex::encode(self.hasher.clone().finish());
+        (self.position >= self.size).then(|| hash() == self.expected)
     }
 }
 
-impl fmt::Debug for HashCheck {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HashCheck({})", self.expected)
-    }
-}
+millpond_proto::debug_fields!(ContentHasher { expected, position });
 
 /// Returns the hasher for the content of a Git blob of `size` bytes.
 fn blob_hasher(size: u64) -> Context {

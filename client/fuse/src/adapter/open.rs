@@ -142,7 +142,8 @@ fn reply_opened(
             opened
                 .file
                 .as_ref()
-                .filter(|file| opened.draft().is_none() && file.attr().inode().is_none())?
+                .filter(|file| opened.draft().is_none() && file.attr().inode().is_none())
+                .filter(|file| !file.is_being_verified())?
                 .backing()
         },
     );

@@ -1,7 +1,6 @@
-//! Downloads of the hub's files, with a check of their hashes.
+//! Downloads of the hub's files, which cannot be resumed after a wrong hash.
 
 use std::collections::HashMap;
-use std::io;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
@@ -10,6 +9,7 @@ use hyper::body::Frame;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
+use millpond_client::ClientError;
 use millpond_proto::FileId;
 use parking_lot::Mutex;
 use s3s::dto::Range;
@@ -22,39 +22,26 @@ use crate::objects::headers::header_text;
 use crate::objects::read::selected;
 use crate::served::ServedFiles;
 
-/// Most files that are remembered as intact.
-const MAX_CHECKED: usize = 16_384;
-
-/// The result of sending a file whole.
+/// The state of a file that did not match its hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Checked {
-    Intact,
+enum Damage {
     Wrong,
-    /// Intact now, but a client may still have the beginning of a wrong copy.
+    /// Sent whole since, but a client may still have the beginning of a wrong copy.
     Healed,
 }
 
-/// The files that were sent whole.
-// A store can check only the files that it reads in one request.
+/// The files that did not match their hashes.
 #[derive(Debug, Default, Clone)]
-pub(super) struct CheckedFiles(Arc<Mutex<HashMap<FileId, Checked>>>);
+pub(super) struct DamagedFiles(Arc<Mutex<HashMap<FileId, Damage>>>);
 
-impl CheckedFiles {
-    fn note(&self, file: FileId, is_intact: bool) {
-        let mut files = self.0.lock();
-        if files.len() >= MAX_CHECKED {
-            files.retain(|_, checked| *checked != Checked::Intact);
+impl DamagedFiles {
+    fn note_failure(&self, file: FileId, error: &ClientError) {
+        if matches!(error, ClientError::WrongHash { .. }) {
+            self.0.lock().insert(file, Damage::Wrong);
         }
-        let checked = files.entry(file).or_insert(Checked::Intact);
-        *checked = match (is_intact, *checked) {
-            (false, _) => Checked::Wrong,
-            (true, Checked::Intact) => Checked::Intact,
-            (true, _) => Checked::Healed,
-        };
     }
 
-    /// Sends the file at `path`. If its hash is wrong, the caches drop it, and the connection breaks
-    /// before the last bytes.
+    /// Sends the file at `path`. If its hash is wrong, the connection breaks before the last bytes.
     pub(super) async fn send(
         &self,
         served: &ServedFiles,
@@ -74,16 +61,19 @@ impl CheckedFiles {
             .filter(|_| header_text(headers, header::IF_RANGE).is_none_or(|known| known == etag))
             .and_then(|range| Range::parse(range).ok());
         let selection = selected(range, size)?;
-        let (is_whole, checked) = (selection == (0..size), self.0.lock().get(&id).copied());
+        let (is_whole, damage) = (selection == (0..size), self.0.lock().get(&id).copied());
         // Clients resume a broken download, and would complete the damaged file that way. A whole
         // answer instead would make some of them begin again without end.
-        let may_be_damaged = match checked {
-            Some(Checked::Wrong) => true,
-            Some(Checked::Healed) => matches!(range, Some(Range::Int { last: None, .. })),
-            Some(Checked::Intact) | None => false,
+        let may_be_damaged = match damage {
+            Some(Damage::Wrong) => true,
+            Some(Damage::Healed) => matches!(range, Some(Range::Int { last: None, .. })),
+            None => false,
         };
         if may_be_damaged && !is_whole {
-            return Err(hub_error(StatusCode::BAD_GATEWAY, "", &damaged(path)));
+            let error = ClientError::WrongHash {
+                path: path.to_owned(),
+            };
+            return Err(hub_error(StatusCode::BAD_GATEWAY, "", &error.to_string()));
         }
         let mut response = HttpResponse::default();
         let mut texts = vec![(header::ETAG, etag)];
@@ -110,31 +100,17 @@ impl CheckedFiles {
         if request.method == Method::HEAD {
             return Ok(response);
         }
-        let body = ObjectBody::open(Arc::clone(&file), selection, &served.memory).await;
-        let body = body.map_err(read_error)?;
-        if !is_whole || checked == Some(Checked::Intact) {
-            return Ok(response.map(|_| body.into()));
-        }
-        let (files, mut check, path) = (self.clone(), version.check(size), path.to_owned());
-        let frames = body.then(move |piece| {
-            let is_intact = piece.as_ref().ok().and_then(|piece| check.add(piece));
-            if let Some(is_intact) = is_intact {
-                files.note(id, is_intact);
+        let body = ObjectBody::open(file, selection, &served.memory).await;
+        let body = body.inspect_err(|error| self.note_failure(id, error));
+        let (files, mut sent) = (self.clone(), 0);
+        let frames = body.map_err(read_error)?.map(move |piece| {
+            let piece = piece.inspect_err(|error| files.note_failure(id, error))?;
+            sent += piece.len() as u64;
+            if sent == size && damage.is_some() {
+                files.0.lock().insert(id, Damage::Healed);
             }
-            let wrong = (is_intact == Some(false)).then(|| (Arc::clone(&file), damaged(&path)));
-            async move {
-                if let Some((file, message)) = wrong {
-                    tracing::error!("{message}");
-                    file.discard().await;
-                    return Err(io::Error::other(message));
-                }
-                piece.map(Frame::data).map_err(io::Error::other)
-            }
+            Ok::<_, ClientError>(Frame::data(piece))
         });
         Ok(response.map(|_| Body::http_body_unsync(StreamBody::new(frames))))
     }
-}
-
-fn damaged(path: &str) -> String {
-    format!("{path} did not match its hash: download it again from its beginning")
 }

@@ -36,16 +36,19 @@ impl FileHandle {
         Box::pin(async move {
             let len = self.file.size.saturating_sub(offset).min(out.len() as u64);
             let out = &mut out[..len as usize];
+            self.refuse_if_wrong()?;
             self.service.note_read(&self.file, offset);
             // A reader who goes on behind fetched bytes has read-ahead, which would take skipped blocks for a seek.
             let copied = match self.fetched_to.load(Ordering::Relaxed) == offset {
                 true => 0,
                 false => self.copy_from_this_host(offset, out).await,
             };
+            self.check_bytes(offset, &out[..copied]).await?;
             let mut at = offset + copied as u64;
             for step in out[copied..].chunks_mut(STEP) {
                 let end = at + step.len() as u64;
                 self.fetch_into(at, step).await?;
+                self.check_bytes(at, step).await?;
                 self.fetched_to.store(end, Ordering::Relaxed);
                 at = end;
             }
@@ -71,6 +74,8 @@ impl FileHandle {
             let parts: Vec<BlockPart> = parts.collect::<Option<_>>()?;
             let deadline = Instant::now() + cluster.config.deadline;
             let mapped = peers.client.map_local(&parts, deadline).await?;
+            // The caller then reads instead, and gets the error.
+            self.check_read(start..end, &[]).await.ok()?;
             let mut counted = OriginBytes::default();
             counted.add(Origin::NodeDisk, end - start);
             cluster.count_read(&self.file.account, counted);
