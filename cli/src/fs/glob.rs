@@ -94,6 +94,9 @@ impl SearchedTree for FileTree {
     type Page = Vec<DirEntry>;
     type Error = anyhow::Error;
 
+    // Commands move and remove what they find.
+    const ENTERS_LINKS: bool = false;
+
     fn look_up(&self, path: String) -> BoxFuture<'static, anyhow::Result<Option<FoundPath>>> {
         let tree = self.clone();
         Box::pin(async move { Ok(tree.find_attr(&path).await?.map(|attr| (path, attr))) })
@@ -231,12 +234,14 @@ mod tests {
             "m/x3.gz",
             "l-2/.x4.gz",
             "[a]",
+            "a",
             "{m,n}/y",
         ] {
             let path = dir.path().join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, "").unwrap();
         }
+        std::os::unix::fs::symlink("m", dir.path().join("link")).unwrap();
         let top = dir.path().to_str().unwrap();
         let found = async |pattern: &str| {
             let found = expand(&FileTree::Local, &format!("{top}/{pattern}")).await;
@@ -261,6 +266,9 @@ mod tests {
             ("l-{2..3}", &["l-2", "l-3"]),
             ("{m,l-2,none}/x*", &["m/x3.gz", "l-2/x2.gz"]),
             (&long, &["m/x3.gz"]),
+            ("*/x3.gz", &["m/x3.gz"]),
+            ("link/*", &["link/x3.gz"]),
+            ("{[a],m}", &["[a]", "m"]),
             ("**/x3.gz", &["m/x3.gz"]),
             ("l-2/**", &["l-2/x2.gz"]),
             ("l-2*/../m/*", &["l-2/../m/x3.gz"]),

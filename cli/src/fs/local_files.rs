@@ -3,7 +3,7 @@
 use std::fs::{self, Metadata, ReadDir};
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -26,6 +26,21 @@ pub(super) async fn find_attr(path: &str) -> anyhow::Result<Option<Attr>> {
         Err(error) => Err(error).with_context(|| format!("cannot look at {path}")),
     })
     .await
+}
+
+/// Returns `path` as an absolute path, without links as far as it exists.
+pub(super) fn resolved(path: &str) -> PathBuf {
+    let whole = std::path::absolute(path).unwrap_or_else(|_| path.into());
+    let real = |known: &Path| {
+        Some(
+            known
+                .canonicalize()
+                .ok()?
+                .join(whole.strip_prefix(known).ok()?),
+        )
+    };
+    let found = whole.ancestors().find_map(real);
+    found.unwrap_or(whole)
 }
 
 /// Lists `dir` page by page. Does not follow links.

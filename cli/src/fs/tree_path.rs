@@ -121,10 +121,8 @@ impl TreePath {
                 (self.path.clone(), other.path.clone())
             }
             (FileTree::Local, FileTree::Local) => {
-                // The destination may not exist yet, so links in it cannot be resolved.
-                let whole = |path: &str| std::path::absolute(path).unwrap_or_default();
-                let (a, b) = (whole(&self.path), whole(&other.path));
-                return a.starts_with(b);
+                return local_files::resolved(&self.path)
+                    .starts_with(local_files::resolved(&other.path));
             }
             _ => return false,
         };

@@ -265,3 +265,18 @@ fn copies_skip_pipes_and_name_them() {
     let expected = ["/copy", "/copy/b c.bin", "/copy/deep", "/copy/deep/empty"];
     assert_eq!(paths(&all), expected);
 }
+
+#[test]
+fn a_file_is_not_moved_onto_itself_through_a_link() {
+    let dir = tree();
+    std::os::unix::fs::symlink(".", dir.path().join("link")).unwrap();
+    let uri = |path: &str| format!("file://{}/{path}", dir.path().display());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_millpond"));
+    let output = command
+        .args(["fs", "mv", &uri("link/a.txt"), &uri("")])
+        .output()
+        .unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("would replace itself"), "{error}");
+    assert!(dir.path().join("a.txt").exists());
+}

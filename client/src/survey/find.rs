@@ -286,6 +286,8 @@ impl SearchedTree for Arc<LinkResolver> {
     type Page = WalkedFiles;
     type Error = ClientError;
 
+    const ENTERS_LINKS: bool = true;
+
     fn look_up(&self, path: String) -> BoxFuture<'static, Result<Option<FoundPath>, ClientError>> {
         let resolver = Self::clone(self);
         Box::pin(async move {

@@ -1,10 +1,11 @@
 //! Finds the paths that a pattern stands for, in any tree. Jobs and all commands use this search.
 //!
-//! Names may contain braces. So braces are expanded only if the pattern matches nothing without that.
+//! Names may contain braces. So braces are expanded only if the pattern matches nothing without
+//! that, and an alternative that exists stands for itself.
 
 use std::collections::{BTreeMap, HashSet};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, ready, try_join_all};
 use futures::stream::{self, BoxStream, SelectAll};
 use futures::{FutureExt as _, StreamExt as _};
 use millpond_proto::path::join;
@@ -25,6 +26,9 @@ pub trait SearchedTree: Send + 'static {
     type Page: AsRef<[DirEntry]> + Send;
     /// The failure of a request.
     type Error: From<ClientError> + Send;
+
+    /// True if a search goes on behind a link that a wildcard has matched.
+    const ENTERS_LINKS: bool;
 
     /// Looks `path` up. Returns `None` if nothing is there.
     fn look_up(&self, path: String) -> BoxFuture<'static, Result<Option<FoundPath>, Self::Error>>;
@@ -114,8 +118,8 @@ impl<T: SearchedTree> Search<T> {
                 None if !self.waiting.is_empty() => {}
                 None => {
                     let pattern = self.unexpanded.take()?;
-                    if let Err(error) = self.expand(pattern) {
-                        return Some(Err(error.into()));
+                    if let Err(error) = self.expand(pattern).await {
+                        return Some(Err(error));
                     }
                 }
             }
@@ -123,17 +127,32 @@ impl<T: SearchedTree> Search<T> {
     }
 
     /// Begins the search for each alternative of the braces in `pattern`.
-    fn expand(&mut self, pattern: String) -> Result<(), ClientError> {
+    async fn expand(&mut self, pattern: String) -> Result<(), T::Error> {
         let Some(texts) = expand_braces(&pattern, MAX_ALTERNATIVES) else {
             let why = "its braces stand for too many paths; use a wildcard";
-            return Err(ClientError::BadPath { path: pattern, why });
+            return Err(ClientError::BadPath { path: pattern, why }.into());
         };
         self.seen.clear();
-        for (number, text) in texts.into_iter().enumerate().rev() {
-            match is_pattern(&text) {
-                _ if text == pattern => {}
-                true => self.begin(number, &text),
-                false => self.ready.push(Match::Name(number, text)),
+        let texts = texts
+            .into_iter()
+            .enumerate()
+            .filter(|(_, text)| *text != pattern);
+        let (wild, plain): (Vec<_>, Vec<_>) = texts.partition(|(_, text)| is_pattern(text));
+        let names = plain.into_iter().rev();
+        self.ready
+            .extend(names.map(|(number, text)| Match::Name(number, text)));
+        // All are looked up before any search begins, so that the searches share their listings.
+        for some in wild.chunks(PARALLEL_REQUESTS) {
+            let look_up = |(_, text): &(usize, String)| match is_too_long(text) {
+                true => ready(Ok(None)).boxed(),
+                false => self.tree.look_up(text.clone()),
+            };
+            let answers = try_join_all(some.iter().map(look_up));
+            for ((number, text), found) in some.iter().zip(answers.await?) {
+                match found {
+                    Some(found) => self.ready.push(Match::Path(*number, Box::new(found))),
+                    None => self.begin(*number, text),
+                }
             }
         }
         Ok(())
@@ -217,7 +236,7 @@ impl<T: SearchedTree> Search<T> {
                     _ if !pattern.matches_first(name) => {}
                     _ if rest.is_none() => matches.push((number, position)),
                     FileKind::Directory => self.descend(join(&dir, name), (number, rest.clone())),
-                    FileKind::Symlink => {
+                    FileKind::Symlink if T::ENTERS_LINKS => {
                         self.queue(join(&dir, name), Request::LookUp, (number, rest.clone()));
                     }
                     _ => {}
