@@ -15,9 +15,10 @@ mod progress;
 mod queue;
 mod source;
 mod types;
+mod verified;
 
+use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,7 @@ use tracing::{Instrument, debug, info_span, warn};
 
 use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::{BlockId, ErrorKind, FileId};
+use millpond_proto::{BlockId, ErrorKind};
 use millpond_store::BlockStore;
 
 use crate::metrics::NodeMetrics;
@@ -42,9 +43,7 @@ pub use self::types::FillJob;
 use self::budget::FillBudget;
 use self::progress::Fill;
 use self::queue::FillQueue;
-
-/// Most files that are remembered as verified. Forgotten ones are verified again.
-const MAX_VERIFIED: usize = 1 << 17;
+use self::verified::VerifiedFiles;
 
 /// The limits of all fills of a node.
 #[derive(Debug, Clone, Copy)]
@@ -97,8 +96,7 @@ struct FillsInner {
     limits: FillLimits,
     budget: FillBudget,
     in_flight: Mutex<HashMap<BlockId, Arc<Fill>>>,
-    /// Files that a client has found intact after the last fill of one of their blocks.
-    verified: Mutex<HashSet<FileId>>,
+    verified: VerifiedFiles,
     queue: FillQueue,
     metrics: Arc<NodeMetrics>,
     tasks: TaskTracker,
@@ -120,7 +118,7 @@ impl Fills {
                 limits,
                 budget: FillBudget::new(limits.bytes),
                 in_flight: Mutex::default(),
-                verified: Mutex::default(),
+                verified: VerifiedFiles::default(),
                 queue: FillQueue::default(),
                 metrics,
                 tasks: TaskTracker::new(),
@@ -157,7 +155,7 @@ impl Fills {
             self.inner.metrics.fills_in_flight.inc();
             fill
         };
-        self.set_verified(block.file, false);
+        self.inner.verified.note_fill(block.file);
         let reader = fill.reader().for_starter();
         let guard = FillGuard {
             inner: Arc::clone(&self.inner),
@@ -180,22 +178,9 @@ impl Fills {
         fill.reads_ufs().then(|| fill.reader())
     }
 
-    /// Records whether `file` is known to match its hash. The next fill of one of its blocks ends that.
-    pub(crate) fn set_verified(&self, file: FileId, is_intact: bool) {
-        let mut verified = self.inner.verified.lock();
-        if !is_intact {
-            verified.remove(&file);
-            return;
-        }
-        if verified.len() >= MAX_VERIFIED {
-            verified.clear();
-        }
-        verified.insert(file);
-    }
-
-    /// Reports whether `file` is known to match its hash.
-    pub(crate) fn is_verified(&self, file: FileId) -> bool {
-        self.inner.verified.lock().contains(&file)
+    /// Returns the files that clients have verified. A fill voids the result for its file.
+    pub(crate) fn verified(&self) -> &VerifiedFiles {
+        &self.inner.verified
     }
 
     /// Reports whether a fill of `block` would find it at another node.

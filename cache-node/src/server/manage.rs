@@ -136,7 +136,16 @@ impl NodeService {
                     .accept_verified(caller, &source, file_size, is_intact)
                     .await?,
             ),
-            CacheCall::IsVerified(file) => encode_answer(&self.fills.is_verified(file)),
+            CacheCall::IsVerified(blocks) => {
+                let known = blocks
+                    .first()
+                    .map(|block| self.fills.verified().get(block.file));
+                let mut known = known.unwrap_or_default();
+                // Readers would get a missing block from the store.
+                let is_here = |block| self.store.locate(block) != Tier::None;
+                known.is_intact = known.is_intact && blocks.iter().all(is_here);
+                encode_answer(&known)
+            }
             CacheCall::GetList { id, offset } => {
                 encode_answer(&self.lists.piece(id, offset).await?)
             }
@@ -181,7 +190,7 @@ impl NodeService {
             let message = format!("{caller} can verify only files whose versions name a hash");
             return Err(RequestRefusal::new(ErrorKind::Denied, message));
         }
-        self.fills.set_verified(file, is_intact);
+        self.fills.verified().record(file, is_intact);
         if is_intact {
             return Ok(());
         }

@@ -2,10 +2,11 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::process::Command;
 
 use millpond_s3_fixture::{HubFixture, pattern};
-use millpond_test_cluster::{Binaries, MountProcess, option_flags};
+use millpond_test_cluster::{Binaries, MountProcess, STOPS_WITHIN, option_flags};
 use tokio::runtime::Runtime;
 
 use super::support::lake::Lake;
@@ -51,16 +52,19 @@ impl Tier {
         let early = File::open(&path).unwrap();
         assert!(fs::read(&path).is_err(), "{name}");
         self.hub.state().damages = false;
-        wait_for("the right file", || {
-            let read = fs::read(&path);
-            read.is_ok_and(|read| {
-                assert!(read == self.weights, "{name}");
-                true
-            })
-        });
+        self.wait_for_right_file(&path);
         // It may have read the wrong beginning.
         let mut all = vec![0; self.weights.len()];
         assert!(early.read_exact_at(&mut all, 0).is_err(), "{name}");
+    }
+
+    /// Reads `path` until that succeeds, and expects the right bytes then.
+    fn wait_for_right_file(&self, path: &Path) {
+        wait_for("a read that succeeds", || {
+            let read = fs::read(path);
+            read.inspect(|read| assert!(*read == self.weights, "{}", path.display()))
+                .is_ok()
+        });
     }
 
     /// Returns the number of bytes that the nodes have of the file.
@@ -146,4 +150,51 @@ fn a_file_that_is_read_backwards_is_verified_from_the_caches() {
         // The first block, and a part of it that was fetched by itself.
         assert!(tier.hub.state().sent - before <= 5 * MIB);
     }
+}
+
+#[test]
+fn a_result_does_not_outlast_the_blocks() {
+    if !can_mount() {
+        return;
+    }
+    let mut tier = Tier::start();
+    tier.hub.state().damages = false;
+    tier.lake.run(&["load", WEIGHTS, "--wait"]);
+    tier.lake.run(&["free", WEIGHTS, "--wait"]);
+    tier.lake
+        .mount_path("one", "/hub/org/m", Command::new(MILLPOND), &[]);
+    let path = tier.lake.path("one/weights");
+    // A short read fills no block.
+    let file = File::open(&path).unwrap();
+    file.read_exact_at(&mut [0; 9], 18 * MIB as u64).unwrap();
+    tier.hub.state().damages = true;
+    assert!(
+        file.read_exact_at(&mut vec![0; tier.weights.len()], 0)
+            .is_err()
+    );
+}
+
+#[test]
+fn a_host_does_not_keep_wrong_parts_of_a_file_that_another_has_healed() {
+    if !can_mount() {
+        return;
+    }
+    let mut tier = Tier::start();
+    let disk = format!("--cache-dir={}", tier.lake.path("disk").display());
+    let path = tier.lake.path("one/weights");
+    tier.lake
+        .mount_path("one", "/hub/org/m", Command::new(MILLPOND), &[&disk]);
+    let beginning = File::open(&path)
+        .unwrap()
+        .read_exact_at(&mut vec![0; 6 * MIB], 0);
+    beginning.unwrap();
+    let stop = tier.lake.process_mut("one").stop_if_running(STOPS_WITHIN);
+    stop.unwrap();
+    tier.lake.refused(&["fs", "cat", WEIGHTS]);
+    tier.hub.state().damages = false;
+    assert!(tier.lake.read(WEIGHTS) == tier.weights);
+
+    tier.lake
+        .mount_path("one", "/hub/org/m", Command::new(MILLPOND), &[&disk]);
+    tier.wait_for_right_file(&path);
 }

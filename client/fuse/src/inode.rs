@@ -24,6 +24,7 @@ mod version_end;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use fuser::{FileAttr, FileType, Generation};
 use millpond_client::{Draft, RecordId};
@@ -417,6 +418,9 @@ impl InodeTable {
     /// Detaches `ino`, whose pages may be wrong, and binds it to a version that no file has. Programs
     /// that have it open then cannot complete these pages with others.
     pub(crate) fn condemn(&mut self, ino: u64) {
+        self.handle_group(ino)
+            .is_condemned
+            .store(true, Ordering::Relaxed);
         self.detach(ino);
         if let Some(inode) = self.inodes.get_mut(&ino) {
             (inode.attr_version, inode.end) = (Some(FileId([0; 16])), None);

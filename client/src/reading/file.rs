@@ -16,7 +16,7 @@ use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use self::hash_check::HashCheck;
+use self::hash_check::HandleCheck;
 pub(crate) use self::hash_check::HashChecks;
 use crate::attr::Attr;
 use crate::data::disk::{Backing, DiskReader};
@@ -53,7 +53,7 @@ pub struct FileHandle {
     /// The file's directory, if a program has opened the handle. Its next readers will do as this one.
     directory: Option<DirectorySlot>,
     /// The comparison with the hash that the version names, if it needs one.
-    check: Option<Arc<HashCheck>>,
+    check: Option<HandleCheck>,
     /// Keeps this version in the local disk tier although a newer one is known.
     _reader: Option<DiskReader>,
     /// Keeps this version in its volume.
@@ -73,7 +73,7 @@ impl FileHandle {
         let hold = file.version.inode().and_then(hold);
         let serial = service.handles.fetch_add(SERIALS, Ordering::Relaxed);
         Self {
-            check: service.hash_checks.join(&service.data, &file),
+            check: service.hash_checks.open(&service.data, &file),
             service,
             file,
             attr,

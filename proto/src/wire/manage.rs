@@ -1,6 +1,8 @@
 //! Calls with which jobs and commands inspect and change a node's cache: the bodies of
 //! [`NodeOp::Manage`](super::frame::NodeOp::Manage). Calls and answers are encoded with postcard.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::frame::{BlockSource, Tier};
@@ -124,9 +126,17 @@ pub enum CacheCall {
         /// True if it has that hash.
         is_intact: bool,
     },
-    /// Asks whether a file was found intact after the node last fetched a block of it. Answered
-    /// with a `bool`.
-    IsVerified(crate::FileId),
+    /// Asks about the file that these blocks belong to. Answered with a [`Verification`].
+    IsVerified(Vec<BlockId>),
+}
+
+/// A node's knowledge of whether a file matches the hash in its version.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verification {
+    /// True if the node has the blocks, and has fetched none since a client found the file intact.
+    pub is_intact: bool,
+    /// Time since a client last found the file wrong.
+    pub wrong_ago: Option<Duration>,
 }
 
 /// The rename of a file or directory within a mount.

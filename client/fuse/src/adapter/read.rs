@@ -29,6 +29,10 @@ pub(super) fn read(
     }
     let timer = mount.metrics.start(FuseOp::Read);
     let open = match mount.file(fh) {
+        Ok(open) if open.group.is_condemned.load(Ordering::Relaxed) => {
+            timer.finish(FuseOutcome::Error);
+            return reply.error(Errno::EIO);
+        }
         Ok(open) => open,
         Err(errno) => {
             timer.finish(FuseOutcome::Error);

@@ -21,6 +21,8 @@ pub(crate) struct HandleGroup {
     pub(crate) is_direct: AtomicBool,
     /// True if the kernel has filled pages since the first of the handles was opened.
     pub(crate) has_filled_pages: AtomicBool,
+    /// True if the kernel may have pages that do not match the file's hash. All reads fail then.
+    pub(crate) is_condemned: AtomicBool,
     /// Held while a request decides whether the handles switch to another version.
     pub(crate) switch_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while the [kept locks](crate::open_files::kept_locks) of the file are changed or renewed.

@@ -9,7 +9,7 @@ use hyper::body::Frame;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use millpond_client::ClientError;
+use millpond_client::{ClientError, FileHandle};
 use millpond_proto::FileId;
 use parking_lot::Mutex;
 use s3s::dto::Range;
@@ -26,8 +26,8 @@ use crate::served::ServedFiles;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Damage {
     Wrong,
-    /// Sent whole since, but a client may still have the beginning of a wrong copy.
-    Healed,
+    /// A download has begun anew since, but a client may still have the beginning of a wrong copy.
+    Restarted,
 }
 
 /// The files that did not match their hashes.
@@ -38,6 +38,23 @@ impl DamagedFiles {
     fn note_failure(&self, file: FileId, error: &ClientError) {
         if matches!(error, ClientError::WrongHash { .. }) {
             self.0.lock().insert(file, Damage::Wrong);
+        }
+    }
+
+    /// Reports whether a client may ask for `range` in order to resume a download of a wrong copy.
+    // A whole answer instead of a refusal would make some clients begin again without end.
+    async fn may_complete_wrong_copy(&self, file: &FileHandle, range: Option<Range>) -> bool {
+        let id = file.file_id();
+        let damage = self.0.lock().get(&id).copied();
+        match range {
+            None | Some(Range::Int { first: 0, .. }) => {
+                if damage.is_some() {
+                    self.0.lock().insert(id, Damage::Restarted);
+                }
+                false
+            }
+            Some(Range::Int { last: None, .. }) => damage.is_some() || file.was_found_wrong().await,
+            Some(_) => damage == Some(Damage::Wrong),
         }
     }
 
@@ -61,15 +78,7 @@ impl DamagedFiles {
             .filter(|_| header_text(headers, header::IF_RANGE).is_none_or(|known| known == etag))
             .and_then(|range| Range::parse(range).ok());
         let selection = selected(range, size)?;
-        let (is_whole, damage) = (selection == (0..size), self.0.lock().get(&id).copied());
-        // Clients resume a broken download, and would complete the damaged file that way. A whole
-        // answer instead would make some of them begin again without end.
-        let may_be_damaged = match damage {
-            Some(Damage::Wrong) => true,
-            Some(Damage::Healed) => matches!(range, Some(Range::Int { last: None, .. })),
-            None => false,
-        };
-        if may_be_damaged && !is_whole {
+        if request.method == Method::GET && self.may_complete_wrong_copy(&file, range).await {
             let error = ClientError::WrongHash {
                 path: path.to_owned(),
             };
@@ -102,13 +111,9 @@ impl DamagedFiles {
         }
         let body = ObjectBody::open(file, selection, &served.memory).await;
         let body = body.inspect_err(|error| self.note_failure(id, error));
-        let (files, mut sent) = (self.clone(), 0);
+        let files = self.clone();
         let frames = body.map_err(read_error)?.map(move |piece| {
             let piece = piece.inspect_err(|error| files.note_failure(id, error))?;
-            sent += piece.len() as u64;
-            if sent == size && damage.is_some() {
-                files.0.lock().insert(id, Damage::Healed);
-            }
             Ok::<_, ClientError>(Frame::data(piece))
         });
         Ok(response.map(|_| Body::http_body_unsync(StreamBody::new(frames))))

@@ -1,11 +1,12 @@
 //! `/v1/hub` of a cluster, in front of a hub on the loopback device.
 
 use futures::future::join_all;
+use millpond_gateway::GatewayServer;
 use millpond_proto::MountPath;
 use millpond_s3_fixture::{HttpReply, HubFixture};
 use serde_json::Value;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, options_of_gateway};
 
 const KEY: &str = "READER:secret";
 
@@ -288,20 +289,29 @@ async fn cached_files_go_only_to_those_whom_the_hub_allows_also_while_it_is_down
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_a_wrong_hash_is_neither_completed_nor_kept() {
-    let tier = Tier::start(&[("anonymous_read", "true")]).await;
+    let mut tier = Tier::start(&[("anonymous_read", "true")]).await;
     tier.hub.state().damages = true;
     assert_eq!(tier.get("org/m/resolve/main/config", "").await.status, 500);
     let url = "org/m/resolve/main/weights";
     assert!(tier.get(url, "").await.body.len() < tier.weights.len());
-    let (resumed, part) = ([("range", "bytes=4000000-")], [("range", "bytes=0-9")]);
+    let (resumed, part) = ([("range", "bytes=4000000-")], [("range", "bytes=10-19")]);
     assert_eq!(tier.send("GET", url, &resumed, "").await.status, 502);
     assert_eq!(tier.send("GET", url, &part, "").await.status, 502);
 
     tier.hub.state().damages = false;
     assert_eq!(tier.get("org/m/resolve/main/config", "").await.text(), "{}");
+    let first = tier.send("GET", url, &[("range", "bytes=0-9")], "").await;
+    assert!(first.body == tier.weights[..10]);
+    assert!(tier.send("GET", url, &part, "").await.body == tier.weights[10..20]);
     assert!(tier.get(url, "").await.body == tier.weights);
-    assert!(tier.send("GET", url, &part, "").await.body == tier.weights[..10]);
-    // The first client still has the wrong beginning.
+    // The first client still has the wrong beginning, whichever gateway it asks.
+    assert_eq!(tier.send("GET", url, &resumed, "").await.status, 502);
+    let options = options_of_gateway(&tier.cluster.servers.dir().join("second"));
+    let second = GatewayServer::start(tier.cluster.fs.clone(), options)
+        .await
+        .unwrap();
+    let first = std::mem::replace(&mut tier.cluster.gateway, second);
+    first.shutdown().await;
     assert_eq!(tier.send("GET", url, &resumed, "").await.status, 502);
     tier.cluster.end().await;
 }

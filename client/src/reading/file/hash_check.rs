@@ -4,18 +4,16 @@
 //! readers get, and the read that completes the file waits for the result. A wrong file is dropped
 //! from all caches. The owners of an intact one remember that, which spares other clients the work.
 
-use std::collections::BTreeMap;
+mod owners;
+
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hashlink::LruCache;
-use millpond_net::block_client::PeerAddr;
-use millpond_proto::wire::manage::CacheCall;
-use millpond_proto::{BlockId, FileId};
+use millpond_proto::FileId;
 use millpond_ufs::ContentHasher;
 use parking_lot::Mutex;
 use rangemap::RangeSet;
@@ -34,19 +32,23 @@ const MAX_CHECKS: usize = 4096;
 /// Reads are recorded in units of so many bytes, so that scattered ones take little memory.
 const READ_UNIT: u64 = 64 << 10;
 
-/// Longest wait for a node to say whether a file is verified. Without an answer it is hashed.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Longest wait for a node to act on a result.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The checks of one client. Handles share them, because downloads read a file in many ranges.
 #[derive(Debug)]
 pub(crate) struct HashChecks(Mutex<LruCache<FileId, Arc<HashCheck>>>);
 
-/// The check of one file.
+/// The part of a handle in a check.
+#[derive(Debug)]
+pub(super) struct HandleCheck {
+    /// True if the disk tier had bytes of the file when it was opened.
+    was_on_disk: bool,
+    /// Chosen by the first read.
+    check: OnceLock<Arc<HashCheck>>,
+}
+
+/// The check of one pass over a file.
 #[derive(Debug)]
 pub(super) struct HashCheck {
+    began: Instant,
     outcome: OnceLock<Outcome>,
     progress: Mutex<Progress>,
     /// Locked by the read that works on the check.
@@ -61,8 +63,10 @@ enum Outcome {
 
 #[derive(Debug, Default)]
 struct Progress {
-    /// True once the owners have said that the file is not verified.
-    has_asked: bool,
+    /// True once it is known that the owners cannot vouch for the bytes that readers get.
+    needs_hash: bool,
+    /// True if bytes were hashed that came from the caches again, and not from a reader.
+    has_read_again: bool,
     /// The bytes that readers have asked for.
     read: RangeSet<u64>,
     /// End of the bytes that need no more work. It reaches the file's end only with an outcome.
@@ -74,31 +78,53 @@ impl HashChecks {
         Self(Mutex::new(LruCache::new(MAX_CHECKS)))
     }
 
-    /// Returns the check for a new handle of `file`; `None` if it needs none.
-    pub(super) fn join(&self, data: &DataService, file: &OpenFile) -> Option<Arc<HashCheck>> {
+    /// Returns the part of a new handle of `file`; `None` if it needs no check.
+    pub(super) fn open(&self, data: &DataService, file: &OpenFile) -> Option<HandleCheck> {
         // A file of one piece comes in one request, which its store verifies.
         if file.size <= data.layout.piece_len() {
             return None;
         }
-        let hasher = ContentHasher::of(&file.version, file.size)?;
-        let is_on_disk =
-            || (data.disk.as_ref()).is_some_and(|disk| disk.backing(file.id).is_some());
-        let mut checks = self.0.lock();
-        if let Some(check) = checks.get(&file.id) {
-            match check.outcome.get() {
-                None => return Some(Arc::clone(check)),
-                Some(Outcome::Intact) if is_on_disk() => return None,
-                // The file may be fetched from its store again.
-                Some(_) => {}
-            }
+        ContentHasher::of(&file.version, file.size)?;
+        let disk = data.disk.as_ref().filter(|disk| disk.knows(file.id));
+        let is_intact = |check: &Arc<HashCheck>| check.outcome.get() == Some(&Outcome::Intact);
+        let is_complete = disk.is_some_and(|disk| disk.backing(file.id).is_some());
+        if is_complete && self.0.lock().get(&file.id).is_some_and(is_intact) {
+            return None;
         }
+        Some(HandleCheck {
+            was_on_disk: disk.is_some(),
+            check: OnceLock::new(),
+        })
+    }
+
+    /// Returns the check for a handle whose first read is at `offset`.
+    fn join(&self, file: &OpenFile, offset: u64, was_on_disk: bool) -> Option<Arc<HashCheck>> {
+        let mut checks = self.0.lock();
+        // The owners know nothing about unverified bytes that this client has kept.
+        let needs_hash = match checks.get(&file.id) {
+            None => was_on_disk,
+            Some(last) if last.outcome.get().is_some() => false,
+            // A reader who begins anew may get other bytes than those that were hashed.
+            Some(last) if offset == 0 && last.progress.lock().done > 0 => true,
+            Some(last) => return Some(Arc::clone(last)),
+        };
         let check = Arc::new(HashCheck {
+            began: Instant::now(),
             outcome: OnceLock::new(),
-            progress: Mutex::default(),
-            hasher: hasher.into(),
+            progress: Mutex::new(Progress {
+                needs_hash,
+                ..Progress::default()
+            }),
+            hasher: ContentHasher::of(&file.version, file.size)?.into(),
         });
         checks.insert(file.id, Arc::clone(&check));
         Some(check)
+    }
+}
+
+impl HandleCheck {
+    fn outcome(&self) -> Option<Outcome> {
+        self.check.get()?.outcome.get().copied()
     }
 }
 
@@ -121,12 +147,12 @@ impl FileHandle {
 
     /// Reports whether a check has to see the reads of this handle, so that none may bypass it.
     pub fn is_being_verified(&self) -> bool {
-        (self.check.as_ref()).is_some_and(|check| check.outcome.get() != Some(&Outcome::Intact))
+        (self.check.as_ref()).is_some_and(|check| check.outcome() != Some(Outcome::Intact))
     }
 
     /// Fails if the file was found wrong: its reader may have wrong bytes, and must not complete them.
     pub(super) fn refuse_if_wrong(&self) -> Result<(), ClientError> {
-        match self.check.as_ref().and_then(|check| check.outcome.get()) {
+        match self.check.as_ref().and_then(HandleCheck::outcome) {
             Some(Outcome::Wrong) => Err(ClientError::WrongHash {
                 path: self.file.path.clone(),
             }),
@@ -136,7 +162,15 @@ impl FileHandle {
 
     /// Records a read of `range`. Returns the check if the read has to work on it before it returns.
     pub(super) fn due_check(&self, range: Range<u64>) -> Option<&HashCheck> {
-        let check = self.check.as_deref().filter(|_| !range.is_empty())?;
+        let own = self.check.as_ref().filter(|_| !range.is_empty())?;
+        let check = match own.check.get() {
+            Some(check) => check,
+            None => {
+                let joined =
+                    (self.service.hash_checks).join(&self.file, range.start, own.was_on_disk)?;
+                own.check.get_or_init(|| joined)
+            }
+        };
         if let Some(outcome) = check.outcome.get() {
             return (*outcome == Outcome::Wrong).then_some(check);
         }
@@ -145,7 +179,7 @@ impl FileHandle {
         progress
             .read
             .insert(range.start / READ_UNIT * READ_UNIT..end);
-        (!progress.has_asked || progress.done < progress.read_without_gap()).then_some(check)
+        (!progress.needs_hash || progress.done < progress.read_without_gap()).then_some(check)
     }
 
     /// Lets the check see `bytes`, which were read at `offset`.
@@ -187,21 +221,18 @@ impl FileHandle {
         offset: u64,
         at_hand: &[u8],
     ) -> Result<Option<Outcome>, ClientError> {
-        if !check.progress.lock().has_asked && self.is_verified_by_owners().await {
+        if !check.progress.lock().needs_hash && self.ask_owners().await.is_intact {
             return Ok(Some(Outcome::Intact));
         }
         let end = {
             let mut progress = check.progress.lock();
-            progress.has_asked = true;
+            progress.needs_hash = true;
             progress.read_without_gap()
         };
         let known = hasher.position().checked_sub(offset);
         let next = known.and_then(|known| at_hand.get(known as usize..));
-        for (index, bytes) in next
-            .unwrap_or_default()
-            .chunks(TRANSFER as usize)
-            .enumerate()
-        {
+        let chunks = next.unwrap_or_default().chunks(TRANSFER as usize);
+        for (index, bytes) in chunks.enumerate() {
             if index > 0 {
                 tokio::task::yield_now().await;
             }
@@ -215,17 +246,34 @@ impl FileHandle {
         let mut pieces = fetches.buffered(PARALLEL_PIECES).boxed();
         while let Some(Some(bytes)) = pieces.try_next().await? {
             hasher.update(&bytes);
+            check.progress.lock().has_read_again = true;
             tokio::task::yield_now().await;
         }
         let Some(is_intact) = hasher.is_intact() else {
             check.progress.lock().done = hasher.position();
             return Ok(None);
         };
-        self.report(is_intact).await;
-        Ok(Some(match is_intact {
-            true => Outcome::Intact,
-            false => Outcome::Wrong,
-        }))
+        self.tell_nodes(is_intact).await;
+        if is_intact && !self.may_have_given_wrong_bytes(check).await {
+            return Ok(Some(Outcome::Intact));
+        }
+        tracing::error!(path = file.path, "a file does not match its hash");
+        // The memory tier cannot drop a single file.
+        self.service.data.memory.clear();
+        if let Some(disk) = &self.service.data.disk {
+            disk.drop_replaced(file.id);
+        }
+        Ok(Some(Outcome::Wrong))
+    }
+
+    /// Reports whether another client has dropped a wrong copy, which readers may have got in place
+    /// of the bytes that were hashed.
+    async fn may_have_given_wrong_bytes(&self, check: &HashCheck) -> bool {
+        if !check.progress.lock().has_read_again {
+            return false;
+        }
+        let wrong_ago = self.ask_owners().await.wrong_ago;
+        wrong_ago.is_some_and(|ago| ago < check.began.elapsed())
     }
 
     /// Returns `span` without counting it as read. Returns `None` if that would take a second
@@ -245,58 +293,5 @@ impl FileHandle {
         let deadline = Instant::now() + self.service.cluster.config.deadline;
         let piece = data.read_part(&self.file, part(span), mode, deadline);
         Ok(Some(piece.await?.hand_out(&mut uncounted)))
-    }
-
-    /// Returns the nodes that readers ask for the file's blocks.
-    fn owners(&self) -> Vec<PeerAddr> {
-        let count = self.service.data.layout.block_size().count(self.file.size);
-        let blocks = (0..count).map(|index| BlockId::new(self.file.id, index));
-        let owners = blocks.filter_map(|block| self.service.cluster.first_owner(&block));
-        let by_id: BTreeMap<_, _> = owners.map(|owner| (owner.id, owner)).collect();
-        by_id.into_values().collect()
-    }
-
-    /// Reports whether the file was verified after its owners last fetched a block of it.
-    async fn is_verified_by_owners(&self) -> bool {
-        let Some(peers) = &self.service.cluster.peers else {
-            return false;
-        };
-        let owners = self.owners();
-        let call = || CacheCall::IsVerified(self.file.id);
-        let calls = (owners.iter()).map(|node| peers.client.manage(node, call(), ASK_TIMEOUT));
-        let answers = join_all(calls).await;
-        !answers.is_empty() && answers.iter().all(|answer| matches!(answer, Ok(true)))
-    }
-
-    /// Has the owners remember an intact file. Drops a wrong one from all nodes that answer and from
-    /// this client, whose whole memory tier is emptied.
-    async fn report(&self, is_intact: bool) {
-        let (cluster, data, file) = (&self.service.cluster, &self.service.data, &self.file);
-        if let Some(peers) = &cluster.peers {
-            let snapshot = cluster.snapshot();
-            let all = snapshot.view().serving();
-            let nodes = match is_intact {
-                true => self.owners(),
-                false => all.filter_map(|node| snapshot.peer(node.id)).collect(),
-            };
-            let call = || CacheCall::Verified {
-                source: file.source(&file.version),
-                file_size: file.size,
-                is_intact,
-            };
-            let calls =
-                (nodes.iter()).map(|to| peers.client.manage::<()>(to, call(), REPORT_TIMEOUT));
-            let failure = join_all(calls).await.into_iter().find_map(Result::err);
-            if let Some(error) = failure.filter(|_| !is_intact) {
-                tracing::warn!(%error, path = file.path, "a node may keep a damaged file");
-            }
-        }
-        if !is_intact {
-            tracing::error!(path = file.path, "a file does not match its hash");
-            data.memory.clear();
-            if let Some(disk) = &data.disk {
-                disk.drop_replaced(file.id);
-            }
-        }
     }
 }
