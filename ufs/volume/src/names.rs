@@ -87,6 +87,20 @@ impl<'a> Entry<'a> {
         self.touch_parent(tx, None, -i64::from(inode.is_dir()))
     }
 
+    /// Gives the entry of `inode` the free name `to` in the same directory. That takes half the
+    /// statements of a removal and an addition.
+    fn change_name(&self, tx: &Transaction<'_>, to: &Entry<'_>, inode: &Inode) -> Result<()> {
+        tx.run(
+            "UPDATE entries SET name = ?3 WHERE parent = ?1 AND name = ?2",
+            (self.parent, self.name, to.name),
+        )?;
+        tx.plan(|plan| {
+            plan.written_names
+                .push((self.parent, self.name.to_owned(), None))
+        });
+        to.touch_parent(tx, Some(inode.number), 0)
+    }
+
     /// Records that the name leads to `inode` now. Changes of other names are no conflict for this.
     fn touch_parent(
         &self,
@@ -184,6 +198,10 @@ pub(crate) fn rename(tx: &Transaction<'_>, from: &str, to: &str, mode: RenameMod
         (Some(there), _) if there.number == moved.number => return Ok(()),
         (Some(_), RenameMode::Replace) => target.remove(tx, moved.is_dir())?,
         _ => {}
+    }
+    if source.parent == target.parent && mode != RenameMode::Exchange {
+        source.change_name(tx, &target, &moved)?;
+        return touch(tx, moved);
     }
     source.detach(tx, &moved)?;
     if mode == RenameMode::Exchange {
