@@ -346,6 +346,14 @@ impl BlockClient {
         }
     }
 
+    /// Closes the block files that nodes on this host have passed. Until then, a block that its node has dropped can
+    /// still be read for a moment.
+    pub fn close_block_files(&self) {
+        if let Some(local) = &self.shared.local {
+            local.descriptors.clear();
+        }
+    }
+
     /// Closes all connections of this client. The endpoint stays usable.
     // A node uses the same endpoint to serve others, so it must not be closed here.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {

@@ -258,12 +258,20 @@ impl FileHandle {
             return Ok(Some(Outcome::Intact));
         }
         tracing::error!(path = file.path, "a file does not match its hash");
-        // The memory tier cannot drop a single file.
-        self.service.data.memory.clear();
-        if let Some(disk) = &self.service.data.disk {
-            disk.drop_replaced(file.id);
-        }
+        self.drop_own_copies();
         Ok(Some(Outcome::Wrong))
+    }
+
+    /// Drops the file from every place where this client reads without asking a node.
+    fn drop_own_copies(&self) {
+        // Only the disk tier can drop a single file.
+        if let Some(disk) = &self.service.data.disk {
+            disk.drop_replaced(self.file.id);
+        }
+        if let Some(peers) = &self.service.cluster.peers {
+            peers.client.close_block_files();
+        }
+        self.service.data.memory.clear();
     }
 
     /// Reports whether another client has dropped a wrong copy, which readers may have got in place

@@ -60,7 +60,7 @@ const MAX_READERS: usize = 16;
 
 /// The state that the sockets of all nodes on this host share.
 pub(super) struct LocalSockets {
-    descriptors: DescriptorCache,
+    pub(super) descriptors: DescriptorCache,
     readers: Arc<Semaphore>,
     metrics: Arc<BlockClientMetrics>,
     stop: CancellationToken,

@@ -305,6 +305,15 @@ async fn a_deleted_block_stays_readable_and_its_descriptor_is_closed() {
 }
 
 #[tokio::test]
+async fn reads_go_on_after_the_block_files_were_closed() {
+    let node = LocalNode::new(SocketBehaviour::File);
+    node.read_until(DataTransport::Descriptor).await;
+    node.client.close_block_files();
+    assert_eq!(node.metrics.descriptors.get(), 0);
+    node.read(0, LEN as u32).await;
+}
+
+#[tokio::test]
 async fn a_socket_that_does_not_answer_is_paused_and_then_used_again() {
     let node = LocalNode::new(SocketBehaviour::Memory);
     node.read_until(DataTransport::Socket).await;

@@ -23,7 +23,7 @@ pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The descriptors of block files that one client keeps, from all nodes on its host.
 ///
 /// At most [`MAX_DESCRIPTORS`] are kept, and none for longer than [`LIFETIME`].
-pub(super) struct DescriptorCache {
+pub(crate) struct DescriptorCache {
     files: Mutex<DescriptorTable>,
     capacity: usize,
     metrics: Arc<BlockClientMetrics>,
@@ -84,7 +84,7 @@ impl DescriptorCache {
     }
 
     /// Closes all descriptors.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let mut files = self.files.lock();
         files.by_block.clear();
         self.update_gauge(&files);
