@@ -1,10 +1,11 @@
 //! Answers the kernel's requests: from memory on the thread that received them, or by a task that owns
-//! the reply. Each call, or small family of calls, has its own file.
+//! the reply. Each longer call, or small family of calls, has its own file.
 
 mod attempt;
 mod changes;
 mod close;
 mod create;
+mod entered;
 mod entry;
 mod fallocate;
 mod fsync;
@@ -18,8 +19,6 @@ mod logged;
 mod lookup;
 mod lookup_by_inode;
 mod lseek;
-mod mkdir;
-mod mknod;
 mod new_entry;
 mod open;
 mod open_readers;
@@ -36,7 +35,6 @@ mod setid_bits;
 mod setlk;
 mod statfs;
 mod store_outage;
-mod symlink;
 mod target_entry;
 mod unlink;
 mod unlock_on_close;
@@ -46,37 +44,44 @@ mod write;
 mod xattr;
 
 pub(crate) use kept_locks::resume_locks;
-pub(crate) use lock_request::LockRequest;
-pub(crate) use setattr::SetattrRequest;
 pub(crate) use version_switch::resume_switch;
 pub(crate) use volume::follow_open_files;
-pub(crate) use xattr::{LOCATION, XattrMode};
+pub(crate) use xattr::LOCATION;
 
 use std::ffi::OsStr;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use fuser::{
-    AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenAccMode, OpenFlags, Owner,
-    RenameFlags, ReplyLock, WriteFlags,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
+    INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, PollEvents,
+    PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow,
+    WriteFlags,
 };
+use millpond_client::{AttributeChange, NewEntry};
 
 use crate::callers::caller;
 use crate::control;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
-use crate::reply::{
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
-};
+use crate::mounting::session;
+use crate::reply::Reply;
+use crate::takeover::KernelOffer;
+use lock_request::LockRequest;
 use logged::Subject;
+use new_entry::{Wanted, make_entry, new_attributes};
+use setattr::{SetattrRequest, requested_time};
+use xattr::XattrMode;
 
-/// Answers the requests of one mount. Each was received by `device_requests`, which has
-/// recorded its caller.
-#[derive(Debug, Clone)]
+/// Answers the requests of one mount, which fuser reads from `/dev/fuse`.
+#[derive(Debug)]
 pub(crate) struct Adapter {
-    pub(crate) mount: Arc<MountState>,
+    mount: Arc<MountState>,
 }
 
 impl Adapter {
@@ -84,78 +89,122 @@ impl Adapter {
     pub(crate) const fn new(mount: Arc<MountState>) -> Self {
         Self { mount }
     }
+}
+
+impl Filesystem for Adapter {
+    /// Negotiates capabilities when the kernel connects. Fails if cluster locks are wanted and the
+    /// kernel cannot send lock requests.
+    fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        session::negotiate(config);
+        let mount = &self.mount;
+        match mount
+            .open
+            .gets_locks
+            .then(|| session::negotiate_locks(config))
+        {
+            Some(Err(error)) if mount.open.locks.is_some() => return Err(error),
+            Some(Err(_)) => tracing::warn!(
+                "this kernel cannot send lock requests, so locks on volumes hold on this host only"
+            ),
+            Some(Ok(())) | None => {}
+        }
+        let offer = KernelOffer::new(config);
+        mount
+            .kernel
+            .page_cache
+            .set_kernel_support(offer.maps_direct_files());
+        let _ = mount.kernel_offer.set(offer);
+        mount.kernel.passthrough.negotiate(config);
+        mount
+            .metrics
+            .set_passthrough(mount.kernel.passthrough.state());
+        Ok(())
+    }
 
     /// Finds the inode of `name`, or of `parent` itself and its parent for the names `.` and `..`.
-    pub(crate) fn lookup(&self, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let reply = self.logged("lookup", Subject::Name((parent, name)), reply);
+    fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let (mount, reply) = self.begin(req, "lookup", Subject::Name((parent, name)), reply);
         if let Some(name) = name.to_str()
             && control::handles_lookup(parent, name)
         {
-            return control::lookup(&self.mount, parent, name, reply);
+            return control::lookup(&mount, parent, name, reply);
         }
         if let Some(name) = name.to_str().filter(|name| lookup_by_inode::is_dots(name)) {
-            return lookup_by_inode::lookup(&self.mount, parent, name, reply);
+            return lookup_by_inode::lookup(&mount, parent, name, reply);
         }
-        lookup::lookup(&self.mount, parent, name, reply);
+        lookup::lookup(&mount, parent, name, reply);
     }
 
     /// Takes back `nlookup` look-ups of `ino`. When none is left, drops what is cached for the
     /// inode.
-    pub(crate) fn forget(&self, ino: INodeNo, nlookup: u64) {
+    fn forget(&self, req: &Request, ino: INodeNo, nlookup: u64) {
+        let mount = self.enter(req);
         if control::is_control(ino) {
-            return control::forget(&self.mount, ino);
+            return control::forget(&mount, ino);
         }
-        let timer = self.mount.metrics.start(FuseOp::Forget);
-        let mut inodes = self.mount.inodes.lock();
+        let timer = mount.metrics.start(FuseOp::Forget);
+        let mut inodes = mount.inodes.lock();
         let gone = inodes.forget(ino.0, nlookup);
-        self.mount.metrics.exported.inodes.set(inodes.len() as i64);
+        mount.metrics.exported.inodes.set(inodes.len() as i64);
         drop(inodes);
         if gone {
-            self.mount.open.handle_cache.remove(ino.0);
-            self.mount.kernel.listings.forget(ino.0);
-            self.mount.kernel.page_cache.forget(ino.0);
+            mount.open.handle_cache.remove(ino.0);
+            mount.kernel.listings.forget(ino.0);
+            mount.kernel.page_cache.forget(ino.0);
         }
         timer.finish(FuseOutcome::Hit);
     }
 
     /// Answers with the attributes of `ino`.
-    pub(crate) fn getattr(&self, ino: INodeNo, reply: ReplyAttr) {
-        let reply = self.logged("getattr", Subject::Inode(ino), reply);
+    fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+        let (mount, reply) = self.begin(req, "getattr", Subject::Inode(ino), reply);
         if control::is_control(ino) {
-            return control::getattr(&self.mount, ino, reply);
+            return control::getattr(&mount, ino, reply);
         }
-        getattr::getattr(&self.mount, ino, reply);
+        getattr::getattr(&mount, ino, reply);
     }
 
     /// Answers with the target of a symbolic link.
-    pub(crate) fn readlink(&self, ino: INodeNo, reply: ReplyData) {
-        let reply = self.logged("readlink", Subject::Inode(ino), reply);
-        readlink::readlink(&self.mount, ino, reply);
+    fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
+        let (mount, reply) = self.begin(req, "readlink", Subject::Inode(ino), reply);
+        readlink::readlink(&mount, ino, reply);
     }
 
     /// Opens a file. A snapshot of the control directory can only be opened for reading.
-    pub(crate) fn open(&self, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let reply = self.logged("open", Subject::Inode(ino), reply);
+    fn open(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
+        let (mount, reply) = self.begin(req, "open", Subject::Inode(ino), reply);
         if control::is_control(ino) && flags.acc_mode() == OpenAccMode::O_RDONLY {
             return control::open(reply);
         }
-        open::open(&self.mount, ino, flags, caller::current(), reply);
+        open::open(&mount, ino, flags, caller::current(), reply);
     }
 
     /// Answers a read, through an open handle or of a file that the kernel opened itself. A request
     /// that repeats a failed read gets the same errno at once.
-    pub(crate) fn read(
+    fn read(
         &self,
-        (ino, fh): (INodeNo, FileHandle),
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
         offset: u64,
         size: u32,
-        kind: ReadKind,
+        flags: OpenFlags,
+        lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let reply = self.logged("read", Subject::Range(ino, offset, size.into()), reply);
-        let (mount, tid) = (&self.mount, caller::current());
+        let kind = ReadKind::new(flags, lock_owner);
+        let subject = Subject::Range(ino, offset, size.into());
+        let (mount, reply) = self.begin(req, "read", subject, reply);
+        let tid = caller::current();
         if control::is_control(ino) {
-            return control::read(mount, ino, offset, size, reply);
+            return control::read(&mount, ino, offset, size, reply);
         }
         mount
             .kernel
@@ -163,7 +212,7 @@ impl Adapter {
             .note_read(ino.0, (offset, size), kind);
         // The kernel never repeats a direct read.
         if kind != ReadKind::Pages {
-            return read_direct::read(mount, (ino, fh), offset, size, reply);
+            return read_direct::read(&mount, (ino, fh), offset, size, reply);
         }
         match mount
             .kernel
@@ -171,135 +220,173 @@ impl Adapter {
             .answer_to_repeat(ino.0, offset, tid)
         {
             Some(errno) => reply.error(errno),
-            None => read::read(mount, (ino, fh), offset, size, kind, reply),
+            None => read::read(&mount, (ino, fh), offset, size, kind, reply),
         }
     }
 
     /// Handles a `close`: uploads what was written and releases the caller's locks.
-    pub(crate) fn flush(
+    fn flush(
         &self,
+        req: &Request,
         ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let reply = self.logged("flush", Subject::Inode(ino), reply);
+        let (mount, reply) = self.begin(req, "flush", Subject::Inode(ino), reply);
         let tid = caller::current();
-        if self
-            .mount
+        if mount
             .open
             .kept_locks
             .has(ino.0, |owner, _| owner == lock_owner.0)
         {
-            return kept_locks::flush(&self.mount, fh, lock_owner.0, tid, reply);
+            return kept_locks::flush(&mount, fh, lock_owner.0, tid, reply);
         }
-        if self.mount.open.locks.is_some() {
+        if mount.open.locks.is_some() {
             let file = (ino, fh);
-            return unlock_on_close::flush(&self.mount, file, lock_owner.0, tid, reply);
+            return unlock_on_close::flush(&mount, file, lock_owner.0, tid, reply);
         }
-        if self.mount.read_only && !self.mount.open.gets_locks {
+        if mount.read_only && !mount.open.gets_locks {
             // No file has anything to upload. After ENOSYS the kernel sends no more `flush`.
             return reply.error(Errno::ENOSYS);
         }
-        close::flush(&self.mount, fh, tid, reply);
+        close::flush(&mount, fh, tid, reply);
     }
 
     /// Drops a file handle after its last descriptor was closed.
-    pub(crate) fn release(&self, ino: INodeNo, fh: FileHandle, reply: ReplyEmpty) {
-        let reply = self.logged("release", Subject::Inode(ino), reply);
+    fn release(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        let (mount, reply) = self.begin(req, "release", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return reply.ok();
         }
-        if self.mount.kernel.page_cache.note_release(ino.0) {
-            self.mount.open.handle_cache.remove(ino.0);
+        if mount.kernel.page_cache.note_release(ino.0) {
+            mount.open.handle_cache.remove(ino.0);
         }
-        unlock_on_close::release(&self.mount, ino, fh);
-        kept_locks::release(&self.mount, ino, fh, reply);
+        unlock_on_close::release(&mount, ino, fh);
+        kept_locks::release(&mount, ino, fh, reply);
     }
 
     /// Uploads a file and makes it durable.
-    pub(crate) fn fsync(&self, ino: INodeNo, fh: FileHandle, reply: ReplyEmpty) {
-        let reply = self.logged("fsync", Subject::Inode(ino), reply);
-        fsync::fsync(&self.mount, ino, Some(fh), reply);
+    fn fsync(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        _datasync: bool,
+        reply: ReplyEmpty,
+    ) {
+        let (mount, reply) = self.begin(req, "fsync", Subject::Inode(ino), reply);
+        fsync::fsync(&mount, ino, Some(fh), reply);
     }
 
     /// Opens a directory.
-    pub(crate) fn opendir(&self, ino: INodeNo, reply: ReplyOpen) {
-        let reply = self.logged("opendir", Subject::Inode(ino), reply);
+    fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let (mount, reply) = self.begin(req, "opendir", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return reply.opened(FileHandle(0), FopenFlags::empty());
         }
-        opendir::opendir(&self.mount, ino, reply);
+        opendir::opendir(&mount, ino, reply);
     }
 
     /// Answers with names.
-    pub(crate) fn readdir(&self, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
-        let reply = self.logged("readdir", Subject::Inode(ino), reply);
+    fn readdir(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        reply: ReplyDirectory,
+    ) {
+        let (mount, reply) = self.begin(req, "readdir", Subject::Inode(ino), reply);
         if control::is_control(ino) {
-            return control::readdir(&self.mount, ino, offset, reply);
+            return control::readdir(&mount, ino, offset, reply);
         }
-        readdir::readdir(&self.mount, ino, fh, offset, reply, FuseOp::Readdir);
+        readdir::readdir(&mount, ino, fh, offset, reply, FuseOp::Readdir);
     }
 
     /// Answers with names and attributes.
-    pub(crate) fn readdirplus(
+    fn readdirplus(
         &self,
+        req: &Request,
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let reply = self.logged("readdirplus", Subject::Inode(ino), reply);
+        let (mount, reply) = self.begin(req, "readdirplus", Subject::Inode(ino), reply);
         if control::is_control(ino) {
-            return control::readdirplus(&self.mount, ino, offset, reply);
+            return control::readdirplus(&mount, ino, offset, reply);
         }
-        readdir::readdir(&self.mount, ino, fh, offset, reply, FuseOp::Readdirplus);
+        readdir::readdir(&mount, ino, fh, offset, reply, FuseOp::Readdirplus);
     }
 
     /// Drops a directory handle.
-    pub(crate) fn releasedir(&self, fh: FileHandle, reply: ReplyEmpty) {
-        opendir::releasedir(&self.mount, fh, reply);
+    fn releasedir(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        opendir::releasedir(&self.enter(req), fh, Reply::new(reply));
     }
 
     /// Makes the names of a directory durable.
-    pub(crate) fn fsyncdir(&self, ino: INodeNo, reply: ReplyEmpty) {
-        let reply = self.logged("fsyncdir", Subject::Inode(ino), reply);
-        fsync::fsync(&self.mount, ino, None, reply);
+    fn fsyncdir(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        _fh: FileHandle,
+        _datasync: bool,
+        reply: ReplyEmpty,
+    ) {
+        let (mount, reply) = self.begin(req, "fsyncdir", Subject::Inode(ino), reply);
+        fsync::fsync(&mount, ino, None, reply);
     }
 
     /// Answers with the size and the free space of the store.
-    pub(crate) fn statfs(&self, ino: INodeNo, reply: ReplyStatfs) {
-        let reply = self.logged("statfs", Subject::Inode(ino), reply);
-        statfs::statfs(&self.mount, ino, reply);
+    fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        let (mount, reply) = self.begin(req, "statfs", Subject::Inode(ino), reply);
+        statfs::statfs(&mount, ino, reply);
     }
 
     /// Answers with the value of an extended attribute.
-    pub(crate) fn getxattr(&self, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let reply = self.logged("getxattr", Subject::Inode(ino), reply);
+    fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let (mount, reply) = self.begin(req, "getxattr", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return reply.error(Errno::NO_XATTR);
         }
-        if !self.mount.has_xattr {
+        if !mount.has_xattr {
             return reply.error(Errno::ENOSYS);
         }
-        xattr::getxattr(&self.mount, ino, name, size, reply);
+        xattr::getxattr(&mount, ino, name, size, reply);
     }
 
     /// Answers with the names of the extended attributes.
-    pub(crate) fn listxattr(&self, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let reply = self.logged("listxattr", Subject::Inode(ino), reply);
+    fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let (mount, reply) = self.begin(req, "listxattr", Subject::Inode(ino), reply);
         if control::is_control(ino) {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        if !self.mount.has_xattr {
+        if !mount.has_xattr {
             return reply.error(Errno::ENOSYS);
         }
-        xattr::listxattr(&self.mount, ino, size, reply);
+        xattr::listxattr(&mount, ino, size, reply);
     }
 
     /// Refuses write access on a read-only mount, and allows everything else. Not called while the
     /// mount option `default_permissions` lets the kernel check modes itself.
-    pub(crate) fn access(&self, mask: AccessFlags, reply: ReplyEmpty) {
+    fn access(&self, _req: &Request, _ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         if self.mount.read_only && mask.contains(AccessFlags::W_OK) {
             return reply.error(Errno::EROFS);
         }
@@ -308,188 +395,341 @@ impl Adapter {
 
     /// Finds the next data or hole. On a read-only mount without volumes answers ENOSYS, after
     /// which the kernel treats files as having no holes.
-    pub(crate) fn lseek(&self, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        if self.mount.read_only && !self.mount.volumes.is_used() {
+    fn lseek(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: ReplyLseek,
+    ) {
+        let (mount, reply) = (self.enter(req), Reply::new(reply));
+        if mount.read_only && !mount.volumes.is_used() {
             return reply.error(Errno::ENOSYS);
         }
-        lseek::lseek(&self.mount, fh, offset, whence, reply);
+        lseek::lseek(&mount, fh, offset, whence, reply);
     }
 
     /// Finds a lock that conflicts with the given one.
-    pub(crate) fn getlk(&self, wanted: LockRequest, reply: ReplyLock) {
+    fn getlk(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        let wanted = LockRequest {
+            ino,
+            fh,
+            owner: lock_owner.0,
+            bytes: (start, end),
+            kind: typ,
+            pid,
+            tid: req.pid(),
+        };
         getlk::getlk(&self.mount, wanted, reply);
     }
 
     /// Takes or releases a lock. With `sleep`, waits for it.
-    pub(crate) fn setlk(&self, wanted: LockRequest, sleep: bool, reply: ReplyEmpty) {
-        let reply = self.logged("setlk", Subject::Inode(wanted.ino), reply);
-        setlk::setlk(&self.mount, wanted, sleep, reply);
+    fn setlk(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let wanted = LockRequest {
+            ino,
+            fh,
+            owner: lock_owner.0,
+            bytes: (start, end),
+            kind: typ,
+            pid,
+            tid: req.pid(),
+        };
+        let (mount, reply) = self.begin(req, "setlk", Subject::Inode(ino), reply);
+        setlk::setlk(&mount, wanted, sleep, reply);
+    }
+
+    /// Refuses every `ioctl` with ENOTTY.
+    fn ioctl(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        _fh: FileHandle,
+        _flags: IoctlFlags,
+        _cmd: u32,
+        _in_data: &[u8],
+        _out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        reply.error(Errno::ENOTTY);
+    }
+
+    /// Answers ENOSYS, after which the kernel considers files always ready.
+    fn poll(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        _fh: FileHandle,
+        _ph: PollNotifier,
+        _events: PollEvents,
+        _flags: PollFlags,
+        reply: ReplyPoll,
+    ) {
+        reply.error(Errno::ENOSYS);
+    }
+
+    /// Answers ENOSYS, after which the kernel asks with [`getattr`](Self::getattr) instead.
+    fn statx(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        _fh: Option<FileHandle>,
+        _flags: u32,
+        _mask: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        reply.error(Errno::ENOSYS);
     }
 
     /// Changes mode, owner, times or size.
-    pub(crate) fn setattr(
+    fn setattr(
         &self,
+        req: &Request,
         ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
         fh: Option<FileHandle>,
-        wanted: SetattrRequest,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let reply = self.logged("setattr", Subject::Inode(ino), reply);
-        setattr::setattr(&self.mount, ino, fh, wanted, reply);
+        let attributes = AttributeChange {
+            mode: mode.map(|mode| mode & 0o7777),
+            uid,
+            gid,
+            atime: atime.map(requested_time),
+            mtime: mtime.map(requested_time),
+            ..AttributeChange::default()
+        };
+        let wanted = SetattrRequest {
+            size,
+            clears_setid_bits: kill_suid_gid,
+            attributes,
+        };
+        let (mount, reply) = self.begin(req, "setattr", Subject::Inode(ino), reply);
+        setattr::setattr(&mount, ino, fh, wanted, reply);
     }
 
     /// Makes an empty file, a pipe, a socket or a device.
-    pub(crate) fn mknod(
+    fn mknod(
         &self,
-        new: (INodeNo, &OsStr),
-        (mode, rdev): (u32, u32),
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        rdev: u32,
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let reply = self.logged("mknod", Subject::Name(new), reply);
-        mknod::mknod(&self.mount, owner, new, (mode, rdev), reply);
+        let (mount, reply) = self.begin(req, "mknod", Subject::Name((parent, name)), reply);
+        new_entry::mknod(&mount, owner, (parent, name), (mode, rdev), reply);
     }
 
     /// Makes a directory.
-    pub(crate) fn mkdir(&self, new: (INodeNo, &OsStr), mode: u32, owner: Owner, reply: ReplyEntry) {
-        let reply = self.logged("mkdir", Subject::Name(new), reply);
-        mkdir::mkdir(&self.mount, owner, new, mode, reply);
+    fn mkdir(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let (mount, reply) = self.begin(req, "mkdir", Subject::Name((parent, name)), reply);
+        let wanted = Wanted::New(NewEntry::Directory, new_attributes(owner, mode));
+        make_entry(&mount, "mkdir", (parent, name), wanted, reply);
     }
 
     /// Removes a file.
-    pub(crate) fn unlink(&self, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let reply = self.logged("unlink", Subject::Name((parent, name)), reply);
-        unlink::unlink(&self.mount, parent, name, reply);
+    fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let (mount, reply) = self.begin(req, "unlink", Subject::Name((parent, name)), reply);
+        unlink::remove(&mount, (parent, name), false, reply);
     }
 
     /// Removes an empty directory.
-    pub(crate) fn rmdir(&self, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let reply = self.logged("rmdir", Subject::Name((parent, name)), reply);
-        unlink::rmdir(&self.mount, parent, name, reply);
+    fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let (mount, reply) = self.begin(req, "rmdir", Subject::Name((parent, name)), reply);
+        unlink::remove(&mount, (parent, name), true, reply);
     }
 
     /// Makes a symbolic link.
-    pub(crate) fn symlink(
+    fn symlink(
         &self,
-        new: (INodeNo, &OsStr),
+        req: &Request,
+        parent: INodeNo,
+        link_name: &OsStr,
         target: &Path,
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let reply = self.logged("symlink", Subject::Name(new), reply);
-        symlink::symlink(&self.mount, owner, new, target, reply);
+        let new = (parent, link_name);
+        let (mount, reply) = self.begin(req, "symlink", Subject::Name(new), reply);
+        new_entry::symlink(&mount, owner, new, target, reply);
     }
 
     /// Renames or exchanges files or directories.
-    pub(crate) fn rename(
+    fn rename(
         &self,
-        from: (INodeNo, &OsStr),
-        to: (INodeNo, &OsStr),
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        newparent: INodeNo,
+        newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let reply = self.logged("rename", Subject::Rename(from, to), reply);
-        rename::rename(&self.mount, from, to, flags, reply);
+        let (from, to) = ((parent, name), (newparent, newname));
+        let (mount, reply) = self.begin(req, "rename", Subject::Rename(from, to), reply);
+        rename::rename(&mount, from, to, flags, reply);
     }
 
     /// Makes a hard link.
-    pub(crate) fn link(&self, ino: INodeNo, new: (INodeNo, &OsStr), reply: ReplyEntry) {
-        let reply = self.logged("link", Subject::Link(ino, new), reply);
-        link::link(&self.mount, ino, new, reply);
+    fn link(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        newparent: INodeNo,
+        newname: &OsStr,
+        reply: ReplyEntry,
+    ) {
+        let new = (newparent, newname);
+        let (mount, reply) = self.begin(req, "link", Subject::Link(ino, new), reply);
+        make_entry(&mount, "link", new, Wanted::Link(ino), reply);
     }
 
     /// Makes a file and opens it. Refused on a read-only mount and in the control directory.
-    pub(crate) fn create(
+    fn create(
         &self,
-        (parent, name): (INodeNo, &OsStr),
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
         mode: u32,
-        how: (i32, bool),
+        _umask: u32,
+        flags: i32,
+        kill_suid_gid: bool,
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let reply = self.logged("create", Subject::Name((parent, name)), reply);
-        if self.mount.read_only {
-            return read_only::refuse(&self.mount, |errno| reply.error(errno));
+        let (mount, reply) = self.begin(req, "create", Subject::Name((parent, name)), reply);
+        if mount.read_only {
+            return read_only::refuse(&mount, reply);
         }
-        if name
-            .to_str()
-            .is_some_and(|name| control::handles_lookup(parent, name))
-        {
+        let Some(name) = name.to_str() else {
+            return reply.error(Errno::EILSEQ);
+        };
+        if control::handles_lookup(parent, name) {
             return reply.error(Errno::EACCES);
         }
-        let by = (owner, caller::current());
-        match create::CreateRequest::new(by, (parent, name), mode, how) {
-            Ok(creation) => create::create(&self.mount, creation, reply),
-            Err(errno) => reply.error(errno),
-        }
+        let (attributes, how) = (new_attributes(owner, mode), (flags, kill_suid_gid));
+        create::create(&mount, (parent, name.to_owned()), attributes, how, reply);
     }
 
     /// Writes to an open file, which is uploaded by `close` or `fsync`. Fails with EIO if a
     /// lock that was taken through the handle is lost.
-    pub(crate) fn write(
+    fn write(
         &self,
-        (ino, fh): (INodeNo, FileHandle),
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
         offset: u64,
         data: &[u8],
-        how: (WriteFlags, OpenFlags),
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let reply = self.logged(
-            "write",
-            Subject::Range(ino, offset, data.len() as u64),
-            reply,
-        );
-        if self.mount.read_only {
-            return read_only::refuse(&self.mount, |errno| reply.error(errno));
+        let subject = Subject::Range(ino, offset, data.len() as u64);
+        let (mount, reply) = self.begin(req, "write", subject, reply);
+        if mount.read_only {
+            return read_only::refuse(&mount, reply);
         }
-        if self.mount.is_lost(fh) || lock_request::is_lost(&self.mount, ino, fh) {
-            if let Some(draft) = self
-                .mount
-                .open
-                .files
-                .get(fh.0)
-                .and_then(|open| open.draft())
-            {
+        if mount.is_lost(fh) || lock_request::is_lost(&mount, ino, fh) {
+            if let Some(draft) = mount.open.files.get(fh.0).and_then(|open| open.draft()) {
                 draft.note_lost_lock();
             }
             return reply.error(Errno::EIO);
         }
-        write::write(&self.mount, fh, offset, data, how, caller::current(), reply);
+        let how = (write_flags, flags);
+        write::write(&mount, fh, offset, data, how, caller::current(), reply);
     }
 
-    /// Sets an extended attribute, or removes it if there is no `value`.
-    pub(crate) fn change_xattr(
+    /// Sets an extended attribute.
+    fn setxattr(
         &self,
+        req: &Request,
         ino: INodeNo,
         name: &OsStr,
-        value: Option<&[u8]>,
-        mode: XattrMode,
+        value: &[u8],
+        flags: i32,
+        _position: u32,
         reply: ReplyEmpty,
     ) {
-        let op = value.map_or("removexattr", |_| "setxattr");
-        let reply = self.logged(op, Subject::Inode(ino), reply);
-        if !self.mount.has_xattr {
-            return reply.error(Errno::ENOSYS);
-        }
-        xattr::change_xattr(&self.mount, ino, name, value, mode, reply);
+        let (mount, reply) = self.begin(req, "setxattr", Subject::Inode(ino), reply);
+        let mode = XattrMode::from_flags(flags);
+        xattr::change_xattr(&mount, ino, name, Some(value), mode, reply);
+    }
+
+    /// Removes an extended attribute.
+    fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let (mount, reply) = self.begin(req, "removexattr", Subject::Inode(ino), reply);
+        xattr::change_xattr(&mount, ino, name, None, XattrMode::Replace, reply);
     }
 
     /// Allocates space, punches a hole or writes zeros.
-    pub(crate) fn fallocate(
+    fn fallocate(
         &self,
+        req: &Request,
+        _ino: INodeNo,
         fh: FileHandle,
-        (offset, length): (u64, u64),
+        offset: u64,
+        length: u64,
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let reply = self.logged("fallocate", Subject::OpenRange(fh, offset, length), reply);
-        if self.mount.read_only {
-            return read_only::refuse(&self.mount, |errno| reply.error(errno));
+        let subject = Subject::OpenRange(fh, offset, length);
+        let (mount, reply) = self.begin(req, "fallocate", subject, reply);
+        if mount.read_only {
+            return read_only::refuse(&mount, reply);
         }
         match offset.checked_add(length) {
             Some(end) => {
                 let how = (mode, setid_bits::caller_may_keep());
-                fallocate::fallocate(&self.mount, fh, offset..end, how, reply);
+                fallocate::fallocate(&mount, fh, offset..end, how, reply);
             }
             None => reply.error(Errno::EFBIG),
         }
@@ -497,9 +737,21 @@ impl Adapter {
 
     /// Answers ENOSYS, after which the kernel copies by reading and writing, and sends no more of
     /// these requests. EROFS on a read-only mount.
-    pub(crate) fn copy_file_range(&self, reply: ReplyWrite) {
+    fn copy_file_range(
+        &self,
+        _req: &Request,
+        _ino_in: INodeNo,
+        _fh_in: FileHandle,
+        _offset_in: u64,
+        _ino_out: INodeNo,
+        _fh_out: FileHandle,
+        _offset_out: u64,
+        _len: u64,
+        _flags: CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
         if self.mount.read_only {
-            return read_only::refuse(&self.mount, |errno| reply.error(errno));
+            return read_only::refuse(&self.mount, Reply::new(reply));
         }
         reply.error(Errno::ENOSYS);
     }

@@ -384,6 +384,11 @@ impl InodeTable {
         Some((inode.parent, &inode.name))
     }
 
+    /// Like [`name_of`](Self::name_of), with a copy of the name.
+    pub(crate) fn owned_name(&self, ino: u64) -> Option<(u64, Box<str>)> {
+        self.name_of(ino).map(|(dir, name)| (dir, name.into()))
+    }
+
     /// Takes back `count` look-ups. Removes the inode when none is left and no child is known, and
     /// reports whether it is gone.
     pub(crate) fn forget(&mut self, ino: u64, count: u64) -> bool {
@@ -554,7 +559,7 @@ impl InodeTable {
         left: FileId,
         attr: FileAttr,
     ) {
-        let opens = self.inodes.get_mut(&ino).and_then(|it| it.opens.as_mut());
+        let opens = self.opens_mut(ino);
         // The last handle may have been closed since the switch was decided.
         if let Some(opens) = opens.filter(|opens| !opens.is_closed()) {
             opens.switch_to_draft(draft);
@@ -580,7 +585,7 @@ impl InodeTable {
     /// Remembers the `end` of the version that `ino` has begun to switch to, for a process that has
     /// to finish the switch.
     pub(crate) fn expect_end(&mut self, ino: u64, end: VersionEnd) {
-        if let Some(opens) = self.inodes.get_mut(&ino).and_then(|it| it.opens.as_mut()) {
+        if let Some(opens) = self.opens_mut(ino) {
             opens.next_end = Some(end);
         }
     }
@@ -603,6 +608,11 @@ impl InodeTable {
         self.inodes.get(&ino)?.opens.as_ref()?.group().draft()
     }
 
+    /// Returns the state of the handles of `ino`, to change it.
+    fn opens_mut(&mut self, ino: u64) -> Option<&mut InodeOpens> {
+        self.inodes.get_mut(&ino)?.opens.as_deref_mut()
+    }
+
     /// Returns the state shared by all open handles of `ino`.
     pub(crate) fn handle_group(&mut self, ino: u64) -> Arc<HandleGroup> {
         let Some(inode) = self.inodes.get_mut(&ino) else {
@@ -615,9 +625,7 @@ impl InodeTable {
     /// Notes a read or write through a handle whose open of `version` was answered without
     /// [`keep_pages`](CacheAdvice::keep_pages). It proves that the kernel has dropped older pages.
     pub(crate) fn confirm_pages_dropped(&mut self, ino: u64, version: Option<FileId>) {
-        if let Some(inode) = self.inodes.get_mut(&ino)
-            && let Some(opens) = &mut inode.opens
-        {
+        if let Some(opens) = self.opens_mut(ino) {
             opens.confirm_pages_dropped(version);
         }
     }
@@ -625,11 +633,7 @@ impl InodeTable {
     /// Takes a closed handle off the count of open ones, to which [`open`](Self::open) or
     /// [`open_draft`](Self::open_draft) has added it.
     pub(crate) fn release(&mut self, ino: u64) {
-        if let Some(opens) = self
-            .inodes
-            .get_mut(&ino)
-            .and_then(|inode| inode.opens.as_mut())
-        {
+        if let Some(opens) = self.opens_mut(ino) {
             opens.release();
         }
     }

@@ -10,8 +10,7 @@
 //! | `mounting` | makes and ends mounts: [`MountedFs`], [`MountOptions`], [`settings`], [`preflight`], [`unmount`] |
 //! | [`takeover`] | continues a mount in another process |
 //! | `mount_state` | the state that all requests of a mount share |
-//! | `device_requests` | receives requests through fuser |
-//! | `adapter`, `reply` | one file for each kernel call; the replies |
+//! | `adapter`, `reply` | receives and answers the kernel's calls; the replies |
 //! | `inode` | inode numbers, lookup counts, and the file version of each inode |
 //! | `open_files` | open files and directories, and their locks |
 //! | `kernel_cache` | decides what the kernel caches, and keeps that current |
@@ -37,7 +36,6 @@ mod adapter;
 mod attr;
 mod callers;
 pub mod control;
-mod device_requests;
 mod directory_times;
 pub mod errno;
 mod inode;

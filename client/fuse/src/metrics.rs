@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use fuser::Errno;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::kernel_cache::passthrough::Passthrough;
 use crate::latency::{LatencyCounts, LatencyHistogram};
+use crate::reply::{DeviceReply, Reply};
 
 /// Counters, histograms and gauges of the FUSE requests. Made once per process and shared by its
 /// mounts.
@@ -38,7 +40,7 @@ millpond_proto::metrics! {
         requests: Family<FuseRequestLabels, Counter> = "requests",
         /// Time from a request to its reply
         // 1 us to about 16 s.
-        durations: Family<OpLabels, Histogram> = "request_duration_seconds" =>
+        durations: Family<Label<FuseOp>, Histogram> = "request_duration_seconds" =>
             Family::new_with_constructor(|| Histogram::new(exponential_buckets(1e-6, 4.0, 13))),
         /// Bytes of file data given to the kernel
         read_bytes: Counter = "read_bytes",
@@ -53,7 +55,7 @@ millpond_proto::metrics! {
         /// Opens of files that the kernel then reads itself
         pub(crate) passthrough_opens: Counter = "passthrough_opens",
         /// 1 for whether the kernel reads files of the local disk tier itself, or why not
-        passthrough: Family<PassthroughLabels, Gauge> = "passthrough",
+        passthrough: Family<Label<Passthrough>, Gauge> = "passthrough",
     }
 }
 
@@ -109,15 +111,8 @@ struct FuseRequestLabels {
     outcome: FuseOutcome,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OpLabels {
-    op: FuseOp,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct PassthroughLabels {
-    state: Passthrough,
-}
+/// The name and value of a metric's only label.
+type Label<V> = [(&'static str, V); 1];
 
 impl FuseMetrics {
     /// Registers the metrics with `registry`.
@@ -127,9 +122,9 @@ impl FuseMetrics {
             let labels = FuseRequestLabels { op, outcome };
             exported.requests.get_or_create_owned(&labels)
         };
-        let histogram = |op| exported.durations.get_or_create_owned(&OpLabels { op });
+        let histogram = |op| exported.durations.get_or_create_owned(&[("op", op)]);
         let gauge = |state| {
-            let labels = PassthroughLabels { state };
+            let labels = [("state", state)];
             exported.passthrough.get_or_create_owned(&labels)
         };
         Self {
@@ -241,6 +236,12 @@ impl OpTimer {
             Err(_) => FuseOutcome::Error,
         });
         result
+    }
+
+    /// Counts the request as failed, and replies with `errno`.
+    pub(crate) fn fail(self, reply: Reply<impl DeviceReply>, errno: Errno) {
+        self.finish(FuseOutcome::Error);
+        reply.error(errno);
     }
 
     /// Counts the request with its outcome and latency.

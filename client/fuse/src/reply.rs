@@ -24,11 +24,9 @@ impl<D> Reply<D> {
     }
 
     /// Returns `reply`, which completes `record` when it is sent.
-    pub(crate) fn logged(reply: Self, record: PendingRecord) -> Self {
-        Self {
-            record: Some(Box::new(record)),
-            ..reply
-        }
+    pub(crate) fn logged(reply: D, record: PendingRecord) -> Self {
+        let record = Some(Box::new(record));
+        Self { reply, record }
     }
 
     /// Logs the request with its `result`, and returns the reply to send.

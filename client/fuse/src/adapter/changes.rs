@@ -8,7 +8,7 @@ use tracing::Instrument;
 
 use super::read_only;
 use crate::callers::caller;
-use crate::metrics::{FuseOp, FuseOutcome};
+use crate::metrics::FuseOp;
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyEmpty;
 
@@ -43,19 +43,13 @@ pub(super) fn change_names<T: Send + 'static, F>(
     F: Future<Output = Result<(), ClientError>> + Send,
 {
     if mount.read_only {
-        return read_only::refuse(mount, |errno| reply.error(errno));
+        return read_only::refuse(mount, reply);
     }
     match target {
         Ok(target) => {
             let task = Arc::clone(mount);
             run_change(mount, op, reply, async move { call(task, target).await });
         }
-        Err(errno) => {
-            mount
-                .metrics
-                .start(FuseOp::Write)
-                .finish(FuseOutcome::Error);
-            reply.error(errno);
-        }
+        Err(errno) => mount.metrics.start(FuseOp::Write).fail(reply, errno),
     }
 }

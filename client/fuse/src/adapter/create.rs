@@ -1,16 +1,16 @@
 //! The FUSE call `create`: makes a file and opens it for writing.
 
-use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, INodeNo, OpenFlags, Owner};
+use fuser::{Errno, INodeNo, OpenFlags};
 use millpond_client::{Attributes, Writer};
 use tracing::Instrument;
 
 use super::attempt::Attempt;
 use super::entry::KernelEntry;
 use super::{entry, open, setid_bits, volume};
+use crate::callers::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::mounting::session;
@@ -18,55 +18,24 @@ use crate::open_files::FuseFile;
 use crate::reply::ReplyCreate;
 use crate::takeover;
 
-/// A request to make a file, or to open the one that exists.
-#[derive(Debug)]
-pub(super) struct CreateRequest {
-    parent: INodeNo,
-    name: String,
-    attributes: Attributes,
-    flags: i32,
-    /// True if an existing file, when truncated, loses its set-user-ID and set-group-ID bits.
-    clears_setid_bits: bool,
-    /// The calling thread.
-    pid: u32,
-}
-
-impl CreateRequest {
-    /// Collects the arguments of the call. Fails with EILSEQ if the name is not UTF-8.
-    pub(super) fn new(
-        (owner, pid): (Owner, u32),
-        (parent, name): (INodeNo, &OsStr),
-        mode: u32,
-        (flags, clears_setid_bits): (i32, bool),
-    ) -> Result<Self, Errno> {
-        Ok(Self {
-            parent,
-            name: name.to_str().ok_or(Errno::EILSEQ)?.to_owned(),
-            attributes: Attributes {
-                mode: Some(mode & 0o7777),
-                uid: Some(owner.uid),
-                gid: Some(owner.gid),
-                ..Attributes::default()
-            },
-            flags,
-            clears_setid_bits,
-            pid,
-        })
-    }
-}
-
 /// Longest time for which the kernel may cache the name and the attributes of a new file.
 // It checks the mode as soon as it has the answer, and would request the attributes for that. Each
 // write makes it forget size and times, and `close::update_inode` does that for an empty file.
 const CHECK_TIME: Duration = Duration::from_millis(10);
 
 /// Answers a `create` with the new file and an open handle on it.
-pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: ReplyCreate) {
+pub(super) fn create(
+    mount: &Arc<MountState>,
+    (parent, name): (INodeNo, String),
+    attributes: Attributes,
+    how: (i32, bool),
+    reply: ReplyCreate,
+) {
     let timer = mount.metrics.start(FuseOp::Open);
     let (task, attempt) = (Arc::clone(mount), Attempt::opening(mount));
+    let (pid, flags) = (caller::current(), OpenFlags(how.0));
     let request = async move {
-        let (pid, flags) = (creation.pid, OpenFlags(creation.flags));
-        match create_file(&task, creation, attempt).await {
+        match create_file(&task, (parent, name), attributes, how, (attempt, pid)).await {
             Ok((entry, valid, mut opened)) => {
                 open::note_opener(&task, &mut opened, (flags, pid));
                 timer.finish(FuseOutcome::Miss);
@@ -75,10 +44,7 @@ pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: Re
                 let flags = session::open_flags(false, true) | session::direct_flag(is_direct);
                 reply.created(&valid, &entry.attr, entry.generation, fh, flags);
             }
-            Err(errno) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(errno);
-            }
+            Err(errno) => timer.fail(reply, errno),
         }
     };
     mount.run(request.instrument(tracing::debug_span!("create")));
@@ -86,19 +52,16 @@ pub(super) fn create(mount: &Arc<MountState>, creation: CreateRequest, reply: Re
 
 /// Makes the file and opens it for writing. Also returns how long the kernel may cache its name and
 /// attributes.
+///
+/// With `clears_setid_bits`, an existing file loses its set-user-ID and set-group-ID bits when it
+/// is truncated. `pid` is the calling thread.
 async fn create_file(
     mount: &Arc<MountState>,
-    creation: CreateRequest,
-    attempt: Attempt,
+    (parent, name): (INodeNo, String),
+    attributes: Attributes,
+    (flags, clears_setid_bits): (i32, bool),
+    (attempt, pid): (Attempt, u32),
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
-    let CreateRequest {
-        parent,
-        name,
-        attributes,
-        flags,
-        clears_setid_bits,
-        pid,
-    } = creation;
     if let Some(dir) = volume::parent_of(mount, parent.0, &name) {
         let (new, how) = ((parent.0, &dir, &*name), (flags, clears_setid_bits));
         return Box::pin(volume::create(mount, new, attributes, how, (attempt, pid))).await;

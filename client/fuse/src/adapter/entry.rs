@@ -81,11 +81,7 @@ pub(super) fn register_inode_lookup(
     ino: u64,
     attr: &Attr,
 ) -> Result<KernelEntry, Errno> {
-    let name = {
-        let inodes = mount.inodes.lock();
-        let entry = inodes.name_of(ino).ok_or(Errno::ESTALE)?;
-        (entry.0, entry.1.to_owned())
-    };
+    let name = mount.inodes.lock().owned_name(ino).ok_or(Errno::ESTALE)?;
     if ino == ROOT {
         return Ok(KernelEntry {
             attr: kernel_attr(mount, ino, attr)?,
@@ -152,8 +148,7 @@ impl EntryReply {
 
     /// Answers with `errno`.
     pub(super) fn fail(self, errno: Errno) {
-        self.timer.finish(FuseOutcome::Error);
-        self.reply.error(errno);
+        self.timer.fail(self.reply, errno);
     }
 }
 

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle};
-use millpond_client::Draft;
 
 use super::changes::run_change;
 use super::setid_bits;
@@ -22,10 +21,10 @@ pub(super) fn fallocate(
     reply: ReplyEmpty,
 ) {
     let open = mount.open.files.get(fh.0);
-    let (Some(open), Some(draft)) = (open, written(mount, fh)) else {
+    let written = open.and_then(|open| Some((open.ino, Arc::clone(open.writer.as_ref()?.draft()))));
+    let Some((ino, draft)) = written else {
         return reply.error(Errno::EBADF);
     };
-    let ino = open.ino;
     let keeps_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
     let zeros = match mode & !libc::FALLOC_FL_KEEP_SIZE {
         0 => false,
@@ -57,10 +56,4 @@ pub(super) fn fallocate(
         }
     };
     run_change(mount, "fallocate", reply, work);
-}
-
-/// Returns the draft that the handle `fh` may write.
-fn written(mount: &MountState, fh: FileHandle) -> Option<Arc<Draft>> {
-    let open = mount.open.files.get(fh.0)?;
-    Some(Arc::clone(open.writer.as_ref()?.draft()))
 }

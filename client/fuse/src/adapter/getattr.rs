@@ -24,8 +24,7 @@ const STORE_WAIT: Duration = Duration::from_secs(1);
 pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
     let timer = mount.metrics.start(FuseOp::Getattr);
     if let Some(errno) = mount.kernel.failed_lookups.take(ino.0, caller::current()) {
-        timer.finish(FuseOutcome::Error);
-        return reply.error(errno);
+        return timer.fail(reply, errno);
     }
     if let Some(file) = volume::file_of(mount, ino.0) {
         let (task, may_cache) = (Arc::clone(mount), mount.inodes.lock().count_getattr(ino.0));
@@ -59,10 +58,7 @@ pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
             };
             return reply.attr(&valid, &attr);
         }
-        (_, None) => {
-            timer.finish(FuseOutcome::Error);
-            return reply.error(Errno::ESTALE);
-        }
+        (_, None) => return timer.fail(reply, Errno::ESTALE),
     };
     let is_at_hand = mount.fs.look_up_cached(&path).is_some();
     let task = Arc::clone(mount);
@@ -94,10 +90,7 @@ fn send(
             let valid = if may_cache { valid } else { Duration::ZERO };
             reply.attr(&mount.kernel_ttl(valid), &attr);
         }
-        Err(errno) => {
-            timer.finish(FuseOutcome::Error);
-            reply.error(errno);
-        }
+        Err(errno) => timer.fail(reply, errno),
     }
 }
 

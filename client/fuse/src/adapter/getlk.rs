@@ -44,15 +44,9 @@ async fn conflicting_lock(
     }
     let (locks, _open) = locked_file(mount, wanted)?;
     let kind = wanted.kind()?.ok_or(Errno::EINVAL)?;
-    let lock = Lock {
-        path: lock_path(mount, locks, wanted.ino),
-        // `flock` has no such query.
-        family: LockFamily::Fcntl,
-        owner: wanted.owner,
-        pid: wanted.pid,
-        kind,
-        range: wanted.range()?,
-    };
+    let path = lock_path(mount, locks, wanted.ino);
+    // `flock` has no such query.
+    let lock = wanted.lock(path, LockFamily::Fcntl, kind)?;
     let found = locks.cluster.test(lock).await;
     found.map_err(|error| errno_of_lock(&error))
 }

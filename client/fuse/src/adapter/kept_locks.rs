@@ -53,7 +53,7 @@ pub(super) async fn conflicting_lock(
 ) -> Result<Option<(Lock, bool)>, Errno> {
     let kind = wanted.kind()?.ok_or(Errno::EINVAL)?;
     // `flock` has no such query.
-    let lock = lock_of(wanted, LockFamily::Fcntl, kind)?;
+    let lock = wanted.lock(String::new(), LockFamily::Fcntl, kind)?;
     let held = mount.open.kept_locks.held(wanted.ino.0);
     if let Some(found) = held.conflict(&lock) {
         return Ok(Some((found.clone(), true)));
@@ -83,7 +83,7 @@ pub(super) async fn change_lock(
     commit(mount, &open).await?;
     let families = families_of(mount, wanted, family).iter();
     let locks: Vec<Lock> = families
-        .map(|it| lock_of(wanted, *it, kind))
+        .map(|it| wanted.lock(String::new(), *it, kind))
         .collect::<Result<_, _>>()?;
     let taken = Box::pin(take(mount, &open, wanted, &locks, waits)).await;
     mount.open.kept_locks.end_wait(wanted.owner);
@@ -155,18 +155,6 @@ pub(crate) fn resume_locks(mount: &Arc<MountState>, saved: Vec<(RecordId, SavedL
             keep_renewing(mount, &open);
         }
     }
-}
-
-fn lock_of(wanted: LockRequest, family: LockFamily, kind: LockKind) -> Result<Lock, Errno> {
-    let (owner, pid, range) = (wanted.owner, wanted.pid, wanted.range()?);
-    Ok(Lock {
-        path: String::new(),
-        family,
-        owner,
-        pid,
-        kind,
-        range,
-    })
 }
 
 fn check_not_lost(mount: &MountState, wanted: LockRequest) -> Result<(), Errno> {

@@ -1,28 +1,13 @@
 //! The FUSE call `link`.
 
-use std::ffi::OsStr;
-use std::sync::Arc;
-
 use fuser::INodeNo;
 use millpond_client::{Attr, ClientError};
 
 use super::attempt::Attempt;
-use super::new_entry::{Wanted, make_entry};
 use super::target_entry::TargetEntry;
 use super::{hard_links, open_readers};
 use crate::control;
 use crate::mount_state::MountState;
-use crate::reply::ReplyEntry;
-
-/// Makes another name for the file `ino`.
-pub(super) fn link(
-    mount: &Arc<MountState>,
-    ino: INodeNo,
-    (parent, name): (INodeNo, &OsStr),
-    reply: ReplyEntry,
-) {
-    make_entry(mount, "link", (parent, name), Wanted::Link(ino), reply);
-}
 
 /// Makes `target` a name of the file `ino`, outside of volumes.
 pub(super) async fn link_by_path(

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo};
 use millpond_client::{ClientError, LockError};
-use millpond_proto::{LockKind, LockRange};
+use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
 
 use super::hard_links;
 use crate::errno::errno_of_lock;
@@ -33,6 +33,23 @@ impl LockRequest {
     /// Returns the range to lock.
     pub(super) fn range(&self) -> Result<LockRange, Errno> {
         LockRange::new(self.bytes.0, self.bytes.1).ok_or(Errno::EINVAL)
+    }
+
+    /// Returns the lock that is asked for, as one of `family` on `path`.
+    pub(super) fn lock(
+        &self,
+        path: String,
+        family: LockFamily,
+        kind: LockKind,
+    ) -> Result<Lock, Errno> {
+        Ok(Lock {
+            path,
+            family,
+            owner: self.owner,
+            pid: self.pid,
+            kind,
+            range: self.range()?,
+        })
     }
 
     /// Returns the kind of the lock; `None` to release it.

@@ -4,9 +4,10 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use fuser::{FileHandle, INodeNo};
+use fuser::{FileHandle, INodeNo, Request};
 
 use super::Adapter;
+use super::entered::Entered;
 use crate::access_log::{AccessRecord, PendingRecord};
 use crate::callers::caller;
 use crate::control;
@@ -29,15 +30,23 @@ pub(super) enum Subject<'a> {
 }
 
 impl Adapter {
-    /// Returns `reply`, which adds a record to the access log when it is sent, if the log is on.
+    /// Like [`enter`](Self::enter). Also returns `reply`, which adds a record to the access log
+    /// when it is sent, if the log is on.
     #[inline]
-    pub(super) fn logged<D>(&self, op: &str, subject: Subject<'_>, reply: Reply<D>) -> Reply<D> {
-        if self.mount.control.access_log.is_on()
+    pub(super) fn begin<D>(
+        &self,
+        request: &Request,
+        op: &str,
+        subject: Subject<'_>,
+        reply: D,
+    ) -> (Entered<'_>, Reply<D>) {
+        let mount = self.enter(request);
+        if mount.control.access_log.is_on()
             && let Some(record) = self.begin_record(op, subject)
         {
-            return Reply::logged(reply, record);
+            return (mount, Reply::logged(reply, record));
         }
-        reply
+        (mount, Reply::new(reply))
     }
 
     /// Describes a request. `None` for the control directory: the reader's own polls would fill the log.

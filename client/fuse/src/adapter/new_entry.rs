@@ -1,14 +1,16 @@
-//! Shared by the calls that make a directory entry: `mkdir`, `mknod`, `symlink` and `link`.
+//! The calls that make a directory entry: `mkdir`, `mknod`, `symlink` and `link`.
 //!
 //! The kernel holds the locks of the directory until it gets the reply, and then updates its own
 //! caches. So no invalidation is sent.
 
 use std::ffi::OsStr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, INodeNo, Owner};
 use millpond_client::{Attributes, NewEntry};
+use millpond_proto::SpecialFile;
 use tracing::Instrument;
 
 use super::attempt::Attempt;
@@ -39,6 +41,54 @@ pub(super) enum Wanted {
     Link(INodeNo),
 }
 
+/// Makes an empty file, a pipe, a socket or a device. The kernel has checked that the caller may
+/// make a device.
+pub(super) fn mknod(
+    mount: &Arc<MountState>,
+    owner: Owner,
+    (parent, name): (INodeNo, &OsStr),
+    (mode, rdev): (u32, u32),
+    reply: ReplyEntry,
+) {
+    let device = u64::from(rdev);
+    let special = match mode & libc::S_IFMT {
+        libc::S_IFREG | 0 => None,
+        libc::S_IFIFO => Some(SpecialFile::Pipe),
+        libc::S_IFSOCK => Some(SpecialFile::Socket),
+        libc::S_IFBLK => Some(SpecialFile::BlockDevice(device)),
+        libc::S_IFCHR => Some(SpecialFile::CharDevice(device)),
+        _ => return reply.error(Errno::EINVAL),
+    };
+    let entry = special.map_or(NewEntry::File, NewEntry::Special);
+    let wanted = Wanted::New(entry, new_attributes(owner, mode));
+    make_entry(mount, "mknod", (parent, name), wanted, reply);
+}
+
+/// Makes a symbolic link to `target`.
+pub(super) fn symlink(
+    mount: &Arc<MountState>,
+    owner: Owner,
+    (parent, name): (INodeNo, &OsStr),
+    target: &Path,
+    reply: ReplyEntry,
+) {
+    let attributes = Attributes {
+        // Linux ignores the mode of a symbolic link.
+        mode: None,
+        ..new_attributes(owner, 0)
+    };
+    // Millpond serves no names that are not UTF-8.
+    let Some(target) = target.to_str() else {
+        return reply.error(if mount.read_only {
+            Errno::EROFS
+        } else {
+            Errno::EINVAL
+        });
+    };
+    let wanted = Wanted::New(NewEntry::Symlink(target.to_owned()), attributes);
+    make_entry(mount, "symlink", (parent, name), wanted, reply);
+}
+
 /// Makes the entry `name` in `parent` for the call `op`, and answers with it.
 pub(super) fn make_entry(
     mount: &Arc<MountState>,
@@ -48,7 +98,7 @@ pub(super) fn make_entry(
     reply: ReplyEntry,
 ) {
     if mount.read_only {
-        return read_only::refuse(mount, |errno| reply.error(errno));
+        return read_only::refuse(mount, reply);
     }
     let reply = EntryReply::new(mount, FuseOp::Write, reply);
     let target = match TargetEntry::new(mount, parent, name) {

@@ -36,7 +36,7 @@ pub(super) fn open(
 ) {
     let writes = flags.acc_mode() != OpenAccMode::O_RDONLY;
     if writes && mount.read_only {
-        return read_only::refuse(mount, |errno| reply.error(errno));
+        return read_only::refuse(mount, reply);
     }
     if mount.kernel_opens {
         return open_without_handle(mount, ino.0, (flags, pid), reply);
@@ -62,10 +62,7 @@ pub(super) fn open(
                     reply_opened(&task, opened, (flags, pid), number, reply);
                 });
             }
-            Err(errno) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(errno);
-            }
+            Err(errno) => timer.fail(reply, errno),
         }
     };
     mount.run(request.instrument(tracing::debug_span!("open", ino = ino.0)));

@@ -48,10 +48,7 @@ pub(super) fn opendir(mount: &MountState, ino: INodeNo, reply: ReplyOpen) {
             timer.finish(FuseOutcome::Hit);
             reply.opened(FileHandle(fh), session::open_dir_flags(caching));
         }
-        Err(errno) => {
-            timer.finish(FuseOutcome::Error);
-            reply.error(errno);
-        }
+        Err(errno) => timer.fail(reply, errno),
     }
 }
 

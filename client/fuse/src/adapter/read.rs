@@ -30,14 +30,10 @@ pub(super) fn read(
     let timer = mount.metrics.start(FuseOp::Read);
     let open = match mount.file(fh) {
         Ok(open) if open.group.is_condemned.load(Ordering::Relaxed) => {
-            timer.finish(FuseOutcome::Error);
-            return reply.error(Errno::EIO);
+            return timer.fail(reply, Errno::EIO);
         }
         Ok(open) => open,
-        Err(errno) => {
-            timer.finish(FuseOutcome::Error);
-            return reply.error(errno);
-        }
+        Err(errno) => return timer.fail(reply, errno),
     };
     confirm_open(mount, &open);
     // Before the data are read, so that a direct write which comes too late for them finds it set.
@@ -49,8 +45,7 @@ pub(super) fn read(
         return read_draft(mount, (open.ino, draft), offset, size, timer, reply);
     }
     let Some(file) = open.file.as_ref().map(Arc::clone) else {
-        timer.finish(FuseOutcome::Error);
-        return reply.error(Errno::EBADF);
+        return timer.fail(reply, Errno::EBADF);
     };
     // Data in memory is sent from this thread: a switch to another one costs more than the copy.
     if let Some(data) = file.try_read(offset, size) {

@@ -4,13 +4,12 @@ use fuser::Errno;
 
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
+use crate::reply::{DeviceReply, Reply};
 
 /// Counts the request and answers EROFS. The kernel refuses most changes of a read-only mount
 /// itself, but not after somebody has remounted it writable.
-pub(super) fn refuse(mount: &MountState, reply: impl FnOnce(Errno)) {
-    mount
-        .metrics
-        .start(FuseOp::Write)
-        .finish(FuseOutcome::ReadOnly);
-    reply(Errno::EROFS);
+pub(super) fn refuse(mount: &MountState, reply: Reply<impl DeviceReply>) {
+    let timer = mount.metrics.start(FuseOp::Write);
+    timer.finish(FuseOutcome::ReadOnly);
+    reply.error(Errno::EROFS);
 }

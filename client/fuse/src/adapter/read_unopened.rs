@@ -126,8 +126,7 @@ impl UnopenedRead {
 
     /// Answers with `errno`.
     fn fail(self, errno: Errno) {
-        self.timer.finish(FuseOutcome::Error);
-        self.reply.error(errno);
+        self.timer.fail(self.reply, errno);
     }
 }
 

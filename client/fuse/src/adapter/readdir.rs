@@ -18,18 +18,20 @@ use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseDir;
 use crate::open_files::dir_cursor::{DirCursor, ListedEntry, is_listable};
 use crate::open_files::in_memory_dir::InMemoryDir;
-use crate::reply::{ReplyDirectory, ReplyDirectoryPlus};
+use crate::reply::{DeviceReply, Reply, ReplyDirectory, ReplyDirectoryPlus};
 
 /// Answers with the entries after `offset`, as many as fit. `op` tells the metrics which of the two
 /// calls this is.
-pub(super) fn readdir<L: DirReply>(
+pub(super) fn readdir<D: DeviceReply>(
     mount: &Arc<MountState>,
     ino: INodeNo,
     fh: FileHandle,
     offset: u64,
-    reply: L,
+    reply: Reply<D>,
     op: FuseOp,
-) {
+) where
+    Reply<D>: DirReply,
+{
     let timer = mount.metrics.start(op);
     let Some(dir) = mount
         .open
@@ -37,8 +39,7 @@ pub(super) fn readdir<L: DirReply>(
         .get(fh.0)
         .or_else(|| opendir::inherit(mount, ino, fh))
     else {
-        timer.finish(FuseOutcome::Error);
-        return reply.fail(Errno::EBADF);
+        return timer.fail(reply, Errno::EBADF);
     };
     // A read from the start may have to wait for a newer listing. All others are answered on this
     // thread.
@@ -65,10 +66,7 @@ pub(super) fn readdir<L: DirReply>(
                 });
                 reply.send();
             }
-            Err((reply, error)) => {
-                timer.finish(FuseOutcome::Error);
-                reply.fail(log_failure("readdir", &error));
-            }
+            Err((reply, error)) => timer.fail(reply, log_failure("readdir", &error)),
         }
     });
 }
@@ -251,9 +249,6 @@ pub(super) trait DirReply: Send + 'static {
 
     /// Sends the reply.
     fn send(self);
-
-    /// Answers with an errno.
-    fn fail(self, errno: Errno);
 }
 
 impl DirReply for ReplyDirectory {
@@ -277,10 +272,6 @@ impl DirReply for ReplyDirectory {
 
     fn send(self) {
         self.ok();
-    }
-
-    fn fail(self, errno: Errno) {
-        self.error(errno);
     }
 }
 
@@ -368,10 +359,6 @@ impl DirReply for ReplyDirectoryPlus {
 
     fn send(self) {
         self.ok();
-    }
-
-    fn fail(self, errno: Errno) {
-        self.error(errno);
     }
 }
 

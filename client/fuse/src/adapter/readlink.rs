@@ -19,10 +19,7 @@ pub(super) fn readlink(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyData) 
                 timer.finish(outcome);
                 reply.data(target.as_bytes());
             }
-            Err(errno) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(errno);
-            }
+            Err(errno) => timer.fail(reply, errno),
         }
     });
 }

@@ -18,42 +18,17 @@ use crate::reply::ReplyAttr;
 
 /// The attributes to change.
 #[derive(Debug)]
-pub(crate) struct SetattrRequest {
+pub(super) struct SetattrRequest {
     /// The new size, for `truncate`.
-    size: Option<u64>,
+    pub(super) size: Option<u64>,
     /// True if the file loses its set-user-ID and set-group-ID bits.
-    clears_setid_bits: bool,
+    pub(super) clears_setid_bits: bool,
     /// Mode, owner and times to set.
-    attributes: AttributeChange,
-}
-
-impl SetattrRequest {
-    /// Collects the arguments of the call; `None` leaves an attribute as it is. `owner` is user and
-    /// group, `times` those of the last access and the last change.
-    pub(crate) fn new(
-        size: Option<u64>,
-        mode: Option<u32>,
-        owner: (Option<u32>, Option<u32>),
-        times: (Option<TimeOrNow>, Option<TimeOrNow>),
-        clears_setid_bits: bool,
-    ) -> Self {
-        Self {
-            size,
-            clears_setid_bits,
-            attributes: AttributeChange {
-                mode: mode.map(|mode| mode & 0o7777),
-                uid: owner.0,
-                gid: owner.1,
-                atime: times.0.map(requested_time),
-                mtime: times.1.map(requested_time),
-                ..AttributeChange::default()
-            },
-        }
-    }
+    pub(super) attributes: AttributeChange,
 }
 
 /// Returns the time to set.
-fn requested_time(time: TimeOrNow) -> SystemTime {
+pub(super) fn requested_time(time: TimeOrNow) -> SystemTime {
     match time {
         TimeOrNow::SpecificTime(time) => time,
         TimeOrNow::Now => SystemTime::now(),
@@ -72,7 +47,7 @@ pub(super) fn setattr(
         return reply.error(Errno::EPERM);
     }
     if mount.read_only {
-        return read_only::refuse(mount, |errno| reply.error(errno));
+        return read_only::refuse(mount, reply);
     }
     let timer = mount.metrics.start(FuseOp::Write);
     let (task, tid, user) = (Arc::clone(mount), caller::current(), CallingUser::current());

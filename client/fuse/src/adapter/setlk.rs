@@ -71,14 +71,7 @@ async fn change_lock(
     sent.map_err(|error| log_failure("lock", &error))?;
     let holder = find_or_make_holder(mount, locks, wanted, range).await;
     locks.add_holder(wanted.ino.0, holder.clone());
-    let lock = Lock {
-        path: holder.path.clone(),
-        family: LockFamily::Fcntl,
-        owner: wanted.owner,
-        pid: wanted.pid,
-        kind,
-        range,
-    };
+    let lock = wanted.lock(holder.path.clone(), LockFamily::Fcntl, kind)?;
     let taken = take_in_families(locks, &holder, &lock, waits.then_some(wanted.tid)).await?;
     locks.update_holder(wanted.ino.0, wanted.owner, |holder| {
         holder.lease = taken.lease;

@@ -12,45 +12,29 @@ use super::{open_readers, volume};
 use crate::mount_state::MountState;
 use crate::reply::ReplyEmpty;
 
-/// Removes a file. Programs that have it open can read it to its end.
-pub(super) fn unlink(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-    let attempt = Attempt::current();
-    change_names(
-        mount,
-        reply,
-        "unlink",
-        TargetEntry::new(mount, parent, name),
-        move |mount, target| async move {
-            if let Some(dir) = &target.dir {
-                return Box::pin(volume::remove(&mount, (&target, dir), false, attempt)).await;
-            }
+/// Removes an empty directory, or a file. Programs that have the file open can read it to its end.
+pub(super) fn remove(
+    mount: &Arc<MountState>,
+    (parent, name): (INodeNo, &OsStr),
+    is_dir: bool,
+    reply: ReplyEmpty,
+) {
+    let (attempt, target) = (Attempt::current(), TargetEntry::new(mount, parent, name));
+    let op = if is_dir { "rmdir" } else { "unlink" };
+    change_names(mount, reply, op, target, move |mount, target| async move {
+        if let Some(dir) = &target.dir {
+            return Box::pin(volume::remove(&mount, (&target, dir), is_dir, attempt)).await;
+        }
+        let removed = if is_dir {
+            mount.fs.rmdir(&target.path).await
+        } else {
             open_readers::keep_content(&mount, target.ino(&mount)).await;
-            let removed = mount.fs.unlink(&target.path).await;
-            attempt.removed(&mount, &target.path, removed).await?;
-            forget_name(&mount, &target);
-            Ok(())
-        },
-    );
-}
-
-/// Removes an empty directory.
-pub(super) fn rmdir(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-    let attempt = Attempt::current();
-    change_names(
-        mount,
-        reply,
-        "rmdir",
-        TargetEntry::new(mount, parent, name),
-        move |mount, target| async move {
-            if let Some(dir) = &target.dir {
-                return Box::pin(volume::remove(&mount, (&target, dir), true, attempt)).await;
-            }
-            let removed = mount.fs.rmdir(&target.path).await;
-            attempt.removed(&mount, &target.path, removed).await?;
-            forget_name(&mount, &target);
-            Ok(())
-        },
-    );
+            mount.fs.unlink(&target.path).await
+        };
+        attempt.removed(&mount, &target.path, removed).await?;
+        forget_name(&mount, &target);
+        Ok(())
+    });
 }
 
 /// Removes the name from the inode table. Has the client forget the metadata of the file's other

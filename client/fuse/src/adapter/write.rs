@@ -33,8 +33,7 @@ pub(super) fn write(
     let timer = mount.metrics.start(FuseOp::Write);
     let open = mount.open.files.get(fh.0);
     let Some(open) = open.filter(|open| open.writer.is_some()) else {
-        timer.finish(FuseOutcome::Error);
-        return reply.error(Errno::EBADF);
+        return timer.fail(reply, Errno::EBADF);
     };
     confirm_open(mount, &open);
     if open
@@ -108,10 +107,7 @@ pub(super) fn write(
                 timer.finish(FuseOutcome::Miss);
                 acknowledge(&task, &open, (offset, written), how, reply);
             }
-            Some(Err(error)) => {
-                timer.finish(FuseOutcome::Error);
-                reply.error(log_failure("write", &error));
-            }
+            Some(Err(error)) => timer.fail(reply, log_failure("write", &error)),
             None => reply.error(Errno::EINTR),
         };
         caller::answer_when_done(tid, work, answer).await;

@@ -184,8 +184,11 @@ pub(super) fn change_xattr(
     mode: XattrMode,
     reply: ReplyEmpty,
 ) {
+    if !mount.has_xattr {
+        return reply.error(Errno::ENOSYS);
+    }
     if mount.read_only {
-        return read_only::refuse(mount, |errno| reply.error(errno));
+        return read_only::refuse(mount, reply);
     }
     let name = name.to_str().unwrap_or_default();
     if name.starts_with(OWN_PREFIX) {

@@ -145,13 +145,18 @@ pub(crate) async fn answer_when_done<T>(
 
 /// Returns when the thread `tid` has a pending SIGKILL. Never returns if the thread cannot be seen.
 async fn wait_for_kill(tid: u32) {
-    if !proc_shows_our_pids() {
+    wait_for_status(tid, KILL_POLL, has_kill).await;
+}
+
+/// Reads the status of the thread `tid` after each `pause`, until `test` holds for it.
+async fn wait_for_status(tid: u32, pause: Duration, test: impl Fn(&str) -> bool) {
+    if tid == 0 || !proc_shows_our_pids() {
         return std::future::pending().await;
     }
     loop {
-        tokio::time::sleep(KILL_POLL).await;
+        tokio::time::sleep(pause).await;
         let status = std::fs::read_to_string(format!("/proc/{tid}/status"));
-        if status.is_ok_and(|status| has_kill(&status)) {
+        if status.is_ok_and(|status| test(&status)) {
             return;
         }
     }
@@ -349,16 +354,7 @@ fn has_one_pid(status: &str) -> bool {
 /// Returns when a signal waits for the thread `tid`, which cannot handle it before its request is
 /// answered. Never returns if the thread cannot be seen.
 pub(crate) async fn wait_for_signal(tid: u32) {
-    if tid == 0 || !proc_shows_our_pids() {
-        return std::future::pending().await;
-    }
-    loop {
-        tokio::time::sleep(SIGNAL_POLL).await;
-        let status = std::fs::read_to_string(format!("/proc/{tid}/status"));
-        if status.is_ok_and(|status| has_signal(tid, &status)) {
-            return;
-        }
-    }
+    wait_for_status(tid, SIGNAL_POLL, |status| has_signal(tid, status)).await;
 }
 
 /// Reports whether `status`, of the thread `tid`, shows a signal that this very thread will handle.

@@ -1,7 +1,7 @@
 //! The content of `.millpond/config`.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use millpond_client::Unsent;
 use millpond_proto::Member;
@@ -206,8 +206,8 @@ impl Config {
             }
             .to_owned(),
             metadata_mode: client.metadata_mode.to_string(),
-            metadata_ttl: seconds(mount.fs.metadata_ttl()),
-            deadline: seconds(client.deadline),
+            metadata_ttl: mount.fs.metadata_ttl().as_secs_f64(),
+            deadline: client.deadline.as_secs_f64(),
             readahead: client.readahead,
             kernel_read_ahead_kb: shown.read_ahead_kb,
             threads: shown.threads,
@@ -252,9 +252,4 @@ impl ConfigMount {
 /// Returns `dir` in a form that processes in other working directories can use. `None` if it is empty.
 fn absolute(dir: &Path) -> Option<String> {
     Some(std::path::absolute(dir).ok()?.display().to_string())
-}
-
-/// Converts a duration to seconds.
-fn seconds(time: Duration) -> f64 {
-    time.as_secs_f64()
 }

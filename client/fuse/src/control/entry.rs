@@ -50,21 +50,14 @@ impl ControlEntry {
 
     /// Returns the entry whose permanent inode number is `ino`.
     pub(super) fn with_fixed_ino(ino: u64) -> Option<Self> {
-        let all = [
-            Self::Directory,
-            Self::Access,
-            Self::Prefetch,
-            Self::Record,
-            Self::Refresh,
-            Self::Traces,
-        ];
-        all.into_iter().find(|entry| entry.ino() == ino)
+        let mut all = std::iter::once(Self::Directory).chain(Self::CHILDREN);
+        all.find(|entry| entry.has_fixed_ino() && entry.ino() == ino)
     }
 
     /// Reports whether the entry always has the same inode. The others get a new one at each
     /// look-up.
     pub(super) fn has_fixed_ino(&self) -> bool {
-        Self::with_fixed_ino(self.ino()).is_some()
+        self.kind() != FileType::RegularFile
     }
 
     /// Returns the inode number. For entries that get a new inode at each look-up, the number that

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use fuser::FileAttr;
 use millpond_proto::FileId;
 
-use super::{InodeTable, ROOT};
+use super::InodeTable;
 use crate::attr::CompactAttr;
 
 /// The inode number of a directory, and a name in it.
@@ -19,15 +19,7 @@ impl InodeTable {
     /// Returns the path of `ino`, or `None` if its name, or that of a directory above it, belongs
     /// to another inode by now.
     pub(crate) fn current_path(&self, ino: u64) -> Option<String> {
-        let mut at = ino;
-        while at != ROOT {
-            let inode = self.inodes.get(&at)?;
-            if inode.detached {
-                return None;
-            }
-            at = inode.parent;
-        }
-        self.path(ino)
+        self.is_attached(ino).then(|| self.path(ino))?
     }
 
     /// Returns the path of `name` in the directory `parent`, or `None` if that directory has lost
@@ -71,9 +63,7 @@ impl InodeTable {
     /// Replaces the attributes of the version that is open on `ino` by those of `attr`, after a
     /// change that left its content alone.
     pub(crate) fn update_open_attr(&mut self, ino: u64, attr: &FileAttr) {
-        if let Some(inode) = self.inodes.get_mut(&ino)
-            && let Some(opens) = &mut inode.opens
-        {
+        if let Some(opens) = self.opens_mut(ino) {
             opens.update_attr(attr);
         }
     }
@@ -101,9 +91,7 @@ impl InodeTable {
         let Ok(ino) = self.find(parent, name) else {
             return;
         };
-        if let Some(inode) = self.inodes.get_mut(&ino)
-            && let Some(opens) = &mut inode.opens
-        {
+        if let Some(opens) = self.opens_mut(ino) {
             opens.drop_link();
         }
         let Some(mut more) = self.extra_names.remove(&ino) else {
@@ -242,7 +230,7 @@ mod tests {
     use fuser::FileType;
 
     use super::*;
-    use crate::inode::InodeBinding;
+    use crate::inode::{InodeBinding, ROOT};
 
     fn look(table: &mut InodeTable, parent: u64, name: &str, kind: FileType) -> u64 {
         let lookup = table.lookup(parent, name, kind, None);

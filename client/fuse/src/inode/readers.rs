@@ -22,8 +22,7 @@ impl InodeTable {
     /// Lets the open handles of `ino` read `draft`, if it was written over the version that they
     /// read. Otherwise they keep their version.
     pub(crate) fn attach_draft(&mut self, ino: u64, draft: &Arc<Draft>) {
-        let inode = self.inodes.get_mut(&ino);
-        if let Some(opens) = inode.and_then(|inode| inode.opens.as_mut()) {
+        if let Some(opens) = self.opens_mut(ino) {
             opens.join_draft(draft);
         }
     }

@@ -168,11 +168,7 @@ fn expire_if_removed(mount: &Arc<MountState>, ino: u64, path: String) {
 /// Has the kernel look up the name of `ino` again before it uses it. Called when the name was found
 /// to hold something other than this inode. The returned handle ends when the kernel has done it.
 pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) -> Option<JoinHandle<()>> {
-    let entry = {
-        let inodes = mount.inodes.lock();
-        let entry = inodes.name_of(ino);
-        entry.map(|(parent, name)| (parent, Box::from(name)))
-    };
+    let entry = mount.inodes.lock().owned_name(ino);
     Some(expire_names(mount, vec![(entry?, true)]))
 }
 
@@ -201,7 +197,6 @@ pub(crate) async fn forget_names(mount: &Arc<MountState>, names: Vec<Name>) {
 /// Has the kernel look up `names` again before it uses them. A kernel that cannot do that drops
 /// those that come with `true`. The returned handle ends when it has.
 fn expire_names(mount: &Arc<MountState>, names: Vec<(Name, bool)>) -> JoinHandle<()> {
-    let task = Arc::clone(mount);
     let expire_all = move |to: &Notifier| {
         for ((parent, name), may_drop) in &names {
             let (parent, name) = (INodeNo(*parent), OsStr::new(&**name));
@@ -215,16 +210,7 @@ fn expire_names(mount: &Arc<MountState>, names: Vec<(Name, bool)>) -> JoinHandle
         Ok(())
     };
     // The kernel needs the lock of the directory, which look-ups in flight hold.
-    mount.spawn_blocking(move || {
-        if let Some(Err(error)) = task
-            .kernel
-            .notifier
-            .get()
-            .map(|notifier| notifier.send(expire_all))
-        {
-            tracing::debug!(%error, "the kernel did not drop names");
-        }
-    })
+    notify(mount, "names", expire_all)
 }
 
 /// Has the kernel drop the pages and attributes of `ino`. The returned handle ends when it has.
@@ -240,16 +226,9 @@ pub(crate) fn drop_range(
     len: u32,
 ) -> JoinHandle<()> {
     let (offset, len) = (offset.cast_signed(), len.into());
-    let task = Arc::clone(mount);
+    let send = move |to: &Notifier| to.inval_inode(INodeNo(ino), offset, len);
     // The kernel needs the locks of the pages, which reads in flight hold.
-    let notify = move || {
-        if let Some(notifier) = task.kernel.notifier.get()
-            && let Err(error) = notifier.send(|to| to.inval_inode(INodeNo(ino), offset, len))
-        {
-            tracing::debug!(%error, "the kernel did not drop pages");
-        }
-    };
-    mount.spawn_blocking(notify)
+    notify(mount, "pages", send)
 }
 
 /// Has the kernel drop the pages of `ino`, and extend the file to end with `last`: a position and
@@ -259,7 +238,7 @@ pub(crate) fn drop_pages_and_extend(
     ino: u64,
     last: Option<(u64, Bytes)>,
 ) -> JoinHandle<()> {
-    let (task, ino) = (Arc::clone(mount), INodeNo(ino));
+    let ino = INodeNo(ino);
     let send = move |to: &Notifier| {
         to.inval_inode(ino, 0, 0)?;
         let Some((offset, byte)) = &last else {
@@ -270,14 +249,21 @@ pub(crate) fn drop_pages_and_extend(
         // A reader may have filled the former last page with zeros meanwhile.
         to.inval_inode(ino, 0, 0)
     };
+    notify(mount, "pages", send)
+}
+
+/// Runs `send` on a blocking thread. A failure is logged with `dropped`, the things it was about.
+fn notify(
+    mount: &Arc<MountState>,
+    dropped: &'static str,
+    send: impl FnOnce(&Notifier) -> io::Result<()> + Send + 'static,
+) -> JoinHandle<()> {
+    let task = Arc::clone(mount);
     mount.spawn_blocking(move || {
-        if let Some(Err(error)) = task
-            .kernel
-            .notifier
-            .get()
-            .map(|notifier| notifier.send(send))
+        if let Some(notifier) = task.kernel.notifier.get()
+            && let Err(error) = notifier.send(send)
         {
-            tracing::debug!(%error, "the kernel did not drop pages");
+            tracing::debug!(%error, "the kernel did not drop {dropped}");
         }
     })
 }

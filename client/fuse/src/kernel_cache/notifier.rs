@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use fuser::{Notifier, Session};
 
-use crate::device_requests::DeviceRequests;
+use crate::adapter::Adapter;
 use crate::mounting::descriptors;
 
 /// The code of the notification that fuser lacks.
@@ -33,7 +33,7 @@ pub(crate) struct KernelNotifier {
 
 impl KernelNotifier {
     /// Returns the notifier of `session`.
-    pub(crate) fn new(session: &Session<DeviceRequests>, kept: Option<Arc<OwnedFd>>) -> Self {
+    pub(crate) fn new(session: &Session<Adapter>, kept: Option<Arc<OwnedFd>>) -> Self {
         Self {
             notifier: session.notifier(),
             descriptor: session.as_fd().as_raw_fd(),

@@ -15,7 +15,6 @@ use tokio::sync::watch;
 
 use crate::adapter::Adapter;
 use crate::control;
-use crate::device_requests::DeviceRequests;
 use crate::kernel_cache::inode_limit;
 use crate::kernel_cache::invalidation;
 use crate::kernel_cache::notifier::KernelNotifier;
@@ -107,7 +106,7 @@ impl MountedFs {
         let saved = options.survives_process.then(SavedState::create);
         let saved = saved.transpose().map_err(failed)?;
         let mount = Arc::new(MountState::new(fs, runtime, &dir, options, saved));
-        let requests = DeviceRequests(Adapter::new(Arc::clone(&mount)));
+        let requests = Adapter::new(Arc::clone(&mount));
         let session = Session::new(requests, &dir, &session::config(options))
             .map_err(|source| mount_error(&dir, source))?;
         let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
@@ -310,7 +309,7 @@ pub(crate) struct SessionThread {
 
 impl SessionThread {
     /// Runs `session`.
-    pub(crate) fn spawn(session: Session<DeviceRequests>) -> io::Result<Self> {
+    pub(crate) fn spawn(session: Session<Adapter>) -> io::Result<Self> {
         let (ending, ended) = watch::channel(false);
         let thread = std::thread::Builder::new()
             .name("fuse-session".to_owned())

@@ -111,16 +111,11 @@ pub fn find_ours(dir: &Path) -> Result<(PathBuf, MountEntry), UnmountError> {
     let (dir, entry) = find(dir)?;
     match is_ours(&entry) {
         true => Ok((dir, entry)),
-        false => Err(not_ours(dir, entry)),
-    }
-}
-
-/// Returns the error for a mount that is not one of Millpond.
-fn not_ours(dir: PathBuf, entry: MountEntry) -> UnmountError {
-    UnmountError::NotOurs {
-        dir,
-        source_name: entry.source,
-        fs_type: entry.fs_type,
+        false => Err(UnmountError::NotOurs {
+            dir,
+            source_name: entry.source,
+            fs_type: entry.fs_type,
+        }),
     }
 }
 

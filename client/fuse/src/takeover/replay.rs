@@ -13,7 +13,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use serde::{Deserialize, Serialize};
 
 use super::SessionGate;
-use crate::device_requests::DeviceRequests;
+use crate::adapter::Adapter;
 use crate::inode::ROOT;
 use crate::mounting::descriptors;
 use crate::mounting::options::MountOptions;
@@ -83,10 +83,10 @@ pub(super) struct StandIn {
 impl StandIn {
     /// Returns a session that has answered `offer`, and the socket that it reads.
     pub(super) fn greet(
-        requests: DeviceRequests,
+        requests: Adapter,
         offer: KernelOffer,
         options: &MountOptions,
-    ) -> io::Result<(Session<DeviceRequests>, Self)> {
+    ) -> io::Result<(Session<Adapter>, Self)> {
         // It keeps the borders of messages, as the real connection does.
         let kind = SocketType::SEQPACKET;
         let (socket, other) =

@@ -17,7 +17,6 @@ use super::saved_files::SavedFile;
 use super::saved_mount::SavedMount;
 use super::{KeptMount, SavedState};
 use crate::adapter::{self, Adapter};
-use crate::device_requests::DeviceRequests;
 use crate::inode::OpenInode;
 use crate::kernel_cache::invalidation;
 use crate::kernel_cache::notifier::KernelNotifier;
@@ -117,7 +116,7 @@ async fn serve(
     let dir = PathBuf::from(&saved.dir);
     let connection = Arc::new(second_descriptor(&kept, saved.resend)?);
     let own = OwnMount::inherited(dir.clone(), saved.device, connection.try_clone()?);
-    let requests = DeviceRequests(Adapter::new(Arc::clone(&mount)));
+    let requests = Adapter::new(Arc::clone(&mount));
     let (session, stand_in) = StandIn::greet(requests, saved.offer, options)?;
     // The process that has mounted may be of a release that did not ask for it.
     (mount.kernel.page_cache).set_kernel_support(saved.offer.maps_direct_files());

@@ -107,13 +107,7 @@ pub(super) async fn verify(
 /// Has the kernel forget the name of the `stale` inode and the `lost` names. The table does so
 /// after it, so that other threads are refused until then too.
 async fn forget(mount: &Arc<MountState>, stale: Option<u64>, mut lost: Vec<Name>) {
-    let name_of = |ino| {
-        let inodes = mount.inodes.lock();
-        inodes
-            .name_of(ino)
-            .map(|(parent, name)| (parent, Box::<str>::from(name)))
-    };
-    let name = stale.and_then(name_of);
+    let name = stale.and_then(|ino| mount.inodes.lock().owned_name(ino));
     lost.extend(name.clone());
     invalidation::forget_names(mount, lost).await;
     let mut inodes = mount.inodes.lock();
