@@ -101,7 +101,7 @@ impl DataService {
             budget,
             disk,
             fetches: Arc::default(),
-            peer_pace: Mutex::new(Pace::new()),
+            peer_pace: Mutex::default(),
             repeat_credit: AtomicU64::new(0),
             cluster,
             metadata,

@@ -190,12 +190,28 @@ impl ClientError {
         }
     }
 
+    /// Returns [`Self::NotFound`] for `path`.
+    pub(crate) fn not_found(path: &str) -> Self {
+        let path = path.to_owned();
+        Self::NotFound { path }
+    }
+
+    /// Returns [`Self::NotAFile`] for `path`.
+    pub(crate) fn not_a_file(path: &str) -> Self {
+        let path = path.to_owned();
+        Self::NotAFile { path }
+    }
+
+    /// Returns [`Self::Stale`] for `path`.
+    pub(crate) fn stale(path: &str) -> Self {
+        let path = path.to_owned();
+        Self::Stale { path }
+    }
+
     /// Converts the store's error for the open file `path`: if its object is gone or replaced, the file is stale.
     pub(crate) fn of_ufs(error: UfsError, path: &str) -> Self {
         match error.kind() {
-            ErrorKind::Stale | ErrorKind::NotFound => Self::Stale {
-                path: path.to_owned(),
-            },
+            ErrorKind::Stale | ErrorKind::NotFound => Self::stale(path),
             _ => error.into(),
         }
     }

@@ -33,6 +33,7 @@ mod watched_paths;
 use std::sync::Arc;
 
 use millpond_proto::MetadataTrust;
+use millpond_proto::change::PathChange;
 
 use crate::cluster::ClusterService;
 use crate::cluster::hedge_budget::HedgeBudget;
@@ -108,12 +109,20 @@ impl MetadataService {
             batches: ChangeBatches::default(),
             silent_nodes: SilentNodes::default(),
             old_nodes: owner::OldNodes::default(),
-            hedges: HedgeBudget::new().into(),
+            hedges: Default::default(),
             outages: outage::Outages::default(),
             lease: Lease::new(),
             watching: watched_paths::Watching::default(),
             origin: rand::random(),
             cluster,
         })
+    }
+}
+
+/// Returns the change of `path` alone, without anything below it.
+pub(crate) fn change_of(path: &str) -> PathChange {
+    PathChange {
+        path: path.to_owned(),
+        recursive: false,
     }
 }

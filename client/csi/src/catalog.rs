@@ -287,16 +287,6 @@ impl UploadSource for InMemory {
     async fn read(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
         Ok(self.0.slice(range.start as usize..range.end as usize))
     }
-
-    fn sent(&self, _: u64) {}
-
-    async fn check(&self) -> Result<(), ClientError> {
-        Ok(())
-    }
-
-    async fn given_up(&self) -> ClientError {
-        std::future::pending().await
-    }
 }
 
 /// Directory of the records in a source. No volume's name begins with a dot.

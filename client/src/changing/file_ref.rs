@@ -79,7 +79,9 @@ impl FileRef {
     fn place_in(&self, target: Option<Target>) -> Result<Place, ClientError> {
         // The same number means another file in another volume.
         let is_its = |target: &Target| self.inode.is_none_or(|(mount, _)| mount == target.mount);
-        let target = target.filter(is_its).ok_or_else(|| stale(&self.path))?;
+        let target = target
+            .filter(is_its)
+            .ok_or_else(|| ClientError::stale(&self.path))?;
         Ok(Place {
             address: match self.inode {
                 Some((_, number)) => inode_path(number),
@@ -93,9 +95,7 @@ impl FileRef {
 
     /// Returns the number of the inode, for calls that need one.
     fn number(&self) -> Result<u64, ClientError> {
-        let not_a_file = || ClientError::NotAFile {
-            path: self.path.clone(),
-        };
+        let not_a_file = || ClientError::not_a_file(&self.path);
         Ok(self.inode.ok_or_else(not_a_file)?.1)
     }
 
@@ -115,7 +115,7 @@ impl FileRef {
 impl Place {
     fn volume(&self) -> Result<&dyn InodeStore, ClientError> {
         let Target { ufs, path, .. } = &self.target;
-        ufs.inodes().ok_or_else(|| stale(path))
+        ufs.inodes().ok_or_else(|| ClientError::stale(path))
     }
 
     /// Returns the place that `names` lead to from this directory.
@@ -137,17 +137,8 @@ impl Place {
     }
 
     fn attr(&self, metadata: Metadata) -> Arc<Attr> {
-        let Target {
-            mount, ufs, below, ..
-        } = &self.target;
-        Arc::new(Attr::from_metadata(metadata, *mount, &**ufs, below))
+        Arc::new(self.target.attr(metadata))
     }
 }
 
 millpond_proto::debug_fields!(FileRef { path, inode });
-
-fn stale(path: &str) -> ClientError {
-    ClientError::Stale {
-        path: path.to_owned(),
-    }
-}

@@ -43,6 +43,7 @@ use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 
 impl ChangeService {
     /// Makes `changes` by `call`, within the client's deadline, and caches what a volume returns.
@@ -115,17 +116,11 @@ impl ChangeService {
 /// Returns the changes to announce when an entry appears or disappears at `target`. The first one is the entry itself.
 /// In a file system, its parent's modification time changes too.
 pub(crate) fn entry_changes(target: &Target) -> Vec<PathChange> {
-    let mut changes = vec![PathChange {
-        path: target.path.clone(),
-        recursive: false,
-    }];
+    let mut changes = vec![change_of(&target.path)];
     if target.is_file_system()
         && let Some(parent) = millpond_proto::change::parent(&target.path)
     {
-        changes.push(PathChange {
-            path: parent.to_owned(),
-            recursive: false,
-        });
+        changes.push(change_of(parent));
     }
     changes
 }

@@ -7,7 +7,8 @@ use millpond_proto::hedge::HedgeLimit;
 const MOST_SAVED: u64 = 2 << 20;
 
 /// The budget of one client for one store.
-#[derive(Debug)]
+// It begins empty: loaders start new processes in every epoch, so a gift to each would add up.
+#[derive(Debug, Default)]
 pub(crate) struct HedgeBudget {
     /// Bytes that nodes have delivered, and whose share is not in `saved` yet.
     delivered: u64,
@@ -16,15 +17,6 @@ pub(crate) struct HedgeBudget {
 }
 
 impl HedgeBudget {
-    /// Returns an empty budget.
-    // Loaders start new processes in every epoch, so a gift to each would add up.
-    pub(crate) const fn new() -> Self {
-        Self {
-            delivered: 0,
-            saved: 0.0,
-        }
-    }
-
     /// Records that a node has delivered `bytes`.
     pub(crate) const fn earn(&mut self, bytes: u64) {
         self.delivered += bytes;
@@ -53,7 +45,7 @@ mod tests {
 
     /// Returns how many of 1,000 pieces are read from the store, if each is unless `limit` forbids it.
     fn hedged(limit: HedgeLimit) -> usize {
-        let mut budget = HedgeBudget::new();
+        let mut budget = HedgeBudget::default();
         budget.earn(1 << 40);
         let mut read = || {
             let is_hedged = budget.try_spend(MIB, limit);
@@ -65,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_new_client_has_to_earn_its_first_request() {
-        let (mut budget, limit) = (HedgeBudget::new(), HedgeLimit::Share(0.25));
+        let (mut budget, limit) = (HedgeBudget::default(), HedgeLimit::Share(0.25));
         assert!(!budget.try_spend(1, limit));
         budget.earn(4000);
         assert!(!budget.try_spend(1001, limit));

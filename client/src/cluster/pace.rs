@@ -10,7 +10,7 @@ use crate::cluster::bypass::ResponseTimes;
 use crate::cluster::hedge_budget::HedgeBudget;
 
 /// The measured speed of one source, for all readers together.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pace {
     /// The latest times to the first byte, in microseconds. Older ones are overwritten in turn.
     recent: Vec<u32>,
@@ -85,30 +85,7 @@ const LONGEST_REQUEST: u64 = 4 * MIB;
 
 const MIB: u64 = 1 << 20;
 
-impl Default for Pace {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Pace {
-    /// Returns a measure without any samples.
-    pub(crate) const fn new() -> Self {
-        Self {
-            recent: Vec::new(),
-            answers: 0,
-            first_byte: None,
-            late: Duration::ZERO,
-            overdue: Duration::ZERO,
-            stream: MaxRate::new(),
-            rate: MaxRate::new(),
-            round: None,
-            round_trip: None,
-            response_times: ResponseTimes::new(),
-            hedges: HedgeBudget::new(),
-        }
-    }
-
     /// Records the time to the first byte of a request.
     pub(crate) fn record_first_byte(&mut self, first_byte: Duration) {
         let micros = u32::try_from(first_byte.as_micros()).unwrap_or(u32::MAX);
@@ -217,14 +194,6 @@ impl MaxRate {
     /// Values that are remembered.
     const LATEST: usize = 32;
 
-    /// Returns a maximum without any values.
-    const fn new() -> Self {
-        Self {
-            values: [0.0; Self::LATEST],
-            count: 0,
-        }
-    }
-
     /// Records a value, in place of the oldest.
     const fn add(&mut self, value: f64) {
         self.values[self.count % Self::LATEST] = value;
@@ -247,7 +216,7 @@ mod tests {
     /// byte after `latency`, and then `stream` bytes per second; all requests together get `total` bytes per second.
     /// Returns the last window, and the rate that it reached.
     fn simulate(latency: Duration, stream: f64, total: f64, most: u64) -> (u64, f64) {
-        let mut pace = Pace::new();
+        let mut pace = Pace::default();
         let mut now = Instant::now();
         let mut last = (0, 0.0);
         for _ in 0..200 {
@@ -274,7 +243,7 @@ mod tests {
 
     #[test]
     fn answers_that_queue_behind_each_other_do_not_widen_the_window() {
-        let (mut pace, mut now) = (Pace::new(), Instant::now());
+        let (mut pace, mut now) = (Pace::default(), Instant::now());
         for place in (0..2000).map(|answer| answer % 64 + 1) {
             now += Duration::from_millis(1);
             pace.record_answer(
@@ -312,7 +281,7 @@ mod tests {
     #[test]
     fn the_first_late_answer_widens_the_window() {
         let window_after = |millis| {
-            let mut pace = Pace::new();
+            let mut pace = Pace::default();
             pace.record_first_byte(Duration::from_millis(millis));
             pace.window(256 << 20)
         };
@@ -321,7 +290,7 @@ mod tests {
 
     #[test]
     fn requests_are_longer_for_a_source_with_more_latency() {
-        let mut pace = Pace::new();
+        let mut pace = Pace::default();
         assert_eq!(pace.request_len(64 << 20), 4 << 20);
         for _ in 0..20 {
             pace.record_first_byte(Duration::from_millis(15));
@@ -337,7 +306,7 @@ mod tests {
 
     #[test]
     fn only_the_slowest_tenth_of_requests_is_hedged() {
-        let mut pace = Pace::new();
+        let mut pace = Pace::default();
         assert_eq!(pace.hedge_after(), None);
         for ms in 0..100 {
             let slow = if ms % 5 == 0 { 200 } else { 30 };
@@ -357,7 +326,7 @@ mod tests {
             events in proptest::collection::vec((0u64..10_000_000, 0u64..5_000_000, 0u64..100_000), 0..100),
             most in 1u64 << 20..1 << 30,
         ) {
-            let mut pace = Pace::new();
+            let mut pace = Pace::default();
             let mut now = Instant::now();
             for (bytes, micros, pause) in events {
                 pace.record_first_byte(Duration::from_micros(micros));

@@ -213,7 +213,7 @@ impl LazyStore {
             reached_through: nodes_only_mount(mount),
             log: log_of(mount),
             opened: OnceCell::new(),
-            pace: Arc::new(Mutex::new(Pace::new())),
+            pace: Arc::default(),
         }
     }
 

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use millpond_proto::StoreKind;
-use millpond_proto::{MountId, Refusal};
-use millpond_ufs::{Abilities, Space, Ufs};
+use millpond_proto::{ErrorKind, MountId, Refusal, StoreKind};
+use millpond_ufs::inodes::inode_path;
+use millpond_ufs::{Abilities, Metadata, Space, Ufs};
 use tokio::time::timeout;
 
+use crate::attr::Attr;
 use crate::cluster::ClusterService;
 use crate::cluster::namespace::{self, MountedPath};
 use crate::error::ClientError;
@@ -45,6 +46,27 @@ impl Target {
 
     fn mount_path(&self) -> &str {
         self.path[..self.path.len() - self.below.len()].trim_end_matches('/')
+    }
+
+    /// Returns the attributes of the file, for which its store has given `metadata`.
+    pub(crate) fn attr(&self, metadata: Metadata) -> Attr {
+        Attr::from_metadata(metadata, self.mount, &*self.ufs, &self.below)
+    }
+
+    /// Asks the store for this path, or for the file `inode` in a volume, past all caches. Returns
+    /// `None` if it does not exist.
+    pub(crate) async fn stat(&self, inode: Option<u64>) -> Result<Option<Metadata>, ClientError> {
+        let at = inode.map_or_else(|| self.below.clone(), inode_path);
+        match self.ufs.stat(&at).await {
+            Ok(found) => Ok(Some(found)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the error for a change of this path that is refused. `action` is a verb.
+    pub(crate) fn refusal(&self, action: &'static str, refusal: Refusal) -> ClientError {
+        ClientError::refused(action, &self.path, refusal)
     }
 
     /// Reports whether the store is a local directory or a volume. Their directories have times,
@@ -101,6 +123,12 @@ impl ClusterService {
             ufs,
             is_fixed,
         }))
+    }
+
+    /// Does the same as [`find_target`](Self::find_target), but finds no path above all mounts.
+    pub(crate) async fn mounted_target(&self, path: &str) -> Result<Target, ClientError> {
+        let target = self.find_target(path).await?;
+        target.ok_or_else(|| ClientError::not_found(path))
     }
 
     /// Returns the total and free space of the store that holds `path`; `None` if the store has no limit or does not

@@ -7,10 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::pieces::TRANSFER;
 
 /// A part of the memory limit that one transfer or copy may use until this is dropped.
-#[derive(Debug)]
-pub(crate) struct MemoryPermit {
-    _held: OwnedSemaphorePermit,
-}
+pub(crate) type MemoryPermit = OwnedSemaphorePermit;
 
 /// The memory for one purpose.
 #[derive(Debug)]
@@ -139,16 +136,13 @@ impl Pool {
 
     /// Takes `bytes` of the pool; `None` if not as many are free.
     fn try_now(&self, bytes: u32) -> Option<MemoryPermit> {
-        let held = Arc::clone(&self.free).try_acquire_many_owned(bytes).ok()?;
-        Some(MemoryPermit { _held: held })
+        Arc::clone(&self.free).try_acquire_many_owned(bytes).ok()
     }
 
     /// Waits until `bytes` of the pool are free, and takes them.
     async fn wait(&self, bytes: u32) -> MemoryPermit {
         let held = Arc::clone(&self.free).acquire_many_owned(bytes).await;
-        MemoryPermit {
-            _held: held.expect("the semaphores of a budget are never closed"),
-        }
+        held.expect("the semaphores of a budget are never closed")
     }
 
     /// Returns the bytes in use.

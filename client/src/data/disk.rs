@@ -197,7 +197,7 @@ impl Inner {
             used: Arc::default(),
             health: Mutex::default(),
             metrics,
-            queue: WriteQueue::new(),
+            queue: WriteQueue::default(),
             reads: Arc::new(Semaphore::new(READS)),
             settling: Arc::new(Semaphore::new(SETTLING)),
             completing: Arc::new(Semaphore::new(1)),

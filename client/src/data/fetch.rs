@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use millpond_proto::wire::frame::BlockSource;
-use millpond_proto::{BlockId, ErrorKind, FileId, FileVersion, MountId, PathChange};
+use millpond_proto::{BlockId, ErrorKind, FileId, FileVersion, MountId};
 use millpond_ufs::Ufs;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -40,6 +40,7 @@ use crate::data::disk::LocalDisk;
 use crate::data::memory::{Extent, PieceData, StreamId, TierReservation};
 use crate::data::readahead::PAGE;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 use crate::pieces::Piece;
 use crate::read_times::Hop;
 use crate::retry::StoreRetries;
@@ -549,10 +550,7 @@ async fn fetch_with_retries(
             Err(error) => error,
         };
         if error.kind() == ErrorKind::Stale {
-            let change = PathChange {
-                path: file.path.clone(),
-                recursive: false,
-            };
+            let change = change_of(&file.path);
             // The owners forget the old version first: clients that hear of the change ask them again.
             let metadata = &service.metadata;
             Box::pin(metadata.forget_at_owners(&change, file.mount, &file.below)).await;

@@ -150,9 +150,7 @@ impl DataService {
             };
             let kind = error.kind();
             failed = match kind {
-                ErrorKind::Stale | ErrorKind::NotFound => ClientError::Stale {
-                    path: file.path.clone(),
-                },
+                ErrorKind::Stale | ErrorKind::NotFound => ClientError::stale(&file.path),
                 _ => error.into(),
             };
             if kind == ErrorKind::Busy || !kind.try_next_source() {

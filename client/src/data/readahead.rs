@@ -75,11 +75,11 @@ pub(crate) struct ReadAdvice {
 
 impl Streams {
     /// Returns an empty set. The streams will be numbered from `serial` on.
-    pub(crate) const fn new(serial: u64) -> Self {
+    pub(crate) fn new(serial: u64) -> Self {
         Self {
             forward: Vec::new(),
             strided: Vec::new(),
-            recent: RecentReads::new(),
+            recent: RecentReads::default(),
             clock: 0,
             end: u64::MAX,
             serial,

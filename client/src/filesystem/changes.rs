@@ -8,6 +8,7 @@ use millpond_proto::PathChange;
 use super::FileSystem;
 use crate::error::ClientError;
 use crate::metadata::change_feed::{ChangeMark, Changes};
+use crate::metadata::change_of;
 use crate::metadata::node_notices::Refreshed;
 
 impl FileSystem {
@@ -28,10 +29,7 @@ impl FileSystem {
     /// Forgets `paths` in this client alone: other names of a file that was changed.
     pub fn forget(&self, paths: &[String]) {
         for path in paths {
-            self.services.metadata.cache.forget(&PathChange {
-                path: path.clone(),
-                recursive: false,
-            });
+            self.services.metadata.cache.forget(&change_of(path));
         }
     }
 

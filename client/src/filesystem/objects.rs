@@ -66,23 +66,15 @@ impl FileSystem {
             attr.mount.filter(|mount| cluster.writes_back(*mount))?;
             let path = namespace::normalize(path).ok()?;
             let target = cluster.find_target(path).await.ok()??;
-            let (ufs, call) = (
-                &*target.ufs,
-                ObjectCall::FormerVersion(attr.version.clone()?),
-            );
+            let call = ObjectCall::FormerVersion(attr.version.clone()?);
             let Ok(ObjectAnswer::FormerVersion(version)) =
-                ufs.object_call(&target.below, &call).await
+                target.ufs.object_call(&target.below, &call).await
             else {
                 return None;
             };
             let mut former = attr.to_metadata();
             former.version = Some(version);
-            Some(Attr::from_metadata(
-                former,
-                target.mount,
-                ufs,
-                &target.below,
-            ))
+            Some(target.attr(former))
         })
     }
 
@@ -161,12 +153,9 @@ impl FileSystem {
                 .cluster
                 .find_target(namespace::normalize(path)?)
                 .await?;
-            let target = target.ok_or_else(|| ClientError::NotAFile {
-                path: path.to_owned(),
-            })?;
+            let target = target.ok_or_else(|| ClientError::not_a_file(path))?;
             let reading = &self.services.reading;
-            let file = reading.file_at_target(&target, &attr)?;
-            Ok(Arc::new(reading.handle(file, Arc::new(attr))))
+            reading.open_target(&target, Arc::new(attr)).map(Arc::new)
         })
     }
 

@@ -76,15 +76,10 @@ impl FileSystem {
         number: u64,
     ) -> BoxFuture<'a, Result<Attr, ClientError>> {
         Box::pin(async move {
-            let Target {
-                ufs, mount, below, ..
-            } = self.target(path).await?;
-            let metadata = ufs
-                .inodes()
-                .ok_or_else(|| not_found(path))?
-                .stat_inode(number)
-                .await?;
-            Ok(Attr::from_metadata(metadata, mount, &*ufs, &below))
+            let target = self.target(path).await?;
+            let volume = target.ufs.inodes();
+            let volume = volume.ok_or_else(|| ClientError::not_found(path))?;
+            Ok(target.attr(volume.stat_inode(number).await?))
         })
     }
 
@@ -99,8 +94,8 @@ impl FileSystem {
     ) -> BoxFuture<'a, Result<Arc<FileHandle>, ClientError>> {
         Box::pin(async move {
             let (reading, attr) = (&self.services.reading, self.stat_inode(path, number).await?);
-            let file = reading.file_at_target(&self.target(path).await?, &attr)?;
-            Ok(Arc::new(reading.handle(file, Arc::new(attr))))
+            let file = reading.open_target(&self.target(path).await?, Arc::new(attr))?;
+            Ok(Arc::new(file))
         })
     }
 
@@ -115,7 +110,8 @@ impl FileSystem {
     ) -> BoxFuture<'a, Result<Option<String>, ClientError>> {
         Box::pin(async move {
             let target = self.target(path).await?;
-            let volume = target.ufs.inodes().ok_or_else(|| not_found(path))?;
+            let volume = target.ufs.inodes();
+            let volume = volume.ok_or_else(|| ClientError::not_found(path))?;
             let other = volume
                 .paths_of(number)
                 .await?
@@ -148,16 +144,7 @@ impl FileSystem {
     }
 
     async fn target(&self, path: &str) -> Result<Target, ClientError> {
-        let target = self
-            .services
-            .cluster
-            .find_target(namespace::normalize(path)?);
-        target.await?.ok_or_else(|| not_found(path))
-    }
-}
-
-fn not_found(path: &str) -> ClientError {
-    ClientError::NotFound {
-        path: path.to_owned(),
+        let path = namespace::normalize(path)?;
+        self.services.cluster.mounted_target(path).await
     }
 }

@@ -58,9 +58,7 @@ impl PathState {
     pub(crate) fn attr_of(self, path: &str) -> Result<Arc<Attr>, ClientError> {
         match self {
             Self::Present(attr) => Ok(attr),
-            Self::Absent => Err(ClientError::NotFound {
-                path: path.to_owned(),
-            }),
+            Self::Absent => Err(ClientError::not_found(path)),
         }
     }
 

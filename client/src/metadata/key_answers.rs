@@ -3,7 +3,6 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
 use millpond_proto::PathChange;
@@ -70,17 +69,8 @@ impl MetadataService {
         path: &str,
     ) -> Result<(Attr, ObjectInfo), ClientError> {
         let info = ObjectInfo::try_from(self.answer((path.to_owned(), None)).await?)?;
-        let target = self
-            .cluster
-            .find_target(path)
-            .await?
-            .ok_or_else(|| not_found(path))?;
-        let attr = Attr::from_metadata(
-            info.metadata.clone(),
-            target.mount,
-            &*target.ufs,
-            &target.below,
-        );
+        let target = self.cluster.mounted_target(path).await?;
+        let attr = target.attr(info.metadata.clone());
         Ok((attr, info))
     }
 
@@ -88,11 +78,7 @@ impl MetadataService {
         let (path, query) = &question;
         self.wait_for_first_lease().await;
         let snapshot = self.cluster.snapshot();
-        let target = self
-            .cluster
-            .find_target(path)
-            .await?
-            .ok_or_else(|| not_found(path))?;
+        let target = self.cluster.mounted_target(path).await?;
         // Keys are listed with all that is below them.
         self.watch(path, true).await;
         let now = self.context_in(&snapshot, Some(target.mount), path, true);
@@ -178,16 +164,4 @@ fn weight(answer: &ObjectAnswer) -> usize {
     }
 }
 
-fn not_found(path: &str) -> ClientError {
-    ClientError::NotFound {
-        path: path.to_owned(),
-    }
-}
-
-impl fmt::Debug for KeyAnswers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("KeyAnswers")
-            .field(&self.0.entry_count())
-            .finish()
-    }
-}
+millpond_proto::debug_fields!(KeyAnswers as it { entries: it.0.entry_count() });

@@ -15,7 +15,7 @@ use millpond_proto::wire::query::{PathInMount, PathQuery};
 use millpond_proto::{MetadataMode, MetadataTrust, MountId, change};
 use tokio::time::{timeout, timeout_at};
 
-use crate::attr::{Attr, DirEntry};
+use crate::attr::DirEntry;
 use crate::cluster::namespace::MountedPath;
 use crate::cluster::snapshot::Snapshot;
 use crate::error::ClientError;
@@ -156,7 +156,7 @@ impl MetadataService {
         let target = self.cluster.find_target(path).await.ok()??;
         let known = match state {
             NameState::Present(found) if !lacks_version(&found) => {
-                let attr = Attr::from_metadata(found, target.mount, &*target.ufs, &target.below);
+                let attr = target.attr(found);
                 PathState::Present(Arc::new(attr))
             }
             NameState::Absent => PathState::Absent,

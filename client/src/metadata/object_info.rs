@@ -32,9 +32,7 @@ impl MetadataService {
     ) -> Result<Arc<ObjectInfo>, ClientError> {
         let (Some(stamp), Some(target)) = (stamp_of(attr), self.cluster.find_target(path).await?)
         else {
-            return Err(ClientError::NotAFile {
-                path: path.to_owned(),
-            });
+            return Err(ClientError::not_a_file(path));
         };
         let fetch = async {
             let direct = async {

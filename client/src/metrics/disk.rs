@@ -1,19 +1,20 @@
 //! Counters of the local disk tier.
 
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
+
+use super::Label;
 
 millpond_proto::metrics! {
     /// The tier's metrics, all named `millpond_client_disk_…`. Clones count together.
     #[derive(Clone, Default)]
     pub(crate) struct DiskMetrics {
         /// Fetched ranges offered to the local disk tier, by outcome
-        offers: Family<OfferLabel, Counter> = "inserts",
+        offers: Family<Label<WriteOutcome>, Counter> = "inserts",
         /// Failures of the local disk
-        errors: Family<ErrorLabel, Counter> = "errors",
+        errors: Family<Label<DiskFailure>, Counter> = "errors",
         /// Pages on the local disk that did not match their checksums
         pub(crate) corrupt_pages: Counter = "corrupt_pages",
         /// Bytes written to the local disk tier
@@ -77,27 +78,15 @@ millpond_proto::label_enum! {
     }
 }
 
-/// The label of writes.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfferLabel {
-    outcome: WriteOutcome,
-}
-
-/// The label of errors.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ErrorLabel {
-    op: DiskFailure,
-}
-
 impl DiskMetrics {
     /// Counts a range that was to be written to the tier, by its outcome.
     pub(crate) fn count_offer(&self, outcome: WriteOutcome) {
-        self.offers.get_or_create(&OfferLabel { outcome }).inc();
+        self.offers.get_or_create(&[("outcome", outcome)]).inc();
     }
 
     /// Returns the counters of this object in the form of [`DiskStats`]. The other fields are 0.
     pub(crate) fn stats(&self) -> DiskStats {
-        let count = |outcome| self.offers.get_or_create(&OfferLabel { outcome }).get();
+        let count = |outcome| self.offers.get_or_create(&[("outcome", outcome)]).get();
         DiskStats {
             busy: count(WriteOutcome::Busy),
             full: count(WriteOutcome::Full),
@@ -109,7 +98,7 @@ impl DiskMetrics {
 
     /// Counts a failure of the disk.
     pub(crate) fn count_failure(&self, op: DiskFailure) {
-        self.errors.get_or_create(&ErrorLabel { op }).inc();
+        self.errors.get_or_create(&[("op", op)]).inc();
     }
 
     /// Returns the number of damaged pages.
@@ -122,6 +111,6 @@ impl DiskMetrics {
     #[cfg(test)]
     pub(crate) fn failures(&self) -> u64 {
         let op = DiskFailure::Write;
-        self.errors.get_or_create(&ErrorLabel { op }).get()
+        self.errors.get_or_create(&[("op", op)]).get()
     }
 }

@@ -76,14 +76,13 @@ impl ReadService {
             .cluster
             .find_target(namespace::normalize(path)?)
             .await?;
-        let target = target.ok_or_else(|| not_a_file(path))?;
+        let target = target.ok_or_else(|| ClientError::not_a_file(path))?;
         let call = ObjectCall::Describe(Some(id.to_owned()));
         let info = ObjectInfo::try_from(target.ufs.object_call(&target.below, &call).await?)?;
         let mut metadata = info.metadata.clone();
         metadata.version = Some(FileVersion::of_id(id, metadata.version.as_ref()));
-        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
-        let file = self.file_at_target(&target, &attr)?;
-        Ok((Arc::new(self.handle(file, Arc::new(attr))), info))
+        let attr = target.attr(metadata);
+        Ok((Arc::new(self.open_target(&target, Arc::new(attr))?), info))
     }
 
     /// Opens `version` of the file `path`, which has `size` bytes, without asking its store.
@@ -95,8 +94,7 @@ impl ReadService {
     ) -> Result<FileHandle, ClientError> {
         let path = namespace::normalize(path)?;
         let Some(target) = self.cluster.find_target(path).await? else {
-            let path = path.to_owned();
-            return Err(ClientError::NotFound { path });
+            return Err(ClientError::not_found(path));
         };
         let uri = target.ufs.object_uri(&target.below);
         let attr = Attr {
@@ -106,8 +104,7 @@ impl ReadService {
             version: Some(version),
             ..Attr::mount_root(target.mount, &uri)
         };
-        let file = self.file_at_target(&target, &attr)?;
-        Ok(self.handle(file, Arc::new(attr)))
+        self.open_target(&target, Arc::new(attr))
     }
 
     /// Returns a handle on `file`, whose attributes are `attr`.
@@ -171,7 +168,7 @@ impl ReadService {
         let attr = self.look_up_for_open(path).await?;
         let snapshot = self.cluster.snapshot();
         let place = MountedPath::of(&snapshot.view().mounts, path);
-        let (mount, below) = place.mount.ok_or_else(|| not_a_file(path))?;
+        let (mount, below) = place.mount.ok_or_else(|| ClientError::not_a_file(path))?;
         let ufs = self.cluster.open_store(&snapshot, mount).await?;
         let file = self.file_at(path, mount, below, ufs, &attr)?;
         Ok((file, attr))
@@ -211,17 +208,18 @@ impl ReadService {
         }
     }
 
-    /// Returns everything needed to read the file at `target` in the version that `attr` names.
+    /// Opens the file at `target` in the version that `attr` names.
     ///
     /// # Errors
     /// `Invalid` if it is no file, or `attr` does not tell its version.
-    pub(crate) fn file_at_target(
-        &self,
+    pub(crate) fn open_target(
+        self: &Arc<Self>,
         target: &Target,
-        attr: &Attr,
-    ) -> Result<OpenFile, ClientError> {
+        attr: Arc<Attr>,
+    ) -> Result<FileHandle, ClientError> {
         let (below, ufs) = (target.below.clone(), Arc::clone(&target.ufs));
-        self.file_at(&target.path, target.mount, below, ufs, attr)
+        let file = self.file_at(&target.path, target.mount, below, ufs, &attr)?;
+        Ok(self.handle(file, attr))
     }
 
     /// Returns everything needed to read the file `below` under `mount` in the version that `attr` names.
@@ -236,10 +234,10 @@ impl ReadService {
         // The version is pinned here. Every source has to deliver exactly this one, so that a read never mixes two
         // versions.
         let (Some(version), Some(id)) = (attr.version.clone(), attr.file_id) else {
-            return Err(not_a_file(path));
+            return Err(ClientError::not_a_file(path));
         };
         if attr.kind != FileKind::File {
-            return Err(not_a_file(path));
+            return Err(ClientError::not_a_file(path));
         }
         let store = self.cluster.snapshot().store(mount);
         let pace = store.map(|store| Arc::clone(&store.pace));
@@ -256,12 +254,5 @@ impl ReadService {
             retained: OnceLock::new(),
             block_names: Default::default(),
         })
-    }
-}
-
-/// Returns the error for a path that is no file.
-fn not_a_file(path: &str) -> ClientError {
-    ClientError::NotAFile {
-        path: path.to_owned(),
     }
 }

@@ -70,7 +70,6 @@ impl ReadService {
             mount: Some(target.mount),
             ufs_uri: target.ufs.object_uri(&target.below).into(),
         };
-        let file = self.file_at_target(&target, &attr)?;
-        Ok(Some(self.handle(file, Arc::new(attr))))
+        self.open_target(&target, Arc::new(attr)).map(Some)
     }
 }

@@ -52,6 +52,8 @@ async fn read_file(file: &FileHandle, range: Range<u64>) -> Result<Bytes, Client
     Ok(all.freeze())
 }
 
+// It needs no check: received objects do not change, and a handle reads one version. It is never
+// given up: the request is complete, so it is carried out even if its client is gone.
 impl UploadSource for ObjectSource {
     type Error = UploadError;
 
@@ -72,18 +74,6 @@ impl UploadSource for ObjectSource {
                 Ok(read_file(file, range).await?)
             }
         }
-    }
-
-    fn sent(&self, _bytes: u64) {}
-
-    async fn check(&self) -> Result<(), UploadError> {
-        // Received objects do not change, and a handle reads one version.
-        Ok(())
-    }
-
-    async fn given_up(&self) -> UploadError {
-        // The request is complete, so it is carried out even if its client is gone.
-        std::future::pending().await
     }
 }
 

@@ -14,6 +14,7 @@ use crate::attr::Attr;
 use crate::changing::names::{entry_changes, rename_changes};
 use crate::error::ClientError;
 use crate::metadata::cache::PathState;
+use crate::metadata::change_of;
 
 /// The kind of a directory entry that is to be made.
 #[derive(Debug, Clone)]
@@ -89,7 +90,7 @@ impl FileRef {
             let new = dir.child(name)?;
             check_same_mount("link", &old, &new)?;
             let mut changes = entry_changes(&new.target);
-            changes.push(change_of(&old));
+            changes.push(change_of(&old.target.path));
             let call = new.target.ufs.hard_link(&old.address, &new.address);
             self.commit("linking", &[&new, &dir], &changes, call)
                 .await?;
@@ -164,7 +165,7 @@ impl FileRef {
             let seq = self.service.metadata.cache.seq();
             let file = self.locate("change the attributes of").await?;
             let call = file.target.ufs.set_attributes(&file.address, change);
-            let (action, changes) = ("changing the attributes of", [change_of(&file)]);
+            let (action, changes) = ("changing the attributes of", [change_of(&file.target.path)]);
             let changed = self.commit(action, &[&file], &changes, call).await?;
             self.announce_if_moved(&file, seq).await;
             Ok(file.attr(changed))
@@ -287,20 +288,9 @@ impl FileRef {
     }
 }
 
-fn change_of(place: &Place) -> PathChange {
-    PathChange {
-        path: place.target.path.clone(),
-        recursive: false,
-    }
-}
-
 fn check_same_mount(action: &'static str, old: &Place, new: &Place) -> Result<(), ClientError> {
     match old.target.mount == new.target.mount {
         true => Ok(()),
-        false => Err(ClientError::refused(
-            action,
-            &new.target.path,
-            Refusal::OtherMount,
-        )),
+        false => Err(new.target.refusal(action, Refusal::OtherMount)),
     }
 }

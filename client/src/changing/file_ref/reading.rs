@@ -211,9 +211,8 @@ impl FileRef {
 
     /// Opens the version `attr` of this file.
     pub(crate) async fn open_version(&self, attr: Arc<Attr>) -> Result<FileHandle, ClientError> {
-        let reading = &self.service.reading;
-        let file = reading.file_at_target(&self.place().await?.target, &attr)?;
-        Ok(reading.handle(file, attr))
+        let place = self.place().await?;
+        self.service.reading.open_target(&place.target, attr)
     }
 
     /// Returns the attributes at the path with their validity, if the cluster tells this client of

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use millpond_proto::PathChange;
 use millpond_ufs::{AttributeChange, Attributes};
 
 use crate::attr::Attr;
@@ -10,6 +9,7 @@ use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 
 impl ChangeService {
     /// Changes attributes of `path`, and returns the new ones. If the file has written data that its store does not
@@ -80,21 +80,13 @@ impl ChangeService {
         target: &Target,
         change: &AttributeChange,
     ) -> Result<Attr, ClientError> {
-        let changes = [PathChange {
-            path: target.path.clone(),
-            recursive: false,
-        }];
+        let changes = [change_of(&target.path)];
         let begun = self.metadata.cache.seq();
         let call = target.ufs.set_attributes(&target.below, change);
         let metadata = self
             .make_change("changing the attributes of", target, &changes, call)
             .await?;
-        let attr = Arc::new(Attr::from_metadata(
-            metadata,
-            target.mount,
-            &*target.ufs,
-            &target.below,
-        ));
+        let attr = Arc::new(target.attr(metadata));
         if !target.is_fixed {
             self.metadata
                 .cache_written(&target.path, Arc::clone(&attr), begun);

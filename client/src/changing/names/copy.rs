@@ -38,7 +38,7 @@ impl ChangeService {
         let copy = Box::pin(self.make_long_change(&changes, copy));
         let metadata = self.with_new_parents(&target, copy).await?;
         drop(held);
-        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
+        let attr = target.attr(metadata);
         self.metadata
             .cache_written(to, Arc::new(attr.clone()), begun);
         Ok(attr)

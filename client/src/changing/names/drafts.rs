@@ -132,8 +132,8 @@ impl ChangeService {
             return;
         };
         let _lock = draft.lock().await;
-        if let Ok(file) = self.reading.file_at_target(target, attr) {
-            draft.update_base(self.reading.handle(file, Arc::clone(attr)));
+        if let Ok(file) = self.reading.open_target(target, Arc::clone(attr)) {
+            draft.update_base(file);
         }
     }
 

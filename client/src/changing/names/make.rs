@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use millpond_proto::{PathChange, Refusal, SpecialFile};
+use millpond_proto::{Refusal, SpecialFile};
 use millpond_ufs::{Attributes, Condition, RenameMode};
 
 use super::entry_changes;
@@ -13,6 +13,7 @@ use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 
 impl ChangeService {
     /// Creates the directory `path`, and returns its attributes.
@@ -55,7 +56,7 @@ impl ChangeService {
         let metadata = self
             .make_change("making", &target, &entry_changes(&target), call)
             .await?;
-        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
+        let attr = target.attr(metadata);
         self.metadata
             .cache_written(path, Arc::new(attr.clone()), begun);
         Ok(attr)
@@ -71,11 +72,7 @@ impl ChangeService {
         let path = namespace::normalize(path)?;
         let (target, parent) = self.new_target("make the link", path).await?;
         if !target.abilities.symlinks {
-            return Err(ClientError::refused(
-                "make the link",
-                path,
-                Refusal::NotPermitted,
-            ));
+            return Err(target.refusal("make the link", Refusal::NotPermitted));
         }
         self.check_no_draft("make the link", path)?;
         let attributes = inherit(&parent, attributes, false);
@@ -95,11 +92,7 @@ impl ChangeService {
         let path = namespace::normalize(path)?;
         let (target, parent) = self.new_target("make the special file", path).await?;
         if !target.abilities.special_files {
-            return Err(ClientError::refused(
-                "make the special file",
-                path,
-                Refusal::NotPermitted,
-            ));
+            return Err(target.refusal("make the special file", Refusal::NotPermitted));
         }
         self.check_no_draft("make the special file", path)?;
         let attributes = inherit(&parent, attributes, false);
@@ -127,10 +120,7 @@ impl ChangeService {
         self.check_no_draft("link", to)?;
         let held = self.lock_drafts(from).await?;
         let mut changes = entry_changes(&target);
-        changes.push(PathChange {
-            path: from.to_owned(),
-            recursive: false,
-        });
+        changes.push(change_of(from));
         let call = target.ufs.hard_link(&source.below, &target.below);
         self.make_change("linking", &target, &changes, call).await?;
         held.rebase_and_unlock(self).await;
@@ -168,10 +158,7 @@ impl ChangeService {
             renamed
         };
         let mut changes = entry_changes(&target);
-        changes.push(PathChange {
-            path: from.to_owned(),
-            recursive: false,
-        });
+        changes.push(change_of(from));
         let linked = self.make_change("linking", &target, &changes, call).await;
         if linked.is_ok() {
             self.drafts.mark_removed(to);

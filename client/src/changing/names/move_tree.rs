@@ -20,7 +20,7 @@ use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
 use parking_lot::Mutex;
 
-use super::remove::{ignore_missing, may_have_happened};
+use super::remove::{ignore_missing, may_have_happened, remove_surely};
 use super::rename::renamed_file;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
@@ -63,11 +63,7 @@ impl ChangeService {
         let top_is_new = match list_tree(&*target.ufs, &target.below, 0).await {
             Ok(Some(there)) if there.is_empty() => false,
             Ok(_) => {
-                return Err(ClientError::refused(
-                    "rename",
-                    &target.path,
-                    Refusal::NotEmpty,
-                ));
+                return Err(target.refusal("rename", Refusal::NotEmpty));
             }
             Err(error) if error.kind() == ErrorKind::NotFound => true,
             Err(error) => return Err(error.into()),
@@ -420,18 +416,6 @@ impl TreeMove {
         }
         Ok(())
     }
-}
-
-/// Calls `remove`, and once more if the outcome is unknown: a repeated removal has the same one.
-async fn remove_surely<F>(remove: impl Fn() -> F) -> Result<(), UfsError>
-where
-    F: Future<Output = Result<(), UfsError>>,
-{
-    let mut removed = remove().await;
-    if removed.as_ref().is_err_and(may_have_happened) {
-        removed = remove().await;
-    }
-    ignore_missing(removed)
 }
 
 /// Members in the order of their paths.

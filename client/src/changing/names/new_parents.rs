@@ -4,13 +4,14 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use millpond_proto::ErrorKind;
 use millpond_proto::change::parent;
-use millpond_proto::{ErrorKind, PathChange};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
+use crate::metadata::change_of;
 
 /// Longest time that a write waits to learn whether a directory exists. Afterwards it counts as new.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,12 +55,8 @@ impl ChangeService {
         }
         let written = write.await?;
         for dir in new {
-            let change = PathChange {
-                path: dir.to_owned(),
-                recursive: false,
-            };
             // Each alone. Beside one of its entries, a change would only say that it has new times.
-            Box::pin(self.metadata.announce(&[change])).await;
+            Box::pin(self.metadata.announce(&[change_of(dir)])).await;
         }
         let mut filled = self.filled.0.lock();
         if filled.len() >= MAX_FILLED {

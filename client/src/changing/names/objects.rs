@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, PathChange, change};
+use millpond_proto::{ErrorKind, change};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::uri::is_on_own_disks;
 
@@ -11,6 +11,7 @@ use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 
 impl ChangeService {
     /// Passes `call` to the store of `path`, and announces what it changes.
@@ -21,10 +22,7 @@ impl ChangeService {
     ) -> Result<ObjectAnswer, ClientError> {
         let path = namespace::normalize(path)?;
         if !call.op().changes() {
-            let target = self.cluster.find_target(path).await?;
-            let target = target.ok_or_else(|| ClientError::NotFound {
-                path: path.to_owned(),
-            })?;
+            let target = self.cluster.mounted_target(path).await?;
             return Ok(target.ufs.object_call(&target.below, call).await?);
         }
         let target = self.existing_target("change", path).await?;
@@ -76,11 +74,7 @@ impl ChangeService {
             {
                 return;
             }
-            let change = PathChange {
-                path: path.to_owned(),
-                recursive: false,
-            };
-            self.metadata.announce(&[change]).await;
+            self.metadata.announce(&[change_of(path)]).await;
         }
     }
 }

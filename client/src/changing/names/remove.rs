@@ -104,3 +104,15 @@ pub(super) fn ignore_missing(removed: Result<(), UfsError>) -> Result<(), UfsErr
         result => result,
     }
 }
+
+/// Calls `remove`, and once more if the outcome is unknown: a repeated removal has the same one.
+pub(super) async fn remove_surely<F>(remove: impl Fn() -> F) -> Result<(), UfsError>
+where
+    F: Future<Output = Result<(), UfsError>>,
+{
+    let mut removed = remove().await;
+    if removed.as_ref().is_err_and(may_have_happened) {
+        removed = remove().await;
+    }
+    ignore_missing(removed)
+}

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::entry_changes;
-use super::remove::{hides_data, ignore_missing, may_have_happened};
+use super::remove::{hides_data, ignore_missing, remove_surely};
 use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::error::ClientError;
@@ -147,12 +147,8 @@ impl<F: Fn(Removal) + Send + Sync> TreeRemoval<'_, F> {
     async fn remove_file(&self, path: String) {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
-        let mut removed = self.ufs.remove_member(&path).await;
-        if removed.as_ref().is_err_and(may_have_happened) {
-            // A repeated removal has the same outcome.
-            removed = self.ufs.remove_member(&path).await;
-        }
-        self.report(&path, false, ignore_missing(removed));
+        let removed = remove_surely(|| self.ufs.remove_member(&path)).await;
+        self.report(&path, false, removed);
     }
 
     /// Removes the collected directories, the deepest first.

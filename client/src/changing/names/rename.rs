@@ -8,12 +8,13 @@ use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 
 use super::remove::may_have_happened;
-use super::validation::{check_name, stat_in_store};
+use super::validation::check_name;
 use crate::changing::ChangeService;
 use crate::changing::write::Draft;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 
 /// The action in error messages.
 const ACTION: &str = "rename";
@@ -47,9 +48,7 @@ impl ChangeService {
         if from == to {
             self.metadata.look_up(from).await?;
             return match mode {
-                RenameMode::NoReplace => {
-                    Err(ClientError::refused(ACTION, &target.path, Refusal::Exists))
-                }
+                RenameMode::NoReplace => Err(target.refusal(ACTION, Refusal::Exists)),
                 RenameMode::Replace | RenameMode::Exchange => Ok(()),
             };
         }
@@ -164,12 +163,10 @@ impl ChangeService {
         target: &Target,
         mode: RenameMode,
     ) -> Result<(), ClientError> {
-        let (there, before) = futures::join!(stat_in_store(target), stat_in_store(source));
+        let (there, before) = futures::join!(target.stat(None), source.stat(None));
         let (there, Some(before)) = (there?, before?) else {
             Box::pin(self.forget_if_outdated(source, None)).await;
-            return Err(ClientError::NotFound {
-                path: source.path.clone(),
-            });
+            return Err(ClientError::not_found(&source.path));
         };
         let is_dir = before.kind == EntryKind::Directory;
         if let Some(why) = there
@@ -177,7 +174,7 @@ impl ChangeService {
             .and_then(|there| conflict(is_dir, there, mode))
         {
             Box::pin(self.forget_if_outdated(target, there)).await;
-            return Err(ClientError::refused(ACTION, &target.path, why));
+            return Err(target.refusal(ACTION, why));
         }
         let changes = rename_changes(source, target, is_dir);
         if is_dir {
@@ -319,10 +316,7 @@ pub(crate) fn rename_changes(source: &Target, target: &Target, recursive: bool) 
         for at in [source, target] {
             let parent = change::parent(&at.path).unwrap_or("/");
             if changes.iter().all(|change| change.path != parent) {
-                changes.push(PathChange {
-                    path: parent.to_owned(),
-                    recursive: false,
-                });
+                changes.push(change_of(parent));
             }
         }
     }

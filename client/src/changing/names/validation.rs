@@ -45,9 +45,7 @@ impl ChangeService {
             PathState::Present(_) => Err(ClientError::NotADirectory {
                 path: parent.to_owned(),
             }),
-            PathState::Absent => Err(ClientError::NotFound {
-                path: parent.to_owned(),
-            }),
+            PathState::Absent => Err(ClientError::not_found(parent)),
         }
     }
 
@@ -71,8 +69,7 @@ impl ChangeService {
     /// Makes all caches forget `target`, unless they show what the store was `found` to have there.
     /// A call that fails because of `found` must not be contradicted by the next look-up.
     pub(crate) async fn forget_if_outdated(&self, target: &Target, found: Option<Metadata>) {
-        let found =
-            found.map(|it| Attr::from_metadata(it, target.mount, &*target.ufs, &target.below));
+        let found = found.map(|it| target.attr(it));
         let shown = self.metadata.look_up(&target.path).await;
         // Programs wait for a lock file by trying again and again, which must not cost a notice each.
         let is_current = match (shown, found) {
@@ -87,15 +84,6 @@ impl ChangeService {
             self.metadata.announce(&changes).await;
             self.metadata.forget_here(&changes);
         }
-    }
-}
-
-/// Asks the store for `target`, past all caches. Returns `None` if it does not exist.
-pub(crate) async fn stat_in_store(target: &Target) -> Result<Option<Metadata>, ClientError> {
-    match target.ufs.stat(&target.below).await {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error.into()),
     }
 }
 

@@ -7,7 +7,7 @@ use millpond_ufs::Attributes;
 
 use crate::attr::{Attr, FileKind};
 use crate::changing::ChangeService;
-use crate::changing::names::validation::{check_name, inherit, stat_in_store};
+use crate::changing::names::validation::{check_name, inherit};
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
@@ -33,11 +33,7 @@ impl ChangeService {
             .await?;
         check_name(&target).await?;
         if self.drafts.changed(&target.path).is_some() && exclusive {
-            return Err(ClientError::refused(
-                "create",
-                &target.path,
-                Refusal::Exists,
-            ));
+            return Err(target.refusal("create", Refusal::Exists));
         }
         // Programs use such files as locks. A cached answer could be too old for that, so the store is asked.
         if exclusive {
@@ -55,11 +51,7 @@ impl ChangeService {
         });
         if exclusive && is_taken {
             // Another call of this client was faster.
-            return Err(ClientError::refused(
-                "create",
-                &target.path,
-                Refusal::Exists,
-            ));
+            return Err(target.refusal("create", Refusal::Exists));
         }
         self.metadata.note_new_file(&target.path);
         Ok(Writer::of(joined))
@@ -148,21 +140,14 @@ impl ChangeService {
         match attr.kind {
             FileKind::File => {}
             FileKind::Directory => {
-                return Err(ClientError::refused(
-                    "write",
-                    &target.path,
-                    Refusal::IsADirectory,
-                ));
+                return Err(target.refusal("write", Refusal::IsADirectory));
             }
             FileKind::Symlink | FileKind::Special(_) => {
-                return Err(ClientError::NotAFile {
-                    path: target.path.clone(),
-                });
+                return Err(ClientError::not_a_file(&target.path));
             }
         }
-        let file = self.reading.file_at_target(target, &attr)?;
-        let id = file.id;
-        let base = self.reading.handle(file, Arc::clone(&attr));
+        let base = self.reading.open_target(target, Arc::clone(&attr))?;
+        let id = base.file_id();
         let draft = Draft::with_base(self, target, base).with_purpose(purpose);
         if let Some(inode) = attr.inode_id() {
             let writer = Writer::of(self.drafts.join_inode(inode, draft));
@@ -178,15 +163,11 @@ impl ChangeService {
 
     /// Checks with the store that `target` does not exist.
     async fn check_absent(&self, target: &Target) -> Result<(), ClientError> {
-        let Some(found) = stat_in_store(target).await? else {
+        let Some(found) = target.stat(None).await? else {
             return Ok(());
         };
         Box::pin(self.forget_if_outdated(target, Some(found))).await;
-        Err(ClientError::refused(
-            "create",
-            &target.path,
-            Refusal::Exists,
-        ))
+        Err(target.refusal("create", Refusal::Exists))
     }
 }
 

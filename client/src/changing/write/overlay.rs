@@ -20,9 +20,7 @@ impl ChangeService {
     /// Returns the attributes of `path` as this client sees it: those of its draft, else those of the store.
     pub(crate) async fn stat(&self, path: &str) -> Result<Attr, ClientError> {
         let found = self.look_up(path).await?;
-        let absent = || ClientError::NotFound {
-            path: path.to_owned(),
-        };
+        let absent = || ClientError::not_found(path);
         found.attr.map(|attr| (*attr).clone()).ok_or_else(absent)
     }
 

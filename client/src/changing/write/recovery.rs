@@ -15,10 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::ErrorKind;
-use millpond_ufs::inodes::inode_path;
 use tokio::sync::oneshot;
 
-use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::changing::notes::{self, AbandonedNote, NoteOwner};
 use crate::cluster::target::Target;
@@ -276,18 +274,14 @@ impl ChangeService {
         target: &Target,
         inode: Option<u64>,
     ) -> Result<Option<FileHandle>, ClientError> {
-        let at = inode.map_or_else(|| target.below.clone(), inode_path);
-        let metadata = match target.ufs.stat(&at).await {
-            Ok(metadata) => metadata,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error.into()),
+        let Some(metadata) = target.stat(inode).await? else {
+            return Ok(None);
         };
-        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
+        let attr = target.attr(metadata);
         if !attr.is_file() {
             return Ok(None);
         }
-        let file = self.reading.file_at_target(target, &attr)?;
-        Ok(Some(self.reading.handle(file, Arc::new(attr))))
+        self.reading.open_target(target, Arc::new(attr)).map(Some)
     }
 
     /// Reports whether the store has a file of the same length, with all bytes that are staged in `draft`.

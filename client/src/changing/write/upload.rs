@@ -42,14 +42,19 @@ pub trait UploadSource: Send + Sync {
     fn read(&self, range: Range<u64>) -> impl Future<Output = Result<Bytes, Self::Error>> + Send;
 
     /// Called when the store has received `bytes` more.
-    fn sent(&self, bytes: u64);
+    fn sent(&self, _bytes: u64) {}
 
     /// Checks that all bytes that were read belong to one version of the file. On an error the upload is not made
-    /// visible.
-    fn check(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    /// visible. The default is for sources that cannot change.
+    fn check(&self) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        std::future::ready(Ok(()))
+    }
 
-    /// Waits until the file is no longer to be sent, and returns the reason.
-    fn given_up(&self) -> impl Future<Output = Self::Error> + Send;
+    /// Waits until the file is no longer to be sent, and returns the reason. By default that is
+    /// never.
+    fn given_up(&self) -> impl Future<Output = Self::Error> + Send {
+        std::future::pending()
+    }
 }
 
 /// Waits for memory, and sends `range` of `source` as the part `number`.

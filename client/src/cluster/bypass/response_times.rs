@@ -37,7 +37,7 @@ impl RequestSize {
 }
 
 /// The latest response times of one source.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ResponseTimes {
     sizes: [VecDeque<TimedAnswer>; SIZES],
 }
@@ -49,20 +49,7 @@ struct TimedAnswer {
     took: Duration,
 }
 
-impl Default for ResponseTimes {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl ResponseTimes {
-    /// Returns a record without answers.
-    pub(crate) const fn new() -> Self {
-        Self {
-            sizes: [const { VecDeque::new() }; SIZES],
-        }
-    }
-
     /// Records that a request took `took`, or longer if it was abandoned.
     pub(crate) fn add(&mut self, size: RequestSize, took: Duration, now: Instant) {
         let answers = &mut self.sizes[size.0];
@@ -118,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_median_ignores_single_slow_answers_and_old_ones() {
-        let (mut response_times, now) = (ResponseTimes::new(), Instant::now());
+        let (mut response_times, now) = (ResponseTimes::default(), Instant::now());
         let size = RequestSize::of(10_000);
         for ms in [1, 900, 1, 1, 800, 1, 1] {
             response_times.add(size, ms * MS, now);

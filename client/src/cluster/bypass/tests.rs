@@ -38,7 +38,7 @@ impl Simulation {
     fn new() -> Self {
         Self {
             bypasses: BypassPolicy::default(),
-            ufs: ResponseTimes::new(),
+            ufs: ResponseTimes::default(),
             now: Instant::now(),
             changes: Vec::new(),
         }
@@ -229,7 +229,7 @@ fn mounts_and_nodes_are_judged_separately_and_forgotten() {
             .first_source(node, mount, size, ufs, now)
             .0
     };
-    let unknown = ResponseTimes::new();
+    let unknown = ResponseTimes::default();
     assert_eq!(choose(NODE, MountId(2), &unknown), FirstSource::Node);
     assert_eq!(choose(NodeId(2), MOUNT, &simulation.ufs), FirstSource::Node);
     assert_eq!(simulation.bypasses.bypassed_nodes(), [NODE]);

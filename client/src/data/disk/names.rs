@@ -8,21 +8,15 @@ use std::sync::atomic::Ordering;
 
 use millpond_proto::FileId;
 
+use super::Inner;
 use super::cached::{CachedFile, LoadError, map_footprint};
 use super::index::RemovedFile;
 use super::space::SpaceCharge;
-use super::{Inner, LocalDisk};
 use crate::metrics::disk::DiskFailure;
 
-impl LocalDisk {
-    /// Returns the file if it is in the tier. Blocks the thread, unless the file is already open.
-    pub(super) fn load(&self, id: FileId) -> Option<Arc<CachedFile>> {
-        self.inner.load(id)
-    }
-}
-
 impl Inner {
-    /// Returns the file if it is in the tier. A file that cannot be used is removed.
+    /// Returns the file if it is in the tier. A file that cannot be used is removed. Blocks the
+    /// thread, unless the file is already open.
     pub(super) fn load(&self, id: FileId) -> Option<Arc<CachedFile>> {
         {
             let mut index = self.index.lock();

@@ -98,7 +98,7 @@ impl LocalDisk {
 
     /// Does the same as [`read`](Self::read) on the present thread, which it blocks.
     fn read_blocking(&self, id: FileId, range: &Range<u64>) -> Option<Bytes> {
-        let file = self.load(id)?;
+        let file = self.inner.load(id)?;
         match file.read(range) {
             Ok(data) => {
                 self.settle_if_large(&file);
@@ -117,7 +117,7 @@ impl LocalDisk {
             return false;
         }
         let this = self.clone();
-        let loaded = tokio::task::spawn_blocking(move || this.load(id)).await;
+        let loaded = tokio::task::spawn_blocking(move || this.inner.load(id)).await;
         let file = loaded.ok().flatten();
         file.is_some_and(|file| file.holds_any(&range))
     }

@@ -31,7 +31,7 @@ const WRITERS: usize = 2;
 const MOST_WAITING: usize = 4096;
 
 /// The jobs that wait, and the writers at work.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct WriteQueue {
     state: Mutex<WriteQueueState>,
     /// Number of jobs that wait or are being done.
@@ -76,14 +76,6 @@ struct DeferredWrite {
 millpond_proto::debug_fields!(DeferredWrite as it { file: it.file.id, range });
 
 impl WriteQueue {
-    /// Returns an empty queue.
-    pub(super) fn new() -> Self {
-        Self {
-            state: Mutex::default(),
-            count: watch::Sender::new(0),
-        }
-    }
-
     /// Waits until all jobs are done, at most `limit`.
     pub(super) async fn drain(&self, limit: Duration) {
         let mut count = self.count.subscribe();
@@ -143,13 +135,8 @@ impl LocalDisk {
         if self.inner.queue.is_full() {
             self.inner.metrics.count_offer(WriteOutcome::Busy);
         } else if let Some(permit) = service.budget.try_spill(data.len() as u32) {
-            self.add_job(DiskJob::Write(PageWrite::new(
-                file,
-                pages,
-                start,
-                data,
-                Some(permit),
-            )));
+            let write = PageWrite::new(file, pages, start, data, Some(permit));
+            self.add_job(DiskJob::Write(write));
         } else {
             self.add_job(DiskJob::Deferred(DeferredWrite {
                 service: Arc::clone(service),
@@ -169,13 +156,8 @@ impl LocalDisk {
     ) {
         if let Some(pages) = self.pages_to_write(file, start, data) {
             let permit = budget.take_spill(data.len() as u32).await;
-            self.add_job(DiskJob::Write(PageWrite::new(
-                file,
-                pages,
-                start,
-                data,
-                Some(permit),
-            )));
+            let write = PageWrite::new(file, pages, start, data, Some(permit));
+            self.add_job(DiskJob::Write(write));
         }
     }
 

@@ -133,28 +133,16 @@ impl<'a> BypassDecision<'a> {
 
     /// Logs a bypass that began or ended, and updates the metric.
     fn log_change(&self, change: Option<BypassChange>) {
-        let Some(BypassChange {
-            node,
-            mount,
-            size,
-            ended,
-        }) = change
-        else {
-            return;
-        };
+        let Some(change) = change else { return };
+        let (node, mount, bytes) = (change.node, change.mount, change.size.max_bytes());
         let bypassed = self.peers.bypassed_nodes().len() as i64;
         self.service.cluster.metrics.bypassed_nodes.set(bypassed);
-        match ended {
-            None => tracing::info!(
-                %node,
-                %mount,
-                bytes = size.max_bytes(),
-                "bypassing a node: the store is faster"
-            ),
+        match change.ended {
+            None => tracing::info!(%node, %mount, bytes, "bypassing a node: the store is faster"),
             Some(ended) => tracing::info!(
                 %node,
                 %mount,
-                bytes = size.max_bytes(),
+                bytes,
                 because = ended.description(),
                 "a node is no longer bypassed"
             ),

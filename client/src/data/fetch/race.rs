@@ -19,9 +19,9 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use millpond_net::NetError;
-use millpond_net::block_client::PeerAddr;
-use millpond_proto::wire::frame::{NodeEffort, NodeOp, NodeRequest, Tier};
-use millpond_proto::{Epoch, ErrorKind, NodeId};
+use millpond_net::block_client::{FetchedData, PeerAddr};
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
+use millpond_proto::{ErrorKind, NodeId};
 use tokio::time::{Instant, sleep_until};
 
 use super::bypass::BypassDecision;
@@ -145,18 +145,10 @@ struct NodeAnswer<'a> {
     node: NodeId,
     /// True if the node was asked only for data that it holds.
     peeked: bool,
-    /// Time until the head of the answer arrived.
-    first: Duration,
     took: Duration,
     /// Requests in flight to the node, this one included.
     load: u32,
-    /// Number of owners that serve the block, as the node says.
-    owners: u8,
-    /// The node's account of the request.
-    effort: NodeEffort,
-    /// The part of `first` that was lost on the way for nodes of this host.
-    local_wait: Duration,
-    result: Result<(Bytes, Tier, Epoch), NetError>,
+    result: Result<FetchedData, NetError>,
 }
 
 /// A race in progress.
@@ -314,24 +306,13 @@ impl<'a> Race<'a> {
         let under_way = peers.start_request(peer.id);
         async move {
             let started = Instant::now();
-            let (mut first, mut owners, mut effort) = (Duration::ZERO, 0, NodeEffort::default());
-            let mut local_wait = Duration::ZERO;
-            let fetched = peers.client.fetch(&peer, request, deadline).await;
-            let result = fetched.map(|fetched| {
-                (first, local_wait) = (fetched.first, fetched.local_wait);
-                (owners, effort) = (fetched.head.owners, fetched.head.effort);
-                (fetched.data.bytes, fetched.head.tier, fetched.head.epoch)
-            });
+            let result = peers.client.fetch(&peer, request, deadline).await;
             RaceEvent::Node(NodeAnswer {
                 peers,
                 node: peer.id,
                 peeked: op == NodeOp::Peek,
                 result,
                 load: under_way.average_load(),
-                owners,
-                effort,
-                local_wait,
-                first,
                 took: started.elapsed(),
             })
         }
@@ -358,46 +339,43 @@ impl<'a> Race<'a> {
     fn node_answered(&mut self, end: NodeAnswer<'a>) -> Option<(Bytes, Origin)> {
         self.owner = OwnerState::Idle;
         match end.result {
-            Ok((data, tier, epoch)) => {
+            Ok(fetched) => {
+                let (head, first, data) = (fetched.head, fetched.first, fetched.data.bytes);
+                let (tier, effort) = (head.tier, head.effort);
                 end.peers.record_latency(end.node, end.took);
-                end.peers.record_effort(end.node, end.effort);
+                end.peers.record_effort(end.node, effort);
                 let now = std::time::Instant::now();
-                end.peers.hot.record(self.name.id.file, end.owners, now);
+                end.peers.hot.record(self.name.id.file, head.owners, now);
                 if let Some(bypass) = &self.bypass {
                     bypass.node_answered(end.node, end.took, end.load, Some(tier != Tier::Ufs));
                     if self.ufs_runs && self.ufs_was_first() {
                         bypass.ufs_overtaken();
                     }
                 }
-                let filling = match (tier, end.effort.busy_us) {
+                let filling = match (tier, effort.busy_us) {
                     (Tier::Memory | Tier::Disk, _) => Duration::ZERO,
                     // Nodes of the first release give no account.
-                    (_, 0) => end.first / 8 * 7,
+                    (_, 0) => first / 8 * 7,
                     (_, busy) => Duration::from_micros(busy.into()),
                 };
-                record_speed(
-                    self.service,
-                    (filling, end.first, end.took),
-                    data.len() as u64,
-                );
-                end.peers.report_epoch(epoch);
+                record_speed(self.service, (filling, first, end.took), data.len() as u64);
+                end.peers.report_epoch(head.epoch);
                 self.service.count_from_node(self.file, data.len() as u64);
                 let answer = TimedAnswer {
                     tier,
-                    effort: end.effort,
-                    local_wait: end.local_wait,
-                    first: end.first,
+                    effort,
+                    local_wait: fetched.local_wait,
+                    first,
                     took: end.took,
                 };
                 self.timing
                     .node_won(&self.service.cluster.hops, end.node, answer);
-                if end.effort.started_fill {
+                if effort.started_fill {
                     let block_size = self.service.layout.block_size();
                     let len = block_size.block_len(self.part.block().index, self.file.size);
                     self.file.account.count_fill(len.into());
                 }
-                let origin = Origin::of_node(tier);
-                Some((data, origin))
+                Some((data, Origin::of_node(tier)))
             }
             Err(error) => {
                 if let Some(epoch) = error.epoch() {

@@ -17,21 +17,13 @@ const RAMP: u64 = 2;
 const LONGEST: u64 = 1 << 30;
 
 /// Start positions of the latest reads without a pattern.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RecentReads {
     starts: [u64; RECENT],
     count: usize,
 }
 
 impl RecentReads {
-    /// Returns an empty record.
-    pub(super) const fn new() -> Self {
-        Self {
-            starts: [0; RECENT],
-            count: 0,
-        }
-    }
-
     /// Records a read, in place of the oldest.
     pub(super) const fn add(&mut self, read: &Range<u64>) {
         self.starts[self.count % RECENT] = read.start;

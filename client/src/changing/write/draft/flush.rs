@@ -275,10 +275,8 @@ impl Draft {
         target: &Target,
         metadata: Metadata,
     ) -> Result<(Arc<Attr>, FileHandle), ClientError> {
-        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
-        let (attr, reading) = (Arc::new(attr), &self.service.reading);
-        let file = reading.file_at_target(target, &attr)?;
-        Ok((Arc::clone(&attr), reading.handle(file, attr)))
+        let (attr, reading) = (Arc::new(target.attr(metadata)), &self.service.reading);
+        Ok((Arc::clone(&attr), reading.open_target(target, attr)?))
     }
 
     /// Makes `version`, which has exactly the draft's content, the base. So open handles keep

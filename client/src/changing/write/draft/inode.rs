@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use millpond_proto::PathChange;
 use millpond_ufs::AttributeChange;
 use millpond_ufs::inodes::Patched;
 
@@ -14,6 +13,7 @@ use crate::changing::write::recovery::note::NoteLine;
 use crate::changing::write::staging::staged::StagedFile;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 use crate::reading::file::FileHandle;
 
 use super::{Draft, OnConflict};
@@ -131,10 +131,7 @@ impl Draft {
         // The file was renamed, so other clients know it by another path.
         let path = target.path_of(&below);
         self.set_last_path(path.clone());
-        let changes = [PathChange {
-            path,
-            recursive: false,
-        }];
+        let changes = [change_of(&path)];
         Box::pin(self.service.metadata.announce(&changes)).await;
         Ok(None)
     }

@@ -21,6 +21,7 @@ const STEP: u32 = 1 << 20;
 /// A draft as the source of its uploads.
 pub(super) struct DraftBytes<'a>(pub(super) &'a Draft);
 
+// It needs no check: changes wait for the parts that they touch.
 impl UploadSource for DraftBytes<'_> {
     type Error = ClientError;
 
@@ -30,17 +31,6 @@ impl UploadSource for DraftBytes<'_> {
 
     fn read(&self, range: Range<u64>) -> impl Future<Output = Result<Bytes, ClientError>> + Send {
         self.0.read_part(range)
-    }
-
-    fn sent(&self, _: u64) {}
-
-    async fn check(&self) -> Result<(), ClientError> {
-        // Changes wait for the parts that they touch.
-        Ok(())
-    }
-
-    async fn given_up(&self) -> ClientError {
-        std::future::pending().await
     }
 }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileId, Refusal};
-use millpond_ufs::inodes::inode_path;
 
 use crate::changing::ChangeService;
 use crate::changing::write::content::ContentMap;
@@ -30,9 +29,7 @@ impl ChangeService {
     /// Opens the file `path` as a draft for reading, also on read-only mounts.
     pub(crate) async fn follow(self: &Arc<Self>, path: &str) -> Result<Arc<Draft>, ClientError> {
         let path = namespace::normalize(path)?;
-        let not_a_file = || ClientError::NotAFile {
-            path: path.to_owned(),
-        };
+        let not_a_file = || ClientError::not_a_file(path);
         let target = self
             .cluster
             .find_target(path)
@@ -155,13 +152,8 @@ impl Draft {
     pub(crate) async fn merge(&self, target: &Target) -> Result<bool, ClientError> {
         // Clients that hold locks on different ranges write at the same time, while stores only take whole objects. So
         // each lays its own ranges over the version of the others.
-        let at = self
-            .inode()
-            .map_or_else(|| target.below.clone(), inode_path);
-        let metadata = match target.ufs.stat(&at).await {
-            Ok(metadata) => metadata,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-            Err(error) => return Err(error.into()),
+        let Some(metadata) = target.stat(self.inode()).await? else {
+            return Ok(false);
         };
         self.rebase_onto(self.open_stored(target, metadata)?.1);
         if let Some(begun) = self.first_line().await? {

@@ -59,7 +59,7 @@ impl ChangeService {
     ) -> Result<Metadata, S::Error> {
         let rules = &target.abilities.parts;
         if source.size() > rules.object {
-            return Err(ClientError::refused("write", &target.path, Refusal::TooLarge).into());
+            return Err(target.refusal("write", Refusal::TooLarge).into());
         }
         let (max_whole, part_len) = match &attributes.headers {
             Some(headers) if headers.user.contains_key(DIGEST) => (MAX_WHOLE, SPLIT_PART),
@@ -83,7 +83,7 @@ impl ChangeService {
         let (begun, changes) = (self.metadata.cache.seq(), entry_changes(target));
         let change = Box::pin(self.metadata.change(&changes, Box::pin(send)));
         let metadata = self.with_new_parents(target, change).await?;
-        let attr = Attr::from_metadata(metadata, target.mount, &*target.ufs, &target.below);
+        let attr = target.attr(metadata);
         self.metadata
             .cache_written(&target.path, Arc::new(attr.clone()), begun);
         Ok(attr)

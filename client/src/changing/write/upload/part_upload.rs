@@ -8,8 +8,8 @@ use std::time::SystemTime;
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
+use millpond_proto::ErrorKind;
 use millpond_proto::change::is_below;
-use millpond_proto::{ErrorKind, PathChange};
 use millpond_ufs::Upload;
 use millpond_ufs::digest::MAX_WHOLE;
 use millpond_ufs::object_call::ObjectHeaders;
@@ -22,6 +22,7 @@ use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 
 use super::{PARALLEL_PARTS, UploadSource};
 
@@ -260,13 +261,7 @@ impl PartUpload {
             self.shared.remove().await?;
             // A mount may have listed the directory meanwhile.
             let path = sibling(&self.target, UPLOADS_DIR).path;
-            self.service
-                .metadata
-                .announce(&[PathChange {
-                    path,
-                    recursive: false,
-                }])
-                .await;
+            self.service.metadata.announce(&[change_of(&path)]).await;
             Ok(())
         })
     }
@@ -357,6 +352,7 @@ fn needs_other_way(error: &UfsError) -> bool {
     matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Invalid) && error.refusal().is_none()
 }
 
+// It needs no check: each read names the version of its part.
 impl UploadSource for JoinedParts<'_> {
     type Error = ClientError;
 
@@ -381,16 +377,5 @@ impl UploadSource for JoinedParts<'_> {
             }
         }
         Ok(all.freeze())
-    }
-
-    fn sent(&self, _: u64) {}
-
-    async fn check(&self) -> Result<(), ClientError> {
-        // Each read names the version of its part.
-        Ok(())
-    }
-
-    async fn given_up(&self) -> ClientError {
-        std::future::pending().await
     }
 }

@@ -26,7 +26,7 @@ pub(super) async fn send(
     mut condition: Condition,
     source: &impl FlushSource,
 ) -> Result<Patched, ClientError> {
-    let refusal = || ClientError::refused("patch", &target.path, Refusal::NotPermitted);
+    let refusal = || target.refusal("patch", Refusal::NotPermitted);
     let volume = target.ufs.inodes().ok_or_else(refusal)?;
     let upload = match &plan.upload {
         Some(upload) => Arc::clone(upload),
