@@ -69,13 +69,20 @@ impl Node for NodeService {
         (self.calls.run("NodeStageVolume", volume, secrets, work)).await
     }
 
+    /// Ends the mount at a staging path.
     async fn node_unstage_volume(
         &self,
         request: Request<pb::NodeUnstageVolumeRequest>,
     ) -> Result<Response<pb::NodeUnstageVolumeResponse>, Status> {
         let request = request.into_inner();
         let (volume, secrets) = (request.volume_id.clone(), Secrets::default());
-        let work = Box::pin(self.clone().unstage(request));
+        let host = Arc::clone(&self.host);
+        let work = Box::pin(async move {
+            require("volume_id", &request.volume_id)?;
+            let path = host_path("staging_target_path", &request.staging_target_path)?;
+            host.unstage(&request.volume_id, &path).await?;
+            Ok(pb::NodeUnstageVolumeResponse {})
+        });
         (self.calls.run("NodeUnstageVolume", volume, secrets, work)).await
     }
 
@@ -89,23 +96,39 @@ impl Node for NodeService {
         (self.calls.run("NodePublishVolume", volume, secrets, work)).await
     }
 
+    /// Removes a volume from a pod's path.
     async fn node_unpublish_volume(
         &self,
         request: Request<pb::NodeUnpublishVolumeRequest>,
     ) -> Result<Response<pb::NodeUnpublishVolumeResponse>, Status> {
         let request = request.into_inner();
         let (volume, secrets) = (request.volume_id.clone(), Secrets::default());
-        let work = Box::pin(self.clone().unpublish(request));
+        let host = Arc::clone(&self.host);
+        let work = Box::pin(async move {
+            require("volume_id", &request.volume_id)?;
+            let target = host_path("target_path", &request.target_path)?;
+            host.unpublish(&request.volume_id, &target).await?;
+            Ok(pb::NodeUnpublishVolumeResponse {})
+        });
         (self.calls.run("NodeUnpublishVolume", volume, secrets, work)).await
     }
 
+    /// Raises the quota of a running mount.
     async fn node_expand_volume(
         &self,
         request: Request<pb::NodeExpandVolumeRequest>,
     ) -> Result<Response<pb::NodeExpandVolumeResponse>, Status> {
         let request = request.into_inner();
         let (volume, secrets) = (request.volume_id.clone(), Secrets::default());
-        let work = Box::pin(self.clone().expand(request));
+        let host = Arc::clone(&self.host);
+        let work = Box::pin(async move {
+            let path = volume_path(&request.volume_id, &request.volume_path)?;
+            let wanted = WantedCapacity::new(request.capacity_range)?;
+            let capacity = host.expand(&request.volume_id, &path, wanted).await?;
+            Ok(pb::NodeExpandVolumeResponse {
+                capacity_bytes: signed(capacity),
+            })
+        });
         (self.calls.run("NodeExpandVolume", volume, secrets, work)).await
     }
 
@@ -149,17 +172,6 @@ impl NodeService {
         Ok(pb::NodeStageVolumeResponse {})
     }
 
-    /// Ends the mount at a staging path.
-    async fn unstage(
-        self,
-        request: pb::NodeUnstageVolumeRequest,
-    ) -> Result<pb::NodeUnstageVolumeResponse, Status> {
-        require("volume_id", &request.volume_id)?;
-        let path = host_path("staging_target_path", &request.staging_target_path)?;
-        self.host.unstage(&request.volume_id, &path).await?;
-        Ok(pb::NodeUnstageVolumeResponse {})
-    }
-
     /// Shows a staged volume at a pod's path, or mounts an inline volume for it.
     async fn publish(
         self,
@@ -201,30 +213,6 @@ impl NodeService {
             self.host.publish(id, &staged, &target, flags).await?;
         }
         Ok(pb::NodePublishVolumeResponse {})
-    }
-
-    /// Removes a volume from a pod's path.
-    async fn unpublish(
-        self,
-        request: pb::NodeUnpublishVolumeRequest,
-    ) -> Result<pb::NodeUnpublishVolumeResponse, Status> {
-        require("volume_id", &request.volume_id)?;
-        let target = host_path("target_path", &request.target_path)?;
-        self.host.unpublish(&request.volume_id, &target).await?;
-        Ok(pb::NodeUnpublishVolumeResponse {})
-    }
-
-    /// Raises the quota of a running mount.
-    async fn expand(
-        self,
-        request: pb::NodeExpandVolumeRequest,
-    ) -> Result<pb::NodeExpandVolumeResponse, Status> {
-        let path = volume_path(&request.volume_id, &request.volume_path)?;
-        let wanted = WantedCapacity::new(request.capacity_range)?;
-        let capacity = self.host.expand(&request.volume_id, &path, wanted).await?;
-        Ok(pb::NodeExpandVolumeResponse {
-            capacity_bytes: signed(capacity),
-        })
     }
 }
 

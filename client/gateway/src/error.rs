@@ -73,13 +73,9 @@ pub(crate) fn not_implemented(what: &str) -> S3Error {
     S3Error::with_message(S3ErrorCode::NotImplemented, message)
 }
 
-/// Returns an answer of S3 whose `code` the S3 library does not know.
-pub(crate) fn other_error(
-    status: StatusCode,
-    code: &'static str,
-    message: &'static str,
-) -> S3Error {
-    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
+/// Returns an answer whose `code` the S3 library does not know. The hub's codes may be empty.
+pub(crate) fn other_error(status: StatusCode, code: &str, message: &str) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message.to_owned());
     error.set_status_code(status);
     error
 }

@@ -1,6 +1,6 @@
 //! `GET /v1/files/PATH`: files and directories over plain HTTP.
 
-use hyper::header::{self, HeaderValue};
+use hyper::header;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, StatusCode};
 use percent_encoding::percent_decode_str;
@@ -13,7 +13,7 @@ use crate::error::{invalid, read_error, s3_error, with_header};
 use crate::listing::{ListQuery, ListedItem};
 use crate::objects::conditions::ReadConditions;
 use crate::objects::facts::ObjectFacts;
-use crate::objects::headers::{header_text, validators};
+use crate::objects::headers::{header_text, set_header, validators};
 use crate::objects::key_path::KeyPath;
 use crate::objects::read::ObjectRead;
 use crate::served::ServedFiles;
@@ -29,10 +29,7 @@ pub(crate) async fn answer(served: &ServedFiles, request: &Parts) -> HttpRespons
     let answered = try_answer(served, request).await;
     let mut response = answered.unwrap_or_else(|error| error_response(&error, request));
     let headers = response.headers_mut();
-    headers.insert(
-        header::X_CONTENT_TYPE_OPTIONS,
-        HeaderValue::from_static("nosniff"),
-    );
+    set_header(headers, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
     response
 }
 
@@ -136,11 +133,7 @@ async fn list(served: &ServedFiles, path: String, parameters: &str) -> S3Result<
         .page(query, limit.min(PAGE))
         .await
         .map_err(s3_error)?;
-    let next = page
-        .items
-        .last()
-        .filter(|_| page.is_truncated)
-        .map(ListedItem::text);
+    let next = page.next_after();
     let entries: Vec<Value> = page.entries().map(entry).collect();
     Ok(json_response(
         &json!({ "path": path, "entries": entries, "next": next }),
@@ -183,18 +176,14 @@ fn error_response(error: &S3Error, request: &Parts) -> HttpResponse {
     if lacks_key || *error.code() == S3ErrorCode::InvalidAccessKeyId {
         *response.status_mut() = StatusCode::UNAUTHORIZED;
         // With `Basic`, a browser would keep the key and send it for any page.
-        response
-            .headers_mut()
-            .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        set_header(response.headers_mut(), header::WWW_AUTHENTICATE, "Bearer");
     }
     response
 }
 
 fn json_response(value: &Value) -> HttpResponse {
     let mut response = HttpResponse::new(format!("{value}\n").into());
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/json"),
-    );
+    let headers = response.headers_mut();
+    set_header(headers, header::CONTENT_TYPE, "application/json");
     response
 }

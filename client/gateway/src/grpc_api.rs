@@ -256,11 +256,7 @@ impl Objects for ObjectService {
             let entries = entries
                 .map(|(name, facts)| entry(join(&query.directory, name), facts))
                 .collect();
-            let after = page
-                .items
-                .last()
-                .filter(|_| page.is_truncated)
-                .map(|last| last.text().to_owned());
+            let after = page.next_after().map(str::to_owned);
             Ok(Some((
                 pb::ListResponse { entries },
                 after.map(|after| (listings, ListQuery { after, ..query })),

@@ -28,8 +28,8 @@ use url::form_urlencoded;
 use self::download::DamagedFiles;
 use self::route::HubCall;
 use crate::access::rights::{NEEDS_KEY, PathUse, denied};
-use crate::error::{invalid, no_such_key, not_implemented, read_error, s3_error};
-use crate::objects::headers::header_text;
+use crate::error::{invalid, no_such_key, not_implemented, other_error, read_error, s3_error};
+use crate::objects::headers::{header_text, set_header};
 use crate::objects::key_path::is_name;
 use crate::served::ServedFiles;
 use crate::server::memory::{guarded, no_memory};
@@ -69,10 +69,7 @@ impl HubApi {
         if let Some(Ok(commit)) = commit.map(HeaderValue::try_from) {
             headers.insert("x-repo-commit", commit);
         }
-        headers.insert(
-            header::X_CONTENT_TYPE_OPTIONS,
-            HeaderValue::from_static("nosniff"),
-        );
+        set_header(headers, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
         response
     }
 
@@ -117,7 +114,7 @@ impl HubApi {
             },
         };
         match answered {
-            Err(error) if *error.code() == S3ErrorCode::NoSuchKey => Err(hub_error(
+            Err(error) if *error.code() == S3ErrorCode::NoSuchKey => Err(other_error(
                 StatusCode::NOT_FOUND,
                 "EntryNotFound",
                 "Entry not found",
@@ -142,7 +139,7 @@ impl HubApi {
             Some(_) => served.scope_of_key(None, &request.headers),
             None => match served.scope_by_token(&request.headers).await {
                 Err(error) if *error.code() == S3ErrorCode::InvalidAccessKeyId => {
-                    return Err(hub_error(StatusCode::UNAUTHORIZED, "", WRONG_TOKEN));
+                    return Err(other_error(StatusCode::UNAUTHORIZED, "", WRONG_TOKEN));
                 }
                 scope => scope?,
             },
@@ -172,7 +169,7 @@ impl HubApi {
                     None => Ok(Mount::clone(mount)),
                 }
             }
-            None if hubs.is_empty() => Err(hub_error(
+            None if hubs.is_empty() => Err(other_error(
                 StatusCode::NOT_IMPLEMENTED,
                 "",
                 "This gateway serves no mount of the hub. Run `millpond mounts add /hub hf://`.",
@@ -344,16 +341,9 @@ fn json_response(served: &ServedFiles, json: Bytes) -> S3Result<HttpResponse> {
     let pools = [&served.memory.bodies, &served.memory.pieces];
     let memory = pools.iter().find_map(|pool| pool.try_take(json.len()));
     let mut response = HttpResponse::new(guarded(json, memory.ok_or_else(no_memory)?).into());
-    let kind = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    let headers = response.headers_mut();
+    set_header(headers, header::CONTENT_TYPE, "application/json");
     Ok(response)
-}
-
-/// Returns an error with the hub's `code`, which may be empty.
-fn hub_error(status: StatusCode, code: &str, message: &str) -> S3Error {
-    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message.to_owned());
-    error.set_status_code(status);
-    error
 }
 
 fn passed_on(refusal: &HubRefusal) -> S3Error {
@@ -363,7 +353,7 @@ fn passed_on(refusal: &HubRefusal) -> S3Error {
         (_, code) => code,
     };
     let status = StatusCode::from_u16(refusal.status).unwrap_or(StatusCode::BAD_GATEWAY);
-    hub_error(status, code, &refusal.message)
+    other_error(status, code, &refusal.message)
 }
 
 /// Converts an error to a response in the hub's form.
@@ -382,10 +372,7 @@ fn error_response(error: &S3Error) -> HttpResponse {
     };
     let headers = response.headers_mut();
     headers.extend(error.headers().cloned().unwrap_or_default());
-    headers.insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/json"),
-    );
+    set_header(headers, header::CONTENT_TYPE, "application/json");
     for (name, text) in [("x-error-code", code), ("x-error-message", message)] {
         if let (false, Ok(value)) = (text.is_empty(), HeaderValue::from_str(text)) {
             headers.insert(name, value);

@@ -202,6 +202,11 @@ impl ListQuery {
 }
 
 impl KeyPage {
+    /// Returns the key after which the next page begins; `None` for the last page.
+    pub(crate) fn next_after(&self) -> Option<&str> {
+        self.is_truncated.then_some(self.items.last()?.text())
+    }
+
     /// Returns the items as entries of a file system, where a directory with files needs no marker.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &ListedItem> {
         let is_implied = |at: usize, key: &str| {

@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use millpond_client::FileSystem;
 use millpond_process::{SharedRegistry, shared_registry};
 use millpond_proto::ErrorKind;
@@ -254,12 +254,15 @@ impl GatewayServer {
         server.connections.spawn(acceptor.run(listener));
         let stopped = server.stop.clone().cancelled_owned();
         server.connections.spawn(async move {
+            let follow_keys = OptionFuture::from(keys.as_ref().map(|it| it.follow_file()));
+            let follow_certificate = certificate.as_ref().map(|it| it.follow_files());
+            let follow_certificate = OptionFuture::from(follow_certificate);
             tokio::select! {
                 () = stopped => {}
-                () = follow_keys(keys) => {}
+                Some(()) = follow_keys => {}
                 () = cluster_keys.follow() => {}
                 () = sweep_uploads(swept) => {}
-                () = follow_certificate(certificate) => {}
+                Some(()) = follow_certificate => {}
             }
         });
         Ok(server)
@@ -307,21 +310,5 @@ async fn sweep_uploads(fs: FileSystem) {
                 tracing::debug!(%error, "cannot look for the parts of ended uploads");
             }
         }
-    }
-}
-
-/// Follows changes of the keys, if there are any.
-async fn follow_keys(keys: Option<AccessKeys>) {
-    match keys {
-        Some(keys) => keys.follow_file().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Follows changes of the certificate, if there is one.
-async fn follow_certificate(certificate: Option<ServerCertificate>) {
-    match certificate {
-        Some(certificate) => certificate.follow_files().await,
-        None => std::future::pending().await,
     }
 }

@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 use s3s::dto::Range;
 use s3s::{Body, HttpResponse, S3Result};
 
-use super::{hub_error, version_of};
-use crate::error::read_error;
+use super::version_of;
+use crate::error::{other_error, read_error};
 use crate::objects::body::ObjectBody;
-use crate::objects::headers::header_text;
+use crate::objects::headers::{header_text, set_header};
 use crate::objects::read::selected;
 use crate::served::ServedFiles;
 
@@ -82,7 +82,7 @@ impl DamagedFiles {
             let error = ClientError::WrongHash {
                 path: path.to_owned(),
             };
-            return Err(hub_error(StatusCode::BAD_GATEWAY, "", &error.to_string()));
+            return Err(other_error(StatusCode::BAD_GATEWAY, "", &error.to_string()));
         }
         let mut response = HttpResponse::default();
         let mut texts = vec![(header::ETAG, etag)];
@@ -101,11 +101,8 @@ impl DamagedFiles {
             header::CONTENT_LENGTH,
             (selection.end - selection.start).into(),
         );
-        headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-        headers.insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/octet-stream"),
-        );
+        set_header(headers, header::ACCEPT_RANGES, "bytes");
+        set_header(headers, header::CONTENT_TYPE, "application/octet-stream");
         if request.method == Method::HEAD {
             return Ok(response);
         }

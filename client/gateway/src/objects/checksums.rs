@@ -10,6 +10,7 @@ use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
 use crate::error::not_implemented;
+use crate::objects::headers::header_text;
 
 /// Computes the checksums of a body, and compares them with those that the client sent.
 #[derive(Default)]
@@ -116,40 +117,16 @@ impl BodyChecksums {
     ///
     /// # Errors
     /// `BadDigest`.
-    pub(crate) fn verify(self, trailers: Option<&HeaderMap>) -> S3Result<VerifiedChecksums> {
-        let trailer = |name: &str| trailers?.get(name)?.to_str().ok();
-        let found = self.hasher.finalize();
-        let pairs = [
-            (
-                &self.expected.checksum_crc32,
-                &found.checksum_crc32,
-                "x-amz-checksum-crc32",
-            ),
-            (
-                &self.expected.checksum_crc32c,
-                &found.checksum_crc32c,
-                "x-amz-checksum-crc32c",
-            ),
-            (
-                &self.expected.checksum_crc64nvme,
-                &found.checksum_crc64nvme,
-                "x-amz-checksum-crc64nvme",
-            ),
-            (
-                &self.expected.checksum_sha1,
-                &found.checksum_sha1,
-                "x-amz-checksum-sha1",
-            ),
-            (
-                &self.expected.checksum_sha256,
-                &found.checksum_sha256,
-                "x-amz-checksum-sha256",
-            ),
-        ];
-        let is_equal = pairs.iter().all(|(expected, found, name)| {
-            let expected = expected.as_deref().or_else(|| trailer(name));
-            expected.is_none() || expected == found.as_deref()
-        });
+    pub(crate) fn verify(mut self, trailers: Option<&HeaderMap>) -> S3Result<VerifiedChecksums> {
+        let trailer = |name: &str| header_text(trailers?, format!("x-amz-checksum-{name}"));
+        let mut found = self.hasher.finalize();
+        let (expected, computed) = (fields(&mut self.expected), fields(&mut found));
+        let is_equal = expected
+            .zip(computed)
+            .all(|((name, expected), (_, found))| {
+                let expected = expected.as_deref().or_else(|| trailer(name));
+                expected.is_none() || expected == found.as_deref()
+            });
         let md5 = self.md5.finalize();
         let is_md5 = self.expected_md5.is_none_or(|expected| md5 == expected);
         if !is_equal || !is_md5 {

@@ -174,9 +174,9 @@ pub(crate) fn for_response(
     info: Option<&ObjectInfo>,
 ) -> HeaderMap {
     let mut headers = validators(facts);
-    headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    set_header(&mut headers, ACCEPT_RANGES, "bytes");
     // A browser gives a stored page an origin of its own then, and runs none of its scripts.
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    set_header(&mut headers, CONTENT_SECURITY_POLICY, "sandbox");
     let mut add = |name: &str, value: &str| {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
             headers.insert(name, value);
@@ -236,4 +236,9 @@ pub(crate) fn http_date(time: &Timestamp) -> Option<String> {
 /// Returns the value of the header `name`, if it is there and is ASCII.
 pub(crate) fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
+}
+
+/// Sets a header to a constant text.
+pub(crate) fn set_header(headers: &mut HeaderMap, name: HeaderName, text: &'static str) {
+    headers.insert(name, HeaderValue::from_static(text));
 }

@@ -122,10 +122,8 @@ pub(super) async fn create(
 ) -> S3Result<dto::CreateBucketOutput> {
     let (scope, input) = (served.scope(&request), request.input);
     check_acl!(input, grant_write)?;
-    refuse(&[(
-        input.object_lock_enabled_for_bucket == Some(true),
-        "object locks",
-    )])?;
+    let has_locks = input.object_lock_enabled_for_bucket == Some(true);
+    refuse(has_locks, "object locks")?;
     let output = dto::CreateBucketOutput {
         location: Some(format!("/{}", input.bucket)),
     };

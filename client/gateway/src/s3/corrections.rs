@@ -1,12 +1,12 @@
 //! Corrects responses and errors where the HTTP and S3 libraries differ from S3.
 
 use hyper::body::Body;
-use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, EXPECT, HeaderValue, LOCATION};
+use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, EXPECT, LOCATION};
 use hyper::{Method, Request, StatusCode, Version};
 use s3s::{HttpResponse, S3Error, S3ErrorCode, StdError};
 
 use crate::error::other_error;
-use crate::objects::headers::header_text;
+use crate::objects::headers::{header_text, set_header};
 
 /// The beginnings of messages of the S3 library, each with the code that S3 has for that mistake.
 const CODES: [(&str, S3ErrorCode); 6] = [
@@ -79,9 +79,7 @@ fn correct_error(response: &mut HttpResponse, id: u64) {
     }
     tracing::debug!(id, document, "a request is refused");
     *response.body_mut() = document.replace("</Error>", &end).into();
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    set_header(response.headers_mut(), CONTENT_TYPE, "application/xml");
 }
 
 fn document_of(response: &HttpResponse) -> String {

@@ -120,10 +120,10 @@ async fn delete(
     let id = versions::stored_id(fs, place.path(), id.as_deref()).await?;
     let is_latest_file = matches!(place, KeyPath::File(_)) && id.is_none();
     let is_refused = !condition.holds_for_all() && !is_latest_file;
-    refuse(&[(
+    refuse(
         is_refused,
         "conditional deletes of old versions and directory markers",
-    )])?;
+    )?;
     match (&place, id) {
         (KeyPath::File(path), None) => {
             changes::delete_if(&served, &place, &condition).await?;

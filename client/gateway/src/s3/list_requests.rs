@@ -81,33 +81,27 @@ pub(crate) async fn version_1(
 ) -> S3Result<ListObjectsOutput> {
     let encoding = NameEncoding::new(input.encoding_type.as_ref())?;
     let most = page_size(input.max_keys)?;
+    let delimiter = input.delimiter.filter(|text| !text.is_empty());
     let query = ListQuery {
         directory,
         prefix: input.prefix.clone().unwrap_or_default(),
-        delimiter: input.delimiter.clone().filter(|text| !text.is_empty()),
+        delimiter: delimiter.clone(),
         after: input.marker.clone().unwrap_or_default(),
     };
-    let has_groups = query.delimiter.is_some();
     let page = listings
         .page(query, most as usize)
         .await
         .map_err(s3_error)?;
     let is_truncated = page.is_truncated;
     // Without a delimiter, S3 sends no marker, and clients use the last key.
-    let next_marker = page
-        .items
-        .last()
-        .filter(|_| is_truncated && has_groups)
-        .map(|last| encoding.encode(last.text().to_owned()));
+    let next_marker = page.next_after().filter(|_| delimiter.is_some());
+    let next_marker = next_marker.map(|key| encoding.encode(key.to_owned()));
     let (contents, common_prefixes) = encoding.split(page, true);
     Ok(ListObjectsOutput {
         name: Some(input.bucket),
         prefix: Some(encoding.encode(input.prefix.unwrap_or_default())),
         marker: Some(encoding.encode(input.marker.unwrap_or_default())),
-        delimiter: input
-            .delimiter
-            .filter(|text| !text.is_empty())
-            .map(|text| encoding.encode(text)),
+        delimiter: delimiter.map(|text| encoding.encode(text)),
         encoding_type: input.encoding_type,
         max_keys: Some(most),
         is_truncated: Some(is_truncated),
@@ -130,10 +124,11 @@ pub(crate) async fn version_2(
         Some(token) => from_token(token)?,
         None => input.start_after.clone().unwrap_or_default(),
     };
+    let delimiter = input.delimiter.filter(|text| !text.is_empty());
     let query = ListQuery {
         directory,
         prefix: input.prefix.clone().unwrap_or_default(),
-        delimiter: input.delimiter.clone().filter(|text| !text.is_empty()),
+        delimiter: delimiter.clone(),
         after,
     };
     let page = listings
@@ -141,17 +136,13 @@ pub(crate) async fn version_2(
         .await
         .map_err(s3_error)?;
     let is_truncated = page.is_truncated;
-    let last = page.items.last().filter(|_| is_truncated);
-    let next_continuation_token = last.map(|last| hex::encode(last.text()));
+    let next_continuation_token = page.next_after().map(hex::encode);
     let key_count = i32::try_from(page.items.len()).ok();
     let (contents, common_prefixes) = encoding.split(page, input.fetch_owner == Some(true));
     Ok(ListObjectsV2Output {
         name: Some(input.bucket),
         prefix: Some(encoding.encode(input.prefix.unwrap_or_default())),
-        delimiter: input
-            .delimiter
-            .filter(|text| !text.is_empty())
-            .map(|text| encoding.encode(text)),
+        delimiter: delimiter.map(|text| encoding.encode(text)),
         start_after: input.start_after.map(|text| encoding.encode(text)),
         encoding_type: input.encoding_type,
         max_keys: Some(most),

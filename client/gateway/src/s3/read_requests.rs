@@ -7,7 +7,7 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, dto};
 
 use super::list_requests::page_size;
 use super::part_requests::part_number;
-use super::unsupported::refuse;
+use super::unsupported::refuse_keys;
 use crate::error::invalid;
 use crate::objects::body::ObjectBody;
 use crate::objects::checksums::{self, copy_checksums};
@@ -22,10 +22,7 @@ macro_rules! read {
     ($served:ident, $request:ident, $wants_body:expr) => {{
         let (scope, input) = ($served.scope(&$request), $request.input);
         let mut read = scope.read(&input.bucket, &input.key, input.version_id.as_deref())?;
-        refuse(&[(
-            input.sse_customer_key.is_some(),
-            "keys for encrypted objects",
-        )])?;
+        refuse_keys(input.sse_customer_key.is_some())?;
         (read.range, read.wants_body) = (input.range, $wants_body);
         read.wants_checksum = input.checksum_mode.is_some();
         if $request.headers.contains_key(STORE_ENCRYPTION) {
@@ -110,10 +107,7 @@ pub(super) async fn attributes(
 ) -> S3Result<dto::GetObjectAttributesOutput> {
     let (scope, input) = (served.scope(&request), request.input);
     let read = scope.read(&input.bucket, &input.key, input.version_id.as_deref())?;
-    refuse(&[(
-        input.sse_customer_key.is_some(),
-        "keys for encrypted objects",
-    )])?;
+    refuse_keys(input.sse_customer_key.is_some())?;
     let found = read.run(served).await?;
     let (facts, digest) = (&found.facts, found.digest().unwrap_or_default());
     let mut output = dto::GetObjectAttributesOutput {

@@ -23,20 +23,23 @@ macro_rules! check_new_object {
         }
         let is_locked =
             $input.object_lock_mode.is_some() || $input.object_lock_legal_hold_status.is_some();
-        $crate::s3::unsupported::refuse(&[
-            (has_key, "keys for encrypted objects"),
-            (is_locked, "object locks"),
-            ($input.website_redirect_location.is_some(), "redirects"),
-        ])?
+        $crate::s3::unsupported::refuse_keys(has_key)?;
+        $crate::s3::unsupported::refuse(is_locked, "object locks")?;
+        $crate::s3::unsupported::refuse($input.website_redirect_location.is_some(), "redirects")?
     }};
 }
 
 pub(super) use check_new_object;
 
-/// Refuses the first parameter that was sent.
-pub(crate) fn refuse(parameters: &[(bool, &str)]) -> S3Result<()> {
-    match parameters.iter().find(|(is_sent, _)| *is_sent) {
-        Some((_, name)) => Err(not_implemented(name)),
-        None => Ok(()),
+/// Refuses `feature` if the request asks for it.
+pub(crate) fn refuse(is_asked: bool, feature: &str) -> S3Result<()> {
+    match is_asked {
+        true => Err(not_implemented(feature)),
+        false => Ok(()),
     }
+}
+
+/// Refuses a request that brings its own key for encryption.
+pub(crate) fn refuse_keys(has_key: bool) -> S3Result<()> {
+    refuse(has_key, "keys for encrypted objects")
 }

@@ -206,24 +206,16 @@ impl VersionsResponse {
         directory: String,
         query: VersionQuery,
     ) -> S3Result<()> {
-        let VersionQuery {
-            prefix,
-            delimiter,
-            after,
-            most,
-        } = query;
+        let most = query.most as usize;
         let query = ListQuery {
             directory,
-            prefix,
-            delimiter,
-            after: after.unwrap_or_default().0,
+            prefix: query.prefix,
+            delimiter: query.delimiter,
+            after: query.after.unwrap_or_default().0,
         };
-        let page = listings
-            .page(query, most as usize)
-            .await
-            .map_err(s3_error)?;
-        let last = page.items.last().filter(|_| page.is_truncated);
-        self.set_next(last.map(|last| (last.text().to_owned(), "null".to_owned())));
+        let page = listings.page(query, most).await.map_err(s3_error)?;
+        let last = page.next_after().map(str::to_owned);
+        self.set_next(last.map(|key| (key, "null".to_owned())));
         for item in page.items {
             match item {
                 ListedItem::Object { key, facts } => {

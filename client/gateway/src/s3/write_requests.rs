@@ -23,7 +23,7 @@ use crate::objects::incoming::MOST_IN_MEMORY;
 use crate::objects::key_path::KeyPath;
 use crate::objects::read::ObjectRead;
 use crate::objects::source::ObjectSource;
-use crate::s3::unsupported::{check_new_object, refuse};
+use crate::s3::unsupported::{check_new_object, refuse, refuse_keys};
 use crate::served::{RequestScope, ServedFiles};
 
 /// Reports whether a request is a PUT whose body costs less to receive than a look at its bucket.
@@ -55,7 +55,7 @@ async fn receive_and_store(
         .scope(&request)
         .object(&input.bucket, &input.key, PathUse::Change)?;
     check_new_object!(input);
-    refuse(&[(input.write_offset_bytes.is_some(), "appending to objects")])?;
+    refuse(input.write_offset_bytes.is_some(), "appending to objects")?;
     served
         .fs
         .check_writable(place.path())
@@ -100,10 +100,7 @@ pub(crate) async fn copy_object(
     let to = scope.object(&request.input.bucket, &request.input.key, PathUse::Change)?;
     let (condition, input) = (write_condition(&request, &to)?, request.input);
     check_new_object!(input);
-    refuse(&[(
-        input.copy_source_sse_customer_algorithm.is_some(),
-        "keys for encrypted objects",
-    )])?;
+    refuse_keys(input.copy_source_sse_customer_algorithm.is_some())?;
     let mut given = headers_of!(input)?;
     let (tags, mut storage) = (std::mem::take(&mut given.tags), given.standard.clone());
     storage.retain(|name, _| !STANDARD_HEADERS.contains(&name.as_str()));

@@ -1,13 +1,13 @@
 //! `/_health`, `/_ready` and `/_metrics`, for load balancers and monitors that know only the S3 port.
 //! No bucket has such a name.
 
-use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::{Method, Request, StatusCode};
 use millpond_process::{Exposition, SharedRegistry};
 use s3s::{HttpResponse, S3Error, S3Result};
 
 use crate::access::signature;
-use crate::objects::headers::header_text;
+use crate::objects::headers::{header_text, set_header};
 use crate::served::ServedFiles;
 
 /// Reports whether `request` is for one of the three.
@@ -51,8 +51,6 @@ async fn metrics(
         .write(&registry.lock())
         .map_err(S3Error::internal_error)?;
     let mut response = HttpResponse::new(text.into());
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(form.content_type()));
+    set_header(response.headers_mut(), CONTENT_TYPE, form.content_type());
     Ok(response)
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use futures::FutureExt as _;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request};
 use millpond_process::SharedRegistry;
 use s3s::{Body, HttpResponse, S3Result};
@@ -21,7 +21,7 @@ use super::request_body::{RequestBody, RequestProgress};
 use super::web::WebOptions;
 use crate::access::login;
 use crate::hub_api::{self, HubApi};
-
+use crate::objects::headers::set_header;
 use crate::s3::service::S3Api;
 use crate::s3::{corrections, plain_reads};
 use crate::served::ServedFiles;
@@ -91,9 +91,7 @@ impl ApiRouter {
             *response.body_mut() = Body::empty();
         }
         if is_last {
-            response
-                .headers_mut()
-                .insert(CONNECTION, HeaderValue::from_static("close"));
+            set_header(response.headers_mut(), CONNECTION, "close");
         }
         self.web.add_cors_headers(origin, response.headers_mut());
 

@@ -8,7 +8,7 @@ use s3s::{HttpResponse, S3Result};
 use url::{Host, Url};
 
 use crate::error::other_error;
-use crate::objects::headers::header_text;
+use crate::objects::headers::{header_text, set_header};
 
 /// The methods that web pages may use.
 const METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
@@ -106,10 +106,7 @@ impl WebOptions {
         }
         let mut response = HttpResponse::default();
         let answer = response.headers_mut();
-        answer.insert(
-            header::ACCESS_CONTROL_ALLOW_METHODS,
-            HeaderValue::from_static(METHODS),
-        );
+        set_header(answer, header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
         answer.insert(header::ACCESS_CONTROL_MAX_AGE, MAX_AGE.into());
         if let Some(wanted) = headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
             answer.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
@@ -120,14 +117,11 @@ impl WebOptions {
     /// Adds the headers that let a page of `origin` read a response.
     pub(crate) fn add_cors_headers(&self, origin: Option<HeaderValue>, response: &mut HeaderMap) {
         if !self.origins.is_empty() {
-            response.insert(header::VARY, HeaderValue::from_static("Origin"));
+            set_header(response, header::VARY, "Origin");
         }
         if let Some(origin) = origin {
             response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            response.insert(
-                header::ACCESS_CONTROL_EXPOSE_HEADERS,
-                HeaderValue::from_static("*"),
-            );
+            set_header(response, header::ACCESS_CONTROL_EXPOSE_HEADERS, "*");
         }
     }
 
