@@ -85,27 +85,13 @@ impl StoreChecksum {
 
     /// Passes the `len` bytes of `stream` on, and ends with an error if their checksum differs. The
     /// last piece is held back until all bytes are verified.
-    pub(crate) fn verify(self, stream: ByteStream, len: u64, uri: String) -> ByteStream {
-        self.verify_with(stream, len, uri, None)
-    }
-
-    /// Verifies as [`verify`](Self::verify) does, for a checksum that the store keeps but did not
-    /// compute. If it differs, `reread` reads the object once more: bytes that come twice were not
-    /// damaged on their way, so the checksum is wrong.
+    ///
+    /// `reread` is for a checksum that the store keeps but did not compute. If that differs, it
+    /// reads the object once more: bytes that come twice were not damaged on their way, so the
+    /// checksum is wrong.
     // Azure takes the MD5 of a blob made of blocks from its writer, and keeps it when the blob
     // changes (https://github.com/Azure/azure-storage-azcopy/issues/257).
-    pub(crate) fn verify_or_reread(
-        self,
-        stream: ByteStream,
-        len: u64,
-        uri: String,
-        reread: Reread,
-    ) -> ByteStream {
-        self.verify_with(stream, len, uri, Some(reread))
-    }
-
-    /// Verifies the stream, with an optional second read.
-    fn verify_with(
+    pub(crate) fn verify(
         self,
         stream: ByteStream,
         len: u64,
@@ -270,7 +256,7 @@ mod tests {
             .map(|piece| Ok(Bytes::from_static(piece.as_bytes())))
             .collect();
         let stream = futures::stream::iter(pieces).boxed();
-        let mut stream = sum.verify(stream, len, "u".into());
+        let mut stream = sum.verify(stream, len, "u".into(), None);
         let mut out = String::new();
         loop {
             match stream.try_next().await {
@@ -342,9 +328,9 @@ mod tests {
             [("changed", "changed", true), ("damaged", "changed", false)]
         {
             let reread = async move { Ok(stream(second)) };
-            let verified =
-                sum.clone()
-                    .verify_or_reread(stream(first), 7, "u".into(), reread.boxed());
+            let verified = sum
+                .clone()
+                .verify(stream(first), 7, "u".into(), Some(reread.boxed()));
             let read: Result<Vec<Bytes>, _> = verified.try_collect().await;
             assert_eq!(read.is_ok(), is_read, "{first} {second}");
         }

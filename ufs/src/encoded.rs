@@ -39,9 +39,9 @@ use self::keys::MountKeys;
 use self::names::{LONGEST_NAME, NameCipher};
 use self::reading::IndexCache;
 use crate::error::{UfsError, UfsOp};
-use crate::name::{UNFINISHED, is_well_formed};
+use crate::name::{UNFINISHED, check_form, is_well_formed};
 use crate::options::OptionSet;
-use crate::ufs::Ufs;
+use crate::ufs::{PathErrors, Ufs};
 
 /// A store whose objects are encrypted, compressed, or both. Clones share everything.
 #[derive(Clone)]
@@ -67,19 +67,11 @@ impl EncodedUfs {
         inner: Arc<dyn Ufs>,
         options: &OptionSet<'_>,
     ) -> Result<Arc<dyn Ufs>, UfsError> {
-        let compresses =
-            options.parsed("compression", false, "zstd or none", |text| match text {
-                "zstd" => Some(true),
-                "none" => Some(false),
-                _ => None,
-            })?;
+        let compressions = [("zstd", true), ("none", false)];
+        let compresses = options.choice("compression", "zstd or none", &compressions)?;
         let encrypts_names = options.flag("encrypt_names", false)?;
-        let binding = options.parsed(
-            "bind_to",
-            Binding::Name,
-            "name, path or nothing",
-            Binding::parse,
-        )?;
+        let bindings = Binding::ALL.map(|binding| (binding.name(), binding));
+        let binding = options.choice("bind_to", "name, path or nothing", &bindings)?;
         let keys = match options.text("encryption").filter(|path| *path != "none") {
             Some(path) => {
                 let keys = MountKeys::open(path.into(), binding).await;
@@ -102,7 +94,7 @@ impl EncodedUfs {
         };
         let mut uri_prefix = if compresses { "zstd+" } else { "" }.to_owned();
         if let Some(keys) = &keys {
-            let label = format!("millpond identity {encrypts_names} {}", binding.label());
+            let label = format!("millpond identity {encrypts_names} {}", binding.name());
             uri_prefix += &format!("encrypted-{}+", hex::encode(keys.derive::<8>(&label)));
         }
         let names = keys.as_ref().filter(|_| encrypts_names);
@@ -135,14 +127,7 @@ impl EncodedUfs {
             return Ok(path.into());
         };
         // The store cannot check names that it does not see.
-        if !is_well_formed(path) {
-            return Err(self.error(
-                ErrorKind::Invalid,
-                op,
-                path,
-                "the path has empty, . or .. components",
-            ));
-        }
+        check_form(op, path, || self.object_uri(path))?;
         let encrypt = |name: &str| {
             let is_long = name.len() > LONGEST_NAME;
             if !is_long && !name.starts_with(UNFINISHED) {
@@ -151,12 +136,7 @@ impl EncodedUfs {
                 Err(self.error(ErrorKind::NotFound, op, path, "no file can have this name"))
             } else if is_long {
                 let cause = format!("with encrypt_names, a name has at most {LONGEST_NAME} bytes");
-                Err(UfsError::refused(
-                    Refusal::NameTooLong,
-                    op,
-                    self.object_uri(path),
-                    cause,
-                ))
+                Err(self.refused(Refusal::NameTooLong, op, path, &cause))
             } else {
                 Err(self.error(ErrorKind::Invalid, op, path, "the name is reserved"))
             }
@@ -177,10 +157,6 @@ impl EncodedUfs {
             .split('/')
             .map(|name| names.decrypt(name).filter(is_name));
         Some(shown.collect::<Option<Vec<_>>>()?.join("/"))
-    }
-
-    fn error(&self, kind: ErrorKind, op: UfsOp, path: &str, cause: &str) -> UfsError {
-        UfsError::new(kind, op, self.object_uri(path), cause)
     }
 }
 

@@ -129,7 +129,12 @@ impl UfsError {
         uri: impl Into<String>,
         cause: impl Into<String>,
     ) -> Self {
-        Self::new(refusal.kind(), op, uri, cause).edit(|detail| detail.refusal = Some(refusal))
+        Self::new(refusal.kind(), op, uri, cause).with_refusal(Some(refusal))
+    }
+
+    /// Sets the reason for which a change was refused, which must fit the kind.
+    pub(crate) fn with_refusal(self, refusal: Option<Refusal>) -> Self {
+        self.edit(|detail| detail.refusal = refusal)
     }
 
     /// Adds the remedy, which messages show after the cause.
@@ -230,45 +235,39 @@ impl Error for UfsError {
     }
 }
 
+/// Returns the value of a call, or `None` if it has failed with `NotFound`.
+///
+/// # Errors
+/// The other errors of the call.
+pub fn if_found<T>(result: Result<T, UfsError>) -> Result<Option<T>, UfsError> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// The text of one underlying error, free of secrets, with the next one below it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{text}")]
 struct CauseLink {
     text: String,
+    #[source]
     inner: Option<Box<Self>>,
-}
-
-impl fmt::Display for CauseLink {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl Error for CauseLink {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        self.inner.as_deref().map(|s| s as &(dyn Error + 'static))
-    }
 }
 
 impl fmt::Display for UfsOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Open => "open",
-            Self::Stat => "stat",
-            Self::List => "list",
-            Self::Read => "read",
             Self::ReadLink => "read the link",
             Self::Put => "write",
-            Self::Upload => "upload",
-            Self::Copy => "copy",
-            Self::Rename => "rename",
-            Self::Remove => "remove",
             Self::CreateDir => "create the directory",
             Self::RemoveDir => "remove the directory",
             Self::Link => "create the link",
             Self::MakeSpecial => "create the special file",
             Self::GetAttributes => "read the attributes of",
             Self::SetAttributes => "set the attributes of",
-            Self::Sync => "sync",
+            // The names of the others are verbs.
+            _ => self.name(),
         })
     }
 }

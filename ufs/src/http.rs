@@ -18,18 +18,18 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::StreamExt;
 use millpond_proto::{ErrorKind, FileVersion};
-use reqwest::Method;
 use reqwest::header::{IF_MATCH, IF_UNMODIFIED_SINCE, RANGE};
+use reqwest::{Method, Response};
 
 use crate::error::{UfsError, UfsOp};
 use crate::http::head::HttpHead;
 use crate::http::request::{HttpAuth, HttpRequests};
 use crate::layer::RequestLimiter;
 use crate::metadata::Metadata;
-use crate::name;
+use crate::name::check_form;
 use crate::object::{check_length, install_crypto};
 use crate::options::{OptionSet, RetryPolicy};
-use crate::ufs::{ByteStream, EntryStream, Ufs};
+use crate::ufs::{ByteStream, EntryStream, PathErrors, Ufs};
 use crate::uri::{UfsUri, encode_path};
 
 /// A web server as a store.
@@ -63,37 +63,19 @@ impl HttpUfs {
         })
     }
 
-    /// Checks the form of `path`.
-    fn check(&self, op: UfsOp, path: &str) -> Result<(), UfsError> {
-        if name::is_well_formed(path) {
-            return Ok(());
-        }
-        Err(self.error(
-            ErrorKind::Invalid,
-            op,
-            path,
-            "the path has empty, . or .. components",
-        ))
-    }
-
-    /// Creates an error of `op` on `path`.
-    fn error(&self, kind: ErrorKind, op: UfsOp, path: &str, cause: impl Into<String>) -> UfsError {
-        UfsError::new(kind, op, self.object_uri(path), cause)
-    }
-
     /// Reports whether the server has a directory at `path`: it answers to the URL with a slash at
     /// its end.
     async fn is_directory(&self, path: &str) -> Result<bool, UfsError> {
         let url = format!("{}/", self.object_uri(path));
-        match self
-            .requests
-            .send(UfsOp::Stat, Method::HEAD, &url, &[])
+        let response = self.head(&url).await?;
+        // A server that refuses to show an index still has the directory.
+        Ok(response.status().is_success() || response.status() == 403)
+    }
+
+    async fn head(&self, url: &str) -> Result<Response, UfsError> {
+        self.requests
+            .send(UfsOp::Stat, Method::HEAD, url, &[])
             .await
-        {
-            // A server that refuses to show an index still has the directory.
-            Ok(response) => Ok(response.status().is_success() || response.status() == 403),
-            Err(error) => Err(error),
-        }
     }
 }
 
@@ -111,15 +93,13 @@ impl Ufs for HttpUfs {
     }
 
     async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
-        self.check(UfsOp::Stat, path)?;
+        check_form(UfsOp::Stat, path, || self.object_uri(path))?;
         if path.is_empty() {
             return Ok(Metadata::directory());
         }
         let url = self.object_uri(path);
-        let response = self
-            .requests
-            .send(UfsOp::Stat, Method::HEAD, &url, &[])
-            .await?;
+        let error = |kind, cause: &str| UfsError::new(kind, UfsOp::Stat, &url, cause);
+        let response = self.head(&url).await?;
         if response.url().path().ends_with('/') {
             return Ok(Metadata::directory());
         }
@@ -129,23 +109,14 @@ impl Ufs for HttpUfs {
             404 | 410 => {
                 return match self.is_directory(path).await? {
                     true => Ok(Metadata::directory()),
-                    false => Err(self.error(
-                        ErrorKind::NotFound,
-                        UfsOp::Stat,
-                        path,
-                        "there is no such file",
-                    )),
+                    false => Err(error(ErrorKind::NotFound, "there is no such file")),
                 };
             }
             _ => return Err(self.requests.refusal(UfsOp::Stat, &url, &answer)),
         }
         let unsupported = |what: &str| {
-            self.error(
-                ErrorKind::Unsupported,
-                UfsOp::Stat,
-                path,
-                format!("the server sends no {what} for it"),
-            )
+            let cause = format!("the server sends no {what} for it");
+            error(ErrorKind::Unsupported, &cause)
         };
         let size = answer.length.ok_or_else(|| unsupported("Content-Length"))?;
         let version = answer
@@ -155,12 +126,8 @@ impl Ufs for HttpUfs {
     }
 
     fn list(&self, dir: &str) -> EntryStream {
-        let error = self.error(
-            ErrorKind::Unsupported,
-            UfsOp::List,
-            dir,
-            "web servers have no listings; open files by their path",
-        );
+        let cause = "web servers have no listings; open files by their path";
+        let error = self.error(ErrorKind::Unsupported, UfsOp::List, dir, cause);
         futures::stream::iter([Err(error)]).boxed()
     }
 
@@ -173,8 +140,9 @@ impl Ufs for HttpUfs {
         if range.is_empty() {
             return Ok(futures::stream::empty().boxed());
         }
-        self.check(UfsOp::Read, path)?;
+        check_form(UfsOp::Read, path, || self.object_uri(path))?;
         let url = self.object_uri(path);
+        let fail = |kind, cause: &str| Err(UfsError::new(kind, UfsOp::Read, &url, cause));
         let len = range.end - range.start;
         let mut headers = vec![(RANGE, format!("bytes={}-{}", range.start, range.end - 1))];
         match version {
@@ -187,12 +155,7 @@ impl Ufs for HttpUfs {
                 }
             }
             FileVersion::Id(_) | FileVersion::Local { .. } | FileVersion::Inode { .. } => {
-                return Err(self.error(
-                    ErrorKind::Stale,
-                    UfsOp::Read,
-                    path,
-                    "the version is not one of a web server",
-                ));
+                return fail(ErrorKind::Stale, "the version is not one of a web server");
             }
         }
         let response = self
@@ -200,53 +163,44 @@ impl Ufs for HttpUfs {
             .send(UfsOp::Read, Method::GET, &url, &headers)
             .await?;
         let answer = HttpHead::from_response(&response);
-        let beyond_end = || {
-            let cause = format!("bytes {range:?} are beyond its end");
-            self.error(ErrorKind::Invalid, UfsOp::Read, path, cause)
-        };
+        let beyond_end = || format!("bytes {range:?} are beyond its end");
         match answer.status {
             200 | 206 => {}
-            416 => return Err(beyond_end()),
+            416 => return fail(ErrorKind::Invalid, &beyond_end()),
             _ => return Err(self.requests.refusal(UfsOp::Read, &url, &answer)),
         }
         if answer.version().as_ref() != Some(version) {
-            return Err(self.error(ErrorKind::Stale, UfsOp::Read, path, "the file was replaced"));
+            return fail(ErrorKind::Stale, "the file was replaced");
         }
         match (answer.status, answer.range.clone()) {
             (206, Some(sent)) if sent == range => {}
             (206, Some(sent)) if sent.start == range.start && sent.end < range.end => {
-                return Err(beyond_end());
+                return fail(ErrorKind::Invalid, &beyond_end());
             }
             (206, sent) => {
                 let cause = format!("asked for bytes {range:?}, the server sent {sent:?}");
-                return Err(self.error(ErrorKind::Unavailable, UfsOp::Read, path, cause));
+                return fail(ErrorKind::Unavailable, &cause);
             }
             // A server without ranges has sent the whole file, which is what was asked for.
             _ if range.start == 0 && answer.length == Some(len) => {}
             _ => {
-                return Err(self.error(
+                return fail(
                     ErrorKind::Unsupported,
-                    UfsOp::Read,
-                    path,
                     "the server does not serve parts of files",
-                ));
+                );
             }
         }
         let is_whole = answer.status == 200 || answer.total == Some(len);
         let body = self.requests.body(response, &url);
         let body = match answer.sum.filter(|_| is_whole) {
-            Some(sum) => sum.verify(body, len, url.clone()),
+            Some(sum) => sum.verify(body, len, url.clone(), None),
             None => body,
         };
         Ok(check_length(body, len, url))
     }
 
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {
-        Err(self.error(
-            ErrorKind::Unsupported,
-            UfsOp::ReadLink,
-            path,
-            "web servers have no symbolic links",
-        ))
+        let cause = "web servers have no symbolic links";
+        Err(self.error(ErrorKind::Unsupported, UfsOp::ReadLink, path, cause))
     }
 }

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
+use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, FileId, FileVersion};
 use serde_json::{Map, Value};
 
@@ -40,8 +41,9 @@ use crate::environment::Environment;
 use crate::error::{UfsError, UfsOp};
 use crate::layer::RequestLimiter;
 use crate::metadata::Metadata;
+use crate::name::check_form;
 use crate::options::OptionSet;
-use crate::ufs::{ByteStream, EntryStream, Ufs};
+use crate::ufs::{ByteStream, EntryStream, PathErrors, Ufs};
 use crate::uri::UfsUri;
 
 /// The URI of the whole hub, with which those of its parts begin.
@@ -96,28 +98,13 @@ impl HubUfs {
         })
     }
 
-    /// Returns `path` as a path below the root of the whole hub.
-    fn full_path(&self, path: &str) -> String {
-        match self.root.is_empty() || path.is_empty() {
-            true => format!("{}{path}", self.root),
-            false => format!("{}/{path}", self.root),
-        }
-    }
-
-    fn error(&self, kind: ErrorKind, op: UfsOp, path: &str, cause: &str) -> UfsError {
-        UfsError::new(kind, op, self.object_uri(path), cause)
-    }
-
     fn missing(&self, op: UfsOp, path: &str) -> UfsError {
         self.error(ErrorKind::NotFound, op, path, "there is no such file")
     }
 
     fn place(&self, op: UfsOp, path: &str) -> Result<HubPlace, UfsError> {
-        if !crate::name::is_well_formed(path) {
-            let cause = "the path has empty, . or .. components";
-            return Err(self.error(ErrorKind::Invalid, op, path, cause));
-        }
-        HubPlace::parse(&self.full_path(path)).ok_or_else(|| self.missing(op, path))
+        check_form(op, path, || self.object_uri(path))?;
+        HubPlace::parse(&join(&self.root, path)).ok_or_else(|| self.missing(op, path))
     }
 
     /// Returns the description of `revision`, and keeps it as that of its commit too.
@@ -158,7 +145,7 @@ impl Ufs for HubUfs {
     }
 
     fn object_uri(&self, path: &str) -> String {
-        self.client.uri_of(&self.full_path(path))
+        self.client.uri_of(&join(&self.root, path))
     }
 
     async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {

@@ -39,7 +39,7 @@ use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
-use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs};
+use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
 };
@@ -80,13 +80,7 @@ pub(crate) trait UfsLayer: Debug + Clone + Send + Sync + 'static {
         version: &FileVersion,
         choose: RangeChooser<'_>,
     ) -> impl Future<Output = Result<Option<(Range<u64>, ByteStream)>, UfsError>> + Send {
-        async move {
-            let Some(range) = choose() else {
-                return Ok(None);
-            };
-            let stream = self.wrap_read(path, version, range.clone()).await?;
-            Ok(Some((range, stream)))
-        }
+        choose_and_read(self, path, version, choose)
     }
 
     /// Returns the abilities of the decorated store, as far as the decorator leaves them.

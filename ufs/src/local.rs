@@ -81,7 +81,7 @@ use crate::metadata::Metadata;
 use crate::name::{self, UNFINISHED};
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::options::OptionSet;
-use crate::ufs::{ByteStream, EntryStream, Ufs};
+use crate::ufs::{ByteStream, EntryStream, PathErrors, Ufs};
 use crate::uri::{UfsUri, encode_path};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, PartRules, RenameMode, Space,
@@ -116,11 +116,8 @@ impl LocalUfs {
 
     /// Refuses malformed paths and temporary names. The root is allowed.
     fn check_form(&self, op: UfsOp, path: &str) -> Result<(), UfsError> {
-        let error = |kind, cause: &str| UfsError::new(kind, op, self.object_uri(path), cause);
-        if !name::is_well_formed(path) {
-            let cause = "the path has empty, . or .. components";
-            return Err(error(ErrorKind::Invalid, cause));
-        }
+        let error = |kind, cause| self.error(kind, op, path, cause);
+        name::check_form(op, path, || self.object_uri(path))?;
         let reserved = path.split('/').any(|name| name.starts_with(UNFINISHED));
         match (reserved, op.changes()) {
             (false, _) => Ok(()),
@@ -140,13 +137,7 @@ impl LocalUfs {
             UfsOp::Rename | UfsOp::RemoveDir => Refusal::InUse,
             _ => Refusal::IsADirectory,
         };
-        let uri = self.object_uri(path);
-        Err(UfsError::refused(
-            refusal,
-            op,
-            uri,
-            "it is the root of the mount",
-        ))
+        Err(self.refused(refusal, op, path, "it is the root of the mount"))
     }
 
     /// Checks a path whose last name may also be temporary, as [`name::temporary_path`] returns it.
@@ -167,18 +158,7 @@ impl LocalUfs {
         work: impl FnOnce(&Root, &str) -> Result<T, UfsError> + Send + 'static,
     ) -> Result<T, UfsError> {
         self.check(op, path)?;
-        self.run(op, path, work).await
-    }
-
-    /// Runs `work` on `path` on a thread that may block.
-    async fn run<T: Send + 'static>(
-        &self,
-        op: UfsOp,
-        path: &str,
-        work: impl FnOnce(&Root, &str) -> Result<T, UfsError> + Send + 'static,
-    ) -> Result<T, UfsError> {
-        let (root, at) = (Arc::clone(&self.root), path.to_owned());
-        blocking(op, &self.object_uri(path), move || work(&root, &at)).await
+        self.root.run(op, path, work).await
     }
 }
 
@@ -194,7 +174,7 @@ impl Ufs for LocalUfs {
 
     async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
         self.check(UfsOp::Stat, path)?;
-        inode::stat_settled(Arc::clone(&self.root), UfsOp::Stat, path.to_owned()).await
+        inode::stat_settled(&self.root, UfsOp::Stat, path).await
     }
 
     fn list(&self, dir: &str) -> EntryStream {
@@ -214,13 +194,7 @@ impl Ufs for LocalUfs {
             return Ok(futures::stream::empty().boxed());
         }
         self.check(UfsOp::Read, path)?;
-        reading::read(
-            Arc::clone(&self.root),
-            path.to_owned(),
-            version.clone(),
-            range,
-        )
-        .await
+        reading::read(&self.root, path, version.clone(), range).await
     }
 
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {
@@ -261,9 +235,11 @@ impl Ufs for LocalUfs {
         attributes: &Attributes,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.check(UfsOp::Put, path)?;
-        let (root, path) = (Arc::clone(&self.root), path.to_owned());
-        upload::put(root, path, data, attributes.clone(), condition.clone()).await
+        let (attributes, condition) = (attributes.clone(), condition.clone());
+        let known = self.run_checked(UfsOp::Put, path, move |root, path| {
+            upload::put(root, path, &data, &attributes, &condition)
+        });
+        inode::known_or_settled(known.await?, &self.root, UfsOp::Put, path).await
     }
 
     async fn upload(
@@ -272,8 +248,7 @@ impl Ufs for LocalUfs {
         attributes: &Attributes,
     ) -> Result<Box<dyn Upload>, UfsError> {
         self.check(UfsOp::Upload, path)?;
-        let (root, path) = (Arc::clone(&self.root), path.to_owned());
-        let upload = LocalUpload::begin(root, path, attributes.clone()).await?;
+        let upload = LocalUpload::begin(&self.root, path, attributes).await?;
         Ok(Box::new(upload))
     }
 
@@ -300,18 +275,22 @@ impl Ufs for LocalUfs {
     ) -> Result<Metadata, UfsError> {
         self.check(UfsOp::Copy, from)?;
         self.check(UfsOp::Copy, to)?;
-        let (from, to) = (from.to_owned(), to.to_owned());
-        upload::copy(Arc::clone(&self.root), from, to, condition.clone()).await
+        let (target, condition) = (to.to_owned(), condition.clone());
+        let known = self.root.run(UfsOp::Copy, from, move |root, from| {
+            upload::copy(root, from, &target, &condition)
+        });
+        inode::known_or_settled(known.await?, &self.root, UfsOp::Copy, to).await
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
         self.check(UfsOp::Rename, to)?;
         self.check_link(UfsOp::Rename, from)?;
         let to = to.to_owned();
-        self.run(UfsOp::Rename, from, move |root, from| {
-            names::rename(root, from, &to, mode)
-        })
-        .await
+        self.root
+            .run(UfsOp::Rename, from, move |root, from| {
+                names::rename(root, from, &to, mode)
+            })
+            .await
     }
 
     async fn remove(&self, path: &str) -> Result<(), UfsError> {
@@ -370,7 +349,8 @@ impl Ufs for LocalUfs {
     }
 
     async fn space(&self) -> Result<Option<Space>, UfsError> {
-        self.run(UfsOp::Stat, "", |root, _| root.space().map(Some))
+        self.root
+            .run(UfsOp::Stat, "", |root, _| root.space().map(Some))
             .await
     }
 
@@ -429,10 +409,10 @@ impl Ufs for LocalUfs {
         // owner too.
         self.check_form(op, path)?;
         let change = change.clone();
-        let known = self.run(op, path, move |root, path| {
+        let known = self.root.run(op, path, move |root, path| {
             attributes::change(root, path, &change)
         });
-        inode::known_or_settled(known.await?, Arc::clone(&self.root), op, path.to_owned()).await
+        inode::known_or_settled(known.await?, &self.root, op, path).await
     }
 }
 
@@ -442,15 +422,10 @@ async fn blocking<T: Send + 'static>(
     uri: &str,
     work: impl FnOnce() -> Result<T, UfsError> + Send + 'static,
 ) -> Result<T, UfsError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => Err(UfsError::new(
-            ErrorKind::Internal,
-            op,
-            uri,
-            format!("the thread of the call failed: {error}"),
-        )),
-    }
+    tokio::task::spawn_blocking(work).await.map_err(|error| {
+        let cause = format!("the thread of the call failed: {error}");
+        UfsError::new(ErrorKind::Internal, op, uri, cause)
+    })?
 }
 
 /// Longest file of Linux in bytes.

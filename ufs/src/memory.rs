@@ -21,7 +21,7 @@ use crate::object::{
 };
 use crate::object_call::ObjectTags;
 use crate::ufs::ByteStream;
-use crate::write::{Abilities, Condition, PartRules, Upload};
+use crate::write::{Abilities, Condition, Upload};
 
 /// A set of keys and their bytes. The URI `memory:///name` opens the store of that name, which all
 /// mounts of the process share and which lives as long as the process.
@@ -203,6 +203,12 @@ impl MemoryObject {
         FileVersion::ETag(Arc::clone(&self.e_tag))
     }
 
+    /// Returns the bytes `range`, if the object has them all.
+    fn slice(&self, range: &Range<u64>) -> Option<Bytes> {
+        let is_within = range.start <= range.end && range.end <= self.data.len() as u64;
+        is_within.then(|| self.data.slice(range.start as usize..range.end as usize))
+    }
+
     fn meta(&self, key: &str) -> ObjectMeta {
         ObjectMeta {
             key: key.to_owned(),
@@ -262,18 +268,11 @@ impl ObjectBackend for Arc<MemoryStore> {
         if *version != object.version() {
             return Err(error(ErrorKind::Stale, "the object was replaced"));
         }
-        let len = object.data.len();
-        let bounds = usize::try_from(range.start)
-            .ok()
-            .zip(usize::try_from(range.end).ok())
-            .filter(|(start, end)| start <= end && *end <= len);
-        let Some((start, end)) = bounds else {
-            return Err(error(
-                ErrorKind::Invalid,
-                &format!("bytes {range:?} are not within its {len} bytes"),
-            ));
+        let Some(data) = object.slice(&range) else {
+            let len = object.data.len();
+            let cause = format!("bytes {range:?} are not within its {len} bytes");
+            return Err(error(ErrorKind::Invalid, &cause));
         };
-        let data = object.data.slice(start..end);
         Ok(futures::stream::iter([Ok(data)]).boxed())
     }
 
@@ -285,17 +284,7 @@ impl ObjectBackend for Arc<MemoryStore> {
 #[async_trait]
 impl ObjectWriter for Arc<MemoryStore> {
     fn abilities(&self) -> Abilities {
-        Abilities {
-            write: true,
-            if_absent: true,
-            if_version: true,
-            copy_parts: true,
-            parts: PartRules {
-                min: 1,
-                ..PartRules::default()
-            },
-            ..Abilities::default()
-        }
+        Abilities::of_own_objects()
     }
 
     fn tagging(&self) -> Option<&dyn TagBackend> {

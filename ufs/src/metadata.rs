@@ -75,15 +75,7 @@ impl Metadata {
     pub fn directory() -> Self {
         Self {
             kind: EntryKind::Directory,
-            size: 0,
-            version: None,
-            mtime: None,
-            atime: None,
-            ctime: None,
-            mode: None,
-            uid: None,
-            gid: None,
-            nlink: None,
+            ..Self::file(0, None, None)
         }
     }
 
@@ -153,4 +145,14 @@ pub struct UfsEntry {
     pub name: String,
     /// Attributes of the entry.
     pub metadata: Metadata,
+}
+
+impl UfsEntry {
+    /// Returns the name as object stores sort it: that of a directory ends in a slash.
+    pub fn sort_key(&self) -> String {
+        match self.metadata.is_directory() {
+            true => format!("{}/", self.name),
+            false => self.name.clone(),
+        }
+    }
 }

@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use crate::erasure::ErasureMetrics;
 use crate::error::{UfsError, UfsOp};
 use crate::usage::StoreUsage;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 use volume::VolumeFamilies;
@@ -28,12 +29,12 @@ pub struct UfsMetrics {
     pub(crate) store: Arc<StoreUsage>,
     pub(crate) erasure: ErasureMetrics,
     volumes: VolumeFamilies,
-    calls: CallMetrics,
+    pub(crate) calls: CallMetrics,
 }
 
 millpond_proto::metrics! {
     #[derive(Clone)]
-    struct CallMetrics {
+    pub(crate) struct CallMetrics {
         /// Calls to the under-store by operation and outcome
         requests: Family<CallLabels, Counter> = "millpond_ufs_requests",
         /// Bytes that reads from the under-store returned
@@ -44,17 +45,17 @@ millpond_proto::metrics! {
         durations: Family<OpLabel, Histogram, fn() -> Histogram> =
             "millpond_ufs_request_duration_seconds" => Family::new_with_constructor(new_histogram),
         /// Names in listings of the under-store that cannot be shown as files
-        hidden_names: Counter = "millpond_ufs_hidden_names",
+        pub(crate) hidden_names: Counter = "millpond_ufs_hidden_names",
         /// Requests in flight at a store
-        in_flight: Gauge = "millpond_ufs_in_flight_requests",
+        pub(crate) in_flight: Gauge = "millpond_ufs_in_flight_requests",
         /// Limit of requests in flight at a store, over all mounts
-        limit: Gauge = "millpond_ufs_in_flight_limit",
+        pub(crate) limit: Gauge = "millpond_ufs_in_flight_limit",
         /// Requests that wait for a slot or for the budget of their mount
-        waiting: Gauge = "millpond_ufs_waiting_requests",
+        pub(crate) waiting: Gauge = "millpond_ufs_waiting_requests",
         /// Attempts that a store refused or did not answer, retries included
-        refused_attempts: Counter = "millpond_ufs_refused_attempts",
+        pub(crate) refused_attempts: Counter = "millpond_ufs_refused_attempts",
         /// Reductions of the limit of requests in flight, after a store refused some
-        backoffs: Counter = "millpond_ufs_backoffs",
+        pub(crate) backoffs: Counter = "millpond_ufs_backoffs",
     }
 }
 
@@ -109,20 +110,18 @@ impl UfsMetrics {
 
     /// Returns the number of successful calls of `op`, over all mounts of the process.
     pub fn succeeded(&self, op: UfsOp) -> u64 {
-        let labels = CallLabels {
-            op,
-            outcome: UfsOutcome::Ok,
-        };
-        self.calls.requests.get_or_create(&labels).get()
+        self.requests(op, UfsOutcome::Ok).get()
     }
 
     /// Returns the number of calls of `op` that failed with `kind`.
     pub fn failed(&self, op: UfsOp, kind: ErrorKind) -> u64 {
-        let labels = CallLabels {
-            op,
-            outcome: UfsOutcome::Failed(kind),
-        };
-        self.calls.requests.get_or_create(&labels).get()
+        self.requests(op, UfsOutcome::Failed(kind)).get()
+    }
+
+    fn requests(&self, op: UfsOp, outcome: UfsOutcome) -> impl Deref<Target = Counter> {
+        self.calls
+            .requests
+            .get_or_create(&CallLabels { op, outcome })
     }
 
     /// Returns the number of attempts that stores refused or left unanswered.
@@ -150,38 +149,10 @@ impl UfsMetrics {
         self.calls.waiting.get().unsigned_abs()
     }
 
-    /// Adds `by`, which may be negative, to the requests in flight.
-    pub(crate) fn in_flight_changed(&self, by: i64) {
-        self.calls.in_flight.inc_by(by);
-    }
-
-    /// Adds `by`, which may be negative, to the limit on requests in flight.
-    pub(crate) fn limit_changed(&self, by: i64) {
-        self.calls.limit.inc_by(by);
-    }
-
-    /// Adds `by`, which may be negative, to the waiting requests.
-    pub(crate) fn waiting_changed(&self, by: i64) {
-        self.calls.waiting.inc_by(by);
-    }
-
-    /// Counts an attempt that a store refused or left unanswered.
-    pub(crate) fn attempt_refused(&self) {
-        self.calls.refused_attempts.inc();
-    }
-
-    /// Counts a reduction of a concurrency limit.
-    pub(crate) fn backed_off(&self) {
-        self.calls.backoffs.inc();
-    }
-
     /// Counts a finished call and records its duration.
     pub(crate) fn observe(&self, op: UfsOp, outcome: UfsOutcome, seconds: f64) {
         self.store.count_call(op, Duration::from_secs_f64(seconds));
-        self.calls
-            .requests
-            .get_or_create(&CallLabels { op, outcome })
-            .inc();
+        self.requests(op, outcome).inc();
         self.calls
             .durations
             .get_or_create(&OpLabel { op })
@@ -196,10 +167,6 @@ impl UfsMetrics {
     pub(crate) fn add_written_bytes(&self, bytes: u64) {
         self.calls.written_bytes.inc_by(bytes);
         self.store.count_bytes(0, bytes);
-    }
-
-    pub(crate) fn add_hidden_names(&self, names: u64) {
-        self.calls.hidden_names.inc_by(names);
     }
 }
 

@@ -3,6 +3,11 @@
 
 use std::fmt;
 
+use millpond_proto::ErrorKind;
+use millpond_proto::path::join;
+
+use crate::error::{UfsError, UfsOp};
+
 /// A reason for which a name cannot be a file name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameFault {
@@ -34,10 +39,7 @@ pub fn temporary_path(path: &str) -> (String, String) {
     let id = unfinished_id();
     let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
     let name = unfinished_name(name, &id);
-    match dir {
-        "" => (name, id),
-        dir => (format!("{dir}/{name}"), id),
-    }
+    (join(dir, &name), id)
 }
 
 /// Returns a random id for a temporary name.
@@ -86,6 +88,17 @@ pub fn is_well_formed(path: &str) -> bool {
             .all(|name| !matches!(name, "" | "." | "..") && !name.contains('\0'))
 }
 
+/// Refuses `op` on a `path` that is not well formed. `uri` names it in the error.
+pub(crate) fn check_form(op: UfsOp, path: &str, uri: impl Fn() -> String) -> Result<(), UfsError> {
+    match is_well_formed(path) {
+        true => Ok(()),
+        false => Err(UfsError::new(ErrorKind::Invalid, op, uri(), MALFORMED)),
+    }
+}
+
+/// The cause in errors about a path that is not well formed.
+pub const MALFORMED: &str = "the path has empty, . or .. components";
+
 /// The prefix of the keys that a mount shows. It maps the mount's paths to keys and back.
 ///
 /// The map only adds or removes `prefix/`, so every key has exactly one path.
@@ -104,10 +117,7 @@ impl KeyPrefix {
         if path.is_empty() || path.split('/').any(|name| find_fault(name).is_some()) {
             return None;
         }
-        Some(match self.0.as_str() {
-            "" => path.to_owned(),
-            prefix => format!("{prefix}/{path}"),
-        })
+        Some(join(&self.0, path))
     }
 
     /// Returns the prefix of all keys in the directory at `path`: empty, or ending in `/`. Returns

@@ -40,7 +40,6 @@ mod trusted_roots;
 mod xml;
 
 use std::collections::HashSet;
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,7 +74,7 @@ use crate::object::pager::EntryPager;
 use crate::object::posix::PosixAttributes;
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::options::OptionSet;
-use crate::ufs::{ByteStream, EntryStream, Ufs};
+use crate::ufs::{ByteStream, EntryStream, PathErrors, Ufs};
 use crate::uri::UfsUri;
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
@@ -85,13 +84,13 @@ use crate::write::{
 const MAX_PAGE: usize = 1000;
 
 /// An object store, or the part of it below a prefix, as a file tree.
-pub(crate) struct ObjectUfs<B>(Arc<ObjectTree<B>>);
+pub(crate) struct ObjectUfs(Arc<ObjectTree>);
 
 /// The state of an [`ObjectUfs`], which its streams and uploads share.
-struct ObjectTree<B> {
+struct ObjectTree {
     uri: String,
     prefix: KeyPrefix,
-    backend: B,
+    backend: Box<dyn ObjectBackend>,
     /// Names that one request of a listing asks for.
     page_size: usize,
     directories: DirectoryMode,
@@ -107,10 +106,10 @@ struct ObjectTree<B> {
     backslash: TriedBackslash,
 }
 
-impl<B: ObjectBackend> ObjectUfs<B> {
+impl ObjectUfs {
     /// Creates the tree of the keys that `backend` has below the prefix of `uri`.
     pub(crate) fn new(
-        backend: B,
+        backend: Box<dyn ObjectBackend>,
         uri: &UfsUri,
         options: &OptionSet<'_>,
         context: &UfsContext,
@@ -135,7 +134,7 @@ impl<B: ObjectBackend> ObjectUfs<B> {
 }
 
 #[async_trait]
-impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
+impl Ufs for ObjectUfs {
     fn uri(&self) -> &str {
         &self.0.uri
     }
@@ -149,7 +148,53 @@ impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
     }
 
     fn list(&self, dir: &str) -> EntryStream {
-        Arc::clone(&self.0).list(dir.to_owned())
+        let below = match self.0.directory(dir) {
+            Ok(below) => below,
+            Err(error) => return futures::stream::iter([Err(error)]).boxed(),
+        };
+        let state = TreeListing {
+            pager: EntryPager::new(&below),
+            inner: Arc::clone(&self.0),
+            dir: dir.to_owned(),
+            below,
+            next: NextPage::First,
+            folder_blobs: None,
+        };
+        futures::stream::try_unfold(state, |mut state| async move {
+            let token = match std::mem::replace(&mut state.next, NextPage::Done) {
+                NextPage::First => None,
+                NextPage::After(token) => Some(token),
+                NextPage::Done => return Ok(None),
+            };
+            let inner = &state.inner;
+            let mut raw = inner
+                .backend
+                .page(&state.below, token, inner.page_size)
+                .await?;
+            if let Some(token) = &raw.next {
+                state.next = NextPage::After(token.clone());
+            }
+            if let Some(keys) = raw.folder_blobs.take() {
+                state.folder_blobs.get_or_insert_default().extend(keys);
+            }
+            let mut page = state.pager.add_page(raw);
+            page.hidden += inner.hide_backslashes(&mut page.entries);
+            inner.count_hidden(&state.dir, page.hidden);
+            // Only the last page shows that no key begins with the directory's name.
+            if matches!(state.next, NextPage::Done)
+                && !state.pager.exists()
+                && !state.dir.is_empty()
+                && !inner.is_stored_directory(&state.below).await?
+            {
+                return Err(inner.not_found(UfsOp::List, &state.dir));
+            }
+            inner
+                .find_folder_blobs(&state.below, state.folder_blobs.as_ref(), &mut page.entries)
+                .await?;
+            let entries = inner.add_attributes(&state.below, page.entries).await?;
+            Ok(Some((entries, state)))
+        })
+        .boxed()
     }
 
     fn lists_cheaply(&self) -> bool {
@@ -231,7 +276,8 @@ impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
     }
 
     async fn abort_upload(&self, path: &str, id: &str) -> Result<(), UfsError> {
-        self.0.abort_upload(path, id).await
+        let key = self.0.writable_key(UfsOp::Upload, path).await?;
+        self.0.writer().abort(&key, id).await
     }
 
     async fn copy(
@@ -285,9 +331,7 @@ impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
     async fn hard_link(&self, _: &str, to: &str) -> Result<(), UfsError> {
         self.0.check(UfsOp::Link, to)?;
         let cause = "an object cannot have hard links";
-        Err(self
-            .0
-            .refused(Refusal::NotPermitted, UfsOp::Link, to, cause))
+        Err(self.refused(Refusal::NotPermitted, UfsOp::Link, to, cause))
     }
 
     async fn make_special(
@@ -299,7 +343,7 @@ impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
         let op = UfsOp::MakeSpecial;
         self.0.check(op, path)?;
         let cause = format!("an object cannot be a {special}");
-        Err(self.0.refused(Refusal::NotPermitted, op, path, &cause))
+        Err(self.refused(Refusal::NotPermitted, op, path, &cause))
     }
 
     async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
@@ -323,7 +367,7 @@ impl<B: ObjectBackend> Ufs for ObjectUfs<B> {
     }
 }
 
-impl<B: ObjectBackend> ObjectTree<B> {
+impl ObjectTree {
     /// Returns the part of the backend that changes objects.
     fn writer(&self) -> &dyn ObjectWriter {
         self.backend.writer()
@@ -349,56 +393,6 @@ impl<B: ObjectBackend> ObjectTree<B> {
             None => None,
         };
         metadata.ok_or_else(|| self.not_found(UfsOp::Stat, path))
-    }
-
-    fn list(self: Arc<Self>, dir: String) -> EntryStream {
-        let below = match self.directory(&dir) {
-            Ok(below) => below,
-            Err(error) => return futures::stream::iter([Err(error)]).boxed(),
-        };
-        let state = TreeListing {
-            pager: EntryPager::new(&below),
-            inner: self,
-            dir,
-            below,
-            next: NextPage::First,
-            folder_blobs: None,
-        };
-        futures::stream::try_unfold(state, |mut state| async move {
-            let token = match std::mem::replace(&mut state.next, NextPage::Done) {
-                NextPage::First => None,
-                NextPage::After(token) => Some(token),
-                NextPage::Done => return Ok(None),
-            };
-            let inner = &state.inner;
-            let mut raw = inner
-                .backend
-                .page(&state.below, token, inner.page_size)
-                .await?;
-            if let Some(token) = &raw.next {
-                state.next = NextPage::After(token.clone());
-            }
-            if let Some(keys) = raw.folder_blobs.take() {
-                state.folder_blobs.get_or_insert_default().extend(keys);
-            }
-            let mut page = state.pager.add_page(raw);
-            page.hidden += inner.hide_backslashes(&mut page.entries);
-            inner.count_hidden(&state.dir, page.hidden);
-            // Only the last page shows that no key begins with the directory's name.
-            if matches!(state.next, NextPage::Done)
-                && !state.pager.exists()
-                && !state.dir.is_empty()
-                && !inner.is_stored_directory(&state.below).await?
-            {
-                return Err(inner.not_found(UfsOp::List, &state.dir));
-            }
-            inner
-                .find_folder_blobs(&state.below, state.folder_blobs.as_ref(), &mut page.entries)
-                .await?;
-            let entries = inner.add_attributes(&state.below, page.entries).await?;
-            Ok(Some((entries, state)))
-        })
-        .boxed()
     }
 
     /// Returns the key at `path`. Fails with `Invalid` for a malformed path, and with `NotFound`
@@ -432,24 +426,16 @@ impl<B: ObjectBackend> ObjectTree<B> {
 
     /// Refuses a malformed path.
     fn check(&self, op: UfsOp, path: &str) -> Result<(), UfsError> {
-        if name::is_well_formed(path) {
-            return Ok(());
-        }
-        Err(UfsError::new(
-            ErrorKind::Invalid,
-            op,
-            format!("{}/{path}", self.uri),
-            "the path has empty, . or .. components",
-        ))
+        name::check_form(op, path, || format!("{}/{path}", self.uri))
     }
 
     fn not_found(&self, op: UfsOp, path: &str) -> UfsError {
-        UfsError::new(
-            ErrorKind::NotFound,
-            op,
-            self.object_uri(path),
-            "there is neither an object nor a directory",
-        )
+        let cause = "there is neither an object nor a directory";
+        self.error(ErrorKind::NotFound, op, path, cause)
+    }
+
+    fn error(&self, kind: ErrorKind, op: UfsOp, path: &str, cause: &str) -> UfsError {
+        UfsError::new(kind, op, self.object_uri(path), cause)
     }
 
     /// Counts hidden names, and logs a warning the first time.
@@ -457,7 +443,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
         if hidden == 0 {
             return;
         }
-        self.metrics.add_hidden_names(hidden);
+        self.metrics.calls.hidden_names.inc_by(hidden);
         if !self.warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 ufs = self.uri,
@@ -473,8 +459,8 @@ impl<B: ObjectBackend> ObjectTree<B> {
 }
 
 /// The state of a directory listing between two pages.
-struct TreeListing<B> {
-    inner: Arc<ObjectTree<B>>,
+struct TreeListing {
+    inner: Arc<ObjectTree>,
     dir: String,
     below: String,
     pager: EntryPager,
@@ -490,11 +476,4 @@ enum NextPage {
     Done,
 }
 
-impl<B: ObjectBackend> fmt::Debug for ObjectUfs<B> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ObjectUfs")
-            .field("uri", &self.0.uri)
-            .field("backend", &self.0.backend)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(ObjectUfs as it { uri: it.0.uri, backend: it.0.backend });

@@ -51,6 +51,16 @@ pub struct ObjectHeaders {
 }
 
 impl ObjectHeaders {
+    /// Announces `count` tags in the header [`TAG_COUNT`], which an object without tags lacks.
+    pub fn set_tag_count(&mut self, count: usize) {
+        match count {
+            0 => self.standard.remove(TAG_COUNT),
+            _ => self
+                .standard
+                .insert(TAG_COUNT.to_owned(), count.to_string()),
+        };
+    }
+
     /// Reports whether these are no headers of a user, but only a [`WRITE_ID`].
     pub(crate) fn is_only_write_id(&self) -> bool {
         self.standard.is_empty() && self.tags.is_empty() && self.user.keys().eq([WRITE_ID])

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use millpond_proto::ErrorKind;
 
 use crate::context::UfsContext;
 use crate::encoded::EncodedUfs;
 use crate::erasure::ErasureBackend;
-use crate::error::{UfsError, UfsOp};
+use crate::error::UfsError;
 use crate::http::HttpUfs;
 use crate::hub::HubUfs;
 use crate::layer::{
@@ -17,8 +16,8 @@ use crate::layer::{
 };
 use crate::local::LocalUfs;
 use crate::memory::MemoryStore;
-use crate::object::{ObjectUfs, azure, gcs, s3};
-use crate::options::{OptionSet, RetryPolicy};
+use crate::object::{ObjectBackend, ObjectUfs, azure, gcs, s3};
+use crate::options::{OptionSet, RetryPolicy, invalid};
 use crate::ufs::Ufs;
 use crate::uri::{Scheme, UfsUri};
 
@@ -98,7 +97,7 @@ pub fn open_limited<'a>(
                 true => uri.split("://").next().unwrap_or_default(),
                 false => uri,
             };
-            UfsError::new(ErrorKind::Invalid, UfsOp::Open, shown, error.to_string())
+            invalid(shown, error)
         })?;
         let options = OptionSet::new(parsed.to_string(), parsed.scheme(), options)?;
         let policy = RetryPolicy::from_options(&options)?;
@@ -120,7 +119,7 @@ pub fn open_limited<'a>(
 
         let driver = open_driver(&parsed, &options, policy, context, &limiter).await?;
         let driver = match read_only {
-            true => Arc::new(ReadOnly::new(driver)),
+            true => Arc::new(ReadOnly(driver)),
             false => driver,
         };
         // All further layers treat the simulated store as the real one.
@@ -152,31 +151,18 @@ async fn open_driver(
     context: &UfsContext,
     limiter: &Arc<RequestLimiter>,
 ) -> Result<Arc<dyn Ufs>, UfsError> {
-    Ok(match uri.scheme() {
-        Scheme::File => Arc::new(LocalUfs::open(uri, options, context).await?),
-        Scheme::Http => Arc::new(HttpUfs::open(uri, options, policy, limiter)?),
-        Scheme::Hub => Arc::new(HubUfs::open(uri, options, &context.environment, limiter)?),
-        Scheme::Memory => {
-            let memory = MemoryStore::named(uri.authority());
-            Arc::new(ObjectUfs::new(memory, uri, options, context)?)
-        }
-        Scheme::Erasure => {
-            let disks = ErasureBackend::open(uri, options, context).await?;
-            Arc::new(ObjectUfs::new(disks, uri, options, context)?)
-        }
-        Scheme::S3 => {
-            let bucket = s3::open(uri, options, policy, context, limiter)?;
-            Arc::new(ObjectUfs::new(bucket, uri, options, context)?)
-        }
-        Scheme::Gcs => {
-            let bucket = gcs::open(uri, options, policy, context, limiter)?;
-            Arc::new(ObjectUfs::new(bucket, uri, options, context)?)
-        }
-        Scheme::Azure => {
-            let bucket = azure::open(uri, options, policy, context, limiter)?;
-            Arc::new(ObjectUfs::new(bucket, uri, options, context)?)
-        }
-    })
+    let environment = &context.environment;
+    let backend: Box<dyn ObjectBackend> = match uri.scheme() {
+        Scheme::File => return Ok(Arc::new(LocalUfs::open(uri, options, context).await?)),
+        Scheme::Http => return Ok(Arc::new(HttpUfs::open(uri, options, policy, limiter)?)),
+        Scheme::Hub => return Ok(Arc::new(HubUfs::open(uri, options, environment, limiter)?)),
+        Scheme::Memory => Box::new(MemoryStore::named(uri.authority())),
+        Scheme::Erasure => Box::new(ErasureBackend::open(uri, options, context).await?),
+        Scheme::S3 => Box::new(s3::open(uri, options, policy, context, limiter)?),
+        Scheme::Gcs => Box::new(gcs::open(uri, options, policy, context, limiter)?),
+        Scheme::Azure => Box::new(azure::open(uri, options, policy, context, limiter)?),
+    };
+    Ok(Arc::new(ObjectUfs::new(backend, uri, options, context)?))
 }
 
 /// Largest value of the option `concurrency`.

@@ -79,14 +79,7 @@ impl<'a> OptionSet<'a> {
         }
         // These options belong to the mount and not to the driver. They are in the table so that a
         // misspelt one is answered with the nearest key.
-        if let Err(error) = millpond_proto::mount::check_options(values) {
-            return Err(UfsError::new(
-                ErrorKind::Invalid,
-                UfsOp::Open,
-                &uri,
-                error.to_string(),
-            ));
-        }
+        millpond_proto::mount::check_options(values).map_err(|error| invalid(&uri, error))?;
         let secrets = known
             .iter()
             .filter(|spec| spec.secret)
@@ -127,6 +120,18 @@ impl<'a> OptionSet<'a> {
             "true" | "yes" | "on" | "1" => Some(true),
             "false" | "no" | "off" | "0" => Some(false),
             _ => None,
+        })
+    }
+
+    /// Returns the one of `values` that the option `key` names, or else the default.
+    pub(crate) fn choice<T: Copy + Default>(
+        &self,
+        key: &str,
+        expected: &str,
+        values: &[(&str, T)],
+    ) -> Result<T, UfsError> {
+        self.parsed(key, T::default(), expected, |text| {
+            Some(values.iter().find(|(name, _)| *name == text)?.1)
         })
     }
 
@@ -186,12 +191,7 @@ impl<'a> OptionSet<'a> {
     /// Creates the error of a wrong value of the option `key`. The message does not repeat the
     /// value.
     pub(crate) fn invalid(&self, key: &str, cause: impl fmt::Display) -> UfsError {
-        UfsError::new(
-            ErrorKind::Invalid,
-            UfsOp::Open,
-            &self.uri,
-            format!("option {key}: {cause}"),
-        )
+        invalid(&self.uri, format_args!("option {key}: {cause}"))
     }
 
     /// Returns the canonical URI of the mount that has these options.
@@ -301,13 +301,12 @@ fn unknown(uri: &str, key: &str, known: &[&OptionSpec]) -> UfsError {
             format!("known options: {}", keys.join(", "))
         }
     };
-    UfsError::new(
-        ErrorKind::Invalid,
-        UfsOp::Open,
-        uri,
-        format!("unknown option {key:?}"),
-    )
-    .with_hint(hint)
+    invalid(uri, format_args!("unknown option {key:?}")).with_hint(hint)
+}
+
+/// Creates the error of settings with which the store `uri` cannot be opened.
+pub(crate) fn invalid(uri: &str, cause: impl fmt::Display) -> UfsError {
+    UfsError::new(ErrorKind::Invalid, UfsOp::Open, uri, cause.to_string())
 }
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);

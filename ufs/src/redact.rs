@@ -1,6 +1,5 @@
 //! Removes secrets from texts that people read.
 
-use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -50,11 +49,7 @@ impl Redactor {
     }
 }
 
-impl fmt::Debug for Redactor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Redactor({} secrets)", self.secrets.read().len())
-    }
-}
+millpond_proto::debug_fields!(Redactor as it { secrets: it.secrets.read().len() });
 
 /// Replaces the value after each `parameter`, such as `sig=`, by `***`.
 fn blank_parameter(text: &str, parameter: &str) -> String {

@@ -29,7 +29,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::metadata::UfsEntry;
 use crate::object_call::{KeyBatch, KeyQuery, STORE_ENCRYPTION};
 use crate::object_call::{ObjectCall, ObjectHeaders, VersionPage, VersionQuery, Versioning};
-use crate::ufs::{Ufs, read_to_bytes};
+use crate::ufs::{PathErrors, Ufs, entries_if_any, read_to_bytes};
 use crate::uri::is_on_own_disks;
 use crate::write::{Attributes, Condition};
 
@@ -160,7 +160,7 @@ impl SharedUpload {
     /// # Errors
     /// The errors of [`Ufs::list`] and [`Ufs::read`].
     pub async fn all(ufs: &Arc<dyn Ufs>) -> Result<Vec<(Self, Option<UploadPlan>)>, UfsError> {
-        let entries = entries(&**ufs, UPLOADS_DIR).await?;
+        let entries = entries_if_any(&**ufs, UPLOADS_DIR).await?;
         let upload = |entry: UfsEntry| Self::with_id(Arc::clone(ufs), &entry.name);
         let uploads: Vec<Self> = entries.into_iter().filter_map(upload).collect();
         let with_plans = stream::iter(uploads).map(|upload| async move {
@@ -299,7 +299,7 @@ impl SharedUpload {
             }
         }
         // Not every store lists keys.
-        let all = entries(&*self.ufs, &self.dir()).await?;
+        let all = entries_if_any(&*self.ufs, &self.dir()).await?;
         Ok(all.into_iter().map(|entry| entry.name).collect())
     }
 
@@ -310,7 +310,7 @@ impl SharedUpload {
     pub fn parts(&self) -> BoxFuture<'_, Result<BTreeMap<u32, StoredPart>, UfsError>> {
         Box::pin(async move {
             let mut parts = BTreeMap::<u32, StoredPart>::new();
-            for UfsEntry { name, metadata } in entries(&*self.ufs, &self.dir()).await? {
+            for UfsEntry { name, metadata } in entries_if_any(&*self.ufs, &self.dir()).await? {
                 // Parts that were moved have no files any more.
                 if joining::id_of(&name).is_some() {
                     let listed: Option<Vec<StoredPart>> = self.read_json(&name).await?;
@@ -357,7 +357,7 @@ impl SharedUpload {
         Box::pin(async move {
             // The plan goes first. A process that writes a part later finds it gone, and removes that part.
             ignore_races(self.ufs.remove_member(&self.file(PLAN)).await)?;
-            let parts = stream::iter(entries(&*self.ufs, &self.dir()).await?).map(Ok);
+            let parts = stream::iter(entries_if_any(&*self.ufs, &self.dir()).await?).map(Ok);
             let remove = |part: UfsEntry| async move {
                 let path = self.file(&part.name);
                 if let Some(id) = joining::id_of(&part.name) {
@@ -427,11 +427,10 @@ impl SharedUpload {
 
     /// Returns the error for a file of the upload that is not as Millpond writes it.
     fn damaged(&self, path: &str) -> UfsError {
-        let (uri, cause) = (
-            self.ufs.object_uri(path),
-            "another program changed this file of an upload",
-        );
-        UfsError::new(ErrorKind::Corrupt, UfsOp::Read, uri, cause).with_hint("remove its directory")
+        let cause = "another program changed this file of an upload";
+        self.ufs
+            .error(ErrorKind::Corrupt, UfsOp::Read, path, cause)
+            .with_hint("remove its directory")
     }
 }
 
@@ -445,14 +444,6 @@ fn parse_part_name(name: &str) -> Option<(u32, SystemTime, String)> {
     let (micros, label) = rest.split_once('.')?;
     let sent = SystemTime::UNIX_EPOCH + Duration::from_micros(micros.parse().ok()?);
     Some((number.parse().ok()?, sent, label.to_owned()))
-}
-
-/// Lists the directory `dir`. A missing one is empty.
-async fn entries(ufs: &dyn Ufs, dir: &str) -> Result<Vec<UfsEntry>, UfsError> {
-    match ufs.list(dir).try_concat().await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        listed => listed,
-    }
 }
 
 /// Accepts that another process has made the same change, or still uses a directory.

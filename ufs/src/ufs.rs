@@ -6,12 +6,12 @@ use std::ops::Range;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile};
 
-use crate::error::{UfsError, UfsOp};
+use crate::error::{UfsError, UfsOp, if_found};
 use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage, UfsEntry};
@@ -97,13 +97,7 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {
         let _ = (start, most);
         let cause = "the store cannot search names";
-        let uri = self.object_uri(dir);
-        Err(UfsError::new(
-            ErrorKind::Unsupported,
-            UfsOp::List,
-            uri,
-            cause,
-        ))
+        Err(self.error(ErrorKind::Unsupported, UfsOp::List, dir, cause))
     }
 
     /// Reads the bytes `range` of the file at `path`, all of `version`. The stream has exactly that
@@ -397,13 +391,9 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     /// # Errors
     /// The errors of [`stat`](Self::stat).
     async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
-        let metadata = self.stat(path).await?;
         Ok(Attributes {
-            mode: metadata.mode,
-            uid: metadata.uid,
-            gid: metadata.gid,
-            mtime: metadata.mtime,
-            ..Attributes::default()
+            atime: None,
+            ..Attributes::of(&self.stat(path).await?)
         })
     }
 
@@ -443,6 +433,19 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         answer_for_plain_files(self, path, call).await
     }
 }
+
+/// Errors that name a path of a store by its URI.
+pub(crate) trait PathErrors: Ufs {
+    fn error(&self, kind: ErrorKind, op: UfsOp, path: &str, cause: &str) -> UfsError {
+        UfsError::new(kind, op, self.object_uri(path), cause)
+    }
+
+    fn refused(&self, refusal: Refusal, op: UfsOp, path: &str, cause: &str) -> UfsError {
+        UfsError::refused(refusal, op, self.object_uri(path), cause)
+    }
+}
+
+impl<U: Ufs + ?Sized> PathErrors for U {}
 
 /// Implements [`Ufs::file_id`] for the store at `root`.
 pub(crate) fn file_id_in(root: &str, object_uri: &str, version: &FileVersion, size: u64) -> FileId {
@@ -514,12 +517,13 @@ fn check_len(ufs: &dyn Ufs, path: &str, bytes: Bytes, len: u64) -> Result<Bytes,
     if bytes.len() as u64 == len {
         return Ok(bytes);
     }
-    Err(UfsError::new(
-        ErrorKind::Unavailable,
-        UfsOp::Read,
-        ufs.object_uri(path),
-        format!("the store sent {} bytes instead of {len}", bytes.len()),
-    ))
+    Err(wrong_length(ufs.object_uri(path), bytes.len() as u64, len))
+}
+
+/// Creates the error of a read that has brought `got` bytes in place of `len`.
+pub(crate) fn wrong_length(uri: String, got: u64, len: u64) -> UfsError {
+    let cause = format!("the store sent {got} bytes instead of {len}");
+    UfsError::new(ErrorKind::Unavailable, UfsOp::Read, uri, cause)
 }
 
 /// Lists the first entries of the root, which shows whether the endpoint answers, the credentials
@@ -534,6 +538,14 @@ pub fn probe(ufs: &dyn Ufs) -> BoxFuture<'_, Result<bool, UfsError>> {
             .await?
             .is_none_or(|entries| !entries.is_empty()))
     })
+}
+
+/// Returns all entries of the directory `dir`; none if it does not exist.
+///
+/// # Errors
+/// The other errors of [`Ufs::list`].
+pub async fn entries_if_any(ufs: &dyn Ufs, dir: &str) -> Result<Vec<UfsEntry>, UfsError> {
+    Ok(if_found(ufs.list(dir).try_concat().await)?.unwrap_or_default())
 }
 
 /// Returns the first entries of the root, or `None` for a store that answers but cannot list.

@@ -1,5 +1,6 @@
 //! The URIs that name stores.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use millpond_proto::StoreKind;
@@ -8,52 +9,26 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use crate::hub::{HUB_URI, HubPlace};
 use crate::name;
 
-/// The type of a store, which the scheme of its URI names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Scheme {
-    /// S3, and every store that speaks its protocol.
-    S3,
-    /// Google Cloud Storage.
-    Gcs,
-    /// Azure Blob Storage.
-    Azure,
-    /// A directory of this machine.
-    File,
-    /// Memory of this process, for tests.
-    Memory,
-    /// A web server, read-only and without listings.
-    Http,
-    /// An erasure-coded store on the disks of this machine.
-    Erasure,
-    /// The Hugging Face Hub, read-only.
-    Hub,
-}
-
-impl Scheme {
-    /// All schemes, in the order in which documentation shows them.
-    pub const ALL: [Self; 8] = [
-        Self::S3,
-        Self::Gcs,
-        Self::Azure,
-        Self::Http,
-        Self::Hub,
-        Self::File,
-        Self::Erasure,
-        Self::Memory,
-    ];
-
-    /// Returns the scheme as canonical URIs begin with it; `http` stands for `https` too.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::S3 => "s3",
-            Self::Gcs => "gs",
-            Self::Azure => "az",
-            Self::Http => "http",
-            Self::Hub => "hf",
-            Self::File => "file",
-            Self::Memory => "memory",
-            Self::Erasure => "ec",
-        }
+millpond_proto::named_enum! {
+    /// The type of a store, with the name that its canonical URIs begin with; `http` stands for
+    /// `https` too. Documentation shows them in this order.
+    pub enum Scheme {
+        /// S3, and every store that speaks its protocol.
+        S3 = "s3",
+        /// Google Cloud Storage.
+        Gcs = "gs",
+        /// Azure Blob Storage.
+        Azure = "az",
+        /// A web server, read-only and without listings.
+        Http = "http",
+        /// The Hugging Face Hub, read-only.
+        Hub = "hf",
+        /// A directory of this machine.
+        File = "file",
+        /// An erasure-coded store on the disks of this machine.
+        Erasure = "ec",
+        /// Memory of this process, for tests.
+        Memory = "memory",
     }
 }
 
@@ -169,6 +144,16 @@ impl UfsUri {
         })
     }
 
+    fn new(scheme: Scheme, authority: &str, root: String) -> Self {
+        Self {
+            scheme,
+            authority: authority.to_owned(),
+            account: None,
+            host: None,
+            root,
+        }
+    }
+
     /// Parses what follows the scheme in the URI of a bucket or container.
     fn bucket(scheme: Scheme, rest: &str) -> Result<Self, ParseUriError> {
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
@@ -198,11 +183,9 @@ impl UfsUri {
         }
         let account = host.map(|host| host.split('.').next().unwrap_or(host).to_owned());
         Ok(Self {
-            scheme,
-            authority: bucket.to_owned(),
             account,
             host: host.and_then(azure_blob_host),
-            root: parse_prefix(prefix)?,
+            ..Self::new(scheme, bucket, parse_prefix(prefix)?)
         })
     }
 
@@ -218,26 +201,14 @@ impl UfsUri {
                 "the store's name is missing; expected memory:///name",
             ));
         }
-        Ok(Self {
-            scheme: Scheme::Memory,
-            authority: name.to_owned(),
-            account: None,
-            host: None,
-            root: parse_prefix(prefix)?,
-        })
+        Ok(Self::new(Scheme::Memory, name, parse_prefix(prefix)?))
     }
 
     /// Parses what follows `hf://`.
     fn hub(rest: &str) -> Result<Self, ParseUriError> {
         let root = parse_prefix(rest)?;
         match HubPlace::parse(&root) {
-            Some(HubPlace::Above | HubPlace::Tree(..)) => Ok(Self {
-                scheme: Scheme::Hub,
-                authority: String::new(),
-                account: None,
-                host: None,
-                root,
-            }),
+            Some(HubPlace::Above | HubPlace::Tree(..)) => Ok(Self::new(Scheme::Hub, "", root)),
             _ => Err(parse_error(
                 "expected hf://, hf://OWNER/NAME[@REVISION] or hf://datasets/OWNER/NAME[@REVISION]",
             )),
@@ -250,10 +221,7 @@ impl UfsUri {
         if !path.starts_with('/') {
             return Err(parse_error("expected file:///absolute/directory"));
         }
-        let path = percent_decode_str(path)
-            .decode_utf8()
-            .map_err(|_| parse_error("the path is not UTF-8"))?;
-        Self::file(&path)
+        Self::file(&decode_path(path)?)
     }
 
     /// Normalizes the absolute path of a local directory.
@@ -274,13 +242,7 @@ impl UfsUri {
         if root.is_empty() {
             root.push('/');
         }
-        Ok(Self {
-            scheme: Scheme::File,
-            authority: String::new(),
-            account: None,
-            host: None,
-            root,
-        })
+        Ok(Self::new(Scheme::File, "", root))
     }
 
     /// Parses the URL of a web server.
@@ -299,16 +261,10 @@ impl UfsUri {
                  and %23",
             ));
         }
-        let path = percent_decode_str(url.path())
-            .decode_utf8()
-            .map_err(|_| parse_error("the path is not UTF-8"))?;
-        Ok(Self {
-            scheme: Scheme::Http,
-            authority: url.origin().ascii_serialization(),
-            account: None,
-            host: None,
-            root: parse_prefix(path.trim_start_matches('/'))?,
-        })
+        let path = decode_path(url.path())?;
+        let origin = url.origin().ascii_serialization();
+        let root = parse_prefix(path.trim_start_matches('/'))?;
+        Ok(Self::new(Scheme::Http, &origin, root))
     }
 }
 
@@ -322,10 +278,9 @@ impl fmt::Display for UfsUri {
             root,
         } = self;
         match (scheme, account) {
-            (Scheme::S3, _) => write!(f, "s3://{authority}")?,
-            (Scheme::Gcs, _) => write!(f, "gs://{authority}")?,
-            (Scheme::Erasure, _) => write!(f, "ec://{authority}")?,
-            (Scheme::Azure, None) => write!(f, "az://{authority}")?,
+            (Scheme::S3 | Scheme::Gcs | Scheme::Erasure, _) | (Scheme::Azure, None) => {
+                write!(f, "{}://{authority}", scheme.name())?
+            }
             (Scheme::Azure, Some(account)) => {
                 let host = host.as_ref().unwrap_or(account);
                 write!(f, "abfs://{authority}@{host}")?;
@@ -348,6 +303,11 @@ impl fmt::Display for UfsUri {
 /// Percent-encodes the characters of `path` that have a meaning in URLs.
 pub(crate) fn encode_path(path: &str) -> impl fmt::Display + '_ {
     utf8_percent_encode(path, PATH)
+}
+
+fn decode_path(path: &str) -> Result<Cow<'_, str>, ParseUriError> {
+    let decoded = percent_decode_str(path).decode_utf8();
+    decoded.map_err(|_| parse_error("the path is not UTF-8"))
 }
 
 /// Returns the host of an account's blob service, where `host` is that of any of the account's

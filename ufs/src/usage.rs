@@ -93,7 +93,7 @@ impl StoreUsage {
         counts.age(Instant::now());
         counts.recent_calls += took;
         match op {
-            UfsOp::Open | UfsOp::Sync => {}
+            _ if op.changes() => counts.usage.store_writes += 1,
             UfsOp::Read | UfsOp::ReadLink => counts.usage.store_reads += 1,
             // Look-ups confirm known files this way, at the price of a read.
             UfsOp::GetAttributes => {
@@ -104,16 +104,8 @@ impl StoreUsage {
                 counts.usage.store_lists += 1;
                 counts.metadata_time += took;
             }
-            UfsOp::Put
-            | UfsOp::Upload
-            | UfsOp::Copy
-            | UfsOp::Rename
-            | UfsOp::Remove
-            | UfsOp::CreateDir
-            | UfsOp::RemoveDir
-            | UfsOp::Link
-            | UfsOp::MakeSpecial
-            | UfsOp::SetAttributes => counts.usage.store_writes += 1,
+            // Opening and flushing are not counted.
+            _ => {}
         }
     }
 

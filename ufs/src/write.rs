@@ -51,6 +51,23 @@ pub struct Abilities {
     pub parts: PartRules,
 }
 
+impl Abilities {
+    /// Those of a store of plain objects that keeps all conditions, and takes parts of any length.
+    pub(crate) fn of_own_objects() -> Self {
+        Self {
+            write: true,
+            if_absent: true,
+            if_version: true,
+            copy_parts: true,
+            parts: PartRules {
+                min: 1,
+                ..PartRules::S3
+            },
+            ..Self::default()
+        }
+    }
+}
+
 /// Limits for the parts of an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartRules {
@@ -174,6 +191,21 @@ impl AttributeChange {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Reports whether the change leaves all but the times as they are.
+    pub fn sets_only_times(&self) -> bool {
+        self.mode.or(self.uid).or(self.gid).is_none() && self.xattrs.is_empty()
+    }
+
+    /// Sets and removes extended attributes in `xattrs`.
+    pub(crate) fn apply_to_xattrs(&self, xattrs: &mut BTreeMap<String, Bytes>) {
+        for (name, value) in &self.xattrs {
+            match value {
+                Some(value) => xattrs.insert(name.clone(), value.clone()),
+                None => xattrs.remove(name),
+            };
+        }
+    }
 }
 
 impl Attributes {
@@ -184,15 +216,31 @@ impl Attributes {
         self.gid = change.gid.or(self.gid);
         self.mtime = change.mtime.or(self.mtime);
         self.atime = change.atime.or(self.atime);
-        for (name, value) in &change.xattrs {
-            match value {
-                Some(value) => {
-                    self.xattrs.insert(name.clone(), value.clone());
-                }
-                None => {
-                    self.xattrs.remove(name);
-                }
-            }
+        change.apply_to_xattrs(&mut self.xattrs);
+    }
+
+    /// Returns the mode, the owner and the times in `metadata`.
+    pub fn of(metadata: &Metadata) -> Self {
+        Self {
+            mode: metadata.mode,
+            uid: metadata.uid,
+            gid: metadata.gid,
+            mtime: metadata.mtime,
+            atime: metadata.atime,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the change that gives a file these attributes.
+    pub fn to_change(&self) -> AttributeChange {
+        let xattrs = self.xattrs.clone().into_iter();
+        AttributeChange {
+            mode: self.mode,
+            uid: self.uid,
+            gid: self.gid,
+            mtime: self.mtime,
+            atime: self.atime,
+            xattrs: xattrs.map(|(name, value)| (name, Some(value))).collect(),
         }
     }
 }

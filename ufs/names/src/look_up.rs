@@ -3,6 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use millpond_proto::{ErrorKind, FileVersion};
+use millpond_ufs::error::if_found;
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::{Metadata, Ufs, UfsError};
 
@@ -38,10 +39,7 @@ pub async fn look_up(
             Ok(_) | Err(_) => {}
         }
     }
-    match ufs.stat(path).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        found => found.map(Some),
-    }
+    if_found(ufs.stat(path).await)
 }
 
 /// Reports whether two answers of a store show the same state of a path. Times of modification are

@@ -1,33 +1,22 @@
 //! The part of a file's path that is authenticated with its encrypted content. Pure.
 
-/// The part of its path at which an encrypted object can be read. It is the associated data of the cipher.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Binding {
-    /// Any path will do.
-    Nothing,
-    /// The file's own name, in any directory. So a file is readable whichever directory above it is mounted.
-    Name,
-    /// The whole path below the mount.
-    Path,
+millpond_proto::named_enum! {
+    /// The part of its path at which an encrypted object can be read. It is the associated data of
+    /// the cipher. The names are the values of the option `bind_to`.
+    #[derive(Default)]
+    pub(super) enum Binding {
+        /// Any path will do.
+        Nothing = "nothing",
+        /// The file's own name, in any directory. So a file is readable whichever directory above
+        /// it is mounted.
+        #[default]
+        Name = "name",
+        /// The whole path below the mount.
+        Path = "path",
+    }
 }
 
 impl Binding {
-    /// Parses a value of the option `bind_to`.
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        [Self::Nothing, Self::Name, Self::Path]
-            .into_iter()
-            .find(|binding| binding.label() == text)
-    }
-
-    /// Returns the value of the option `bind_to`.
-    pub(super) const fn label(self) -> &'static str {
-        match self {
-            Self::Nothing => "nothing",
-            Self::Name => "name",
-            Self::Path => "path",
-        }
-    }
-
     /// Returns the associated data of the file at `path`.
     pub(super) fn associated_data(self, path: &str) -> &str {
         match self {

@@ -9,13 +9,14 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile};
 
 use super::frames::{FRAME, MOST_FRAMES};
+use super::upload::EncodedUpload;
 use super::{EncodedUfs, etag};
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
-use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read};
+use crate::ufs::{ByteStream, EntryStream, PathErrors, RangeChooser, Ufs, choose_and_read};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream,
     UnfinishedUpload, Upload,
@@ -172,7 +173,9 @@ impl Ufs for EncodedUfs {
         path: &str,
         attributes: &Attributes,
     ) -> Result<Box<dyn Upload>, UfsError> {
-        Ok(Box::new(self.upload_encoded(path, attributes).await?))
+        Ok(Box::new(
+            EncodedUpload::begin(self, path, attributes).await?,
+        ))
     }
 
     fn unfinished_uploads(&self, dir: &str) -> UnfinishedStream {
@@ -254,12 +257,7 @@ impl Ufs for EncodedUfs {
     async fn hard_link(&self, from: &str, to: &str) -> Result<(), UfsError> {
         if self.inner.abilities().hard_links && !self.abilities().hard_links {
             let cause = "encrypted files have hard links only with bind_to=nothing and plain names";
-            return Err(UfsError::refused(
-                Refusal::NotPermitted,
-                UfsOp::Link,
-                self.object_uri(to),
-                cause,
-            ));
+            return Err(self.refused(Refusal::NotPermitted, UfsOp::Link, to, cause));
         }
         self.inner.hard_link(from, to).await
     }

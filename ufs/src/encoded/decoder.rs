@@ -11,7 +11,7 @@ use super::frames::{FRAME, MARK, SeekTable};
 use super::keys::MountKeys;
 use super::segments::SegmentCipher;
 use crate::error::{UfsError, UfsOp};
-use crate::ufs::{ByteStream, Ufs, read_to_bytes};
+use crate::ufs::{ByteStream, PathErrors, Ufs, read_to_bytes};
 
 /// Objects up to this size are read whole for their index, which saves the request for their end.
 const SMALL: u64 = 64 << 10;
@@ -185,13 +185,9 @@ impl ObjectDecoder<'_> {
     }
 
     fn damaged(&self, cause: &str) -> UfsError {
-        UfsError::new(
-            ErrorKind::Corrupt,
-            UfsOp::Read,
-            self.ufs.object_uri(self.path),
-            cause,
-        )
-        .with_hint("restore the object from a backup, or write the file again")
+        self.ufs
+            .error(ErrorKind::Corrupt, UfsOp::Read, self.path, cause)
+            .with_hint("restore the object from a backup, or write the file again")
     }
 
     fn no_key(&self) -> UfsError {

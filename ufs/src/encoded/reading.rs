@@ -15,7 +15,7 @@ use super::{EncodedUfs, etag};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{EntryKind, Metadata, UfsEntry};
 use crate::object_call::{ListedVersion, ObjectCall, ObjectInfo, VersionPage};
-use crate::ufs::{ByteStream, EntryStream};
+use crate::ufs::{ByteStream, EntryStream, PathErrors};
 
 /// Memory for the indexes of one mount in bytes, and as much for sizes.
 const CACHE_BYTES: u64 = 16 << 20;

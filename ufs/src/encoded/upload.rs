@@ -14,12 +14,13 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use tokio::sync::Mutex;
 
 use super::encoder::{ObjectEncoder, SLICE};
-use super::etag;
 use super::spool::PartSpool;
+use super::{EncodedUfs, etag};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::parts::send_parts;
-use crate::write::{Condition, PartRules, Upload};
+use crate::ufs::Ufs;
+use crate::write::{Attributes, Condition, PartRules, Upload};
 
 /// The latest bytes of the file that are not encoded yet, so that their parts can be sent again.
 // Programs that write archives go back to the header of the member that they have just ended.
@@ -50,27 +51,31 @@ struct EncodingState {
 }
 
 impl EncodedUpload {
-    /// Wraps `inner`, whose store has `rules`. Errors name the file `uri`.
-    pub(super) fn new(
-        inner: Box<dyn Upload>,
-        rules: PartRules,
-        uri: String,
-        spool: PartSpool,
-        encoder: ObjectEncoder,
-    ) -> Self {
+    /// Begins an upload to the file at `path` of `ufs`.
+    pub(super) async fn begin(
+        ufs: &EncodedUfs,
+        path: &str,
+        attributes: &Attributes,
+    ) -> Result<Self, UfsError> {
+        let (stored_path, uri) = (ufs.stored_path(UfsOp::Upload, path)?, ufs.object_uri(path));
+        let spool = PartSpool::create().await;
+        let spool = spool.map_err(|error| spool_error(&uri, &error))?;
+        let encoder = ObjectEncoder::begin(ufs.keys.as_deref(), ufs.compresses, path).await;
+        let attributes = ufs.stored_attributes(attributes);
+        let inner = ufs.inner.upload(&stored_path, &attributes).await?;
         let state = EncodingState {
             spool,
             encoder: Some(encoder),
             rest: Bytes::new(),
-            rules,
+            rules: ufs.inner.abilities().parts,
             next: (0, 0),
         };
-        Self {
+        Ok(Self {
             inner,
             uri,
             state: Mutex::new(Some(state)),
             sent: AtomicU64::new(0),
-        }
+        })
     }
 
     /// Encodes the object's next part and sends it. Returns `false` if the file has too few bytes for it.

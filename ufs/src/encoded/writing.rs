@@ -7,14 +7,13 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal};
 
 use super::binding::Binding;
 use super::encoder::{ObjectEncoder, SLICE};
-use super::spool::PartSpool;
 use super::upload::{EncodedUpload, spool_error};
 use super::{EncodedUfs, etag};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{EntryKind, Metadata};
 use crate::object_call::{ObjectCall, ObjectInfo};
 use crate::parts::{abort_on_error, equal_parts, send_parts};
-use crate::ufs::{Ufs as _, read_to_bytes};
+use crate::ufs::{PathErrors, Ufs as _, read_to_bytes};
 use crate::write::{Attributes, Condition, RenameMode, Upload};
 
 /// Slices of a file that are rewritten at a time.
@@ -49,33 +48,6 @@ impl EncodedUfs {
             )
             .await?;
         Ok(etag::shown_metadata(stored, size))
-    }
-
-    /// Begins to write the file at `path` in parts.
-    pub(super) async fn upload_encoded(
-        &self,
-        path: &str,
-        attributes: &Attributes,
-    ) -> Result<EncodedUpload, UfsError> {
-        let (stored_path, uri) = (
-            self.stored_path(UfsOp::Upload, path)?,
-            self.object_uri(path),
-        );
-        let spool = PartSpool::create()
-            .await
-            .map_err(|error| spool_error(&uri, &error))?;
-        let encoder = ObjectEncoder::begin(self.keys.as_deref(), self.compresses, path).await;
-        let inner = self
-            .inner
-            .upload(&stored_path, &self.stored_attributes(attributes))
-            .await?;
-        Ok(EncodedUpload::new(
-            inner,
-            self.inner.abilities().parts,
-            uri,
-            spool,
-            encoder,
-        ))
     }
 
     /// Returns the size and version of the file at `from` if a copy to `to` has to rewrite it; `None`
@@ -121,7 +93,7 @@ impl EncodedUfs {
             let data = read(0..size).await?;
             return self.put_encoded(to, data, &attributes, condition).await;
         }
-        let upload = &self.upload_encoded(to, &attributes).await?;
+        let upload = &EncodedUpload::begin(self, to, &attributes).await?;
         let send = |(number, range): (u32, Range<u64>)| async move {
             upload.part(number, range.start, read(range).await?).await
         };
@@ -140,14 +112,7 @@ impl EncodedUfs {
         to: &str,
         mode: RenameMode,
     ) -> Result<(), UfsError> {
-        let refused = |refusal, cause| {
-            Err(UfsError::refused(
-                refusal,
-                UfsOp::Rename,
-                self.object_uri(to),
-                cause,
-            ))
-        };
+        let refused = |refusal, cause| Err(self.refused(refusal, UfsOp::Rename, to, cause));
         let condition = match (self.stat(to).await, mode) {
             (Err(error), _) if error.kind() != ErrorKind::NotFound => return Err(error),
             (Ok(_), RenameMode::NoReplace) => {

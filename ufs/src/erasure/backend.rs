@@ -30,7 +30,7 @@ use crate::object_call::{
 use crate::options::OptionSet;
 use crate::ufs::ByteStream;
 use crate::uri::UfsUri;
-use crate::write::{Abilities, Condition, PartRules, Space, Upload};
+use crate::write::{Abilities, Condition, Space, Upload};
 
 /// Name of the header with the tags.
 const TAGS: &str = "tags";
@@ -218,17 +218,7 @@ impl ObjectBackend for ErasureBackend {
 #[async_trait]
 impl ObjectWriter for ErasureBackend {
     fn abilities(&self) -> Abilities {
-        Abilities {
-            write: true,
-            if_absent: true,
-            if_version: true,
-            copy_parts: true,
-            parts: PartRules {
-                min: 1,
-                ..PartRules::default()
-            },
-            ..Abilities::default()
-        }
+        Abilities::of_own_objects()
     }
 
     fn tagging(&self) -> Option<&dyn TagBackend> {

@@ -118,8 +118,7 @@ impl Upload for ErasureUpload {
                 .each(&self.store.members().disks, forget)
                 .await;
         }
-        let object = published.map_err(|fault| self.error(fault))?.meta();
-        Ok(Metadata::file(object.size, object.version, object.mtime))
+        Ok(published.map_err(|fault| self.error(fault))?.meta().into())
     }
 
     async fn abort(&self) -> Result<(), UfsError> {

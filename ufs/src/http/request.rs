@@ -1,6 +1,5 @@
 //! Requests to a web server: credentials, retries and errors.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -20,7 +19,6 @@ use crate::redact::Redactor;
 use crate::ufs::ByteStream;
 
 /// Sends the requests of one mount.
-#[derive(Debug)]
 pub(crate) struct HttpRequests {
     client: Client,
     auth: HttpAuth,
@@ -29,7 +27,9 @@ pub(crate) struct HttpRequests {
     limiter: Arc<RequestLimiter>,
 }
 
-/// The credentials of a mount, by authentication scheme. Debug output shows no secret.
+millpond_proto::debug_fields!(HttpRequests { policy });
+
+/// The credentials of a mount, by authentication scheme. They must not appear in debug output.
 pub(crate) enum HttpAuth {
     Nobody,
     Basic(String, String),
@@ -180,26 +180,18 @@ impl HttpRequests {
     /// Returns the error that the status of `answer` stands for.
     pub(crate) fn refusal(&self, op: UfsOp, url: &str, answer: &HttpHead) -> UfsError {
         let status = answer.status;
-        let (kind, cause) = match status {
-            404 | 410 => (ErrorKind::NotFound, "there is no such file".into()),
-            412 => (ErrorKind::Stale, "the file was replaced".into()),
-            401 | 403 | 407 => {
-                let cause = format!("the server answered with status {status}");
-                let hint = "check username and password, or bearer_token";
-                return UfsError::new(ErrorKind::Denied, op, url, cause).with_hint(hint);
-            }
-            429 => (ErrorKind::Busy, "the server asks for fewer requests".into()),
-            408 | 504 => (ErrorKind::Timeout, format!("status {status}")),
-            500.. => (
-                ErrorKind::Unavailable,
-                format!("the server answered with status {status}"),
-            ),
-            _ => (
-                ErrorKind::Invalid,
-                format!("the server answered with status {status}"),
-            ),
-        };
-        UfsError::new(kind, op, url, cause)
+        let error = |kind, cause: &str| UfsError::new(kind, op, url, cause);
+        let answered = format!("the server answered with status {status}");
+        match status {
+            404 | 410 => error(ErrorKind::NotFound, "there is no such file"),
+            412 => error(ErrorKind::Stale, "the file was replaced"),
+            401 | 403 | 407 => error(ErrorKind::Denied, &answered)
+                .with_hint("check username and password, or bearer_token"),
+            429 => error(ErrorKind::Busy, "the server asks for fewer requests"),
+            408 | 504 => error(ErrorKind::Timeout, &format!("status {status}")),
+            500.. => error(ErrorKind::Unavailable, &answered),
+            _ => error(ErrorKind::Invalid, &answered),
+        }
     }
 }
 
@@ -240,16 +232,6 @@ pub(crate) fn pause_asked_by(response: &Response) -> Option<Duration> {
 /// Reports whether a later attempt may have another result.
 fn is_transient(status: u16) -> bool {
     matches!(status, 408 | 429 | 500..)
-}
-
-impl fmt::Debug for HttpAuth {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Nobody => "Nobody",
-            Self::Basic(..) => "Basic",
-            Self::Bearer(_) => "Bearer",
-        })
-    }
 }
 
 /// Most redirects that one request follows.

@@ -1,6 +1,5 @@
 //! Requests to the hub: its URLs, tokens, errors and rate limits.
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -295,11 +294,7 @@ impl HubClient {
     }
 }
 
-impl fmt::Debug for HubClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HubClient({})", self.endpoint)
-    }
-}
+millpond_proto::debug_fields!(HubClient { endpoint });
 
 fn range_header(range: &Range<u64>) -> (HeaderName, String) {
     (RANGE, format!("bytes={}-{}", range.start, range.end - 1))

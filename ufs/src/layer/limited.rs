@@ -27,7 +27,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::metrics::UfsMetrics;
 use crate::ufs::{ByteStream, RangeChooser, Ufs};
 
-use budget::{BudgetCharge, BudgetTurn, MountBudgets, RateBudget};
+use budget::{BudgetCharge, BudgetTurn, RateBudget};
 use limiter::RequestPermit;
 use slot_pool::RequestClass;
 
@@ -48,7 +48,9 @@ pub(crate) struct Limited {
 #[derive(Debug)]
 struct CallAdmission {
     limiter: Arc<RequestLimiter>,
-    budgets: MountBudgets,
+    /// The budgets of the mount, if it has such limits.
+    bytes: Option<Arc<RateBudget>>,
+    requests: Option<Arc<RateBudget>>,
     /// Longest wait for a slot, and for a budget.
     patience: Duration,
     metrics: Arc<UfsMetrics>,
@@ -67,9 +69,11 @@ impl Limited {
         patience: Duration,
         metrics: Arc<UfsMetrics>,
     ) -> Self {
+        let budget = |rate| RateBudget::new(rate, Instant::now());
         let admission = CallAdmission {
             limiter,
-            budgets: MountBudgets::new(rates, Instant::now()),
+            bytes: rates.bytes.map(|rate| budget(rate as f64)),
+            requests: rates.requests.map(|rate| budget(rate.into())),
             patience,
             metrics,
         };
@@ -209,7 +213,7 @@ impl CallAdmission {
         let Some(mut permit) = self.limiter.admit(class, self.patience).await else {
             let cause = "too many calls to this store are in flight";
             // Slots may also be held by calls that wait for a budget.
-            let option = match (&self.budgets.bytes, &self.budgets.requests) {
+            let option = match (&self.bytes, &self.requests) {
                 (None, None) => "concurrency",
                 (Some(_), None) => "concurrency or ufs_bandwidth",
                 (None, Some(_)) => "concurrency or ufs_requests",
@@ -217,7 +221,7 @@ impl CallAdmission {
             };
             return Err(self.busy(op, uri(), cause, option));
         };
-        if let Some(requests) = &self.budgets.requests {
+        if let Some(requests) = &self.requests {
             let cause = "the mount's budget of requests is used up";
             let turn = timeout(self.patience, requests.wait_turn()).await;
             let turn = turn.map_err(|_| self.busy(op, uri(), cause, "ufs_requests"))?;
@@ -233,7 +237,7 @@ impl CallAdmission {
         op: UfsOp,
         uri: impl Fn() -> String,
     ) -> Result<Option<BudgetTurn>, UfsError> {
-        let Some(bytes) = &self.budgets.bytes else {
+        let Some(bytes) = &self.bytes else {
             return Ok(None);
         };
         let _waits = WaitingCall::begin(&self.metrics);
@@ -300,14 +304,14 @@ struct WaitingCall<'a>(&'a UfsMetrics, Instant);
 impl<'a> WaitingCall<'a> {
     /// Counts a call that begins to wait.
     fn begin(metrics: &'a UfsMetrics) -> Self {
-        metrics.waiting_changed(1);
+        metrics.calls.waiting.inc_by(1);
         Self(metrics, Instant::now())
     }
 }
 
 impl Drop for WaitingCall<'_> {
     fn drop(&mut self) {
-        self.0.waiting_changed(-1);
+        self.0.calls.waiting.inc_by(-1);
         self.0.store.count_wait(self.1.elapsed());
     }
 }

@@ -27,8 +27,13 @@ impl Metered {
     }
 
     /// Begins to measure a call.
-    fn start(&self, op: UfsOp) -> MeteredCall {
-        MeteredCall::start(Arc::clone(&self.metrics), op)
+    fn start(&self, op: UfsOp, started: Instant) -> MeteredCall {
+        MeteredCall {
+            metrics: Arc::clone(&self.metrics),
+            op,
+            started,
+            open: true,
+        }
     }
 }
 
@@ -42,7 +47,7 @@ impl UfsLayer for Metered {
         info: CallInfo<'_>,
         call: impl Future<Output = Result<T, UfsError>> + Send,
     ) -> Result<T, UfsError> {
-        let counted = self.start(info.op);
+        let counted = self.start(info.op, Instant::now());
         let result = counted.end(call.await);
         if let (CallCost::Sends(bytes), Ok(_)) = (info.cost, &result) {
             self.metrics.add_written_bytes(bytes);
@@ -56,14 +61,14 @@ impl UfsLayer for Metered {
         _: &str,
         pages: BoxStream<'static, Result<T, UfsError>>,
     ) -> BoxStream<'static, Result<T, UfsError>> {
-        let state = (pages, Arc::clone(&self.metrics));
-        futures::stream::unfold(state, move |(mut pages, metrics)| async move {
-            let mut call = MeteredCall::start(Arc::clone(&metrics), op);
+        let state = (pages, self.clone());
+        futures::stream::unfold(state, move |(mut pages, layer)| async move {
+            let mut call = layer.start(op, Instant::now());
             let Some(page) = pages.next().await else {
                 call.forget();
                 return None;
             };
-            Some((call.end(page), (pages, metrics)))
+            Some((call.end(page), (pages, layer)))
         })
         .boxed()
     }
@@ -74,7 +79,7 @@ impl UfsLayer for Metered {
         version: &FileVersion,
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError> {
-        let call = self.start(UfsOp::Read);
+        let call = self.start(UfsOp::Read, Instant::now());
         let left = range.end.saturating_sub(range.start);
         match self.inner.read(path, version, range).await {
             Ok(stream) => Ok(count_stream(stream, call, left)),
@@ -93,11 +98,7 @@ impl UfsLayer for Metered {
         let mut call = None;
         let deciding = || {
             let range = choose()?;
-            call = Some(MeteredCall::started_at(
-                Arc::clone(&self.metrics),
-                UfsOp::Read,
-                started,
-            ));
+            call = Some(self.start(UfsOp::Read, started));
             Some(range)
         };
         let chosen = self.inner.read_chosen(path, version, Box::new(deciding));
@@ -107,10 +108,7 @@ impl UfsLayer for Metered {
                 let left = range.end.saturating_sub(range.start);
                 Ok(Some((range, count_stream(stream, call, left))))
             }
-            (Err(error), None) => {
-                MeteredCall::started_at(Arc::clone(&self.metrics), UfsOp::Read, started)
-                    .end(Err(error))
-            }
+            (Err(error), None) => self.start(UfsOp::Read, started).end(Err(error)),
             (chosen, Some(call)) => call.end(chosen),
             (chosen, None) => chosen,
         }
@@ -152,21 +150,6 @@ struct MeteredCall {
 }
 
 impl MeteredCall {
-    /// Begins to measure a call now.
-    fn start(metrics: Arc<UfsMetrics>, op: UfsOp) -> Self {
-        Self::started_at(metrics, op, Instant::now())
-    }
-
-    /// Creates the measurement of a call that began at `started`.
-    const fn started_at(metrics: Arc<UfsMetrics>, op: UfsOp, started: Instant) -> Self {
-        Self {
-            metrics,
-            op,
-            started,
-            open: true,
-        }
-    }
-
     /// Counts the call with `result`, and returns that.
     fn end<T>(mut self, result: Result<T, UfsError>) -> Result<T, UfsError> {
         self.record(UfsOutcome::from(&result));

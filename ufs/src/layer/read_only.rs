@@ -14,19 +14,11 @@ use crate::write::Abilities;
 /// A store that is mounted read-only. It refuses all changes, even those that the credentials
 /// allow.
 #[derive(Debug, Clone)]
-pub(crate) struct ReadOnly {
-    inner: Arc<dyn Ufs>,
-}
-
-impl ReadOnly {
-    pub(crate) fn new(inner: Arc<dyn Ufs>) -> Self {
-        Self { inner }
-    }
-}
+pub(crate) struct ReadOnly(pub(crate) Arc<dyn Ufs>);
 
 impl UfsLayer for ReadOnly {
     fn inner(&self) -> &Arc<dyn Ufs> {
-        &self.inner
+        &self.0
     }
 
     async fn wrap_call<T: Send>(
@@ -40,7 +32,7 @@ impl UfsLayer for ReadOnly {
         Err(UfsError::refused(
             Refusal::ReadOnly,
             info.op,
-            self.inner.object_uri(info.path),
+            self.0.object_uri(info.path),
             "the mount has the option read_only",
         ))
     }
@@ -60,7 +52,7 @@ impl UfsLayer for ReadOnly {
         version: &FileVersion,
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError> {
-        self.inner.read(path, version, range).await
+        self.0.read(path, version, range).await
     }
 
     fn wrap_abilities(&self) -> Abilities {

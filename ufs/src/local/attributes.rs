@@ -5,6 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use millpond_proto::wire::query::PathAttr;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{
     AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_OMIT, Uid,
@@ -34,13 +35,8 @@ pub(super) fn read(root: &Root, path: &str) -> Result<Attributes, UfsError> {
         _ => xattrs(fd.as_fd()).map_err(fail)?,
     };
     Ok(Attributes {
-        mode: metadata.mode,
-        uid: metadata.uid,
-        gid: metadata.gid,
-        mtime: metadata.mtime,
-        atime: metadata.atime,
         xattrs,
-        ..Attributes::default()
+        ..Attributes::of(&metadata)
     })
 }
 
@@ -260,30 +256,16 @@ fn times(atime: Option<SystemTime>, mtime: Option<SystemTime>) -> Option<Timesta
     if atime.is_none() && mtime.is_none() {
         return None;
     }
-    let time = |time: Option<SystemTime>| match time {
-        Some(time) => timespec(time),
-        None => Timespec {
-            tv_sec: 0,
-            tv_nsec: UTIME_OMIT,
-        },
+    let time = |time: Option<SystemTime>| {
+        let packed = time.map(PathAttr::pack_time);
+        let (tv_sec, tv_nsec) =
+            packed.map_or((0, UTIME_OMIT), |(seconds, nanos)| (seconds, nanos.into()));
+        Timespec { tv_sec, tv_nsec }
     };
     Some(Timestamps {
         last_access: time(atime),
         last_modification: time(mtime),
     })
-}
-
-/// Converts a time, which may be before 1970.
-fn timespec(time: SystemTime) -> Timespec {
-    let nanos = match time.duration_since(SystemTime::UNIX_EPOCH) {
-        Ok(since) => i128::try_from(since.as_nanos()).unwrap_or(i128::MAX),
-        Err(before) => -i128::try_from(before.duration().as_nanos()).unwrap_or(i128::MAX),
-    };
-    let seconds = nanos.div_euclid(1_000_000_000);
-    Timespec {
-        tv_sec: i64::try_from(seconds).unwrap_or(i64::MAX),
-        tv_nsec: nanos.rem_euclid(1_000_000_000) as _,
-    }
 }
 
 /// Most bytes that Linux returns for one value, and for all names.
@@ -302,7 +284,7 @@ mod tests {
     #[test]
     fn times_before_the_epoch_have_positive_nanoseconds() {
         let time = SystemTime::UNIX_EPOCH - Duration::new(1, 5);
-        let spec = timespec(time);
+        let spec = times(None, Some(time)).unwrap().last_modification;
         assert_eq!((spec.tv_sec, spec.tv_nsec), (-2, 999_999_995));
     }
 

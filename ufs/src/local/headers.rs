@@ -17,7 +17,7 @@ use crate::digest::{ContentDigest, DIGEST, etag_of_id};
 use crate::error::{UfsError, UfsOp};
 use crate::object_call::{
     ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo, ObjectTags, STORAGE_CLASS,
-    STORE_ENCRYPTION, TAG_COUNT, answer_for_plain_files, not_kept,
+    STORE_ENCRYPTION, answer_for_plain_files, not_kept,
 };
 use crate::ufs::Ufs as _;
 use crate::write::Attributes;
@@ -62,13 +62,8 @@ pub(super) async fn answer(
             if *call == ObjectCall::DescribeMarker {
                 info.metadata.mtime = created.or(info.metadata.mtime);
             }
-            match std::mem::take(&mut info.headers.tags).len() {
-                0 => info.headers.standard.remove(TAG_COUNT),
-                count => info
-                    .headers
-                    .standard
-                    .insert(TAG_COUNT.to_owned(), count.to_string()),
-            };
+            let tags = std::mem::take(&mut info.headers.tags);
+            info.headers.set_tag_count(tags.len());
             return Ok(ObjectAnswer::Info(Box::new(info)));
         }
         ObjectCall::Tags(None) => return Ok(ObjectAnswer::Tags(stored().await?.info.headers.tags)),
@@ -242,7 +237,7 @@ async fn write(
 ) -> Result<(), UfsError> {
     let op = UfsOp::SetAttributes;
     ufs.check_form(op, path)?;
-    ufs.run(op, path, move |root, path| {
+    let written = ufs.root.run(op, path, move |root, path| {
         let fail = |errno| change_failure(errno, op, root.uri_of(path));
         let fd = root.open_below(op, path, OFlags::PATH | OFlags::NOFOLLOW)?;
         if let Some(digest) = digest {
@@ -261,8 +256,8 @@ async fn write(
             long_headers::settle(root, note, fd.as_fd(), true);
         }
         Ok(())
-    })
-    .await
+    });
+    written.await
 }
 
 /// Returns the value of [`DIGEST_XATTR`].

@@ -8,7 +8,6 @@ use millpond_proto::{ErrorKind, FileVersion, SpecialFile};
 use rustix::fs::{FileType, OFlags, Stat};
 
 use crate::error::{UfsError, UfsOp};
-use crate::local::blocking;
 use crate::local::failure::failure;
 use crate::local::root::Root;
 use crate::metadata::{EntryKind, Metadata};
@@ -19,22 +18,17 @@ use crate::metadata::{EntryKind, Metadata};
 // that keeps changing gets a version that no read will find, so none of its bytes are ever cached
 // under a wrong version.
 pub(super) async fn stat_settled(
-    root: Arc<Root>,
+    root: &Arc<Root>,
     op: UfsOp,
-    path: String,
+    path: &str,
 ) -> Result<Metadata, UfsError> {
-    let uri = root.uri_of(&path);
     let mut waits = 0;
     loop {
-        let (root_again, at) = (Arc::clone(&root), path.clone());
-        let stat = blocking(op, &uri, move || stat_path(&root_again, op, &at)).await?;
+        let stat = root.run(op, path, move |root, path| stat_path(root, op, path));
+        let stat = stat.await?;
         let Some(mut metadata) = metadata(&stat) else {
-            return Err(UfsError::new(
-                ErrorKind::NotFound,
-                op,
-                uri,
-                "the system does not report its type",
-            ));
+            let (uri, cause) = (root.uri_of(path), "the system does not report its type");
+            return Err(UfsError::new(ErrorKind::NotFound, op, uri, cause));
         };
         let fresh = metadata
             .version
@@ -59,9 +53,9 @@ pub(super) async fn stat_settled(
 /// Returns the metadata `known`, or that of [`stat_settled`] if it is `None`.
 pub(super) async fn known_or_settled(
     known: Option<Metadata>,
-    root: Arc<Root>,
+    root: &Arc<Root>,
     op: UfsOp,
-    path: String,
+    path: &str,
 ) -> Result<Metadata, UfsError> {
     match known {
         Some(metadata) => Ok(metadata),

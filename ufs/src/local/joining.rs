@@ -2,7 +2,6 @@
 //! has a temporary name beside the list of parts. Its length tells how many of them it has.
 
 use std::fs::{File, TryLockError};
-use std::sync::Arc;
 
 use millpond_disk::LockableFile;
 use millpond_proto::ErrorKind;
@@ -88,8 +87,7 @@ pub(super) async fn finish(
         let file = joined.file.redirect(root, path)?;
         file.finish(root, &attributes, &end.condition)
     });
-    let root = Arc::clone(&ufs.root);
-    let metadata = inode::known_or_settled(known.await?, root, OP, path.to_owned()).await?;
+    let metadata = inode::known_or_settled(known.await?, &ufs.root, OP, path).await?;
     Ok(ObjectAnswer::Info(Box::new(ObjectInfo::plain(metadata))))
 }
 

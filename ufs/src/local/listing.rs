@@ -5,7 +5,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use futures::StreamExt;
+use futures::stream::try_unfold;
+use futures::{StreamExt, TryFutureExt};
 use rustix::fs::{AtFlags, Dir, OFlags};
 use rustix::io::Errno;
 
@@ -21,29 +22,19 @@ use crate::ufs::EntryStream;
 /// Lists the directory at `dir`, sorted by name.
 pub(super) fn list(root: Arc<Root>, dir: String) -> EntryStream {
     let uri = root.uri_of(&dir);
-    let state = (ListingStep::Open { root, dir }, uri);
-    futures::stream::try_unfold(state, |(step, uri)| async move {
-        let names = match step {
-            ListingStep::Open { root, dir } => {
-                blocking(UfsOp::List, &uri, move || UnlistedNames::read(&root, &dir)).await?
+    let pages = async move {
+        let names = blocking(UfsOp::List, &uri, move || UnlistedNames::read(&root, &dir)).await?;
+        Ok(try_unfold((names, uri), |(names, uri)| async move {
+            // An empty directory has one empty page, which shows that it exists.
+            if names.started && names.rest.is_empty() {
+                return Ok(None);
             }
-            ListingStep::Page(names) => names,
-        };
-        // An empty directory has one empty page, which shows that it exists.
-        if names.started && names.rest.is_empty() {
-            return Ok(None);
-        }
-        let at = uri.clone();
-        let (page, names) = blocking(UfsOp::List, &uri, move || names.page(&at)).await?;
-        Ok(Some((page, (ListingStep::Page(names), uri))))
-    })
-    .boxed()
-}
-
-/// The next step of a listing: to open the directory, or to return a page.
-enum ListingStep {
-    Open { root: Arc<Root>, dir: String },
-    Page(UnlistedNames),
+            let at = uri.clone();
+            let (page, names) = blocking(UfsOp::List, &uri, move || names.page(&at)).await?;
+            Ok(Some((page, (names, uri))))
+        }))
+    };
+    pages.try_flatten_stream().boxed()
 }
 
 /// The names of a directory that no page has returned yet. The next one is the last.

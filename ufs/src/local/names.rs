@@ -141,11 +141,7 @@ pub(super) fn create_dir(root: &Root, path: &str, attributes: &Attributes) -> Re
         None => Mode::from_raw_mode(0o777),
     };
     rustix::fs::mkdirat(place.dir(), place.name(), mode).map_err(|errno| place.fail(errno))?;
-    remove_on_error(
-        attributes::apply_to_new_entry(&place, attributes),
-        &place,
-        AtFlags::REMOVEDIR,
-    )?;
+    apply_or_remove(&place, attributes, AtFlags::REMOVEDIR)?;
     place.sync_if_durable(root)
 }
 
@@ -176,11 +172,7 @@ pub(super) fn symlink(
 ) -> Result<(), UfsError> {
     let place = NameInDir::open_parent(root, UfsOp::Link, path)?;
     rustix::fs::symlinkat(target, place.dir(), place.name()).map_err(|errno| place.fail(errno))?;
-    remove_on_error(
-        attributes::apply_to_new_entry(&place, attributes),
-        &place,
-        AtFlags::empty(),
-    )
+    apply_or_remove(&place, attributes, AtFlags::empty())
 }
 
 /// Creates a pipe, socket or device at `path`.
@@ -204,11 +196,7 @@ pub(super) fn make_special(
     };
     rustix::fs::mknodat(place.dir(), place.name(), kind, mode, special.device())
         .map_err(|errno| place.fail(errno))?;
-    remove_on_error(
-        attributes::apply_to_new_entry(&place, attributes),
-        &place,
-        AtFlags::empty(),
-    )
+    apply_or_remove(&place, attributes, AtFlags::empty())
 }
 
 /// Creates `to` as another name of the file at `from`.
@@ -248,15 +236,14 @@ fn trust_new_name(root: &Root, place: &NameInDir) {
     }
 }
 
-/// Removes the new entry at `place` if setting its attributes failed with `result`.
-fn remove_on_error(
-    result: Result<(), UfsError>,
+/// Gives the new entry at `place` its `attributes`, and removes it with `flags` if that fails.
+fn apply_or_remove(
     place: &NameInDir,
+    attributes: &Attributes,
     flags: AtFlags,
 ) -> Result<(), UfsError> {
-    if result.is_err() {
+    attributes::apply_to_new_entry(place, attributes).inspect_err(|_| {
         // The caller needs the first error. One of the removal would hide it.
-        let _ = rustix::fs::unlinkat(place.dir().as_fd(), place.name(), flags);
-    }
-    result
+        let _ = rustix::fs::unlinkat(place.dir(), place.name(), flags);
+    })
 }

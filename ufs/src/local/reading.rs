@@ -22,31 +22,25 @@ use crate::ufs::ByteStream;
 
 /// Reads the bytes `range` of the file at `path` in `version`, in pieces of [`PIECE`] bytes.
 pub(super) async fn read(
-    root: Arc<Root>,
-    path: String,
+    root: &Arc<Root>,
+    path: &str,
     version: FileVersion,
     range: Range<u64>,
 ) -> Result<ByteStream, UfsError> {
-    let uri = root.uri_of(&path);
-    let at = uri.clone();
-    let end = range.end;
-    let file = blocking(UfsOp::Read, &uri, move || {
-        PinnedFile::open(&root, &path, at, version, end)
-    })
-    .await?;
-    let state = (Arc::new(file), range);
-    Ok(
-        futures::stream::try_unfold(state, |(file, range)| async move {
-            if range.is_empty() {
-                return Ok(None);
-            }
-            let len = PIECE.min(range.end - range.start);
-            let (reader, start) = (Arc::clone(&file), range.start);
-            let piece = blocking(UfsOp::Read, &file.uri, move || reader.piece(start, len)).await?;
-            Ok(Some((piece, (file, range.start + len..range.end))))
-        })
-        .boxed(),
-    )
+    let file = root.run(UfsOp::Read, path, move |root, path| {
+        PinnedFile::open(root, path, version, range.end)
+    });
+    let state = (Arc::new(file.await?), range);
+    let pieces = futures::stream::try_unfold(state, |(file, range)| async move {
+        if range.is_empty() {
+            return Ok(None);
+        }
+        let len = PIECE.min(range.end - range.start);
+        let (reader, start) = (Arc::clone(&file), range.start);
+        let piece = blocking(UfsOp::Read, &file.uri, move || reader.piece(start, len)).await?;
+        Ok(Some((piece, (file, range.start + len..range.end))))
+    });
+    Ok(pieces.boxed())
 }
 
 /// Opens the file at `path` if it has the version `version`.
@@ -55,13 +49,13 @@ pub(super) fn open_version(
     path: &str,
     version: FileVersion,
 ) -> Result<File, UfsError> {
-    let file = PinnedFile::open(root, path, root.uri_of(path), version, 0)?;
+    let file = PinnedFile::open(root, path, version, 0)?;
     Ok(file.fd.into())
 }
 
 /// Keeps `version` of the file at `path` readable.
 pub(super) fn hold(root: &Root, path: &str, version: FileVersion) -> Result<HeldVersion, UfsError> {
-    let file = PinnedFile::open(root, path, root.uri_of(path), version, 0)?;
+    let file = PinnedFile::open(root, path, version, 0)?;
     let names = file.held_names.max(count_names(&file.check()?));
     Ok(root.held.hold(file.version, (file.fd, names)))
 }
@@ -81,13 +75,7 @@ struct PinnedFile {
 
 impl PinnedFile {
     /// Opens the file at `path`, and checks its version and that it has at least `end` bytes.
-    fn open(
-        root: &Root,
-        path: &str,
-        uri: String,
-        version: FileVersion,
-        end: u64,
-    ) -> Result<Self, UfsError> {
+    fn open(root: &Root, path: &str, version: FileVersion, end: u64) -> Result<Self, UfsError> {
         // Without O_NONBLOCK, opening a pipe would wait for its writer.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
         let (fd, held_names) = match root.held.get(&version) {
@@ -96,7 +84,7 @@ impl PinnedFile {
         };
         let file = Self {
             fd,
-            uri,
+            uri: root.uri_of(path),
             version,
             held_names,
         };

@@ -15,9 +15,9 @@ use crate::held::HeldVersions;
 use crate::local::failure::failure;
 use crate::local::followed_dir::{FollowedDir, OpenDir};
 use crate::local::fsync::{Journals, SharedFlushes};
-use crate::local::inode;
 use crate::local::join;
 use crate::local::leftovers::SweepSchedule;
+use crate::local::{blocking, inode};
 use crate::metadata::Metadata;
 use crate::write::Space;
 
@@ -92,6 +92,17 @@ impl Root {
     /// Returns the URI of `path`.
     pub(super) fn uri_of(&self, path: &str) -> String {
         join(&self.uri, path)
+    }
+
+    /// Runs `work` on `path` on a thread that may block.
+    pub(super) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        op: UfsOp,
+        path: &str,
+        work: impl FnOnce(&Self, &str) -> Result<T, UfsError> + Send + 'static,
+    ) -> Result<T, UfsError> {
+        let (root, at) = (Arc::clone(self), path.to_owned());
+        blocking(op, &self.uri_of(path), move || work(&root, &at)).await
     }
 
     /// Returns the root directory, for the call `op` on `path`.

@@ -1,7 +1,8 @@
 //! Files that are being written, under a temporary name in their directory or [without a name](unnamed).
 
+use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::Arc;
+use std::os::unix::fs::FileExt;
 use std::time::SystemTime;
 
 use millpond_proto::{ErrorKind, Refusal};
@@ -21,7 +22,7 @@ use crate::write::{Attributes, Condition};
 /// A file that is being written. Its functions block.
 #[derive(Debug)]
 pub(super) struct UnfinishedFile {
-    fd: OwnedFd,
+    fd: File,
     /// The path that it is to have, and its URI.
     path: String,
     uri: String,
@@ -91,7 +92,7 @@ impl UnfinishedFile {
         let place = NameInDir::open_parent(root, self.op, path)?;
         let (elsewhere, name) = self.named.unzip();
         let named = name.map(|name| (place, name));
-        let file = Self::new(root, self.op, path, (self.fd, self.id), named);
+        let file = Self::new(root, self.op, path, (self.fd.into(), self.id), named);
         Ok(Self { elsewhere, ..file })
     }
 
@@ -103,7 +104,7 @@ impl UnfinishedFile {
         named: Option<(NameInDir, String)>,
     ) -> Self {
         Self {
-            fd,
+            fd: fd.into(),
             path: path.to_owned(),
             uri: root.uri_of(path),
             named,
@@ -136,21 +137,10 @@ impl UnfinishedFile {
     }
 
     /// Writes `data` at `offset`.
-    pub(super) fn write(&self, mut offset: u64, mut data: &[u8]) -> Result<(), UfsError> {
-        while !data.is_empty() {
-            match rustix::io::pwrite(&self.fd, data, offset) {
-                // A file system that accepts nothing and reports no error would keep this loop
-                // running for ever.
-                Ok(0) => return Err(self.fail(Errno::IO)),
-                Ok(written) => {
-                    data = &data[written..];
-                    offset += written as u64;
-                }
-                Err(Errno::INTR) => {}
-                Err(errno) => return Err(self.fail(errno)),
-            }
-        }
-        Ok(())
+    pub(super) fn write(&self, offset: u64, data: &[u8]) -> Result<(), UfsError> {
+        let written = self.fd.write_all_at(data, offset);
+        // A file system that accepts nothing reports no error of its own.
+        written.map_err(|error| self.fail(Errno::from_io_error(&error).unwrap_or(Errno::IO)))
     }
 
     /// Cuts the file to `size` bytes, or extends it with a hole.
@@ -343,24 +333,18 @@ fn max_new_dirs(root: &Root, attributes: &Attributes) -> usize {
 
 /// Removes a temporary file when dropped, unless [`keep`](Self::keep) is called.
 #[derive(Debug)]
-pub(super) struct RemoveOnDrop(Option<Arc<UnfinishedFile>>);
+pub(super) struct RemoveOnDrop<'a>(pub(super) &'a UnfinishedFile);
 
-impl RemoveOnDrop {
-    pub(super) fn new(file: &Arc<UnfinishedFile>) -> Self {
-        Self(Some(Arc::clone(file)))
-    }
-
+impl RemoveOnDrop<'_> {
     /// Leaves the file in place.
-    pub(super) fn keep(mut self) {
-        self.0 = None;
+    pub(super) fn keep(self) {
+        std::mem::forget(self);
     }
 }
 
-impl Drop for RemoveOnDrop {
+impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(file) = &self.0
-            && let Err(error) = file.remove()
-        {
+        if let Err(error) = self.0.remove() {
             tracing::warn!(%error, "an unfinished file could not be removed");
         }
     }

@@ -11,7 +11,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::local::failure::failure;
 use crate::local::name_in_dir::is_directory;
 use crate::local::root::Root;
-use crate::local::{blocking, inode, unfinished};
+use crate::local::{inode, unfinished};
 use crate::write::{UnfinishedStream, UnfinishedUpload};
 
 /// Lists unfinished files in the directory `dir` and below, with a page for each directory. Files
@@ -22,8 +22,7 @@ pub(super) fn list(root: Arc<Root>, dir: String) -> UnfinishedStream {
         let Some(dir) = dirs.pop() else {
             return Ok(None);
         };
-        let (whole, uri) = (Arc::clone(&root), root.uri_of(&dir));
-        let (page, below) = blocking(UfsOp::List, &uri, move || scan_dir(&whole, &dir)).await?;
+        let (page, below) = root.run(UfsOp::List, &dir, scan_dir).await?;
         dirs.extend(below);
         Ok(Some((page, (root, dirs))))
     })

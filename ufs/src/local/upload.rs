@@ -14,64 +14,49 @@ use rustix::io::Errno;
 use crate::error::{UfsError, UfsOp};
 use crate::local::attributes;
 use crate::local::failure::change_failure;
+use crate::local::inode;
 use crate::local::root::Root;
 use crate::local::unfinished::{self, RemoveOnDrop, UnfinishedFile};
-use crate::local::{blocking, inode};
 use crate::metadata::Metadata;
 use crate::write::{Attributes, Condition, Upload};
 
-/// Writes `data` as the file at `path`.
-pub(super) async fn put(
-    root: Arc<Root>,
-    path: String,
-    data: Bytes,
-    attributes: Attributes,
-    condition: Condition,
-) -> Result<Metadata, UfsError> {
-    let (uri, whole, at) = (root.uri_of(&path), Arc::clone(&root), path.clone());
-    let known = blocking(UfsOp::Put, &uri, move || {
-        let file = Arc::new(UnfinishedFile::create(
-            &whole,
-            UfsOp::Put,
-            &at,
-            &attributes,
-        )?);
-        let cleanup = RemoveOnDrop::new(&file);
-        file.write(0, &data)?;
-        let known = file.finish(&whole, &attributes, &condition)?;
-        cleanup.keep();
-        Ok(known)
-    });
-    inode::known_or_settled(known.await?, root, UfsOp::Put, path).await
+/// Writes `data` as the file at `path`. Returns its metadata, if its version is certain already.
+pub(super) fn put(
+    root: &Root,
+    path: &str,
+    data: &[u8],
+    attributes: &Attributes,
+    condition: &Condition,
+) -> Result<Option<Metadata>, UfsError> {
+    let file = UnfinishedFile::create(root, UfsOp::Put, path, attributes)?;
+    let cleanup = RemoveOnDrop(&file);
+    file.write(0, data)?;
+    let known = file.finish(root, attributes, condition)?;
+    cleanup.keep();
+    Ok(known)
 }
 
-/// Copies the file `from` with its attributes to the path `to`.
-pub(super) async fn copy(
-    root: Arc<Root>,
-    from: String,
-    to: String,
-    condition: Condition,
-) -> Result<Metadata, UfsError> {
-    let (uri, whole, at) = (root.uri_of(&from), Arc::clone(&root), to.clone());
-    let known = blocking(UfsOp::Copy, &uri, move || {
-        let source = CopySource::open(&whole, UfsOp::Copy, &from, OFlags::NOFOLLOW)?;
-        let plain = Attributes::default();
-        let file = Arc::new(UnfinishedFile::create(&whole, UfsOp::Copy, &at, &plain)?);
-        let cleanup = RemoveOnDrop::new(&file);
-        // File systems such as XFS and Btrfs share the blocks of both files, and copy nothing.
-        if rustix::fs::ioctl_ficlone(file.fd(), &source.fd).is_err() {
-            source.copy_to(&file, 0..source.size(), 0)?;
-            // A hole at the end was not copied, and the file would be too short without it.
-            file.resize(source.size())?;
-        }
-        // A file that changed during the copy would be a mixture of two versions.
-        source.check()?;
-        let attributes = attributes::read(&whole, &from)?;
-        let known = file.finish(&whole, &attributes, &condition)?;
-        cleanup.keep();
-        Ok(known)
-    });
-    inode::known_or_settled(known.await?, root, UfsOp::Copy, to).await
+/// Copies the file `from` with its attributes to the path `to`. Returns what [`put`] does.
+pub(super) fn copy(
+    root: &Root,
+    from: &str,
+    to: &str,
+    condition: &Condition,
+) -> Result<Option<Metadata>, UfsError> {
+    let source = CopySource::open(root, UfsOp::Copy, from, OFlags::NOFOLLOW)?;
+    let file = UnfinishedFile::create(root, UfsOp::Copy, to, &Attributes::default())?;
+    let cleanup = RemoveOnDrop(&file);
+    // File systems such as XFS and Btrfs share the blocks of both files, and copy nothing.
+    if rustix::fs::ioctl_ficlone(file.fd(), &source.fd).is_err() {
+        source.copy_to(&file, 0..source.size(), 0)?;
+        // A hole at the end was not copied, and the file would be too short without it.
+        file.resize(source.size())?;
+    }
+    // A file that changed during the copy would be a mixture of two versions.
+    source.check()?;
+    let known = file.finish(root, &attributes::read(root, from)?, condition)?;
+    cleanup.keep();
+    Ok(known)
 }
 
 /// An upload in parts, which may come in any order. Bytes that no part covers become a hole.
@@ -88,20 +73,21 @@ pub(super) struct LocalUpload {
 impl LocalUpload {
     /// Creates the temporary file for an upload to `path`.
     pub(super) async fn begin(
-        root: Arc<Root>,
-        path: String,
-        attributes: Attributes,
+        root: &Arc<Root>,
+        path: &str,
+        attributes: &Attributes,
     ) -> Result<Self, UfsError> {
-        let (uri, whole, at) = (root.uri_of(&path), Arc::clone(&root), path.clone());
         let given = attributes.clone();
-        let create = move || UnfinishedFile::create(&whole, UfsOp::Upload, &at, &given);
-        let file = blocking(UfsOp::Upload, &uri, create).await?;
+        let file = root.run(UfsOp::Upload, path, move |root, path| {
+            UnfinishedFile::create(root, UfsOp::Upload, path, &given)
+        });
+        let file = file.await?;
         Ok(Self {
             id: file.id().to_owned(),
             kept_open: Mutex::new((!file.can_be_closed()).then(|| Arc::new(file))),
-            root,
-            path,
-            attributes,
+            root: Arc::clone(root),
+            path: path.to_owned(),
+            attributes: attributes.clone(),
         })
     }
 
@@ -110,17 +96,12 @@ impl LocalUpload {
         &self,
         work: impl FnOnce(&Root, &UnfinishedFile) -> Result<T, UfsError> + Send + 'static,
     ) -> Result<T, UfsError> {
-        let (root, path, id) = (Arc::clone(&self.root), self.path.clone(), self.id.clone());
-        let kept_open = self.kept_open.lock().clone();
-        blocking(
-            UfsOp::Upload,
-            &self.root.uri_of(&self.path),
-            move || match kept_open {
-                Some(file) => work(&root, &file),
-                None => work(&root, &UnfinishedFile::open(&root, &path, &id)?),
-            },
-        )
-        .await
+        let (id, kept_open) = (self.id.clone(), self.kept_open.lock().clone());
+        let work = move |root: &Root, path: &str| match kept_open {
+            Some(file) => work(root, &file),
+            None => work(root, &UnfinishedFile::open(root, path, &id)?),
+        };
+        self.root.run(UfsOp::Upload, &self.path, work).await
     }
 }
 
@@ -154,22 +135,19 @@ impl Upload for LocalUpload {
             file.resize(size)?;
             file.finish(root, &attributes, &condition)
         });
-        let (known, root) = (known.await?, Arc::clone(&self.root));
+        let known = known.await?;
         self.kept_open.lock().take();
-        inode::known_or_settled(known, root, UfsOp::Upload, self.path.clone()).await
+        inode::known_or_settled(known, &self.root, UfsOp::Upload, &self.path).await
     }
 
     async fn abort(&self) -> Result<(), UfsError> {
-        let (root, path, id) = (Arc::clone(&self.root), self.path.clone(), self.id.clone());
-        let kept_open = self.kept_open.lock().take();
+        let (id, kept_open) = (self.id.clone(), self.kept_open.lock().take());
         // Closing a file without a name frees its blocks, which may take long.
-        blocking(UfsOp::Upload, &self.root.uri_of(&self.path), move || {
-            kept_open.map_or_else(
-                || unfinished::abort(&root, &path, &id),
-                |file| file.remove(),
-            )
-        })
-        .await
+        let remove = move |root: &Root, path: &str| match kept_open {
+            Some(file) => file.remove(),
+            None => unfinished::abort(root, path, &id),
+        };
+        self.root.run(UfsOp::Upload, &self.path, remove).await
     }
 }
 

@@ -102,16 +102,9 @@ impl Upload for MemoryUpload {
         if object.version() != *version {
             return Err(self.error(ErrorKind::Stale, "the object to copy from was replaced"));
         }
-        let bounds = usize::try_from(range.start)
-            .ok()
-            .zip(usize::try_from(range.end).ok());
-        match bounds.filter(|(start, end)| start <= end && *end <= object.data.len()) {
-            Some((start, end)) => {
-                self.part(number, offset, object.data.slice(start..end))
-                    .await
-            }
-            None => Err(self.error(ErrorKind::Invalid, "the bytes are not within the object")),
-        }
+        let outside = || self.error(ErrorKind::Invalid, "the bytes are not within the object");
+        let data = object.slice(&range).ok_or_else(outside)?;
+        self.part(number, offset, data).await
     }
 
     async fn complete(&self, size: u64, condition: &Condition) -> Result<Metadata, UfsError> {
@@ -128,7 +121,7 @@ impl Upload for MemoryUpload {
         let meta = objects
             .insert(&self.key, data.freeze(), extra)
             .meta(&self.key);
-        Ok(Metadata::file(meta.size, meta.version, meta.mtime))
+        Ok(meta.into())
     }
 
     async fn abort(&self) -> Result<(), UfsError> {

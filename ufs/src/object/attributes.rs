@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt};
 use millpond_proto::{ErrorKind, Refusal};
 
-use super::{ObjectBackend, ObjectMeta, ObjectTree};
+use super::{ObjectMeta, ObjectTree};
 use super::{headers, posix};
 use crate::digest::DIGEST;
 use crate::error::{UfsError, UfsOp};
@@ -14,7 +14,7 @@ use crate::metadata::{EntryKind, Metadata, UfsEntry};
 use crate::object::backend::ExtraHeaders;
 use crate::write::{AttributeChange, Attributes, Condition};
 
-impl<B: ObjectBackend> ObjectTree<B> {
+impl ObjectTree {
     /// Returns the headers of a new object with `attributes`.
     pub(super) fn new_headers(&self, kind: EntryKind, attributes: &Attributes) -> ExtraHeaders {
         self.attributes
@@ -59,7 +59,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
     pub(super) fn metadata_of(&self, object: ObjectMeta, extra: &ExtraHeaders) -> Metadata {
         match self.attributes.are_read() {
             true => posix::describe_file(object, extra),
-            false => Metadata::file(object.size, object.version, object.mtime),
+            false => object.into(),
         }
     }
 
@@ -82,7 +82,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
         object: ObjectMeta,
     ) -> Result<Option<Metadata>, UfsError> {
         if !self.attributes.are_read() {
-            return Ok(Some(self.metadata_of(object, &ExtraHeaders::default())));
+            return Ok(Some(object.into()));
         }
         let described = self.writer().describe(key).await?;
         Ok(described.map(|(object, extra)| posix::describe_file(object, &extra)))
@@ -121,7 +121,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
     /// Returns the target of a symbolic link, which is the content of its object.
     pub(super) async fn read_link(&self, path: &str) -> Result<String, UfsError> {
         let op = UfsOp::ReadLink;
-        let error = |kind, cause: &str| UfsError::new(kind, op, self.object_uri(path), cause);
+        let error = |kind, cause| self.error(kind, op, path, cause);
         if !self.attributes.are_read() {
             let cause = "this mount has no symbolic links: see the option posix_attributes";
             return Err(error(ErrorKind::Unsupported, cause));
@@ -139,12 +139,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
             return Err(error(ErrorKind::Invalid, cause));
         };
         let target = self.backend.get(&key, &version, 0..size).await?;
-        let target: BytesMut = target
-            .try_fold(BytesMut::new(), |mut all, piece| async move {
-                all.extend_from_slice(&piece);
-                Ok(all)
-            })
-            .await?;
+        let target: BytesMut = target.try_collect().await?;
         // s3fs and other tools that write such links remove white space when they read them.
         let text = String::from_utf8(target.to_vec());
         let text = text.map_err(|_| error(ErrorKind::Unsupported, "the target is not UTF-8"))?;
@@ -165,9 +160,8 @@ impl<B: ObjectBackend> ObjectTree<B> {
             return Err(self.refused(Refusal::NotPermitted, op, path, cause));
         }
         if target.is_empty() || target.trim() != target || target.len() as u64 > LONGEST_TARGET {
-            let uri = self.object_uri(path);
             let cause = "the target is empty, too long, or begins or ends with a space";
-            return Err(UfsError::new(ErrorKind::Invalid, op, uri, cause));
+            return Err(self.error(ErrorKind::Invalid, op, path, cause));
         }
         if let (_, true) = self.look_up(&key, &format!("{key}/")).await? {
             let cause = "there is a directory of that name";
@@ -226,23 +220,15 @@ impl<B: ObjectBackend> ObjectTree<B> {
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
         let op = UfsOp::SetAttributes;
-        let unsupported = |cause: &str| {
-            let uri = self.object_uri(path);
-            Err(UfsError::new(ErrorKind::Unsupported, op, uri, cause))
-        };
+        let unsupported = |cause| Err(self.error(ErrorKind::Unsupported, op, path, cause));
         if !self.attributes.are_written() {
             let cause = "this mount keeps no attributes: see the option posix_attributes";
             return unsupported(cause);
         }
         if path.is_empty() {
-            let times = AttributeChange {
-                mtime: change.mtime,
-                atime: change.atime,
-                ..AttributeChange::default()
-            };
             // Programs that copy a whole tree set the times of its root last. Nobody relies on
             // them, so they are ignored without an error.
-            if *change == times {
+            if change.sets_only_times() {
                 return Ok(Metadata::directory());
             }
             return unsupported("the root of the mount has no object that could keep attributes");

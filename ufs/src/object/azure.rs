@@ -11,13 +11,13 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use object_store::azure::{
-    AzureAuthorizer, AzureConfigKey, AzureCredential, AzureCredentialProvider, MicrosoftAzure,
+    AzureAuthorizer, AzureConfigKey, AzureCredential, AzureCredentialProvider,
     MicrosoftAzureBuilder,
 };
-use object_store::client::HttpRequest;
+use object_store::client::{HttpClient, HttpRequest};
 use reqwest::header::HeaderValue;
 
-pub(super) use codes::PermanentCode;
+pub(super) use codes::{find_code, is_noteworthy};
 
 use crate::context::UfsContext;
 use crate::error::{UfsError, chain};
@@ -42,7 +42,7 @@ pub(crate) fn open(
     policy: RetryPolicy,
     context: &UfsContext,
     limiter: &Arc<RequestLimiter>,
-) -> Result<StoreBackend<MicrosoftAzure>, UfsError> {
+) -> Result<StoreBackend, UfsError> {
     network::install_crypto();
     let environment = network::mount_environment(options, &context.environment)?;
     let container = uri.authority();
@@ -87,14 +87,16 @@ pub(crate) fn open(
     let keys = source.map(|source| {
         MountCredentials::new(source, keys::find, options, (context, &roots, &redactor))
     });
-    let mut resend = ResendRejected::default();
-    if let Some(keys) = &keys {
-        let signer = AzureSigner {
-            credentials: Some(Arc::new(keys.clone())),
-            account: account.to_owned(),
-        };
-        resend = ResendRejected::new(signer, keys);
-        builder = builder.with_credentials(Arc::new(keys.clone()));
+    let signer = |credentials| AzureSigner {
+        credentials,
+        account: account.to_owned(),
+    };
+    let provider = keys
+        .clone()
+        .map(|keys| Arc::new(keys) as AzureCredentialProvider);
+    let resend = ResendRejected::new(signer(provider.clone()), keys.as_ref());
+    if let Some(provider) = provider {
+        builder = builder.with_credentials(provider);
     }
     if use_emulator {
         // The emulator accepts no other types of credentials.
@@ -114,12 +116,14 @@ pub(crate) fn open(
         }
     }
     let listing_signer = Arc::new(OnceLock::new());
+    let (of_reads, shared) = (resend.clone(), Arc::clone(&listing_signer));
+    let connector = LoggingConnector::new(limiter, move |http| {
+        let (inner, signer) = (of_reads.wrap(http), Arc::clone(&shared));
+        HttpClient::new(ListMetadata { inner, signer })
+    });
     builder = builder
         .with_skip_signature(is_anonymous)
-        .with_http_connector(ListMetadata {
-            inner: resend.wrap_connector(LoggingConnector::new(Arc::clone(limiter))),
-            signer: Arc::clone(&listing_signer),
-        });
+        .with_http_connector(connector);
     let store = builder.build().map_err(|error| {
         let texts = chain(&error, |text| redactor.scrub(text));
         options.invalid("credentials or endpoint", texts.join(": "))
@@ -149,17 +153,18 @@ pub(crate) fn open(
     };
     let service = target.service;
     let credentials = (!is_anonymous).then(|| Arc::clone(store.credentials()));
-    let signer = AzureSigner {
-        credentials: credentials.clone(),
-        account: account.to_owned(),
-    };
+    let signer = signer(credentials.clone());
     listing_signer.get_or_init(|| signer.clone());
     let settings =
         roots.apply_to_store(network::client_options(options, policy, address.as_ref())?);
     let http = resend.wrap(network::writing_client(options, settings, policy, limiter)?);
     let client = target.client(http, url, signer, policy);
     Ok(StoreBackend::new(store, service, client, |client| {
-        AzureWriter::new(client, credentials)
+        let client = Arc::new(client);
+        AzureWriter {
+            client,
+            credentials,
+        }
     }))
 }
 

@@ -11,6 +11,7 @@ use millpond_proto::FileVersion;
 
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
+use crate::metadata::Metadata;
 use crate::object_call::{JoinEnd, KeyBatch, KeyQuery, PartMove};
 use crate::object_call::{ObjectTags, VersionPage, VersionQuery, Versioning};
 use crate::ufs::ByteStream;
@@ -325,6 +326,24 @@ pub(crate) struct ObjectMeta {
     pub(crate) size: u64,
     pub(crate) version: Option<FileVersion>,
     pub(crate) mtime: Option<SystemTime>,
+}
+
+impl ObjectMeta {
+    /// Returns the object at `key` that is the file `file`.
+    pub(crate) fn of(key: &str, file: Metadata) -> Self {
+        Self {
+            key: key.to_owned(),
+            size: file.size,
+            version: file.version,
+            mtime: file.mtime,
+        }
+    }
+}
+
+impl From<ObjectMeta> for Metadata {
+    fn from(object: ObjectMeta) -> Self {
+        Self::file(object.size, object.version, object.mtime)
+    }
 }
 
 /// One page of a listing, as the store returned it.

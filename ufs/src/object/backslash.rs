@@ -9,7 +9,7 @@ use millpond_proto::ErrorKind;
 use tokio::sync::OnceCell;
 
 use super::backend::Backslash;
-use super::{ExtraHeaders, HeadResult, ObjectBackend, ObjectTree};
+use super::{ExtraHeaders, HeadResult, ObjectTree};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::UfsEntry;
 use crate::write::Condition;
@@ -19,7 +19,7 @@ use crate::write::Condition;
 #[derive(Debug, Default)]
 pub(super) struct TriedBackslash(OnceCell<bool>);
 
-impl<B: ObjectBackend> ObjectTree<B> {
+impl ObjectTree {
     /// Refuses `path` if the store is known to take it for another path.
     pub(super) fn refuse_backslash(&self, op: UfsOp, path: &str) -> Result<(), UfsError> {
         match path.contains('\\') && self.backslash_is_slash() == Some(true) {

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use futures::StreamExt;
 use millpond_proto::clock::from_unix_ns;
 use millpond_proto::{ErrorKind, FileVersion};
+use object_store::list::PaginatedListStore;
 use object_store::path::Path;
 use object_store::{Attribute, GetOptions, GetRange, GetResult, ObjectStore};
 
@@ -18,15 +19,20 @@ use crate::object::client::etag_version;
 use crate::object::failure::Failures;
 use crate::ufs::ByteStream;
 
+/// A client of `object_store` that reads and lists.
+pub(super) trait BucketClient: ObjectStore + PaginatedListStore {}
+
+impl<S: ObjectStore + PaginatedListStore> BucketClient for S {}
+
 /// Reads the objects of one bucket.
-pub(super) struct BucketReader<S> {
-    pub(super) store: S,
+pub(super) struct BucketReader {
+    pub(super) store: Box<dyn BucketClient>,
     /// Canonical URI of the bucket, endpoint included.
     pub(super) identity: String,
     pub(super) failures: Arc<Failures>,
 }
 
-impl<S> BucketReader<S> {
+impl BucketReader {
     /// Returns the canonical URI of the object at `key`.
     pub(super) fn uri_of(&self, key: &str) -> String {
         format!("{}/{key}", self.identity)
@@ -39,9 +45,7 @@ impl<S> BucketReader<S> {
             UfsError::new(ErrorKind::Internal, op, self.uri_of(key), error.to_string())
         })
     }
-}
 
-impl<S: ObjectStore> BucketReader<S> {
     /// Reads the bytes `range` of the object at `key` in `version`. Returns the store's checksum
     /// too if they are the whole object.
     pub(super) async fn get(
@@ -50,8 +54,9 @@ impl<S: ObjectStore> BucketReader<S> {
         version: &FileVersion,
         range: Range<u64>,
     ) -> Result<(ByteStream, Option<StoreChecksum>), UfsError> {
-        let log = CallLog::new();
+        let log = CallLog::new(None);
         let uri = self.uri_of(key);
+        let fail = |kind, cause: &str| Err(UfsError::new(kind, UfsOp::Read, &uri, cause));
         let mut options = GetOptions {
             range: Some(GetRange::Bounded(range.clone())),
             ..GetOptions::default()
@@ -63,12 +68,8 @@ impl<S: ObjectStore> BucketReader<S> {
                 options.if_unmodified_since = Some(from_unix_ns(*mtime_ns).into());
             }
             FileVersion::Local { .. } | FileVersion::Inode { .. } => {
-                return Err(UfsError::new(
-                    ErrorKind::Stale,
-                    UfsOp::Read,
-                    uri,
-                    "the version is one of a local file, not of an object",
-                ));
+                let cause = "the version is one of a local file, not of an object";
+                return fail(ErrorKind::Stale, cause);
             }
         }
         options.extensions.insert(Arc::clone(&log));
@@ -76,8 +77,7 @@ impl<S: ObjectStore> BucketReader<S> {
         let result = match self.store.get_opts(&path, options).await {
             Ok(result) => result,
             Err(error) if is_directory(&log.state(), &error) => {
-                let cause = "it was replaced by a directory";
-                return Err(UfsError::new(ErrorKind::Stale, UfsOp::Read, uri, cause));
+                return fail(ErrorKind::Stale, "it was replaced by a directory");
             }
             Err(error) => return Err(self.failures.explain(UfsOp::Read, uri, &log, &error)),
         };
@@ -95,23 +95,13 @@ impl<S: ObjectStore> BucketReader<S> {
             _ => answered.version.as_ref() == Some(version),
         };
         if !is_requested_version {
-            return Err(UfsError::new(
-                ErrorKind::Stale,
-                UfsOp::Read,
-                uri,
-                "the object was replaced, and the store sent the new one",
-            ));
+            let cause = "the object was replaced, and the store sent the new one";
+            return fail(ErrorKind::Stale, cause);
         }
         if result.range != range {
-            return Err(UfsError::new(
-                ErrorKind::Invalid,
-                UfsOp::Read,
-                uri,
-                format!(
-                    "bytes {range:?} are not within its {} bytes",
-                    result.meta.size
-                ),
-            ));
+            let size = result.meta.size;
+            let cause = format!("bytes {range:?} are not within its {size} bytes");
+            return fail(ErrorKind::Invalid, &cause);
         }
         let is_whole = range == (0..result.meta.size);
         let sum = log.state().sum.filter(|_| is_whole);

@@ -23,15 +23,22 @@ use crate::object::listing_xml::{ListedNames, filter_listing, take_objects};
 use crate::object::refusal_text::RefusalText;
 
 /// Creates HTTP clients that record calls.
-#[derive(Debug)]
 pub(crate) struct LoggingConnector {
     limiter: Arc<RequestLimiter>,
+    wrap: Box<dyn Fn(HttpClient) -> HttpClient + Send + Sync>,
 }
 
+millpond_proto::debug_fields!(LoggingConnector { limiter });
+
 impl LoggingConnector {
-    /// Creates a connector whose clients report refused attempts to `limiter`.
-    pub(crate) const fn new(limiter: Arc<RequestLimiter>) -> Self {
-        Self { limiter }
+    /// Creates a connector whose clients report refused attempts to `limiter`. `wrap` adds further
+    /// layers to each.
+    pub(crate) fn new(
+        limiter: &Arc<RequestLimiter>,
+        wrap: impl Fn(HttpClient) -> HttpClient + Send + Sync + 'static,
+    ) -> Self {
+        let (limiter, wrap) = (Arc::clone(limiter), Box::new(wrap));
+        Self { limiter, wrap }
     }
 }
 
@@ -39,7 +46,8 @@ impl HttpConnector for LoggingConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let inner = ReqwestConnector::default().connect(options)?;
         let limiter = Arc::clone(&self.limiter);
-        Ok(HttpClient::new(LoggingClient { inner, limiter }))
+        let client = HttpClient::new(LoggingClient { inner, limiter });
+        Ok((self.wrap)(client))
     }
 }
 
@@ -54,7 +62,7 @@ pub(crate) struct CallLog {
 
 /// A kind of listing.
 #[derive(Debug)]
-enum Listing {
+pub(crate) enum Listing {
     /// The names in one directory that begin with this prefix.
     Names(String),
     /// All keys below a directory.
@@ -64,8 +72,6 @@ enum Listing {
 /// The results that a [`CallLog`] has recorded so far.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct CallState {
-    /// Number of attempts.
-    pub(crate) attempts: u32,
     /// End of the last attempt.
     pub(crate) last: Option<AttemptEnd>,
     /// Error document of the last attempt, if it was refused.
@@ -90,19 +96,13 @@ pub(crate) enum AttemptEnd {
 }
 
 impl CallLog {
-    /// Begins the log of a call that is no listing.
-    pub(crate) fn new() -> Arc<Self> {
-        Self::start(None)
-    }
-
-    /// Begins the log of a listing of all keys that begin with `prefix`.
-    pub(crate) fn for_listing(prefix: &str) -> Arc<Self> {
-        Self::start(Some(Listing::Names(prefix.to_owned())))
-    }
-
-    /// Begins the log of a listing without a delimiter.
-    pub(crate) fn for_flat_listing() -> Arc<Self> {
-        Self::start(Some(Listing::Flat))
+    /// Begins the log of a call, which may be a `listing`.
+    pub(crate) fn new(listing: Option<Listing>) -> Arc<Self> {
+        Arc::new(Self {
+            started: Instant::now(),
+            listing,
+            state: Mutex::default(),
+        })
     }
 
     /// Returns the time since the call began.
@@ -112,14 +112,6 @@ impl CallLog {
 
     pub(crate) fn state(&self) -> CallState {
         self.state.lock().clone()
-    }
-
-    fn start(listing: Option<Listing>) -> Arc<Self> {
-        Arc::new(Self {
-            started: Instant::now(),
-            listing,
-            state: Mutex::default(),
-        })
     }
 
     /// Corrects the end of the last attempt.
@@ -134,10 +126,9 @@ impl CallLog {
         state.text = text;
     }
 
-    /// Counts an attempt with its end.
+    /// Records the end of an attempt.
     fn record_attempt(&self, ending: AttemptEnd) {
         let mut state = self.state.lock();
-        state.attempts += 1;
         state.last = Some(ending);
         state.text = RefusalText::default();
     }

@@ -5,7 +5,6 @@
 //! directory stays; this takes one more listing for each removal. A directory that was created
 //! explicitly always has a marker, since it cannot exist without.
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use futures::StreamExt;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 
 use super::hidden_keys::is_listed;
-use super::{ObjectBackend, ObjectMeta, ObjectTree};
+use super::{ObjectMeta, ObjectTree};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{EntryKind, Metadata};
 use crate::name::{self, NameFault};
@@ -36,20 +35,12 @@ pub(crate) enum DirectoryMode {
 impl DirectoryMode {
     /// Reads the option `directories`.
     pub(crate) fn from_options(options: &OptionSet<'_>) -> Result<Self, UfsError> {
-        options.parsed(
-            "directories",
-            Self::default(),
-            "markers or implicit",
-            |text| match text {
-                "markers" => Some(Self::Markers),
-                "implicit" => Some(Self::Implicit),
-                _ => None,
-            },
-        )
+        let values = [("markers", Self::Markers), ("implicit", Self::Implicit)];
+        options.choice("directories", "markers or implicit", &values)
     }
 }
 
-impl<B: ObjectBackend> ObjectTree<B> {
+impl ObjectTree {
     /// Creates or replaces the file at `path` with one request.
     pub(super) async fn put(
         &self,
@@ -118,11 +109,6 @@ impl<B: ObjectBackend> ObjectTree<B> {
         .boxed()
     }
 
-    pub(super) async fn abort_upload(&self, path: &str, id: &str) -> Result<(), UfsError> {
-        let key = self.writable_key(UfsOp::Upload, path).await?;
-        self.writer().abort(&key, id).await
-    }
-
     /// Copies the file at `from` to `to` within the store.
     pub(super) async fn copy(
         &self,
@@ -143,7 +129,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
                 return Ok(there);
             }
         }
-        Ok(Metadata::file(object.size, object.version, object.mtime))
+        Ok(object.into())
     }
 
     /// Removes the file at `path`. Its directory stays, depending on [`DirectoryMode`].
@@ -375,15 +361,15 @@ impl<B: ObjectBackend> ObjectTree<B> {
 }
 
 /// An upload whose paths are those of the mount and not keys.
-struct TreeUpload<B> {
+struct TreeUpload {
     inner: Box<dyn Upload>,
-    tree: Arc<ObjectTree<B>>,
+    tree: Arc<ObjectTree>,
     key: String,
     extra: ExtraHeaders,
 }
 
 #[async_trait]
-impl<B: ObjectBackend> Upload for TreeUpload<B> {
+impl Upload for TreeUpload {
     fn id(&self) -> &str {
         self.inner.id()
     }
@@ -408,12 +394,7 @@ impl<B: ObjectBackend> Upload for TreeUpload<B> {
 
     async fn complete(&self, size: u64, condition: &Condition) -> Result<Metadata, UfsError> {
         let metadata = self.inner.complete(size, condition).await?;
-        let object = ObjectMeta {
-            key: self.key.clone(),
-            size: metadata.size,
-            version: metadata.version,
-            mtime: metadata.mtime,
-        };
+        let object = ObjectMeta::of(&self.key, metadata);
         Ok(self.tree.metadata_of(object, &self.extra))
     }
 
@@ -422,8 +403,4 @@ impl<B: ObjectBackend> Upload for TreeUpload<B> {
     }
 }
 
-impl<B> fmt::Debug for TreeUpload<B> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.inner.fmt(f)
-    }
-}
+millpond_proto::debug_fields!(TreeUpload { inner });

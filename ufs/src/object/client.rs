@@ -10,7 +10,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use md5::{Digest, Md5};
 use millpond_proto::{ErrorKind, FileVersion};
 use object_store::client::{HttpClient, HttpErrorKind, HttpRequest, HttpRequestBody};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -155,6 +158,7 @@ impl StoreAnswer {
         user_prefix: &str,
     ) -> Option<(ObjectMeta, ExtraHeaders)> {
         let mut extra = ExtraHeaders::default();
+        let kept = || COMMON_HEADERS.iter().chain(system);
         for (name, value) in &self.headers {
             // User metadata may have any characters. Stores send those beyond ASCII as UTF-8.
             let Ok(value) = std::str::from_utf8(value.as_bytes()) else {
@@ -162,7 +166,7 @@ impl StoreAnswer {
             };
             if let Some(name) = name.as_str().strip_prefix(user_prefix) {
                 extra.user.insert(name.to_owned(), value.to_owned());
-            } else if let Some(name) = system.iter().find(|system| name == **system) {
+            } else if let Some(name) = kept().find(|kept| name == **kept) {
                 extra.system.insert(name, value.to_owned());
             }
         }
@@ -186,9 +190,19 @@ pub(super) fn etag_version(e_tag: &str) -> FileVersion {
 }
 
 /// Parses a date of a header.
-fn http_date(text: &str) -> Option<SystemTime> {
+pub(super) fn http_date(text: &str) -> Option<SystemTime> {
     let time = OffsetDateTime::parse(text, &Rfc2822).ok()?;
     Some(SystemTime::from(time))
+}
+
+/// Parses a time as XML documents have it.
+pub(super) fn xml_time(text: &str) -> Option<SystemTime> {
+    Some(OffsetDateTime::parse(text, &Rfc3339).ok()?.into())
+}
+
+/// Returns the value of the header `Content-MD5` for `data`.
+pub(super) fn content_md5(data: &[u8]) -> String {
+    BASE64_STANDARD.encode(Md5::digest(data))
 }
 
 impl SignedClient {
@@ -203,7 +217,7 @@ impl SignedClient {
     }
 
     /// Returns the object at `key` and its headers from the response to a HEAD. `system` names the
-    /// standard headers to keep, and `user_prefix` is the prefix of user metadata.
+    /// headers to keep beside [`COMMON_HEADERS`], and `user_prefix` is the prefix of user metadata.
     pub(super) fn parse_object(
         &self,
         op: UfsOp,
@@ -230,19 +244,23 @@ impl SignedClient {
         let version = answer.version().or_else(listed);
         let version = version.ok_or_else(|| self.broken_answer(op, key, "it has no ETag"))?;
         let modified = answer.xml_text("LastModified");
-        let modified = modified.and_then(|text| OffsetDateTime::parse(&text, &Rfc3339).ok());
+        let modified = modified.as_deref().and_then(xml_time);
         Ok(ObjectMeta {
             key: key.to_owned(),
             size,
             version: Some(version),
-            mtime: modified.map(SystemTime::from).or_else(|| answer.modified()),
+            mtime: modified.or_else(|| answer.modified()),
         })
     }
 
     /// Creates the error of a successful response without required data.
     pub(super) fn broken_answer(&self, op: UfsOp, key: &str, cause: &str) -> UfsError {
         let cause = format!("the answer of the store is broken: {cause}");
-        UfsError::new(ErrorKind::Unavailable, op, self.uri_of(key), cause)
+        self.error(ErrorKind::Unavailable, op, key, &cause)
+    }
+
+    pub(super) fn error(&self, kind: ErrorKind, op: UfsOp, key: &str, cause: &str) -> UfsError {
+        UfsError::new(kind, op, self.uri_of(key), cause)
     }
 
     /// Sends `request`, and retries it until it succeeds, fails for good, or has no time left.
@@ -250,7 +268,7 @@ impl SignedClient {
         &self,
         request: &StoreRequest<'_>,
     ) -> Result<StoreAnswer, FailedRequest> {
-        let log = CallLog::new();
+        let log = CallLog::new(None);
         let until = self.last_attempt_time(request);
         let most = match request.op.changes() {
             true => self.policy.retries_of_changes,
@@ -438,6 +456,15 @@ const STRICT: AsciiSet = NON_ALPHANUMERIC
     .remove(b'~');
 /// Characters that are encoded in the path of a URL.
 const PATH: AsciiSet = STRICT.remove(b'/');
+
+/// Headers that a new object of any store loses unless it is written with them.
+const COMMON_HEADERS: [&str; 5] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+];
 
 /// Lowest speed, in bytes per second, at which a store is expected to accept data.
 const MIN_SEND_RATE: u64 = 1 << 20;

@@ -2,23 +2,14 @@
 
 use bytes::Bytes;
 use futures::StreamExt;
-use millpond_proto::ErrorKind;
 
-use crate::error::{UfsError, UfsOp};
-use crate::ufs::ByteStream;
+use crate::ufs::{ByteStream, wrong_length};
 
 /// Passes `stream` on, and ends with an error if it does not have exactly `len` bytes.
 pub(crate) fn check_length(stream: ByteStream, len: u64, uri: String) -> ByteStream {
     let state = (stream, 0_u64, uri);
     futures::stream::try_unfold(state, move |(mut stream, mut got, uri)| async move {
-        let wrong = |got: u64| {
-            UfsError::new(
-                ErrorKind::Unavailable,
-                UfsOp::Read,
-                uri.clone(),
-                format!("the store sent {got} bytes instead of {len}"),
-            )
-        };
+        let wrong = |got| wrong_length(uri.clone(), got, len);
         let Some(piece) = stream.next().await else {
             return if got == len {
                 Ok(None)
@@ -39,7 +30,9 @@ pub(crate) fn check_length(stream: ByteStream, len: u64, uri: String) -> ByteStr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::UfsError;
     use futures::TryStreamExt;
+    use millpond_proto::ErrorKind;
 
     async fn collect(pieces: &[&'static str], len: u64) -> Result<Vec<Bytes>, UfsError> {
         let pieces: Vec<_> = pieces

@@ -4,7 +4,7 @@ use millpond_proto::{ErrorKind, Refusal};
 use object_store::client::HttpErrorKind;
 
 use crate::error::{NO_CREDENTIALS, UfsError, UfsOp, chain};
-use crate::object::azure::PermanentCode;
+use crate::object::azure;
 use crate::object::call_log::{AttemptEnd, CallLog, CallState};
 use crate::object::credentials::CredentialError;
 use crate::object::notices::Notices;
@@ -54,11 +54,11 @@ impl Failures {
     ) -> UfsError {
         let state = log.state();
         if let Some(AttemptEnd::Status(_, Some(code))) = &state.last
-            && let Some(code) = PermanentCode::find(code)
+            && let Some(code) = azure::find_code(code)
         {
             let answer = self.describe_answer(&state);
             let failure = code.error(op, uri, &answer).with_source(texts);
-            if code.is_noteworthy() {
+            if azure::is_noteworthy(&failure) {
                 self.notices.warn(&failure.to_string());
             }
             return failure;
@@ -66,12 +66,8 @@ impl Failures {
         if let Some(AttemptEnd::Status(status, _)) = &state.last
             && let Some(found) = find_permanent(op, *status, &state.text)
         {
-            let cause = format!("{}: {}", found.cause, self.describe_answer(&state));
-            let failure = match found.refusal {
-                Some(refusal) => UfsError::refused(refusal, op, uri, cause),
-                None => UfsError::new(found.kind, op, uri, cause),
-            };
-            let failure = failure.with_hint(found.remedy).with_source(texts);
+            let answer = self.describe_answer(&state);
+            let failure = found.error(op, uri, &answer).with_source(texts);
             self.notices.warn(&failure.to_string());
             return failure;
         }
@@ -80,118 +76,84 @@ impl Failures {
             return UfsError::refused(refusal, op, uri, cause).with_source(texts);
         }
         let innermost = texts.last().map_or("", String::as_str);
-        let (kind, cause, hint) = self.meaning(op, &state, innermost);
-        let mut failure = UfsError::new(kind, op, uri, cause).with_source(texts);
-        if kind.try_next_source() {
-            failure = failure.with_tried(log.elapsed());
-        }
-        match hint {
-            Some(hint) => failure.with_hint(hint),
-            None => failure,
+        let failure = self.meaning(op, &uri, &state, innermost).with_source(texts);
+        match failure.kind().try_next_source() {
+            true => failure.with_tried(log.elapsed()),
+            false => failure,
         }
     }
 
-    /// Returns the kind, cause and remedy for the end of a call.
-    fn meaning(
-        &self,
-        op: UfsOp,
-        state: &CallState,
-        innermost: &str,
-    ) -> (ErrorKind, String, Option<String>) {
-        let Self {
-            endpoint, bucket, ..
-        } = self;
-        let give_keys = || {
-            let Self {
-                key_options,
-                credentials,
-                ..
-            } = self;
-            Some(format!(
-                "give {key_options}, or set the option credentials (tried {credentials})"
-            ))
+    /// Returns the error, with its remedy, for the end of a call.
+    fn meaning(&self, op: UfsOp, uri: &str, state: &CallState, innermost: &str) -> UfsError {
+        use ErrorKind::{
+            Busy, Denied, Invalid, NotFound, Stale, Timeout, Unavailable, Unsupported,
         };
-        match &state.last {
-            None => (ErrorKind::Denied, NO_CREDENTIALS.into(), give_keys()),
-            Some(AttemptEnd::NoKeys(error)) => (
-                error.kind,
-                format!("{NO_CREDENTIALS}: {error}"),
-                give_keys().filter(|_| error.kind == ErrorKind::Denied),
-            ),
-            Some(AttemptEnd::Transport(HttpErrorKind::Connect)) => (
-                ErrorKind::Unavailable,
-                format!("cannot connect to {endpoint}"),
-                Some("check the option endpoint and that the store is up".into()),
-            ),
-            Some(AttemptEnd::Transport(HttpErrorKind::Timeout)) => (
-                ErrorKind::Timeout,
-                format!("{endpoint} did not answer in time"),
-                Some("check that the store is up, or raise the option timeout".into()),
-            ),
-            Some(AttemptEnd::Transport(_)) => (
-                ErrorKind::Unavailable,
-                format!("the connection to {endpoint} broke"),
-                None,
-            ),
+        let (endpoint, bucket) = (&self.endpoint, &self.bucket);
+        let error = |kind, cause: &str| UfsError::new(kind, op, uri, cause);
+        let give_keys = |error: UfsError| {
+            let (keys, tried) = (self.key_options, &self.credentials);
+            let hint = format!("give {keys}, or set the option credentials (tried {tried})");
+            error.with_hint(hint)
+        };
+        let (status, code) = match &state.last {
             Some(AttemptEnd::Status(status, code)) => {
-                let code = code.as_deref().unwrap_or_default();
-                let answer = self.describe_answer(state);
-                let no_bucket = matches!(code, "NoSuchBucket" | "ContainerNotFound");
-                match status {
-                    // A listing without results is no 404, so one with that status lacks the
-                    // bucket.
-                    404 if no_bucket || op == UfsOp::List => (
-                        ErrorKind::NotFound,
-                        format!("there is no bucket {bucket} at {endpoint}"),
-                        Some("check the bucket's name and the options endpoint and region".into()),
-                    ),
-                    404 | 410 => (ErrorKind::NotFound, "there is no such object".into(), None),
-                    412 => (ErrorKind::Stale, "the object was replaced".into(), None),
-                    416 => (
-                        ErrorKind::Invalid,
-                        "the bytes asked for are beyond the object's end".into(),
-                        None,
-                    ),
-                    401 | 403 => (ErrorKind::Denied, answer, Some(self.denied_hint(code))),
-                    301 | 302 | 307 | 308 => (
-                        ErrorKind::Invalid,
-                        format!("{answer}: the bucket is at another endpoint or in another region"),
-                        Some("check the options region and endpoint".into()),
-                    ),
-                    400 if matches!(
-                        code,
-                        "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException"
-                    ) =>
-                    {
-                        (
-                            ErrorKind::Invalid,
-                            answer,
-                            Some("check the option region".into()),
-                        )
-                    }
-                    400 if matches!(code, "ExpiredToken" | "InvalidToken") => {
-                        (ErrorKind::Denied, answer, Some(self.denied_hint(code)))
-                    }
-                    429 | 503 if matches!(code, "SlowDown" | "ServerBusy") || *status == 429 => (
-                        ErrorKind::Busy,
-                        format!("{answer}: it asks for fewer requests"),
-                        Some("lower the option concurrency".into()),
-                    ),
-                    409 => (
-                        ErrorKind::Busy,
-                        format!("{answer}: another request changes it at the same moment"),
-                        None,
-                    ),
-                    501 if op.changes() => (ErrorKind::Unsupported, answer, None),
-                    408 | 504 => (ErrorKind::Timeout, answer, None),
-                    500.. => (ErrorKind::Unavailable, answer, None),
-                    400..500 => (ErrorKind::Invalid, answer, None),
-                    _ => (
-                        ErrorKind::Unavailable,
-                        format!("the answer of {endpoint} is broken: {innermost}"),
-                        None,
-                    ),
-                }
+                (*status, code.as_deref().unwrap_or_default())
+            }
+            None => return give_keys(error(Denied, NO_CREDENTIALS)),
+            Some(AttemptEnd::NoKeys(why)) => {
+                let error = error(why.kind, &format!("{NO_CREDENTIALS}: {why}"));
+                return match why.kind {
+                    Denied => give_keys(error),
+                    _ => error,
+                };
+            }
+            Some(AttemptEnd::Transport(HttpErrorKind::Connect)) => {
+                return error(Unavailable, &format!("cannot connect to {endpoint}"))
+                    .with_hint("check the option endpoint and that the store is up");
+            }
+            Some(AttemptEnd::Transport(HttpErrorKind::Timeout)) => {
+                return error(Timeout, &format!("{endpoint} did not answer in time"))
+                    .with_hint("check that the store is up, or raise the option timeout");
+            }
+            Some(AttemptEnd::Transport(_)) => {
+                return error(Unavailable, &format!("the connection to {endpoint} broke"));
+            }
+        };
+        let answer = self.describe_answer(state);
+        let explained = |kind, meaning: &str| error(kind, &format!("{answer}: {meaning}"));
+        let no_bucket = matches!(code, "NoSuchBucket" | "ContainerNotFound");
+        match (status, code) {
+            // A listing without results is no 404, so one with that status lacks the bucket.
+            (404, _) if no_bucket || op == UfsOp::List => {
+                let cause = format!("there is no bucket {bucket} at {endpoint}");
+                error(NotFound, &cause)
+                    .with_hint("check the bucket's name and the options endpoint and region")
+            }
+            (404 | 410, _) => error(NotFound, "there is no such object"),
+            (412, _) => error(Stale, "the object was replaced"),
+            (416, _) => error(Invalid, "the bytes asked for are beyond the object's end"),
+            (401 | 403, _) | (400, "ExpiredToken" | "InvalidToken") => {
+                error(Denied, &answer).with_hint(self.denied_hint(code))
+            }
+            (301 | 302 | 307 | 308, _) => {
+                let meaning = "the bucket is at another endpoint or in another region";
+                explained(Invalid, meaning).with_hint("check the options region and endpoint")
+            }
+            (400, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException") => {
+                error(Invalid, &answer).with_hint("check the option region")
+            }
+            (429, _) | (503, "SlowDown" | "ServerBusy") => {
+                explained(Busy, "it asks for fewer requests")
+                    .with_hint("lower the option concurrency")
+            }
+            (409, _) => explained(Busy, "another request changes it at the same moment"),
+            (501, _) if op.changes() => error(Unsupported, &answer),
+            (408 | 504, _) => error(Timeout, &answer),
+            (500.., _) => error(Unavailable, &answer),
+            (400..500, _) => error(Invalid, &answer),
+            _ => {
+                let cause = format!("the answer of {endpoint} is broken: {innermost}");
+                error(Unavailable, &cause)
             }
         }
     }
@@ -301,13 +263,13 @@ mod tests {
             notices: Notices::default(),
         };
         let state = CallState {
-            attempts: 1,
             last,
             ..CallState::default()
         };
         let innermost = failures.redactor.scrub("password hunter2 in here");
-        let (kind, cause, hint) = failures.meaning(op, &state, &innermost);
-        (kind, format!("{cause}; {}", hint.unwrap_or_default()))
+        let error = failures.meaning(op, "u", &state, &innermost);
+        let hint = error.hint().unwrap_or_default();
+        (error.kind(), format!("{}; {hint}", error.cause()))
     }
 
     fn status(op: UfsOp, status: u16, code: &str) -> (ErrorKind, String) {
@@ -353,7 +315,6 @@ mod tests {
             (409, "OperationAborted", None),
         ] {
             let state = CallState {
-                attempts: 1,
                 last: Some(AttemptEnd::Status(status, Some(code.to_owned()))),
                 ..CallState::default()
             };

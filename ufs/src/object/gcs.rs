@@ -9,7 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use object_store::StaticCredentialProvider;
 use object_store::client::HttpRequest;
-use object_store::gcp::{GcpCredential, GoogleCloudStorage, GoogleCloudStorageBuilder};
+use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use reqwest::header::{AUTHORIZATION, HeaderValue};
 
 use crate::context::UfsContext;
@@ -18,7 +18,7 @@ use crate::layer::RequestLimiter;
 use crate::object::call_log::LoggingConnector;
 use crate::object::client::Signer;
 use crate::object::credentials::{MountCredentials, ResendRejected};
-use crate::object::gcs::as_stored::{AsStored, as_stored};
+use crate::object::gcs::as_stored::as_stored;
 use crate::object::gcs::keys::GoogleIdentity;
 use crate::object::headers::ContentTypes;
 use crate::object::network::{self, Endpoint};
@@ -37,7 +37,7 @@ pub(crate) fn open(
     policy: RetryPolicy,
     context: &UfsContext,
     limiter: &Arc<RequestLimiter>,
-) -> Result<StoreBackend<GoogleCloudStorage>, UfsError> {
+) -> Result<StoreBackend, UfsError> {
     network::install_crypto();
     let environment = network::mount_environment(options, &context.environment)?;
     let bucket = uri.authority();
@@ -73,13 +73,9 @@ pub(crate) fn open(
         MountCredentials::new(source, keys::find, options, (context, &roots, &redactor))
     });
     let signer = BearerSigner(keys.clone());
-    let resend = match &keys {
-        Some(keys) => ResendRejected::new(signer.clone(), keys),
-        None => ResendRejected::default(),
-    };
-    builder = builder.with_http_connector(AsStored(
-        resend.wrap_connector(LoggingConnector::new(Arc::clone(limiter))),
-    ));
+    let resend = ResendRejected::new(signer.clone(), keys.as_ref());
+    let wrap = move |http| as_stored(resend.wrap(http));
+    builder = builder.with_http_connector(LoggingConnector::new(limiter, wrap.clone()));
     builder = match keys {
         Some(keys) => builder.with_credentials(Arc::new(keys)),
         None => {
@@ -106,8 +102,8 @@ pub(crate) fn open(
     };
     let service = target.service;
     // Changes have a client of their own, which allows longer silence than the one for reads.
-    let http = resend.wrap(network::writing_client(options, settings, policy, limiter)?);
-    let client = target.client(as_stored(http), url, signer, policy);
+    let http = wrap(network::writing_client(options, settings, policy, limiter)?);
+    let client = target.client(http, url, signer, policy);
     let types = ContentTypes::from_options(options)?;
     Ok(StoreBackend::new(store, service, client, |client| {
         S3Writer::new(client, bucket, Dialect::Google, true, types)

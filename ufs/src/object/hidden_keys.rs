@@ -8,8 +8,7 @@ use std::sync::atomic::Ordering;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::Refusal;
 
-use super::pager::sort_key;
-use super::{HeadResult, ObjectBackend, ObjectMeta, ObjectTree};
+use super::{HeadResult, ObjectMeta, ObjectTree};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{Metadata, UfsEntry};
 use crate::name::{UNFINISHED, find_fault};
@@ -27,7 +26,7 @@ pub(super) fn is_listed(below: &str, key: &str) -> bool {
     find_fault(rest.split('/').next().unwrap_or_default()).is_none()
 }
 
-impl<B: ObjectBackend> ObjectTree<B> {
+impl ObjectTree {
     /// Copies the hidden keys of the tree at `from` to the tree at `to`, and returns their number.
     pub(super) async fn copy_hidden(&self, from: &str, to: &str) -> Result<u64, UfsError> {
         let from = self.writable_key(UfsOp::Copy, from).await?;
@@ -103,12 +102,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
         Ok(match self.backend.head(key).await? {
             HeadResult::Nothing => None,
             HeadResult::Object(object) => Some(object),
-            HeadResult::Directory => Some(ObjectMeta {
-                key: key.to_owned(),
-                size: 0,
-                version: None,
-                mtime: None,
-            }),
+            HeadResult::Directory => Some(ObjectMeta::of(key, Metadata::directory())),
         })
     }
 
@@ -143,7 +137,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
             .buffer_unordered(PARALLEL_REQUESTS)
             .try_collect::<()>()
             .await?;
-        entries.sort_by_cached_key(sort_key);
+        entries.sort_by_cached_key(UfsEntry::sort_key);
         Ok(())
     }
 

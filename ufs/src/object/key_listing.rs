@@ -2,17 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
-use time::OffsetDateTime;
-use time::format_description::well_known::{Rfc2822, Rfc3339};
-
-use super::backend::{ObjectBackend, StorageFeatures};
+use super::backend::StorageFeatures;
 use super::client::etag_version;
 use super::{ObjectTree, xml};
 use crate::error::UfsError;
 use crate::metadata::Metadata;
+use crate::object::client::{http_date, xml_time};
 use crate::object_call::{KeyBatch, KeyQuery, KeyState, ObjectInfo, STORAGE_CLASS};
 
-impl<B: ObjectBackend> ObjectTree<B> {
+impl ObjectTree {
     /// Returns a page of the keys below the directory at `dir`.
     pub(super) async fn list_keys(
         &self,
@@ -99,10 +97,9 @@ pub(super) fn listed_object(
 ) -> Option<Box<ObjectInfo>> {
     let [size, etag, time, class] = tags.map(|tag| xml::text(object, tag));
     let time = time?;
-    let time =
-        OffsetDateTime::parse(&time, &Rfc3339).or_else(|_| OffsetDateTime::parse(&time, &Rfc2822));
+    let time = xml_time(&time).or_else(|| http_date(&time))?;
     let version = Some(etag_version(&etag?));
-    let metadata = Metadata::file(size?.parse().ok()?, version, Some(time.ok()?.into()));
+    let metadata = Metadata::file(size?.parse().ok()?, version, Some(time));
     let mut info = ObjectInfo::plain(metadata);
     if let Some(class) = class.and_then(|class| features.shown_class(&class)) {
         info.headers

@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 
 use millpond_proto::ErrorKind;
 
-use super::{HeadResult, ObjectBackend, ObjectMeta, ObjectTree, RawPage};
+use super::{HeadResult, ObjectMeta, ObjectTree, RawPage};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::NamePage;
 use crate::object::key_probe::{KeyProbe, NAMES};
 
-impl<B: ObjectBackend> ObjectTree<B> {
+impl ObjectTree {
     /// Returns the object at `key`, and `true` if there is a directory: a key begins with `below`,
     /// which is `key` with a slash.
     // Most look-ups take one request, since a listing of the names that begin with the key shows

@@ -1,5 +1,6 @@
 //! The settings that the clients of all stores over the network share.
 
+use std::convert::identity;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,12 +122,8 @@ pub(crate) fn writing_client(
     limiter: &Arc<RequestLimiter>,
 ) -> Result<HttpClient, UfsError> {
     let settings = settings.with_read_timeout(policy.timeout * SILENT_WRITES);
-    LoggingConnector::new(Arc::clone(limiter))
-        .connect(&settings)
-        .map_err(|error| {
-            let texts = chain(&error, str::to_owned);
-            options.invalid("endpoint", texts.join(": "))
-        })
+    let client = LoggingConnector::new(limiter, identity).connect(&settings);
+    client.map_err(|error| options.invalid("endpoint", chain(&error, str::to_owned).join(": ")))
 }
 
 /// Returns the rules by which the store's client retries requests.
@@ -151,48 +148,34 @@ pub(crate) fn mount_environment(
     let Some(path) = options.text("env_file") else {
         return Ok(process);
     };
-    let text = millpond_proto::text::read(Path::new(path)).map_err(|error| {
-        options.invalid("env_file", format_args!("cannot read {path}: {error}"))
-    })?;
-    let variables = parse_env_file(&text).map_err(|line| {
-        options.invalid(
-            "env_file",
-            format_args!("line {line} of {path} is not NAME=value"),
-        )
-    })?;
+    let wrong = |cause: String| options.invalid("env_file", cause);
+    let text = millpond_proto::text::read(Path::new(path))
+        .map_err(|error| wrong(format!("cannot read {path}: {error}")))?;
+    let variables = parse_env_file(&text)
+        .map_err(|line| wrong(format!("line {line} of {path} is not NAME=value")))?;
     Ok(process.with_variables(variables))
 }
 
-/// The values of the option `credentials`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CredentialMode {
-    Auto,
-    Static,
-    Env,
-    Profile,
-    Instance,
-    Anonymous,
+millpond_proto::named_enum! {
+    /// The values of the option `credentials`.
+    #[derive(Default)]
+    pub(crate) enum CredentialMode {
+        #[default]
+        Auto = "auto",
+        Static = "static",
+        Env = "env",
+        Profile = "profile",
+        Instance = "instance",
+        Anonymous = "anonymous",
+    }
 }
 
 impl CredentialMode {
     /// Reads the option `credentials`.
     pub(crate) fn from_options(options: &OptionSet<'_>) -> Result<Self, UfsError> {
-        Ok(match options.text("credentials").unwrap_or("auto") {
-            "auto" => Self::Auto,
-            "static" => Self::Static,
-            "env" => Self::Env,
-            "profile" => Self::Profile,
-            "instance" => Self::Instance,
-            "anonymous" => Self::Anonymous,
-            other => {
-                return Err(options.invalid(
-                    "credentials",
-                    format_args!(
-                        "{other:?} is not one of auto, static, env, profile, instance, anonymous"
-                    ),
-                ));
-            }
-        })
+        let expected = "one of auto, static, env, profile, instance, anonymous";
+        let values = Self::ALL.map(|mode| (mode.name(), mode));
+        options.choice("credentials", expected, &values)
     }
 }
 

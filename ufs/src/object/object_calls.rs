@@ -6,7 +6,7 @@ use millpond_proto::FileVersion;
 use reqwest::header::{HeaderName, HeaderValue};
 
 use super::backend::{JoinBackend, TagBackend, VersionBackend};
-use super::{ExtraHeaders, ObjectBackend, ObjectTree, tags_to_header};
+use super::{ExtraHeaders, ObjectTree, tags_to_header};
 use crate::digest::{ContentDigest, DIGEST, is_split};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::EntryKind;
@@ -18,7 +18,7 @@ use crate::object_call::{
 };
 use crate::write::{Attributes, Condition};
 
-impl<B: ObjectBackend> ObjectTree<B> {
+impl ObjectTree {
     /// Answers `call` about the object or directory at `path`.
     pub(super) async fn object_call(
         &self,

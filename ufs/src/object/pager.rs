@@ -72,18 +72,18 @@ impl EntryPager {
             match self.name_in(&object.key) {
                 Some(name) => entries.push(UfsEntry {
                     name: name.to_owned(),
-                    metadata: Metadata::file(object.size, object.version, object.mtime),
+                    metadata: object.into(),
                 }),
                 None => hidden += 1,
             }
         }
 
-        let last_key = entries.iter().map(sort_key).max();
+        let last_key = entries.iter().map(UfsEntry::sort_key).max();
         entries.append(&mut self.held);
         let before = entries.len();
         entries.retain(|entry| entry.metadata.is_directory() || !directories.contains(&entry.name));
         hidden += (before - entries.len()) as u64;
-        entries.sort_by_cached_key(sort_key);
+        entries.sort_by_cached_key(UfsEntry::sort_key);
         if !is_last {
             let uncertain = |entry: &UfsEntry| {
                 !entry.metadata.is_directory()
@@ -103,14 +103,6 @@ impl EntryPager {
     fn name_in<'a>(&self, key: &'a str) -> Option<&'a str> {
         key.strip_prefix(&self.prefix)
             .filter(|name| name::find_fault(name).is_none())
-    }
-}
-
-/// Returns the entry's key without the prefix, by which listings are sorted.
-pub(super) fn sort_key(entry: &UfsEntry) -> String {
-    match entry.metadata.is_directory() {
-        true => format!("{}/", entry.name),
-        false => entry.name.clone(),
     }
 }
 
@@ -158,7 +150,7 @@ mod tests {
             let raw = raw(prefix, &keys, page, index);
             let more = raw.next.is_some();
             let out = pager.add_page(raw);
-            names.extend(out.entries.iter().map(sort_key));
+            names.extend(out.entries.iter().map(UfsEntry::sort_key));
             hidden += out.hidden;
             if !more {
                 break;

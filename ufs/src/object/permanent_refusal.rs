@@ -3,17 +3,41 @@
 
 use millpond_proto::{ErrorKind, Refusal};
 
-use crate::error::UfsOp;
+use crate::error::{UfsError, UfsOp};
 use crate::object::refusal_text::RefusalText;
 
 /// The meaning of a permanent refusal.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PermanentRefusal {
-    pub(super) kind: ErrorKind,
+    kind: ErrorKind,
     /// Reason of a refused change, if programs react to it.
-    pub(super) refusal: Option<Refusal>,
-    pub(super) cause: &'static str,
-    pub(super) remedy: String,
+    refusal: Option<Refusal>,
+    cause: &'static str,
+    remedy: String,
+}
+
+impl PermanentRefusal {
+    pub(super) fn failed(kind: ErrorKind, cause: &'static str, remedy: &str) -> Self {
+        Self {
+            kind,
+            refusal: None,
+            cause,
+            remedy: remedy.to_owned(),
+        }
+    }
+
+    pub(super) fn refused(refusal: Refusal, cause: &'static str, remedy: &str) -> Self {
+        let mut refused = Self::failed(refusal.kind(), cause, remedy);
+        refused.refusal = Some(refusal);
+        refused
+    }
+
+    /// Creates the error of `op` on `uri`. `answer` describes the store's response.
+    pub(super) fn error(self, op: UfsOp, uri: String, answer: &str) -> UfsError {
+        let cause = format!("{}: {answer}", self.cause);
+        let error = UfsError::new(self.kind, op, uri, cause);
+        error.with_refusal(self.refusal).with_hint(self.remedy)
+    }
 }
 
 /// Returns the meaning of the response to `op` with `status` and `text`, or `None` if the refusal
@@ -28,45 +52,28 @@ pub(super) fn find_permanent(
     // For some causes S3 has no code. They are only in the message of an AccessDenied or
     // InvalidRequest.
     let says = |words: &[&str]| words.iter().any(|word| message.contains(word));
-    let new = |kind, refusal, cause, remedy: &str| {
-        Some(PermanentRefusal {
-            kind,
-            refusal,
-            cause,
-            remedy: remedy.to_owned(),
-        })
-    };
-    let denied = |cause, remedy: &str| new(ErrorKind::Denied, None, cause, remedy);
-    let locked = |cause, remedy: &str| {
-        let refusal = Refusal::NotPermitted;
-        new(refusal.kind(), Some(refusal), cause, remedy)
-    };
-    match code {
+    let refused = PermanentRefusal::refused;
+    let denied = |cause, remedy| PermanentRefusal::failed(ErrorKind::Denied, cause, remedy);
+    let locked = |cause, remedy| refused(Refusal::NotPermitted, cause, remedy);
+    Some(match code {
         "InvalidObjectState" | "BlobArchived" => {
-            let refusal = Refusal::Archived;
             let remedy = "restore it first (in Azure: give it the access tier Hot or Cool)";
-            new(
-                refusal.kind(),
-                Some(refusal),
-                "the object is archived",
-                remedy,
-            )
+            refused(Refusal::Archived, "the object is archived", remedy)
         }
         "BlobBeingRehydrated" | "RestoreAlreadyInProgress" => {
-            let refusal = Refusal::Archived;
             let cause = "the object is archived and being restored";
-            new(refusal.kind(), Some(refusal), cause, "wait for that to end")
+            refused(Refusal::Archived, cause, "wait for that to end")
         }
         "AuthorizationHeaderMalformed"
         | "IllegalLocationConstraintException"
         | "IncorrectEndpoint"
         | "PermanentRedirect"
         | "TemporaryRedirect"
-            if text.region.is_some() =>
+            if let Some(region) = &text.region =>
         {
-            elsewhere(text)
+            elsewhere(region)
         }
-        _ if matches!(status, 301 | 307 | 308) && text.region.is_some() => elsewhere(text),
+        _ if let (301 | 307 | 308, Some(region)) = (status, &text.region) => elsewhere(region),
         "UserProjectMissing" => denied(
             "the requester pays for this bucket",
             "set the option user_project to the project that pays",
@@ -92,26 +99,21 @@ pub(super) fn find_permanent(
             locked("an object lock protects the object", "wait until it ends")
         }
         _ if op.changes() && says(&["cap exceeded", "quota exceeded"]) => {
-            let refusal = Refusal::Quota;
             let remedy = "remove something, or raise the quota at the store";
-            new(refusal.kind(), Some(refusal), "a quota is used up", remedy)
+            refused(Refusal::Quota, "a quota is used up", remedy)
         }
         "AccountProblem" | "AllAccessDisabled" | "AccountIsDisabled" => {
             denied("the account is disabled", "ask the provider of the store")
         }
-        _ => None,
-    }
+        _ => return None,
+    })
 }
 
 /// Returns the refusal of a bucket in another region.
-fn elsewhere(text: &RefusalText) -> Option<PermanentRefusal> {
-    let region = text.region.as_deref()?;
-    Some(PermanentRefusal {
-        kind: ErrorKind::Invalid,
-        refusal: None,
-        cause: "the bucket is in another region",
-        remedy: format!("set the option region={region}"),
-    })
+fn elsewhere(region: &str) -> PermanentRefusal {
+    let cause = "the bucket is in another region";
+    let remedy = format!("set the option region={region}");
+    PermanentRefusal::failed(ErrorKind::Invalid, cause, &remedy)
 }
 
 #[cfg(test)]

@@ -50,17 +50,12 @@ pub(crate) enum PosixAttributes {
 impl PosixAttributes {
     /// Reads the option `posix_attributes`.
     pub(crate) fn from_options(options: &OptionSet<'_>) -> Result<Self, UfsError> {
-        options.parsed(
-            "posix_attributes",
-            Self::default(),
-            "off, read or full",
-            |text| match text {
-                "off" => Some(Self::Off),
-                "read" => Some(Self::Read),
-                "full" => Some(Self::Full),
-                _ => None,
-            },
-        )
+        let values = [
+            ("off", Self::Off),
+            ("read", Self::Read),
+            ("full", Self::Full),
+        ];
+        options.choice("posix_attributes", "off, read or full", &values)
     }
 
     /// Reports whether attributes are shown.
@@ -89,15 +84,8 @@ impl PosixAttributes {
             let given = AttributeChange {
                 // The mode is always stored, since it has the type of the object.
                 mode: Some(attributes.mode.unwrap_or_else(|| default_permissions(kind))),
-                uid: attributes.uid,
-                gid: attributes.gid,
                 mtime: attributes.mtime.or(Some(now)),
-                atime: attributes.atime,
-                xattrs: attributes
-                    .xattrs
-                    .iter()
-                    .map(|(name, value)| (name.clone(), Some(value.clone())))
-                    .collect(),
+                ..attributes.to_change()
             };
             apply_change(&mut extra, kind, &given, now);
         }
@@ -127,16 +115,8 @@ pub(super) fn apply_change(
     if change.xattrs.is_empty() {
         return;
     }
-    let mut xattrs = extra
-        .user
-        .get(XATTR)
-        .map_or_else(BTreeMap::new, |text| parse_xattrs(text));
-    for (name, value) in &change.xattrs {
-        match value {
-            Some(value) => xattrs.insert(name.clone(), value.clone()),
-            None => xattrs.remove(name),
-        };
-    }
+    let mut xattrs = xattrs_of(extra);
+    change.apply_to_xattrs(&mut xattrs);
     match xattrs.is_empty() {
         true => extra.user.remove(XATTR),
         false => extra.user.insert(XATTR.to_owned(), xattrs_to_text(&xattrs)),
@@ -145,7 +125,7 @@ pub(super) fn apply_change(
 
 /// Returns the metadata of the file or link `object` with the headers `extra`.
 pub(super) fn describe_file(object: ObjectMeta, extra: &ExtraHeaders) -> Metadata {
-    let mut metadata = Metadata::file(object.size, object.version, object.mtime);
+    let mut metadata = Metadata::from(object);
     metadata.kind = match number(extra, MODE).map(|mode| mode & TYPES) {
         Some(LINK) => EntryKind::Symlink,
         // Millpond refuses to create pipes and sockets in object stores, but other tools do.
@@ -170,16 +150,8 @@ pub(super) fn describe_directory(extra: &ExtraHeaders) -> Metadata {
 /// Returns all attributes of a file or directory, extended ones from the headers `extra`.
 pub(super) fn attributes(metadata: &Metadata, extra: &ExtraHeaders) -> Attributes {
     Attributes {
-        mode: metadata.mode,
-        uid: metadata.uid,
-        gid: metadata.gid,
-        mtime: metadata.mtime,
-        atime: metadata.atime,
-        xattrs: extra
-            .user
-            .get(XATTR)
-            .map_or_else(BTreeMap::new, |text| parse_xattrs(text)),
-        ..Attributes::default()
+        xattrs: xattrs_of(extra),
+        ..Attributes::of(metadata)
     }
 }
 
@@ -203,6 +175,11 @@ fn describe(metadata: &mut Metadata, extra: &ExtraHeaders) {
 /// Parses the number in the user metadata `name`.
 fn number(extra: &ExtraHeaders, name: &str) -> Option<u32> {
     extra.user.get(name)?.trim().parse().ok()
+}
+
+fn xattrs_of(extra: &ExtraHeaders) -> BTreeMap<String, Bytes> {
+    let text = extra.user.get(XATTR);
+    text.map_or_else(BTreeMap::new, |text| parse_xattrs(text))
 }
 
 /// Returns the bits of a mode that stand for the type.

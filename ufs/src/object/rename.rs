@@ -2,11 +2,11 @@
 
 use millpond_proto::{ErrorKind, Refusal};
 
-use super::{HeadResult, ObjectBackend, ObjectMeta, ObjectTree};
+use super::{HeadResult, ObjectMeta, ObjectTree};
 use crate::error::{UfsError, UfsOp};
 use crate::write::{Condition, RenameMode};
 
-impl<B: ObjectBackend> ObjectTree<B> {
+impl ObjectTree {
     /// Renames a file. Directories cannot be renamed.
     pub(super) async fn rename(
         &self,
@@ -14,19 +14,10 @@ impl<B: ObjectBackend> ObjectTree<B> {
         to: &str,
         mode: RenameMode,
     ) -> Result<(), UfsError> {
-        let (old, new) = (
-            self.writable_key(UfsOp::Rename, from).await?,
-            self.writable_key(UfsOp::Rename, to).await?,
-        );
-        let unsupported = |cause: &str| {
-            let uri = self.object_uri(from);
-            Err(UfsError::new(
-                ErrorKind::Unsupported,
-                UfsOp::Rename,
-                uri,
-                cause,
-            ))
-        };
+        let op = UfsOp::Rename;
+        let old = self.writable_key(op, from).await?;
+        let new = self.writable_key(op, to).await?;
+        let unsupported = |cause| Err(self.error(ErrorKind::Unsupported, op, from, cause));
         if mode == RenameMode::Exchange {
             return unsupported("an object store cannot exchange two files in one step");
         }
@@ -40,7 +31,7 @@ impl<B: ObjectBackend> ObjectTree<B> {
                 return unsupported("an object store cannot rename a directory in one step");
             }
             (Some(object), false) => object,
-            (None, false) => return Err(self.not_found(UfsOp::Rename, from)),
+            (None, false) => return Err(self.not_found(op, from)),
         };
         let is_new = matches!(target, (None, false));
         let condition = match (mode, target) {
@@ -48,14 +39,14 @@ impl<B: ObjectBackend> ObjectTree<B> {
             (RenameMode::NoReplace, _) => {
                 return Err(self.refused(
                     Refusal::Exists,
-                    UfsOp::Rename,
+                    op,
                     to,
                     "a file or directory of the new name exists",
                 ));
             }
             (_, (_, true)) => {
                 let cause = "the new name is that of a directory";
-                return Err(self.refused(Refusal::IsADirectory, UfsOp::Rename, to, cause));
+                return Err(self.refused(Refusal::IsADirectory, op, to, cause));
             }
             (_, (_, false)) => Condition::Any,
         };
@@ -64,11 +55,11 @@ impl<B: ObjectBackend> ObjectTree<B> {
         }
         let copy = self
             .writer()
-            .copy(UfsOp::Rename, &object, &new, None, &condition)
+            .copy(op, &object, &new, None, &condition)
             .await?;
         // The old directory must not disappear with its last file.
-        self.keep_parent_directory(UfsOp::Rename, from).await?;
-        let removed = self.writer().delete(UfsOp::Rename, &old).await;
+        self.keep_parent_directory(op, from).await?;
+        let removed = self.writer().delete(op, &old).await;
         // A leased or immutable object can be copied but not removed.
         if is_new && removed.as_ref().is_err_and(|e| e.refusal().is_some()) {
             self.remove_copy(&copy).await;

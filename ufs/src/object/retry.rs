@@ -5,10 +5,9 @@ use std::time::{Duration, SystemTime};
 use millpond_proto::ErrorKind;
 use object_store::client::HttpErrorKind;
 use reqwest::header::HeaderMap;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 
 use crate::object::call_log::AttemptEnd;
+use crate::object::client::http_date;
 
 /// The chances of another attempt after a failed one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,8 +112,7 @@ pub(crate) fn requested_pause(headers: &HeaderMap, now: SystemTime) -> Option<Du
     if let Ok(seconds) = after.parse() {
         return Some(Duration::from_secs(seconds));
     }
-    let at = SystemTime::from(OffsetDateTime::parse(after, &Rfc2822).ok()?);
-    at.duration_since(now).ok()
+    http_date(after)?.duration_since(now).ok()
 }
 
 /// Error codes with which stores ask for fewer requests

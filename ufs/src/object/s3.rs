@@ -17,7 +17,7 @@ mod writer;
 use std::sync::Arc;
 
 use millpond_proto::ErrorKind;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::AmazonS3Builder;
 use object_store::client::HttpClient;
 
 use crate::context::UfsContext;
@@ -50,7 +50,7 @@ pub(crate) fn open(
     policy: RetryPolicy,
     context: &UfsContext,
     limiter: &Arc<RequestLimiter>,
-) -> Result<StoreBackend<AmazonS3>, UfsError> {
+) -> Result<StoreBackend, UfsError> {
     network::install_crypto();
     let environment = network::mount_environment(options, &context.environment)?;
     let aws = AwsSettings::read(options, &environment);
@@ -134,10 +134,8 @@ pub(crate) fn open(
         unsigned_payload: UnsignedPayload::from_options(options)?,
         missing: Arc::clone(&missing),
     };
-    let resend = match &credentials {
-        Some(keys) => ResendRejected::new(signer.clone(), keys),
-        None => ResendRejected::default(),
-    };
+    let resend = ResendRejected::new(signer.clone(), credentials.as_ref());
+    let of_reads = resend.clone();
 
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
@@ -147,7 +145,9 @@ pub(crate) fn open(
         .with_virtual_hosted_style_request(!path_style)
         .with_client_options(settings.clone())
         .with_retry(network::retry_config(policy))
-        .with_http_connector(resend.wrap_connector(LoggingConnector::new(Arc::clone(limiter))));
+        .with_http_connector(LoggingConnector::new(limiter, move |http| {
+            of_reads.wrap(http)
+        }));
     builder = match credentials {
         Some(credentials) => builder.with_credentials(Arc::new(credentials)),
         None => builder.with_skip_signature(true),

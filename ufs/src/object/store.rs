@@ -1,6 +1,5 @@
 //! The backend of real object stores, over the clients of `object_store`.
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,23 +7,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use futures::FutureExt;
 use millpond_proto::FileVersion;
-use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
-use object_store::{GetOptions, ObjectStore};
+use object_store::GetOptions;
+use object_store::list::{PaginatedListOptions, PaginatedListResult};
 
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::{Backslash, HeadResult, ObjectBackend, ObjectWriter, RawPage};
 use crate::object::bucket_reader::{
-    BucketReader, is_directory, is_stub, modified_version, to_meta,
+    BucketClient, BucketReader, is_directory, is_stub, modified_version, to_meta,
 };
-use crate::object::call_log::CallLog;
+use crate::object::call_log::{CallLog, Listing};
 use crate::object::client::SignedClient;
 use crate::object::failure::{S3_KEYS, is_missing_object};
 use crate::object::retry::RetryBackoff;
 use crate::ufs::ByteStream;
 
 /// A bucket or container. Debug output leaves out the client, which holds credentials.
-pub(crate) struct StoreBackend<S> {
-    bucket: Arc<BucketReader<S>>,
+pub(crate) struct StoreBackend {
+    bucket: Arc<BucketReader>,
     service: StoreService,
     /// A response came from SeaweedFS, which treats a backslash in a key as a slash, and keeps empty prefixes.
     is_seaweed: AtomicBool,
@@ -61,17 +60,17 @@ impl StoreService {
     }
 }
 
-impl<S> StoreBackend<S> {
+impl StoreBackend {
     /// Joins `store`, which reads and lists, with the writer that `make_writer` builds over `client`.
     pub(super) fn new<W: ObjectWriter>(
-        store: S,
+        store: impl BucketClient,
         service: StoreService,
         client: SignedClient,
         make_writer: impl FnOnce(SignedClient) -> W,
     ) -> Self {
         Self {
             bucket: Arc::new(BucketReader {
-                store,
+                store: Box::new(store),
                 identity: client.identity.clone(),
                 failures: Arc::clone(&client.failures),
             }),
@@ -80,9 +79,7 @@ impl<S> StoreBackend<S> {
             writer: Box::new(make_writer(client)),
         }
     }
-}
 
-impl<S: PaginatedListStore> StoreBackend<S> {
     /// Requests a page of the keys that begin with `prefix`. `log` gets their exact names.
     async fn list(
         &self,
@@ -101,7 +98,7 @@ impl<S: PaginatedListStore> StoreBackend<S> {
 }
 
 #[async_trait]
-impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
+impl ObjectBackend for StoreBackend {
     fn uri_of(&self, key: &str) -> String {
         self.bucket.uri_of(key)
     }
@@ -131,7 +128,7 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
     }
 
     async fn flat_page(&self, prefix: &str, token: Option<String>) -> Result<RawPage, UfsError> {
-        let log = CallLog::for_flat_listing();
+        let log = CallLog::new(Some(Listing::Flat));
         let options = PaginatedListOptions {
             page_token: token,
             ..PaginatedListOptions::default()
@@ -151,7 +148,7 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
         token: Option<String>,
         max: usize,
     ) -> Result<RawPage, UfsError> {
-        let log = CallLog::for_listing(prefix);
+        let log = CallLog::new(Some(Listing::Names(prefix.to_owned())));
         let options = PaginatedListOptions {
             delimiter: Some("/".into()),
             max_keys: Some(max),
@@ -189,7 +186,7 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
     }
 
     async fn head(&self, key: &str) -> Result<HeadResult, UfsError> {
-        let log = CallLog::new();
+        let log = CallLog::new(None);
         let mut options = GetOptions {
             head: true,
             ..GetOptions::default()
@@ -229,14 +226,14 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
         };
         let uri = self.uri_of(key);
         if self.service != StoreService::Azure {
-            return Ok(sum.verify(stream, range.end, uri));
+            return Ok(sum.verify(stream, range.end, uri, None));
         }
         let (bucket, key, version) = (Arc::clone(&self.bucket), key.to_owned(), version.clone());
         let reread = {
             let range = range.clone();
             async move { Ok(bucket.get(&key, &version, range).await?.0) }
         };
-        Ok(sum.verify_or_reread(stream, range.end, uri, reread.boxed()))
+        Ok(sum.verify(stream, range.end, uri, Some(reread.boxed())))
     }
 
     fn writer(&self) -> &dyn ObjectWriter {
@@ -244,11 +241,7 @@ impl<S: ObjectStore + PaginatedListStore> ObjectBackend for StoreBackend<S> {
     }
 }
 
-impl<S> fmt::Debug for StoreBackend<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StoreBackend")
-            .field("identity", &self.bucket.identity)
-            .field("failures", &self.bucket.failures)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(StoreBackend as it {
+    identity: it.bucket.identity,
+    failures: it.bucket.failures
+});

@@ -1,12 +1,9 @@
 //! Tags of objects. Stores exchange them as a document, and accept those of a new object as a header.
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use md5::{Digest as _, Md5};
 use url::form_urlencoded;
 
 use crate::error::UfsError;
-use crate::object::client::{SignedClient, StoreRequest};
+use crate::object::client::{SignedClient, StoreRequest, content_md5};
 use crate::object::xml;
 use crate::object_call::ObjectTags;
 
@@ -30,10 +27,7 @@ impl SignedClient {
         let document = to_document(root, tags);
         let request = request
             .header("content-type", "application/xml")
-            .header(
-                "content-md5",
-                &BASE64_STANDARD.encode(Md5::digest(&document)),
-            )
+            .header("content-md5", &content_md5(document.as_bytes()))
             .body(document.into());
         self.ask(&request).await?;
         Ok(())

@@ -3,12 +3,11 @@
 use std::fmt;
 use std::path::Path;
 
-use millpond_proto::ErrorKind;
 use object_store::ClientOptions;
 
 use crate::environment::Environment;
-use crate::error::{UfsError, UfsOp};
-use crate::options::OptionSet;
+use crate::error::UfsError;
+use crate::options::{OptionSet, invalid};
 
 /// The authorities of the system, or those of a file in their place.
 #[derive(Clone, Default)]
@@ -47,10 +46,8 @@ impl TrustedRoots {
         let Some((setting, path)) = named.or_else(by_variable) else {
             return Ok(Self::default());
         };
-        let given = GivenRoots::read(path).map_err(|why| {
-            let cause = format!("{setting}: {path} {why}");
-            UfsError::new(ErrorKind::Invalid, UfsOp::Open, options.uri(), cause)
-        })?;
+        let given = GivenRoots::read(path)
+            .map_err(|why| invalid(options.uri(), format_args!("{setting}: {path} {why}")))?;
         Ok(Self { given: Some(given) })
     }
 

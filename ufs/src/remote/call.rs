@@ -358,19 +358,11 @@ impl From<&UfsError> for RemoteError {
 impl RemoteError {
     /// Converts it back to the original error.
     pub fn into_error(self) -> UfsError {
-        let Self {
-            kind,
-            refusal,
-            op,
-            uri,
-            cause,
-            hint,
-        } = self;
-        let error = match refusal {
-            Some(refusal) => UfsError::refused(refusal, op, uri, cause),
-            None => UfsError::new(kind, op, uri, cause),
+        let error = match self.refusal {
+            Some(refusal) => UfsError::refused(refusal, self.op, self.uri, self.cause),
+            None => UfsError::new(self.kind, self.op, self.uri, self.cause),
         };
-        match hint {
+        match self.hint {
             Some(hint) => error.with_hint(hint),
             None => error,
         }

@@ -11,13 +11,13 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use millpond_proto::{ErrorKind, FileId, FileVersion, SpecialFile, StoreKind};
+use millpond_proto::{ErrorKind, FileId, FileVersion, Lock, SpecialFile, StoreKind};
 
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
-use super::{CallCarrier, MAX_DATA};
+use super::{CallCarrier, CarriedCall, MAX_DATA};
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
-use crate::inodes::{InodeStore, PatchUpload};
+use crate::inodes::{BlockMap, InodeStore, LockOutcome, PatchUpload, Patched};
 use crate::metadata::{Metadata, NamePage};
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read, file_id_in};
@@ -50,6 +50,46 @@ type ListPage<T> = (Vec<T>, Option<u64>);
 #[derive(Clone)]
 struct CarrierLink(Arc<dyn CallCarrier>);
 
+/// The value that a caller expects in the answer to its call.
+trait Expected: Sized {
+    /// Returns `None` for the answer to another kind of call.
+    fn take(carried: CarriedCall) -> Option<Self>;
+}
+
+impl Expected for CarriedCall {
+    fn take(carried: CarriedCall) -> Option<Self> {
+        Some(carried)
+    }
+}
+
+macro_rules! expected {
+    ($value:ty, $variant:pat => $result:expr) => {
+        impl Expected for $value {
+            fn take(carried: CarriedCall) -> Option<Self> {
+                match carried.answer {
+                    $variant => Some($result),
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+expected!((), RemoteAnswer::Done => ());
+expected!(StoreInfo, RemoteAnswer::Opened(info) => info);
+expected!(Metadata, RemoteAnswer::Metadata(metadata) => metadata);
+expected!(String, RemoteAnswer::Link(target) => target);
+expected!(Attributes, RemoteAnswer::Attributes(attributes) => attributes);
+expected!(Option<Space>, RemoteAnswer::Space(space) => space);
+expected!(NamePage, RemoteAnswer::Names(names) => names);
+expected!(ObjectAnswer, RemoteAnswer::Object(answer) => answer);
+expected!(Vec<String>, RemoteAnswer::Paths(paths) => paths);
+expected!(BlockMap, RemoteAnswer::BlockMap(map) => map);
+expected!(Patched, RemoteAnswer::Patched(patched) => patched);
+expected!(Option<u64>, RemoteAnswer::Position(position) => position);
+expected!(LockOutcome, RemoteAnswer::Locks(outcome) => outcome);
+expected!(Option<Lock>, RemoteAnswer::Conflict(lock) => lock);
+
 impl RemoteUfs {
     /// Opens the store to which `carrier` leads. Errors call it `uri`.
     ///
@@ -58,12 +98,8 @@ impl RemoteUfs {
     pub fn open(carrier: Arc<dyn CallCarrier>, uri: &str) -> BoxFuture<'_, Result<Self, UfsError>> {
         Box::pin(async move {
             let link = CarrierLink(carrier);
-            let answered = link
-                .ask(UfsOp::Open, uri.to_owned(), RemoteCall::Open)
-                .await?;
-            let (_, RemoteAnswer::Opened(mut opened), _) = answered else {
-                return Err(unexpected_answer(UfsOp::Open, uri.to_owned()));
-            };
+            let asked = link.ask(None, UfsOp::Open, uri, RemoteCall::Open, Bytes::new());
+            let mut opened: StoreInfo = asked.await?;
             let abilities = &mut opened.abilities;
             if abilities.write {
                 // The files are on another machine, and each part has to fit into one call.
@@ -79,57 +115,35 @@ impl RemoteUfs {
         })
     }
 
-    /// Has another process run `call`, which returns nothing. `op` and `path` are named in errors.
-    async fn change(&self, op: UfsOp, path: &str, call: RemoteCall) -> Result<(), UfsError> {
-        let uri = self.object_uri(path);
-        match self.link.ask(op, uri.clone(), call).await? {
-            (_, RemoteAnswer::Done, _) => Ok(()),
-            _ => Err(unexpected_answer(op, uri)),
-        }
-    }
-
-    /// Has another process run `call`, and returns the metadata that it answers. `op` and `path` are
-    /// named in errors.
-    async fn call_for_metadata(
+    /// Has another process run `call`, and returns its answer. `op` and `path` are named in errors.
+    async fn ask<T: Expected>(
         &self,
         op: UfsOp,
         path: &str,
         call: RemoteCall,
-        data: Bytes,
-    ) -> Result<Metadata, UfsError> {
+    ) -> Result<T, UfsError> {
         let uri = self.object_uri(path);
-        match self
-            .link
-            .ask_with(None, op, uri.clone(), call, data)
-            .await?
-        {
-            (_, RemoteAnswer::Metadata(metadata), _) => Ok(metadata),
-            _ => Err(unexpected_answer(op, uri)),
-        }
+        self.link.ask(None, op, &uri, call, Bytes::new()).await
+    }
+
+    /// Asks as [`Self::ask`] does, about the store as a whole or one of its inodes.
+    async fn ask_store<T: Expected>(&self, call: RemoteCall) -> Result<T, UfsError> {
+        let (op, uri) = (UfsOp::Stat, self.uri());
+        self.link.ask(None, op, uri, call, Bytes::new()).await
     }
 }
 
 impl CarrierLink {
-    /// Runs `call` on any process, without data.
-    async fn ask(
-        &self,
-        op: UfsOp,
-        uri: String,
-        call: RemoteCall,
-    ) -> Result<(u64, RemoteAnswer, Bytes), UfsError> {
-        self.ask_with(None, op, uri, call, Bytes::new()).await
-    }
-
     /// Runs `call` with `data`, on the process `by` if that is given, and waits for the result.
-    async fn ask_with(
+    async fn ask<T: Expected>(
         &self,
         by: Option<u64>,
         op: UfsOp,
-        uri: String,
+        uri: &str,
         call: RemoteCall,
         data: Bytes,
-    ) -> Result<(u64, RemoteAnswer, Bytes), UfsError> {
-        let failed = |(kind, cause): (ErrorKind, String)| UfsError::new(kind, op, &uri, cause);
+    ) -> Result<T, UfsError> {
+        let failed = |(kind, cause): (ErrorKind, String)| UfsError::new(kind, op, uri, cause);
         let mut carried = self.0.carry(by, &call, data).await.map_err(failed)?;
         // No request outlives its deadline: a long call is answered with a number, and its result
         // is fetched later.
@@ -141,7 +155,7 @@ impl CarrierLink {
         }
         match carried.answer {
             RemoteAnswer::Failed(failure) => Err(failure.into_error()),
-            answer => Ok((carried.by, answer, carried.data)),
+            _ => T::take(carried).ok_or_else(|| unexpected_answer(op, uri)),
         }
     }
 
@@ -160,9 +174,9 @@ impl CarrierLink {
                 let Some((link, by, call)) = state else {
                     return Ok(None);
                 };
-                let asked = link.ask_with(by, op, uri.clone(), call, Bytes::new());
-                let (by, answer, _) = asked.await?;
-                let (items, more) = page(answer).ok_or_else(|| unexpected_answer(op, uri))?;
+                let asked = link.ask(by, op, &uri, call, Bytes::new());
+                let CarriedCall { by, answer, .. } = asked.await?;
+                let (items, more) = page(answer).ok_or_else(|| unexpected_answer(op, &uri))?;
                 // The rest of the list exists only in the memory of the process that began it.
                 let next = more.map(|list| (link, Some(by), RemoteCall::More { list }));
                 Ok(Some((items, next)))
@@ -219,8 +233,7 @@ impl Ufs for RemoteUfs {
 
     async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
         let call = RemoteCall::Stat { path: path.into() };
-        self.call_for_metadata(UfsOp::Stat, path, call, Bytes::new())
-            .await
+        self.ask(UfsOp::Stat, path, call).await
     }
 
     fn list(&self, dir: &str) -> EntryStream {
@@ -234,16 +247,12 @@ impl Ufs for RemoteUfs {
     }
 
     async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {
-        let uri = self.object_uri(dir);
         let call = RemoteCall::Names {
             dir: dir.into(),
             start: start.into(),
             most: u32::try_from(most).unwrap_or(u32::MAX),
         };
-        match self.link.ask(UfsOp::List, uri.clone(), call).await? {
-            (_, RemoteAnswer::Names(names), _) => Ok(names),
-            _ => Err(unexpected_answer(UfsOp::List, uri)),
-        }
+        self.ask(UfsOp::List, dir, call).await
     }
 
     async fn read(
@@ -267,9 +276,11 @@ impl Ufs for RemoteUfs {
             };
             let (link, uri) = (link.clone(), uri.clone());
             async move {
-                match link.ask(UfsOp::Read, uri.clone(), call).await? {
-                    (_, RemoteAnswer::Done, data) if data.len() == len as usize => Ok(data),
-                    _ => Err(unexpected_answer(UfsOp::Read, uri)),
+                let asked = link.ask(None, UfsOp::Read, &uri, call, Bytes::new());
+                let CarriedCall { answer, data, .. } = asked.await?;
+                match answer {
+                    RemoteAnswer::Done if data.len() == len as usize => Ok(data),
+                    _ => Err(unexpected_answer(UfsOp::Read, &uri)),
                 }
             }
         };
@@ -301,12 +312,8 @@ impl Ufs for RemoteUfs {
     }
 
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {
-        let uri = self.object_uri(path);
         let call = RemoteCall::ReadLink { path: path.into() };
-        match self.link.ask(UfsOp::ReadLink, uri.clone(), call).await? {
-            (_, RemoteAnswer::Link(target), _) => Ok(target),
-            _ => Err(unexpected_answer(UfsOp::ReadLink, uri)),
-        }
+        self.ask(UfsOp::ReadLink, path, call).await
     }
 
     /// Checks the name by a stat.
@@ -323,15 +330,7 @@ impl Ufs for RemoteUfs {
     }
 
     async fn space(&self) -> Result<Option<Space>, UfsError> {
-        let uri = self.opened.uri.clone();
-        match self
-            .link
-            .ask(UfsOp::Stat, uri.clone(), RemoteCall::Space)
-            .await?
-        {
-            (_, RemoteAnswer::Space(space), _) => Ok(space),
-            _ => Err(unexpected_answer(UfsOp::Stat, uri)),
-        }
+        self.ask_store(RemoteCall::Space).await
     }
 
     async fn put(
@@ -360,7 +359,8 @@ impl Ufs for RemoteUfs {
                 condition,
             },
         };
-        self.call_for_metadata(UfsOp::Put, path, call, data).await
+        let uri = self.object_uri(path);
+        self.link.ask(None, UfsOp::Put, &uri, call, data).await
     }
 
     async fn upload(
@@ -385,15 +385,17 @@ impl Ufs for RemoteUfs {
                 attributes: sent,
             },
         };
-        match self.link.ask(UfsOp::Upload, uri.clone(), call).await? {
-            (by, RemoteAnswer::Upload { upload, id }, _) => Ok(Box::new(RemoteUpload {
+        let asked = self.link.ask(None, UfsOp::Upload, &uri, call, Bytes::new());
+        let CarriedCall { by, answer, .. } = asked.await?;
+        match answer {
+            RemoteAnswer::Upload { upload, id } => Ok(Box::new(RemoteUpload {
                 link: self.link.clone(),
                 by,
                 number: upload,
                 id,
                 uri,
             })),
-            _ => Err(unexpected_answer(UfsOp::Upload, uri)),
+            _ => Err(unexpected_answer(UfsOp::Upload, &uri)),
         }
     }
 
@@ -412,7 +414,7 @@ impl Ufs for RemoteUfs {
             path: path.into(),
             id: id.into(),
         };
-        self.change(UfsOp::Upload, path, call).await
+        self.ask(UfsOp::Upload, path, call).await
     }
 
     async fn copy(
@@ -426,8 +428,7 @@ impl Ufs for RemoteUfs {
             to: to.into(),
             condition: condition.clone(),
         };
-        self.call_for_metadata(UfsOp::Copy, from, call, Bytes::new())
-            .await
+        self.ask(UfsOp::Copy, from, call).await
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
@@ -436,17 +437,17 @@ impl Ufs for RemoteUfs {
             to: to.into(),
             mode,
         };
-        self.change(UfsOp::Rename, from, call).await
+        self.ask(UfsOp::Rename, from, call).await
     }
 
     async fn remove(&self, path: &str) -> Result<(), UfsError> {
         let call = RemoteCall::Remove { path: path.into() };
-        self.change(UfsOp::Remove, path, call).await
+        self.ask(UfsOp::Remove, path, call).await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
         let call = RemoteCall::RemoveMember { path: path.into() };
-        self.change(UfsOp::Remove, path, call).await
+        self.ask(UfsOp::Remove, path, call).await
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -454,12 +455,12 @@ impl Ufs for RemoteUfs {
             path: path.into(),
             attributes: attributes.clone(),
         };
-        self.change(UfsOp::CreateDir, path, call).await
+        self.ask(UfsOp::CreateDir, path, call).await
     }
 
     async fn remove_dir(&self, path: &str) -> Result<(), UfsError> {
         let call = RemoteCall::RemoveDir { path: path.into() };
-        self.change(UfsOp::RemoveDir, path, call).await
+        self.ask(UfsOp::RemoveDir, path, call).await
     }
 
     async fn symlink(
@@ -473,7 +474,7 @@ impl Ufs for RemoteUfs {
             target: target.into(),
             attributes: attributes.clone(),
         };
-        self.change(UfsOp::Link, path, call).await
+        self.ask(UfsOp::Link, path, call).await
     }
 
     async fn hard_link(&self, from: &str, to: &str) -> Result<(), UfsError> {
@@ -481,7 +482,7 @@ impl Ufs for RemoteUfs {
             from: from.into(),
             to: to.into(),
         };
-        self.change(UfsOp::Link, to, call).await
+        self.ask(UfsOp::Link, to, call).await
     }
 
     async fn make_special(
@@ -495,30 +496,20 @@ impl Ufs for RemoteUfs {
             special,
             attributes: attributes.clone(),
         };
-        self.change(UfsOp::MakeSpecial, path, call).await
+        self.ask(UfsOp::MakeSpecial, path, call).await
     }
 
     async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
-        let uri = self.object_uri(path);
         let call = RemoteCall::Attributes { path: path.into() };
-        match self
-            .link
-            .ask(UfsOp::GetAttributes, uri.clone(), call)
-            .await?
-        {
-            (_, RemoteAnswer::Attributes(attributes), _) => Ok(attributes),
-            _ => Err(unexpected_answer(UfsOp::GetAttributes, uri)),
-        }
+        self.ask(UfsOp::GetAttributes, path, call).await
     }
 
     async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
-        let (op, uri) = (call.op(), self.object_uri(path));
-        let (path, call) = (path.into(), call.clone());
-        let call = RemoteCall::Object { path, call };
-        match self.link.ask(op, uri.clone(), call).await? {
-            (_, RemoteAnswer::Object(answer), _) => Ok(answer),
-            _ => Err(unexpected_answer(op, uri)),
-        }
+        let sent = RemoteCall::Object {
+            path: path.into(),
+            call: call.clone(),
+        };
+        self.ask(call.op(), path, sent).await
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -526,12 +517,11 @@ impl Ufs for RemoteUfs {
             path: path.into(),
             attributes: attributes.clone(),
         };
-        let uri = self.object_uri(path);
-        match self.link.ask(UfsOp::SetAttributes, uri, call).await {
+        match self.ask(UfsOp::SetAttributes, path, call).await {
             Err(error) if error.refusal().is_some() => Err(error),
             // A cache node of an earlier release does not know this call. The error then comes when
             // the file is closed.
-            Ok(_) | Err(_) => Ok(()),
+            Ok(()) | Err(_) => Ok(()),
         }
     }
 
@@ -544,8 +534,7 @@ impl Ufs for RemoteUfs {
             path: path.into(),
             change: change.clone(),
         };
-        self.call_for_metadata(UfsOp::SetAttributes, path, call, Bytes::new())
-            .await
+        self.ask(UfsOp::SetAttributes, path, call).await
     }
 }
 
@@ -561,21 +550,9 @@ struct RemoteUpload {
 
 impl RemoteUpload {
     /// Runs a call on the process with the upload.
-    async fn ask(&self, call: RemoteCall, data: Bytes) -> Result<RemoteAnswer, UfsError> {
-        let uri = self.uri.clone();
-        let asked = self
-            .link
-            .ask_with(Some(self.by), UfsOp::Upload, uri, call, data);
-        let (_, answer, _) = asked.await?;
-        Ok(answer)
-    }
-
-    /// Runs a call that is answered with success or an error.
-    async fn done(&self, call: RemoteCall, data: Bytes) -> Result<(), UfsError> {
-        match self.ask(call, data).await? {
-            RemoteAnswer::Done => Ok(()),
-            _ => Err(unexpected_answer(UfsOp::Upload, self.uri.clone())),
-        }
+    async fn ask<T: Expected>(&self, call: RemoteCall, data: Bytes) -> Result<T, UfsError> {
+        let (by, op) = (Some(self.by), UfsOp::Upload);
+        self.link.ask(by, op, &self.uri, call, data).await
     }
 }
 
@@ -595,7 +572,7 @@ impl Upload for RemoteUpload {
             number,
             offset,
         };
-        self.done(call, data).await
+        self.ask(call, data).await
     }
 
     async fn copy_part(
@@ -615,7 +592,7 @@ impl Upload for RemoteUpload {
             start: range.start,
             end: range.end,
         };
-        self.done(call, Bytes::new()).await
+        self.ask(call, Bytes::new()).await
     }
 
     async fn complete(&self, size: u64, condition: &Condition) -> Result<Metadata, UfsError> {
@@ -624,22 +601,19 @@ impl Upload for RemoteUpload {
             size,
             condition: condition.clone(),
         };
-        match self.ask(call, Bytes::new()).await? {
-            RemoteAnswer::Metadata(metadata) => Ok(metadata),
-            _ => Err(unexpected_answer(UfsOp::Upload, self.uri.clone())),
-        }
+        self.ask(call, Bytes::new()).await
     }
 
     async fn abort(&self) -> Result<(), UfsError> {
         let call = RemoteCall::Abort {
             upload: self.number,
         };
-        self.done(call, Bytes::new()).await
+        self.ask(call, Bytes::new()).await
     }
 }
 
 /// Returns the error of an answer that does not fit the call.
-fn unexpected_answer(op: UfsOp, uri: String) -> UfsError {
+fn unexpected_answer(op: UfsOp, uri: &str) -> UfsError {
     let cause = "the process with access to the store gave an unexpected answer";
     UfsError::new(ErrorKind::Internal, op, uri, cause)
 }

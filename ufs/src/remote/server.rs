@@ -1,7 +1,6 @@
 //! Runs calls on a store for processes that cannot reach it.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,13 +46,14 @@ struct PendingItems(Mutex<HashMap<u64, PendingItem>>);
 
 /// An upload, list or result that a later call continues or fetches.
 // Its number is random, so that only the client that began it knows it.
-#[derive(Debug)]
 struct PendingItem {
     /// URI of the store to which the item belongs.
     uri: String,
     used: Instant,
     kind: PendingKind,
 }
+
+millpond_proto::debug_fields!(PendingItem { uri, used });
 
 /// The content of a [`PendingItem`].
 enum PendingKind {
@@ -465,17 +465,6 @@ fn no_pending_error(ufs: &dyn Ufs) -> UfsError {
 /// Returns [`no_pending_error`] as an answer.
 fn no_pending_answer(ufs: &dyn Ufs) -> RemoteAnswer {
     RemoteAnswer::Failed((&no_pending_error(ufs)).into())
-}
-
-impl fmt::Debug for PendingKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Upload { .. } => "Upload",
-            Self::Entries(_) => "Entries",
-            Self::Unfinished(_) => "Unfinished",
-            Self::Call(_) => "Call",
-        })
-    }
 }
 
 #[cfg(test)]

@@ -18,24 +18,6 @@ pub(crate) struct Rates {
     pub(crate) requests: Option<u32>,
 }
 
-/// The budgets of one mount in this process.
-#[derive(Debug)]
-pub(super) struct MountBudgets {
-    pub(super) bytes: Option<Arc<RateBudget>>,
-    pub(super) requests: Option<Arc<RateBudget>>,
-}
-
-impl MountBudgets {
-    /// Creates full budgets for `rates`.
-    pub(super) fn new(rates: Rates, now: Instant) -> Self {
-        let bytes = rates.bytes.map(|rate| RateBudget::new(rate as f64, now));
-        let requests = rates
-            .requests
-            .map(|rate| RateBudget::new(f64::from(rate), now));
-        Self { bytes, requests }
-    }
-}
-
 /// A token bucket with a queue, which serves callers in order of arrival.
 #[derive(Debug)]
 pub(super) struct RateBudget {
@@ -55,7 +37,7 @@ pub(super) struct BudgetTurn {
 
 impl RateBudget {
     /// Creates a full budget of `rate` units per second.
-    fn new(rate: f64, now: Instant) -> Arc<Self> {
+    pub(super) fn new(rate: f64, now: Instant) -> Arc<Self> {
         Arc::new(Self {
             bucket: Mutex::new(TokenBucket::new(rate, 1.0, now)),
             queue: Arc::new(Semaphore::new(1)),
@@ -105,12 +87,8 @@ pub(super) struct BudgetCharge {
 
 impl BudgetCharge {
     /// Uses `amount` of the charge. Returns the part of it that the charge does not cover.
-    pub(super) const fn spend(&mut self, amount: u64) -> u64 {
-        let covered = if amount < self.unused {
-            amount
-        } else {
-            self.unused
-        };
+    pub(super) fn spend(&mut self, amount: u64) -> u64 {
+        let covered = amount.min(self.unused);
         self.unused -= covered;
         amount - covered
     }

@@ -36,7 +36,7 @@ impl RequestLimiter {
     pub(crate) fn new(most: u32, process: &InFlightLimit, metrics: Arc<UfsMetrics>) -> Arc<Self> {
         let controller = LimitController::new(most, rand::random(), Instant::now());
         let limit = controller.limit();
-        metrics.limit_changed(i64::from(limit));
+        metrics.calls.limit.inc_by(i64::from(limit));
         Arc::new(Self {
             pool: SlotPool::new(limit),
             process: process.pool(),
@@ -49,7 +49,7 @@ impl RequestLimiter {
     /// Notes that the store refused an attempt that was sent at `sent` (429, 503), or did not
     /// answer it.
     pub(crate) fn attempt_refused(&self, sent: Instant) {
-        self.metrics.attempt_refused();
+        self.metrics.calls.refused_attempts.inc();
         self.refused(sent);
     }
 
@@ -65,18 +65,14 @@ impl RequestLimiter {
         let give_up = Instant::now() + patience;
         // The mount's slot comes first. Otherwise calls that wait for a slow store would hold slots
         // of the process that other mounts could use.
-        let slot = match self.pool.request(class) {
-            SlotOffer::Free(slot) => slot,
-            SlotOffer::Queued(turn) => {
-                self.controller.lock().note_waiter();
-                tokio::time::timeout_at(give_up, turn).await.ok()?.ok()?
-            }
-            SlotOffer::Full => return None,
-        };
+        let offer = self.pool.request(class);
+        if matches!(offer, SlotOffer::Queued(_)) {
+            self.controller.lock().note_waiter();
+        }
+        let slot = offer.wait_until(give_up).await?;
         // The wait for the mount's slot and for that of the process have one limit together.
-        let left = give_up.saturating_duration_since(Instant::now());
-        let of_process = self.process.wait_for_slot(class, left).await?;
-        self.metrics.in_flight_changed(1);
+        let of_process = self.process.request(class).wait_until(give_up).await?;
+        self.metrics.calls.in_flight.inc_by(1);
         Some(RequestPermit {
             limiter: Arc::clone(self),
             sent: Instant::now(),
@@ -90,7 +86,7 @@ impl RequestLimiter {
         self.update(|controller| {
             let before = controller.limit();
             if controller.refused(Instant::now(), sent, work) {
-                self.metrics.backed_off();
+                self.metrics.calls.backoffs.inc();
                 tracing::debug!(
                     from = before,
                     to = controller.limit(),
@@ -109,8 +105,8 @@ impl RequestLimiter {
         if after != before {
             // Set under the lock, so that the pool never ends up with the older of two limits.
             self.pool.set_limit(after);
-            self.metrics
-                .limit_changed(i64::from(after) - i64::from(before));
+            let change = i64::from(after) - i64::from(before);
+            self.metrics.calls.limit.inc_by(change);
         }
     }
 }
@@ -120,7 +116,7 @@ impl Drop for RequestLimiter {
         // The metric is the sum over all mounts, so the part of a mount that ends has to be
         // subtracted.
         let limit = self.controller.get_mut().limit();
-        self.metrics.limit_changed(-i64::from(limit));
+        self.metrics.calls.limit.inc_by(-i64::from(limit));
     }
 }
 
@@ -170,7 +166,7 @@ impl RequestPermit {
 impl Drop for RequestPermit {
     fn drop(&mut self) {
         let limiter = &self.limiter;
-        limiter.metrics.in_flight_changed(-1);
+        limiter.metrics.calls.in_flight.inc_by(-1);
         let work = limiter.work.load(Ordering::Relaxed);
         let someone_waits = limiter.pool.has_waiters();
         limiter.update(|controller| {

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 /// The class of a request. Neither class can take all slots of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +65,20 @@ pub(super) enum SlotOffer {
     Queued(oneshot::Receiver<RequestSlot>),
     /// The queue is full.
     Full,
+}
+
+impl SlotOffer {
+    /// Returns the slot, or `None` if the queue is full or none has come by `deadline`.
+    ///
+    /// # Cancel safety
+    /// Dropping the future takes nothing.
+    pub(super) async fn wait_until(self, deadline: Instant) -> Option<RequestSlot> {
+        match self {
+            Self::Free(slot) => Some(slot),
+            Self::Queued(turn) => timeout_at(deadline, turn).await.ok()?.ok(),
+            Self::Full => None,
+        }
+    }
 }
 
 impl SlotPool {
@@ -127,22 +141,6 @@ impl SlotPool {
             sender,
         });
         SlotOffer::Queued(turn)
-    }
-
-    /// Returns a slot, or `None` if there is none within `patience`.
-    ///
-    /// # Cancel safety
-    /// Dropping the future takes nothing.
-    pub(super) async fn wait_for_slot(
-        self: &Arc<Self>,
-        class: RequestClass,
-        patience: Duration,
-    ) -> Option<RequestSlot> {
-        match self.request(class) {
-            SlotOffer::Free(slot) => Some(slot),
-            SlotOffer::Queued(turn) => tokio::time::timeout(patience, turn).await.ok()?.ok(),
-            SlotOffer::Full => None,
-        }
     }
 
     /// Creates the slot that was counted as in use before.

@@ -4,10 +4,7 @@
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use async_trait::async_trait;
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
-};
+use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse, HttpService};
 use reqwest::Method;
 
 use super::{AzureSigner, metadata_names};
@@ -88,31 +85,24 @@ fn listed_key(blob: &Element<'_>, features: &StorageFeatures) -> Option<(String,
     Some((key, KeyState::Described(info)))
 }
 
-/// Wraps a connector or client of `object_store`, whose listings of directories cannot ask for
-/// metadata themselves.
+/// Wraps a client of `object_store`, whose listings of directories cannot ask for metadata
+/// themselves.
 #[derive(Debug)]
-pub(super) struct ListMetadata<T> {
-    pub(super) inner: T,
+pub(super) struct ListMetadata {
+    pub(super) inner: HttpClient,
     /// It is set once the store's client exists, which knows the emulator's key.
     pub(super) signer: Arc<OnceLock<AzureSigner>>,
 }
 
-impl<T: HttpConnector> HttpConnector for ListMetadata<T> {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let (inner, signer) = (self.inner.connect(options)?, Arc::clone(&self.signer));
-        Ok(HttpClient::new(ListMetadata { inner, signer }))
-    }
-}
-
 #[async_trait]
-impl HttpService for ListMetadata<HttpClient> {
+impl HttpService for ListMetadata {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let extended = self.with_metadata(&request).await;
         self.inner.execute(extended.unwrap_or(request)).await
     }
 }
 
-impl ListMetadata<HttpClient> {
+impl ListMetadata {
     /// Returns a newly signed `request` that asks for metadata, if it lists a directory.
     async fn with_metadata(&self, request: &HttpRequest) -> Option<HttpRequest> {
         let mut pairs = request.uri().query()?.split('&');

@@ -19,9 +19,9 @@ use reqwest::Method;
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::name::UNFINISHED;
-use crate::object::azure::writer::{AzureWriter, MD5, md5, with_extra};
+use crate::object::azure::writer::{AzureWriter, MD5, with_extra};
 use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter};
-use crate::object::client::{FailedRequest, StoreRequest};
+use crate::object::client::{FailedRequest, StoreRequest, content_md5};
 use crate::object::parts::{SentPart, SentParts};
 use crate::object::xml;
 use crate::write::{Condition, Upload};
@@ -131,13 +131,10 @@ impl AzureUpload {
         copied
     }
 
-    fn error(&self, kind: ErrorKind, cause: impl Into<String>) -> UfsError {
-        UfsError::new(
-            kind,
-            UfsOp::Upload,
-            self.writer.client.uri_of(&self.key),
-            cause,
-        )
+    fn error(&self, kind: ErrorKind, cause: &str) -> UfsError {
+        self.writer
+            .client
+            .error(kind, UfsOp::Upload, &self.key, cause)
     }
 
     /// Returns the blob at `key` if its first block is `first`. Then an earlier attempt, whose
@@ -166,7 +163,7 @@ impl Upload for AzureUpload {
         let size = data.len() as u64;
         // Azure requires that the names of all blocks of a blob have the same length.
         let name = BASE64_STANDARD.encode(format!("{}-{number:010}", self.id));
-        let sum = md5(&data);
+        let sum = content_md5(&data);
         let mut sent = Ok(());
         if !self.uses_hidden_key.load(Ordering::Relaxed) {
             sent = self.send_block(&self.key, &name, &sum, data.clone()).await;
@@ -198,7 +195,7 @@ impl Upload for AzureUpload {
 
     async fn complete(&self, size: u64, condition: &Condition) -> Result<Metadata, UfsError> {
         let parts = self.parts.complete_list(size);
-        let parts = parts.map_err(|cause| self.error(ErrorKind::Invalid, cause))?;
+        let parts = parts.map_err(|cause| self.error(ErrorKind::Invalid, &cause))?;
         let (none, extra) = (Bytes::new(), &self.extra);
         let blob = if parts.is_empty() {
             let put = self

@@ -7,10 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use md5::{Digest, Md5};
 use millpond_proto::backoff::Backoff;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use object_store::azure::{AzureCredential, AzureCredentialProvider};
@@ -22,7 +19,7 @@ use crate::object::azure::metadata_names;
 use crate::object::azure::upload::AzureUpload;
 use crate::object::backend::StorageFeatures;
 use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend};
-use crate::object::client::{FailedRequest, SignedClient, StoreAnswer, StoreRequest};
+use crate::object::client::{FailedRequest, SignedClient, StoreAnswer, StoreRequest, content_md5};
 use crate::object::tags_to_header;
 use crate::object_call::ObjectTags;
 use crate::object_call::{KeyBatch, KeyQuery};
@@ -33,17 +30,10 @@ use crate::write::{Abilities, Condition, PartRules, Upload};
 pub(super) struct AzureWriter {
     pub(super) client: Arc<SignedClient>,
     /// Credentials for the URLs of copied blobs, if signatures are part of them.
-    credentials: Option<AzureCredentialProvider>,
+    pub(super) credentials: Option<AzureCredentialProvider>,
 }
 
 impl AzureWriter {
-    pub(super) fn new(client: SignedClient, credentials: Option<AzureCredentialProvider>) -> Self {
-        Self {
-            client: Arc::new(client),
-            credentials,
-        }
-    }
-
     /// Returns the error of a write under `condition` that failed with `refused`.
     pub(super) fn explain_refusal(
         &self,
@@ -134,7 +124,7 @@ impl AzureWriter {
     ) -> Result<(ObjectMeta, ExtraHeaders), UfsError> {
         let found = self
             .client
-            .parse_object(op, key, answer, &SYSTEM_HEADERS, USER_PREFIX);
+            .parse_object(op, key, answer, &[TIER], USER_PREFIX);
         let (object, mut extra) = found?;
         let user = extra.user.into_iter();
         extra.user = user
@@ -208,8 +198,7 @@ impl AzureWriter {
                 Some(status) => {
                     let why = answer.header("x-ms-copy-status-description");
                     let cause = format!("the copy ended as {status}: {}", why.unwrap_or_default());
-                    let uri = self.client.uri_of(key);
-                    return Err(UfsError::new(ErrorKind::Unavailable, op, uri, cause));
+                    return Err(self.client.error(ErrorKind::Unavailable, op, key, &cause));
                 }
             }
         }
@@ -287,7 +276,7 @@ impl ObjectWriter for AzureWriter {
         condition: &Condition,
     ) -> Result<ObjectMeta, UfsError> {
         // Azure does not support CRC32C. It keeps this MD5 with the blob, and sends it to readers.
-        let sum = md5(&data);
+        let sum = content_md5(&data);
         let size = data.len() as u64;
         let mut request = with_extra(StoreRequest::new(Method::PUT, op, key), extra)
             .header("x-ms-blob-type", "BlockBlob")
@@ -375,9 +364,8 @@ impl ObjectWriter for AzureWriter {
             }
             Ok(answer) => self.client.written_object(op, key, from.size, &answer)?,
             Err(refused) if refused.code == "SourceConditionNotMet" => {
-                let uri = self.client.uri_of(&from.key);
                 let cause = "the blob to copy was replaced";
-                return Err(UfsError::new(ErrorKind::Stale, op, uri, cause));
+                return Err(self.client.error(ErrorKind::Stale, op, &from.key, cause));
             }
             Err(refused) => return Err(self.explain_refusal(refused, op, key, condition)),
         };
@@ -457,11 +445,6 @@ fn with_user_headers<'a>(mut request: StoreRequest<'a>, extra: &ExtraHeaders) ->
     request
 }
 
-/// Returns the MD5 of `data` in the form of a header.
-pub(super) fn md5(data: &[u8]) -> String {
-    BASE64_STANDARD.encode(Md5::digest(data))
-}
-
 pub(super) const MD5: &str = "content-md5";
 
 /// Header that marks an empty blob as a directory, as Microsoft's tools do. In accounts with real
@@ -470,16 +453,6 @@ const FOLDER: &str = "x-ms-meta-hdi_isfolder";
 
 /// Prefix of headers with user metadata.
 const USER_PREFIX: &str = "x-ms-meta-";
-
-/// Headers that a new blob loses unless it is written with them.
-const SYSTEM_HEADERS: [&str; 6] = [
-    "cache-control",
-    "content-disposition",
-    "content-encoding",
-    "content-language",
-    "content-type",
-    TIER,
-];
 
 /// Header of the storage class.
 const TIER: &str = "x-ms-access-tier";

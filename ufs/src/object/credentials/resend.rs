@@ -7,21 +7,17 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
-};
+use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse, HttpService};
 use reqwest::Method;
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 use tokio::time::Instant;
 
 use super::{CredentialError, Identity, MountCredentials};
-use crate::object::call_log::{AttemptEnd, CallLog, LoggingConnector};
-use crate::object::client::Signer;
+use crate::object::call_log::{AttemptEnd, CallLog};
+use crate::object::client::{Signer, http_date};
 
-/// Wraps the HTTP clients of one mount. The default wraps nothing, for unsigned requests.
-#[derive(Debug, Clone, Default)]
+/// Wraps the HTTP clients of one mount, unless its requests are unsigned.
+#[derive(Debug, Clone)]
 pub(crate) struct ResendRejected(Option<Arc<Signing>>);
 
 #[derive(Debug)]
@@ -56,13 +52,17 @@ pub(super) trait RejectionHandler: fmt::Debug + Send + Sync + 'static {
 }
 
 impl ResendRejected {
-    /// Repeats requests that `signer` signs with `keys`.
-    pub(crate) fn new<I: Identity>(signer: impl Signer, keys: &MountCredentials<I>) -> Self {
-        Self(Some(Arc::new(Signing {
+    /// Repeats requests that `signer` signs with `keys`. Without keys it wraps nothing.
+    pub(crate) fn new<I: Identity>(
+        signer: impl Signer,
+        keys: Option<&MountCredentials<I>>,
+    ) -> Self {
+        let signing = keys.map(|keys| Signing {
             signer: Box::new(signer),
             keys: Box::new(keys.clone()),
             skew: AtomicI64::new(0),
-        })))
+        });
+        Self(signing.map(Arc::new))
     }
 
     pub(crate) fn wrap(&self, client: HttpClient) -> HttpClient {
@@ -70,20 +70,6 @@ impl ResendRejected {
             Some(signing) => HttpClient::new(ResendingClient(client, Arc::clone(signing))),
             None => client,
         }
-    }
-
-    /// Wraps the clients that `inner` creates.
-    pub(crate) fn wrap_connector(&self, inner: LoggingConnector) -> impl HttpConnector + use<> {
-        ResendConnector(inner, self.clone())
-    }
-}
-
-#[derive(Debug)]
-struct ResendConnector(LoggingConnector, ResendRejected);
-
-impl HttpConnector for ResendConnector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(self.1.wrap(self.0.connect(options)?))
     }
 }
 
@@ -158,9 +144,8 @@ impl Signing {
 
 /// Returns the seconds by which the date of `response` is ahead of our clock, or 0 if they are few.
 fn skew_of(response: &HttpResponse) -> Option<i64> {
-    let date = response.headers().get("date")?.to_str().ok()?;
-    let date = OffsetDateTime::parse(date, &Rfc2822).ok()?;
-    let skew = (date - OffsetDateTime::now_utc()).whole_seconds();
+    let date = http_date(response.headers().get("date")?.to_str().ok()?)?;
+    let skew = (OffsetDateTime::from(date) - OffsetDateTime::now_utc()).whole_seconds();
     Some(if skew.abs() < MIN_SKEW { 0 } else { skew })
 }
 

@@ -5,22 +5,9 @@
 // (https://cloud.google.com/storage/docs/transcoding).
 
 use async_trait::async_trait;
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
-};
+use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse, HttpService};
 use reqwest::Method;
 use reqwest::header::{ACCEPT_ENCODING, HeaderValue, RANGE};
-
-/// A connector whose clients accept compressed objects.
-#[derive(Debug)]
-pub(super) struct AsStored<C>(pub(super) C);
-
-impl<C: HttpConnector> HttpConnector for AsStored<C> {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        self.0.connect(options).map(as_stored)
-    }
-}
 
 /// Wraps `client` so that it accepts compressed objects.
 pub(super) fn as_stored(client: HttpClient) -> HttpClient {

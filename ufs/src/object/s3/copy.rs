@@ -28,10 +28,8 @@ impl S3Writer {
         let (extra, is_new) = match extra {
             Some(extra) if !in_parts => (extra.clone(), true),
             given => {
-                let missing = || {
-                    let (uri, cause) = (self.client.uri_of(&from.key), "there is no such object");
-                    UfsError::new(ErrorKind::NotFound, op, uri, cause)
-                };
+                let cause = "there is no such object";
+                let missing = || self.client.error(ErrorKind::NotFound, op, &from.key, cause);
                 let answer = self.head(op, &from.key).await?.ok_or_else(missing)?;
                 let (_, old) = self.parse_head(op, &from.key, &answer)?;
                 let mut extra = given.cloned().unwrap_or(old);
@@ -92,9 +90,8 @@ impl S3Writer {
             }
         }
         if refused.status == 412 {
-            let uri = self.client.uri_of(&from.key);
             let cause = "the object to copy was replaced";
-            return Err(UfsError::new(ErrorKind::Stale, op, uri, cause));
+            return Err(self.client.error(ErrorKind::Stale, op, &from.key, cause));
         }
         Err(refused.error)
     }
@@ -151,9 +148,8 @@ impl S3Writer {
         by_store: bool,
     ) -> Result<ObjectMeta, UfsError> {
         let Some(version) = &from.version else {
-            let uri = self.client.uri_of(&from.key);
             let cause = "the object to copy has no version";
-            return Err(UfsError::new(ErrorKind::Invalid, op, uri, cause));
+            return Err(self.client.error(ErrorKind::Invalid, op, &from.key, cause));
         };
         let (least, at_once) = match by_store {
             true => (COPIED, COPIES_AT_ONCE),
@@ -180,12 +176,7 @@ impl S3Writer {
             upload.complete(from.size, condition).await
         };
         let metadata = abort_on_error(upload, key, copied.await).await?;
-        Ok(ObjectMeta {
-            key: key.to_owned(),
-            size: metadata.size,
-            version: metadata.version,
-            mtime: metadata.mtime,
-        })
+        Ok(ObjectMeta::of(key, metadata))
     }
 
     /// Reads the bytes `range` of `object` in its version.

@@ -35,27 +35,16 @@ impl Dialect {
         }
     }
 
-    /// Returns the headers that a new object loses unless it is written with them.
+    /// Returns the headers, beside those of all stores, that a new object loses unless it is
+    /// written with them.
     pub(super) const fn system(self) -> &'static [&'static str] {
         match self {
             Self::Amazon => &[
-                "cache-control",
-                "content-disposition",
-                "content-encoding",
-                "content-language",
-                "content-type",
                 "expires",
                 "x-amz-storage-class",
                 "x-amz-website-redirect-location",
             ],
-            Self::Google => &[
-                "cache-control",
-                "content-disposition",
-                "content-encoding",
-                "content-language",
-                "content-type",
-                "x-goog-storage-class",
-            ],
+            Self::Google => &["x-goog-storage-class"],
         }
     }
 

@@ -74,30 +74,23 @@ impl MissingFeatures {
         if self.0.fetch_or(what as u8, Ordering::Relaxed) & what as u8 != 0 {
             return;
         }
-        match what {
-            MissingFeature::Sums => tracing::info!(
-                store,
-                "the store refuses CRC32C checksums: it is sent MD5 instead"
-            ),
-            MissingFeature::CopiesWithSums => tracing::info!(
-                store,
+        let lesson = match what {
+            MissingFeature::Sums => "the store refuses CRC32C checksums: it is sent MD5 instead",
+            MissingFeature::CopiesWithSums => {
                 "the store copies no parts into uploads with CRC32C checksums: they have MD5 instead"
-            ),
-            MissingFeature::Copies => tracing::info!(
-                store,
+            }
+            MissingFeature::Copies => {
                 "the store copies no parts of objects: files that change are sent as a whole"
-            ),
-            MissingFeature::UnequalParts => {
-                tracing::info!(store, "the store wants parts of equal length")
             }
-            MissingFeature::UnsignedPayloads => tracing::info!(
-                store,
+            MissingFeature::UnequalParts => "the store wants parts of equal length",
+            MissingFeature::UnsignedPayloads => {
                 "the store refuses data that is not signed: from now on, it is signed"
-            ),
-            MissingFeature::Conditions | MissingFeature::UploadConditions => {
-                tracing::warn!(store, "{}", self.caveat().unwrap_or_default());
             }
-        }
+            MissingFeature::Conditions | MissingFeature::UploadConditions => {
+                return tracing::warn!(store, "{}", self.caveat().unwrap_or_default());
+            }
+        };
+        tracing::info!(store, "{lesson}");
     }
 }
 

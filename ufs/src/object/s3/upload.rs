@@ -295,7 +295,7 @@ impl Upload for S3Upload {
             // The upload was begun before its size was known. Without this the store would keep it
             // as unfinished.
             self.abort().await?;
-            return Ok(Metadata::file(object.size, object.version, object.mtime));
+            return Ok(object.into());
         }
         let mut request = self
             .request(Method::POST)

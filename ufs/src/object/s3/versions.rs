@@ -2,14 +2,12 @@
 
 use async_trait::async_trait;
 use reqwest::Method;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::writer::S3Writer;
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::object::backend::{ExtraHeaders, ObjectMeta, TagBackend, VersionBackend};
-use crate::object::client::{StoreRequest, etag_version};
+use crate::object::client::{StoreRequest, etag_version, xml_time};
 use crate::object::xml;
 use crate::object_call::{ListedVersion, ObjectTags, VersionPage, VersionQuery, Versioning};
 use crate::object_call::{STORE_ENCRYPTION, TAG_COUNT};
@@ -129,13 +127,13 @@ fn parse_page(document: &str, below: &str) -> VersionPage {
     let version = |element: &str, is_delete_marker| {
         let size = text(element, "Size").and_then(|size| size.parse().ok());
         let etag = text(element, "ETag").map(|etag| etag_version(&etag));
-        let time = OffsetDateTime::parse(&text(element, "LastModified")?, &Rfc3339).ok();
+        let time = xml_time(&text(element, "LastModified")?);
         Some(ListedVersion {
             path: path(element, "Key")?,
             id: text(element, "VersionId")?,
             is_latest: text(element, "IsLatest").as_deref() == Some("true"),
             is_delete_marker,
-            metadata: Metadata::file(size.unwrap_or(0), etag, time.map(Into::into)),
+            metadata: Metadata::file(size.unwrap_or(0), etag, time),
         })
     };
     let contents =

@@ -1,7 +1,6 @@
 //! Changes of the objects in a bucket.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use async_trait::async_trait;
 use base64::Engine;
@@ -11,8 +10,6 @@ use crc_fast::CrcAlgorithm;
 use md5::{Digest, Md5};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use reqwest::Method;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::sync::OnceCell;
 
 use super::dialect::Dialect;
@@ -23,7 +20,8 @@ use crate::object::backend::{
     ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend, VersionBackend,
 };
 use crate::object::client::{
-    FailedRequest, SignedClient, StoreAnswer, StoreRequest, encode_key, etag_version,
+    FailedRequest, SignedClient, StoreAnswer, StoreRequest, content_md5, encode_key, etag_version,
+    xml_time,
 };
 use crate::object::headers::ContentTypes;
 use crate::object::tags_to_header;
@@ -251,7 +249,7 @@ impl S3Writer {
                 (request.header(name, &value).body(data), Some(sum))
             }
             BodyChecksum::Md5 => {
-                let sum = BASE64_STANDARD.encode(Md5::digest(&data));
+                let sum = content_md5(&data);
                 (request.header("content-md5", &sum).body(data), None)
             }
             BodyChecksum::None => (request.body(data), None),
@@ -485,13 +483,8 @@ impl ObjectWriter for S3Writer {
         for element in xml::elements(&text, &["Upload"]) {
             let field = |tag| xml::text(element.content, tag);
             if let (Some(path), Some(id)) = (field("Key"), field("UploadId")) {
-                let started =
-                    field("Initiated").and_then(|text| OffsetDateTime::parse(&text, &Rfc3339).ok());
-                page.uploads.push(UnfinishedUpload {
-                    path,
-                    id,
-                    started: started.map(SystemTime::from),
-                });
+                let started = field("Initiated").as_deref().and_then(xml_time);
+                page.uploads.push(UnfinishedUpload { path, id, started });
             }
         }
         if xml::text(&text, "IsTruncated").as_deref() == Some("true") {

@@ -7,9 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use millpond_proto::Lock;
 
-use super::{
-    PARALLEL_REQUESTS, RemoteAnswer, RemoteCall, RemoteUfs, RemoteUpload, unexpected_answer,
-};
+use super::{PARALLEL_REQUESTS, RemoteCall, RemoteUfs, RemoteUpload};
 use crate::inodes::{BlockMap, InodeStore, LockOutcome, Patch, PatchUpload, Patched, VersionHold};
 use crate::parts::send_parts;
 use crate::{Condition, Metadata, UfsError, UfsOp, Upload as _};
@@ -22,29 +20,16 @@ impl InodeStore for RemoteUfs {
     }
 
     async fn stat_inode(&self, number: u64) -> Result<Metadata, UfsError> {
-        self.call_for_metadata(
-            UfsOp::Stat,
-            "",
-            RemoteCall::StatInode { number },
-            Bytes::new(),
-        )
-        .await
+        let call = RemoteCall::StatInode { number };
+        self.ask(UfsOp::Stat, "", call).await
     }
 
     async fn paths_of(&self, number: u64) -> Result<Vec<String>, UfsError> {
-        let (uri, call) = (&self.opened.uri, RemoteCall::PathsOf { number });
-        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
-            (_, RemoteAnswer::Paths(found), _) => Ok(found),
-            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
-        }
+        self.ask_store(RemoteCall::PathsOf { number }).await
     }
 
     async fn block_map(&self, number: u64) -> Result<BlockMap, UfsError> {
-        let (uri, call) = (&self.opened.uri, RemoteCall::BlockMap { number });
-        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
-            (_, RemoteAnswer::BlockMap(found), _) => Ok(found),
-            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
-        }
+        self.ask_store(RemoteCall::BlockMap { number }).await
     }
 
     fn seen_since(&self, _: &str, _: Instant) -> Option<Metadata> {
@@ -52,18 +37,12 @@ impl InodeStore for RemoteUfs {
     }
 
     async fn seek(&self, number: u64, offset: u64, to_hole: bool) -> Result<Option<u64>, UfsError> {
-        let (uri, call) = (
-            &self.opened.uri,
-            RemoteCall::Seek {
-                number,
-                offset,
-                to_hole,
-            },
-        );
-        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
-            (_, RemoteAnswer::Position(found), _) => Ok(found),
-            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
-        }
+        let call = RemoteCall::Seek {
+            number,
+            offset,
+            to_hole,
+        };
+        self.ask_store(call).await
     }
 
     async fn set_locks(
@@ -72,18 +51,12 @@ impl InodeStore for RemoteUfs {
         client: u64,
         locks: &[Lock],
     ) -> Result<LockOutcome, UfsError> {
-        let (uri, call) = (
-            &self.opened.uri,
-            RemoteCall::SetLocks {
-                number,
-                client,
-                locks: locks.to_vec(),
-            },
-        );
-        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
-            (_, RemoteAnswer::Locks(found), _) => Ok(found),
-            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
-        }
+        let call = RemoteCall::SetLocks {
+            number,
+            client,
+            locks: locks.to_vec(),
+        };
+        self.ask_store(call).await
     }
 
     async fn test_locks(
@@ -92,18 +65,12 @@ impl InodeStore for RemoteUfs {
         client: u64,
         locks: &[Lock],
     ) -> Result<Option<Lock>, UfsError> {
-        let (uri, call) = (
-            &self.opened.uri,
-            RemoteCall::TestLocks {
-                number,
-                client,
-                locks: locks.to_vec(),
-            },
-        );
-        match self.link.ask(UfsOp::Stat, uri.clone(), call).await? {
-            (_, RemoteAnswer::Conflict(found), _) => Ok(found),
-            _ => Err(unexpected_answer(UfsOp::Stat, uri.clone())),
-        }
+        let call = RemoteCall::TestLocks {
+            number,
+            client,
+            locks: locks.to_vec(),
+        };
+        self.ask_store(call).await
     }
 
     async fn close(&self) {}
@@ -124,9 +91,6 @@ impl PatchUpload for RemoteUpload {
             patch: Box::new(patch),
             condition: condition.clone(),
         };
-        match self.ask(call, Bytes::new()).await? {
-            RemoteAnswer::Patched(patched) => Ok(patched),
-            _ => Err(unexpected_answer(UfsOp::Upload, self.uri.clone())),
-        }
+        self.ask(call, Bytes::new()).await
     }
 }
