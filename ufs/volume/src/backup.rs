@@ -11,11 +11,12 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
+use millpond_proto::Refusal;
 use millpond_proto::clock::from_unix_ns;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::error::if_found;
 use millpond_ufs::parts::{abort_on_error, equal_parts, send_parts};
+use millpond_ufs::ufs::entries_if_any;
 use millpond_ufs::{Condition, Ufs, UfsError, UfsOp, Upload};
 use serde::Serialize;
 
@@ -106,10 +107,7 @@ pub(crate) async fn has_last(volume: &Volume) -> Result<bool> {
     let Some(begun) = last.await? else {
         return Ok(true);
     };
-    match volume.blocks.ufs.stat(&path_of(&name_of(begun))).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        found => Ok(found.map(|_| true)?),
-    }
+    volume.blocks.has(&path_of(&name_of(begun))).await
 }
 
 /// Makes a new backup if the last one keeps garbage from being deleted.
@@ -162,10 +160,7 @@ async fn make(volume: &Volume) -> Result<Backup> {
     noted.await?;
     history::advance(volume).await;
     for old in names(store).await?.into_iter().rev().skip(KEPT) {
-        match store.remove_member(&path_of(&old)).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            removed => removed?,
-        }
+        if_found(store.remove_member(&path_of(&old)).await)?;
     }
     Ok(Backup { name, bytes })
 }
@@ -192,10 +187,7 @@ async fn send(volume: &Volume, dump: File, upload: &dyn Upload) -> Result<u64> {
 
 /// Returns the names of the backups, the oldest first.
 async fn names(store: &dyn Ufs) -> Result<Vec<String>> {
-    let entries = match store.list(BACKUPS_DIR).try_concat().await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        entries => entries?,
-    };
+    let entries = entries_if_any(store, BACKUPS_DIR).await?;
     let mut names: Vec<_> = entries.into_iter().map(|entry| entry.name).collect();
     names.retain(|name| name.starts_with(|c: char| c.is_ascii_digit()) && name.ends_with(SUFFIX));
     names.sort();

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::checksum::{PAGE_SIZE, crc32c, page_checksums};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
+use millpond_ufs::error::if_found;
 use millpond_ufs::{Attributes, Condition, Space, Ufs, UfsError};
 use tokio::sync::OnceCell;
 
@@ -202,6 +203,11 @@ impl BlockStore {
         Ok(self.is_local && self.ufs.space().await?.is_some_and(is_short))
     }
 
+    /// Reports whether the store has something at `path`.
+    pub(crate) async fn has(&self, path: &str) -> Result<bool> {
+        Ok(if_found(self.ufs.stat(path).await)?.is_some())
+    }
+
     pub(crate) async fn make_directory(&self, path: &str) -> Result<(), UfsError> {
         match self.ufs.create_dir(path, &private(0o700)).await {
             Err(error) if error.refusal() == Some(Refusal::Exists) => Ok(()),
@@ -233,13 +239,8 @@ where
     F: Future<Output = Result<(), UfsError>>,
 {
     let calls = stream::iter(keys).map(|key| call(key.to_string()));
-    let ended = calls
-        .buffer_unordered(PARALLEL_REQUESTS)
-        .map(|ended| match ended {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(()),
-        });
-    ended.try_collect().await
+    let ended = calls.buffer_unordered(PARALLEL_REQUESTS).map(if_found);
+    Ok(ended.map_ok(drop).try_collect::<()>().await?)
 }
 
 /// Other users of a local directory must not get around the permissions of the files.

@@ -7,13 +7,17 @@ use millpond_ufs::{UfsError, UfsOp};
 
 pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// A call of the store that holds the blocks has failed.
-    Store(UfsError),
+    #[error(transparent)]
+    Store(#[from] UfsError),
+    #[error("{1}")]
     Refused(Refusal, String),
     /// The place of the database was examined, and does not have this volume.
+    #[error("{1}")]
     Lost(ErrorKind, String),
+    #[error("{1}")]
     Other(ErrorKind, String),
 }
 
@@ -67,23 +71,6 @@ impl Failure {
                 UfsError::new(kind, op, uri, cause)
             }
         }
-    }
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Store(error) => error.fmt(f),
-            Self::Refused(_, cause) | Self::Lost(_, cause) | Self::Other(_, cause) => {
-                f.write_str(cause)
-            }
-        }
-    }
-}
-
-impl From<UfsError> for Failure {
-    fn from(error: UfsError) -> Self {
-        Self::Store(error)
     }
 }
 

@@ -152,7 +152,7 @@ impl Inode {
             revision: None,
             base: (1, stamp, 0),
         };
-        inode.change_columns(&as_change(attributes));
+        inode.change_columns(&attributes.to_change());
         let mut row = inode.changing_columns();
         row.0.extend([letter.into(), device.cast_signed().into()]);
         tx.run("INSERT INTO inodes VALUES (?1, ?16, ?17, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12,
@@ -216,7 +216,7 @@ impl Inode {
         if let Some(headers) = &given.headers {
             self.set_headers(tx, Some(headers))?;
         }
-        self.change(tx, &as_change(given))
+        self.change(tx, &given.to_change())
     }
 
     fn change_columns(&mut self, change: &AttributeChange) {
@@ -256,13 +256,8 @@ impl Inode {
             [self.number],
         )?;
         Ok(Attributes {
-            mode: Some(self.mode),
-            uid: Some(self.uid),
-            gid: Some(self.gid),
-            mtime: Some(from_unix_ns(self.mtime)),
-            atime: Some(from_unix_ns(self.atime)),
             xattrs: BTreeMap::from_iter(xattrs),
-            ..Attributes::default()
+            ..Attributes::of(&self.metadata())
         })
     }
 
@@ -339,18 +334,6 @@ pub(crate) fn check_xattrs(attributes: &Attributes) -> Result<()> {
     }
     let cause = "the extended attributes of a file have at most 1 MiB";
     Err(Failure::Refused(Refusal::NoSpace, cause.to_owned()))
-}
-
-fn as_change(given: &Attributes) -> AttributeChange {
-    let xattrs = given.xattrs.clone().into_iter();
-    AttributeChange {
-        mode: given.mode,
-        uid: given.uid,
-        gid: given.gid,
-        mtime: given.mtime,
-        atime: given.atime,
-        xattrs: xattrs.map(|(name, value)| (name, Some(value))).collect(),
-    }
 }
 
 fn next_number(tx: &Transaction<'_>) -> Result<u64> {

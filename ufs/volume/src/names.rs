@@ -2,7 +2,7 @@
 
 use millpond_proto::Refusal;
 use millpond_ufs::inodes::split_inode_path;
-use millpond_ufs::name::{MAX_NAME, UNFINISHED, is_well_formed};
+use millpond_ufs::name::{MALFORMED, MAX_NAME, UNFINISHED, is_well_formed};
 use millpond_ufs::{Attributes, EntryKind, RenameMode};
 
 use crate::database::Transaction;
@@ -145,7 +145,7 @@ impl<'a> Entry<'a> {
 pub(crate) fn check_form(path: &str) -> Result<()> {
     match is_well_formed(split_inode_path(path).1) {
         true => Ok(()),
-        false => Err(Failure::invalid("the path has empty, . or .. components")),
+        false => Err(Failure::invalid(MALFORMED)),
     }
 }
 

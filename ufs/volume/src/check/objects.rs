@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::ErrorKind;
+use millpond_ufs::ufs::entries_if_any;
 
 use super::{CheckReport, Problem};
 use crate::Volume;
@@ -60,21 +61,11 @@ pub(super) async fn check(
 
 /// Returns the sizes of the entries of `dir` by their paths.
 async fn list(volume: &Volume, dir: &str) -> Result<BTreeMap<String, u64>> {
-    let entries = match volume.blocks.ufs.list(dir).try_concat().await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        entries => entries?,
-    };
+    let entries = entries_if_any(&*volume.blocks.ufs, dir).await?;
     Ok(entries
         .into_iter()
         .map(|it| (format!("{dir}/{}", it.name), it.metadata.size))
         .collect())
-}
-
-async fn is_stored(volume: &Volume, path: &str) -> Result<bool> {
-    match volume.blocks.ufs.stat(path).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        found => Ok(found.map(|_| true)?),
-    }
 }
 
 async fn is_unknown(volume: &Volume, path: &str) -> Result<bool> {
@@ -85,7 +76,7 @@ async fn is_unknown(volume: &Volume, path: &str) -> Result<bool> {
         let sql = "SELECT 1 FROM slices WHERE id = ?1 UNION SELECT 1 FROM garbage WHERE slice = ?1";
         tx.exists(sql, [key.slice])
     });
-    Ok(!has_row.await? && is_stored(volume, path).await?)
+    Ok(!has_row.await? && volume.blocks.has(path).await?)
 }
 
 /// Reads `block`. If that fails, returns a problem for each file that needs it.
@@ -95,7 +86,7 @@ async fn check_block(volume: &Arc<Volume>, block: Block) -> Result<Vec<Problem>>
     let Err(failure) = pieces.map_ok(drop).try_collect::<()>().await else {
         return Ok(Vec::new());
     };
-    let state = match is_stored(volume, &key.to_string()).await? {
+    let state = match volume.blocks.has(&key.to_string()).await? {
         false => "missing",
         true if failure.kind() == ErrorKind::Corrupt => "damaged",
         true => return Err(failure),

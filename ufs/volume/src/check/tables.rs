@@ -1,9 +1,10 @@
 //! Checks and repairs the rows of a volume, in one transaction.
 
 use millpond_proto::Refusal;
-use millpond_ufs::{Attributes, EntryKind};
+use millpond_ufs::EntryKind;
 
 use super::{CheckReport, Problem};
+use crate::blocks::private;
 use crate::database::Transaction;
 use crate::failure::Result;
 use crate::inodes::{Inode, ROOT};
@@ -92,11 +93,7 @@ fn lost_inodes(tx: &Transaction<'_>, repair: bool) -> Result<Vec<Problem>> {
 fn adopt(tx: &Transaction<'_>, number: u64) -> Result<()> {
     let dir = Entry::at(tx, LOST_AND_FOUND, Refusal::Exists)?;
     if dir.inode.is_none() {
-        let private = Attributes {
-            mode: Some(0o700),
-            ..Attributes::default()
-        };
-        dir.create(tx, EntryKind::Directory, &private)?;
+        dir.create(tx, EntryKind::Directory, &private(0o700))?;
     }
     tx.run("DELETE FROM entries WHERE inode = ?1", [number])?;
     Entry::free(tx, &format!("{LOST_AND_FOUND}/{number}"))?.attach(tx, &Inode::get(tx, number)?)

@@ -10,6 +10,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::error::if_found;
 use millpond_ufs::{Scheme, Ufs, UfsUri};
 use serde::{Deserialize, Serialize};
 
@@ -47,9 +48,8 @@ struct Directory {
 impl Location {
     /// Returns `None` if `store` has no mark.
     pub(super) async fn find(store: &dyn Ufs) -> Result<Option<Self>> {
-        let mark = match store.stat(MARK).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            mark => mark?,
+        let Some(mark) = if_found(store.stat(MARK).await)? else {
+            return Ok(None);
         };
         let uri = match UfsUri::parse(store.uri()) {
             // The account is optional in these.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use millpond_proto::ErrorKind;
+use millpond_ufs::error::if_found;
 use millpond_ufs::{Ufs, UfsContext, UfsUri};
 use tokio::time::timeout;
 
@@ -57,9 +57,5 @@ async fn probe(here: &dyn Ufs, known: &dyn Ufs) -> Result<Relation> {
     put_new(here, &key, "Millpond deletes this at once.\n".to_owned()).await?;
     let found = known.stat(&key).await;
     here.remove_member(&key).await?;
-    match found {
-        Ok(_) => Ok(Relation::Same),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Relation::Copy),
-        Err(error) => Err(error.into()),
-    }
+    Ok(if_found(found)?.map_or(Relation::Copy, |_| Relation::Same))
 }
