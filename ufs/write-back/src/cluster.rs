@@ -11,7 +11,7 @@ use millpond_net::control::{ControlClient, Routing, ViewWatch};
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::wire::query::{PathQuery, encode};
 use millpond_proto::{BlockId, ErrorKind, FileId, Member, MemberState, Mount, MountId, NodeId};
-use millpond_ufs::{Metadata, Ufs, UfsContext};
+use millpond_ufs::{Metadata, UfsContext};
 use millpond_write_log::Layout;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
@@ -21,7 +21,6 @@ use tokio::time::Instant;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::failure::{Failure, Result};
-use crate::overlay::WriteBackUfs;
 use crate::shards::{Label, ShardId};
 use crate::{LogCopy, WriteBackNode};
 
@@ -83,14 +82,6 @@ impl Cluster {
             refusals: Mutex::default(),
             tasks: TaskTracker::new(),
         })
-    }
-
-    /// Lays the log of `mount` over its `store`. Returns `None` for a mount without write-back.
-    pub fn lay_over(self: &Arc<Self>, mount: &Mount, store: &Arc<dyn Ufs>) -> Option<Arc<dyn Ufs>> {
-        let layout = Layout::from_options(&mount.options).ok()??;
-        let (cluster, log) = (Arc::clone(self), self.log(mount.id));
-        let overlay = WriteBackUfs::new(Arc::clone(store), cluster, log, layout);
-        Some(Arc::new(overlay))
     }
 
     /// Returns the context in which [`millpond_ufs::open()`] calls [`lay_over`](Self::lay_over).

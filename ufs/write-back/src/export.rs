@@ -73,13 +73,7 @@ pub fn from_shards(dirs: &[PathBuf]) -> Result<Vec<Unshipped>> {
             let Some((_, id)) = path.file_name().and_then(|name| parse_name(name.to_str()?)) else {
                 continue;
             };
-            match (ShardFile {
-                file: std::fs::File::open(&path)?,
-                id,
-                key: None,
-            })
-            .label()
-            {
+            match ShardFile::open(&path, id)?.label() {
                 Ok(label) => {
                     _ = contents
                         .entry(id.content)

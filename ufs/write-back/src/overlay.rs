@@ -32,6 +32,7 @@ mod upload;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use millpond_proto::Mount;
 use millpond_ufs::Ufs;
 use millpond_write_log::Layout;
 use parking_lot::Mutex;
@@ -54,22 +55,19 @@ pub(crate) struct WriteBackUfs {
     was_bare: Arc<AtomicBool>,
 }
 
-impl WriteBackUfs {
-    pub(crate) fn new(
-        store: Arc<dyn Ufs>,
-        cluster: Arc<Cluster>,
-        log: Arc<LogCopy>,
-        layout: Layout,
-    ) -> Self {
-        Self {
-            store,
-            cluster,
-            log,
+impl Cluster {
+    /// Lays the log of `mount` over its `store`. Returns `None` for a mount without write-back.
+    pub fn lay_over(self: &Arc<Self>, mount: &Mount, store: &Arc<dyn Ufs>) -> Option<Arc<dyn Ufs>> {
+        let layout = Layout::from_options(&mount.options).ok()??;
+        Some(Arc::new(WriteBackUfs {
+            store: Arc::clone(store),
+            cluster: Arc::clone(self),
+            log: self.log(mount.id),
             layout,
             probe: Arc::default(),
             marks: Arc::default(),
             was_bare: Arc::default(),
-        }
+        }))
     }
 }
 

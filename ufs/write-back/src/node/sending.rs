@@ -44,12 +44,8 @@ impl Shipment<'_> {
         if part_len(content).is_none() {
             let attributes = self.attributes(path, content).await?;
             let (data, _memory) = self.read(0..content.size).await?;
-            return self
-                .lease
-                .within(self.with_parents(path, || {
-                    self.store.put(path, data.clone(), &attributes, condition)
-                }))
-                .await;
+            let put = || self.store.put(path, data.clone(), &attributes, condition);
+            return self.make(path, put).await;
         }
         let sent_ahead = self.upload.lock().clone();
         let upload = match sent_ahead {
@@ -60,10 +56,8 @@ impl Shipment<'_> {
                 upload
             }
         };
-        let metadata = self
-            .lease
-            .within(self.with_parents(path, || upload.complete(content.size, condition)))
-            .await?;
+        let complete = || upload.complete(content.size, condition);
+        let metadata = self.make(path, complete).await?;
         *self.upload.lock() = None;
         Ok(metadata)
     }
@@ -75,20 +69,14 @@ impl Shipment<'_> {
         content: &Content,
     ) -> Result<Arc<dyn Upload>> {
         let attributes = self.attributes(path, content).await?;
-        let upload = match self.store.upload(path, &attributes).await {
-            Err(error) if self.store.abilities().local_files && is_of_parent(&error) => None,
-            begun => Some(begun?),
-        };
-        let upload = match upload {
-            Some(upload) => upload,
+        let begin = || self.store.upload(path, &attributes);
+        let upload: Arc<dyn Upload> = match begin().await {
             // Unlike an upload, changes of its directories are visible.
-            None => {
-                self.lease
-                    .within(self.with_parents(path, || self.store.upload(path, &attributes)))
-                    .await?
+            Err(error) if self.store.abilities().local_files && is_of_parent(&error) => {
+                self.make(path, begin).await?.into()
             }
+            begun => begun?.into(),
         };
-        let upload: Arc<dyn Upload> = upload.into();
         *self.upload.lock() = Some(Arc::clone(&upload));
         *self.lease.upload.lock() = Some(upload.id().to_owned());
         self.lease.renew().await?;

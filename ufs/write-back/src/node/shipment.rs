@@ -306,11 +306,8 @@ impl Shipment<'_> {
                 && let Some(there) = if_found(self.store.stat(&source.path).await)?
                 && (is_expected(&source.version, &there) || is_only_stored && !there.is_directory())
             {
-                return self
-                    .lease
-                    .within(self.with_parents(path, || self.copy(source, path, condition)))
-                    .await
-                    .map(Some);
+                let copy = || self.copy(source, path, condition);
+                return self.make(path, copy).await.map(Some);
             }
             let attributes = self.plain_attributes()?;
             match &details.target {
@@ -320,13 +317,8 @@ impl Shipment<'_> {
                     if *condition != Condition::Absent {
                         if_found(self.lease.within(self.store.remove_member(path)).await)?;
                     }
-                    self.lease
-                        .within(
-                            self.with_parents(path, || {
-                                self.store.symlink(path, target, &attributes)
-                            }),
-                        )
-                        .await?;
+                    let link = || self.store.symlink(path, target, &attributes);
+                    self.make(path, link).await?;
                     Ok(Some(details.metadata))
                 }
             }
@@ -369,11 +361,8 @@ impl Shipment<'_> {
 
     async fn make_dir(&self) -> Result<Option<Expected>> {
         let (path, attributes) = (&*self.record.path, self.plain_attributes()?);
-        match self
-            .lease
-            .within(self.with_parents(path, || self.store.create_dir(path, &attributes)))
-            .await
-        {
+        let create = || self.store.create_dir(path, &attributes);
+        match self.make(path, create).await {
             Err(error) if is_in_the_way(&error) => {}
             made => return made.map(|()| Some(Expected::Unversioned)),
         }
@@ -382,14 +371,9 @@ impl Shipment<'_> {
         }
         // An earlier attempt, or a file below it, has made the directory without its attributes.
         if attributes.mode.is_some() {
-            let xattrs = attributes.xattrs.into_iter();
             let change = AttributeChange {
-                mode: attributes.mode,
-                uid: attributes.uid,
-                gid: attributes.gid,
-                mtime: attributes.mtime,
-                xattrs: xattrs.map(|(name, value)| (name, Some(value))).collect(),
-                ..AttributeChange::default()
+                atime: None,
+                ..attributes.to_change()
             };
             match self
                 .lease
@@ -433,8 +417,16 @@ impl Shipment<'_> {
         Ok(attributes)
     }
 
+    /// Makes the entry at `path` as [`Self::with_parents`] does, while the lease holds.
+    pub(super) async fn make<T, F>(&self, path: &str, make: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, UfsError>>,
+    {
+        self.lease.within(self.with_parents(path, make)).await
+    }
+
     /// Runs `make`, and again if a local directory lacks the parents of `path` or protects it.
-    pub(super) async fn with_parents<T, F>(&self, path: &str, make: impl Fn() -> F) -> Result<T>
+    async fn with_parents<T, F>(&self, path: &str, make: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T, UfsError>>,
     {

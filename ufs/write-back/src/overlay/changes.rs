@@ -1,16 +1,15 @@
 //! Commits, and the changes of one name.
 
 use futures::TryStreamExt as _;
-use futures::future::{BoxFuture, ready};
+use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, Refusal};
-use millpond_ufs::name::{NameFault, find_fault, is_well_formed};
+use millpond_ufs::name::{MALFORMED, NameFault, find_fault, is_well_formed};
 use millpond_ufs::object_call::ObjectCall;
 use millpond_ufs::{Attributes, Condition, EntryKind};
 use millpond_write_log::{Append, Change, Commit, Content, LogOp, LogRefusal, NewRecord, WriteId};
 
 use super::WriteBackUfs;
 use super::lookup::{Found, covers};
-use super::outage::Answer;
 use super::reading::replaced;
 use crate::details::Details;
 use crate::failure::{Failure, Result, if_found};
@@ -298,7 +297,7 @@ impl WriteBackUfs {
         }
         // Without an answer the change goes on: its shipper deletes no data either.
         let check = || self.store.object_call(path, &ObjectCall::CheckHidden);
-        if let Answer::Store(Err(error)) = self.ask(check(), ready(Some(()))).await
+        if let Some(Err(error)) = self.ask_if_up(check()).await
             && error.refusal() == Some(Refusal::NotEmpty)
         {
             // Pending records may take the keys along, or uncover a file of the directory's name.
@@ -337,13 +336,8 @@ impl WriteBackUfs {
                 .write_through(&[path], self.store.symlink(path, target, attributes))
                 .await;
         };
-        let content = Content {
-            id: WriteId(rand::random()),
-            size: target.len() as u64,
-            shards: None,
-            source: None,
-        };
-        self.make_entry(path, Change::Put(content), details).await
+        let change = put_without_bytes(target.len() as u64);
+        self.make_entry(path, change, details).await
     }
 
     async fn make_entry(&self, path: &str, change: Change, details: String) -> Result<()> {
@@ -361,11 +355,18 @@ impl WriteBackUfs {
 pub(super) fn check_form(path: &str) -> Result<()> {
     match is_well_formed(path) {
         true => Ok(()),
-        false => Err(Failure::new(
-            ErrorKind::Invalid,
-            "the path has empty, . or .. components",
-        )),
+        false => Err(Failure::new(ErrorKind::Invalid, MALFORMED)),
     }
+}
+
+/// Returns the change that puts a new content of `size` bytes, which the log does not keep.
+pub(super) fn put_without_bytes(size: u64) -> Change {
+    Change::Put(Content {
+        id: WriteId(rand::random()),
+        size,
+        shards: None,
+        source: None,
+    })
 }
 
 pub(super) fn exists() -> Failure {

@@ -2,11 +2,10 @@
 //! answers for its path while the store is down.
 
 use futures::future::{join_all, ready};
-use millpond_write_log::{Change, Content, NewRecord, WriteId};
+use millpond_write_log::{Change, NewRecord};
 
 use super::WriteBackUfs;
-use super::changes::CommitKind;
-use super::outage::Answer;
+use super::changes::{CommitKind, put_without_bytes};
 use crate::details::{Details, state_of};
 use crate::failure::{Failure, Result, if_found};
 
@@ -65,21 +64,14 @@ impl WriteBackUfs {
     }
 
     async fn stored_state(&self, path: &str) -> NewRecord {
-        let Answer::Store(stat) = self.ask(self.store.stat(path), ready(Some(()))).await else {
-            return NewRecord::unknown(path);
-        };
-        let Ok(metadata) = if_found(stat) else {
+        let stat = self.ask_if_up(self.store.stat(path)).await;
+        let Some(Ok(metadata)) = stat.map(if_found) else {
             return NewRecord::unknown(path);
         };
         let change = match &metadata {
             None => Change::Remove,
             Some(found) if found.is_directory() => Change::MakeDir,
-            Some(found) => Change::Put(Content {
-                id: WriteId(rand::random()),
-                size: found.size,
-                shards: None,
-                source: None,
-            }),
+            Some(found) => put_without_bytes(found.size),
         };
         let replaces = state_of(metadata.as_ref());
         let details = metadata.and_then(|found| Details::of_stored(found).to_text());

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use futures::future::ready;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use millpond_proto::ErrorKind;
 use millpond_ufs::ufs::EntryStream;
 use millpond_ufs::{Metadata, NamePage, UfsEntry, UfsError};
 use millpond_write_log::{Change, Expected, Record, WriteLog, ancestors};
 
 use super::logged::{Logged, last_known};
-use super::outage::Answer;
+use super::outage::{Answer, store_is_down};
 use super::{WriteBackUfs, below, split};
 use crate::details::{metadata_of, state_of};
 use crate::failure::{Failure, Result, if_found};
@@ -267,15 +265,8 @@ impl WriteBackUfs {
             is_complete: true,
         };
         if !is_covered {
-            page = match self
-                .ask(self.store.names(dir, start, most), ready(Some(())))
-                .await
-            {
-                Answer::Store(page) => page?,
-                Answer::LastKnown(()) => {
-                    return Err(Failure::new(ErrorKind::Unavailable, "the store is down"));
-                }
-            };
+            let stored = self.ask_if_up(self.store.names(dir, start, most)).await;
+            page = stored.ok_or_else(store_is_down)??;
         }
         page.names.retain(|name| !pending.contains_key(name));
         let present = pending
@@ -352,17 +343,7 @@ fn lay_over(
     pending: BTreeMap<String, Pending>,
     is_sorted: bool,
 ) -> EntryStream {
-    let key = |entry: &UfsEntry| {
-        format!(
-            "{}{}",
-            entry.name,
-            if entry.metadata.is_directory() {
-                "/"
-            } else {
-                ""
-            }
-        )
-    };
+    let key = UfsEntry::sort_key;
     let entry = |(name, pending): (&String, &Pending)| {
         let metadata = match pending {
             Pending::Entry(metadata) => metadata.clone()?,

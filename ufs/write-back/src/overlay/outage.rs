@@ -1,5 +1,6 @@
 //! Answers while the store is down or refuses everything, from the last listings that the nodes keep.
 
+use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::WriteBackUfs;
 use crate::cluster::NodeCall;
+use crate::failure::Failure;
 use crate::shared_dir::has_mark;
 
 /// Time without an answer after which the store counts as down.
@@ -39,6 +41,17 @@ impl WriteBackUfs {
             question.await
         });
         self.ask_unchecked(question, last_known).await
+    }
+
+    /// Asks as [`Self::ask`] does. Returns `None` if the store is down.
+    pub(super) async fn ask_if_up<T: Send>(
+        &self,
+        question: impl Future<Output = Result<T, UfsError>>,
+    ) -> Option<Result<T, UfsError>> {
+        match self.ask(question, ready(Some(()))).await {
+            Answer::Store(answer) => Some(answer),
+            Answer::LastKnown(()) => None,
+        }
     }
 
     /// Does the same also if the store is the bare mount point of a share.
@@ -130,4 +143,8 @@ async fn is_bare(store: &dyn Ufs, mark: Option<u64>) -> bool {
 async fn is_down(store: &dyn Ufs) -> bool {
     let listed = probe(store).await;
     listed.is_err_and(|error| error.kind().is_transient() || error.kind() == ErrorKind::Denied)
+}
+
+pub(super) fn store_is_down() -> Failure {
+    Failure::new(ErrorKind::Unavailable, "the store is down")
 }

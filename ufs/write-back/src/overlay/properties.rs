@@ -6,8 +6,7 @@ use std::sync::Arc;
 use millpond_proto::{ErrorKind, FileVersion};
 use millpond_ufs::digest::DIGEST;
 use millpond_ufs::object_call::{
-    KeyQuery, KeyState, ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo, ObjectTags, TAG_COUNT,
-    WRITE_ID,
+    KeyQuery, KeyState, ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo, ObjectTags, WRITE_ID,
 };
 use millpond_ufs::{AttributeChange, Attributes, Metadata};
 use millpond_write_log::{Change, LogOp, LogRefusal, Record, RecordState, WriteId};
@@ -15,7 +14,7 @@ use millpond_write_log::{Change, LogOp, LogRefusal, Record, RecordState, WriteId
 use super::changes::CommitKind;
 use super::logged::{Logged, last_known};
 use super::lookup::{covers, pending_below};
-use super::outage::Answer;
+use super::outage::{Answer, store_is_down};
 use super::reading::replaced;
 use super::{WriteBackUfs, split};
 use crate::details::{Amendment, Details, WRITE_ID_XATTR, metadata_of, write_id_at};
@@ -101,29 +100,16 @@ impl WriteBackUfs {
         let amendments = origin.as_ref().map(|it| self.amendments(&logged, it));
         let attributes = match origin {
             Some(Origin::Log(details)) => details.attributes,
-            Some(Origin::Store(path)) => match self
-                .ask(self.store.attributes(&path), ready(Some(())))
-                .await
-            {
-                Answer::Store(attributes) => if_found(attributes)?,
-                Answer::LastKnown(()) => None,
-            },
+            Some(Origin::Store(path)) => {
+                let stored = self.ask_if_up(self.store.attributes(&path)).await;
+                stored.map_or(Ok(None), if_found)?
+            }
             None => None,
         };
         let Some(mut attributes) = attributes else {
-            let &Metadata {
-                mode,
-                uid,
-                gid,
-                mtime,
-                ..
-            } = self.find(path).await?.existing()?;
             return Ok(Attributes {
-                mode,
-                uid,
-                gid,
-                mtime,
-                ..Attributes::default()
+                atime: None,
+                ..Attributes::of(self.find(path).await?.existing()?)
             });
         };
         for amendment in amendments.iter().flatten() {
@@ -157,13 +143,8 @@ impl WriteBackUfs {
         path: &str,
         change: &AttributeChange,
     ) -> Result<Metadata> {
-        let times = AttributeChange {
-            mtime: change.mtime,
-            atime: change.atime,
-            ..AttributeChange::default()
-        };
         // The first is refused. Programs that copy a tree do the second, and nobody relies on it.
-        if !self.store.abilities().attributes || path.is_empty() && *change == times {
+        if !self.store.abilities().attributes || path.is_empty() && change.sets_only_times() {
             return Ok(self.store.set_attributes(path, change).await?);
         }
         if self
@@ -269,15 +250,8 @@ impl WriteBackUfs {
             ObjectCall::ListKeys(query) => return self.list_keys(path, query).await,
             ObjectCall::FormerVersion(version) => return self.former_version(path, version).await,
             ObjectCall::Versioning => {
-                return match self
-                    .ask(self.store.object_call(path, call), ready(Some(())))
-                    .await
-                {
-                    Answer::Store(answer) => Ok(answer?),
-                    Answer::LastKnown(()) => {
-                        Err(Failure::new(ErrorKind::Unavailable, "the store is down"))
-                    }
-                };
+                let answer = self.ask_if_up(self.store.object_call(path, call)).await;
+                return Ok(answer.ok_or_else(store_is_down)??);
             }
             // The version that comes to light keeps its time, which a record would not.
             ObjectCall::RemoveVersion(_) => {
@@ -402,13 +376,7 @@ impl WriteBackUfs {
 fn set_tags(answer: &mut ObjectAnswer, tags: ObjectTags) {
     match answer {
         ObjectAnswer::Tags(old) => *old = tags,
-        ObjectAnswer::Info(info) => {
-            let standard = &mut info.headers.standard;
-            match tags.len() {
-                0 => standard.remove(TAG_COUNT),
-                count => standard.insert(TAG_COUNT.to_owned(), count.to_string()),
-            };
-        }
+        ObjectAnswer::Info(info) => info.headers.set_tag_count(tags.len()),
         _ => {}
     }
 }

@@ -25,6 +25,7 @@ use std::borrow::Cow;
 use std::fs::File;
 use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
 
 use aws_lc_rs::aead::{Aad, LessSafeKey, Nonce};
 use bytes::Bytes;
@@ -67,6 +68,12 @@ pub(crate) struct ShardFile<'a> {
 }
 
 impl ShardFile<'_> {
+    /// Opens the shard `id` at `path` for reading, without a key.
+    pub(crate) fn open(path: &Path, id: ShardId) -> Result<Self> {
+        let (file, key) = (File::open(path)?, None);
+        Ok(Self { file, id, key })
+    }
+
     pub(crate) fn write(&self, slot: u64, piece: &[u8]) -> Result<()> {
         let (header, piece) = protect(self.key, self.id, slot, piece)?;
         let start = slot * (HEADER + PIECE);

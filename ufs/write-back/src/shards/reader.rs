@@ -1,6 +1,5 @@
 //! Reads a file from its shards, and decodes it where some are lost.
 
-use std::fs::File;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -180,15 +179,7 @@ impl ShardReader {
             }
             Holders::Files(paths) => {
                 let path = paths[place].clone().ok_or_else(missing)?;
-                blocking(move || {
-                    ShardFile {
-                        file: File::open(path)?,
-                        id,
-                        key: None,
-                    }
-                    .read(slot)
-                })
-                .await?
+                blocking(move || ShardFile::open(&path, id)?.read(slot)).await?
             }
         };
         Some(piece)

@@ -75,6 +75,18 @@ struct Shard {
     stage: Stage,
 }
 
+impl Shard {
+    /// Returns a new shard, which is open and has no piece yet.
+    fn empty() -> SharedShard {
+        Arc::new(Mutex::new(Self {
+            bytes: 0,
+            touched: Instant::now(),
+            is_inherited: false,
+            stage: Stage::Open(HashMap::new()),
+        }))
+    }
+}
+
 #[derive(Debug)]
 enum Stage {
     /// With the digest of each slot that this process has written.
@@ -227,14 +239,7 @@ impl ShardStore {
     ) -> Result<()> {
         check_slot(slot, piece.bytes.len())?;
         self.lock_dir()?;
-        let new = || {
-            Arc::new(Mutex::new(Shard {
-                bytes: 0,
-                touched: Instant::now(),
-                is_inherited: false,
-                stage: Stage::Open(HashMap::new()),
-            }))
-        };
+        let new = Shard::empty;
         let shard = Arc::clone(self.shards.lock().entry((mount, id)).or_insert_with(new));
         let shard = &mut *shard.lock();
         shard.touched = Instant::now();

@@ -1,15 +1,12 @@
 //! Writes short shards into one file, so that they share its creation and its syncs.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fs;
 use std::io::Write as _;
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use millpond_proto::MountId;
-use parking_lot::Mutex;
 
 use super::{Shard, ShardStore, Stage};
 use crate::failure::Result;
@@ -29,14 +26,7 @@ impl ShardStore {
     /// Writes and seals all `shorts`, or none: the caller then writes each by itself, which tells
     /// the cause.
     pub(crate) fn put_together(&self, shorts: &[ShortShard]) -> bool {
-        let new = |_| {
-            Arc::new(Mutex::new(Shard {
-                bytes: 0,
-                touched: Instant::now(),
-                is_inherited: false,
-                stage: Stage::Open(HashMap::new()),
-            }))
-        };
+        let new = |_| Shard::empty();
         let (shards, mut locked): (Vec<_>, _) = (shorts.iter().map(new).collect(), Vec::new());
         for (short, shard) in shorts.iter().zip(&shards) {
             let guard = shard.lock();
