@@ -15,10 +15,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
+use millpond_proto::ClusterId;
 use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::credentials::CredentialScope;
 use millpond_proto::wire::{pb, status};
-use millpond_proto::{ClusterId, ErrorKind};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -53,6 +54,26 @@ type Connection = InterceptedService<Channel, TokenInterceptor>;
 /// Returns the client of the `Control` service on `connection`.
 fn control_stub(connection: Connection) -> Stub {
     Stub::new(connection).max_decoding_message_size(MAX_VIEW_LEN)
+}
+
+/// A method of a generated client `C` that sends a `Q` and gets an `A`, such as `Stub::join`.
+// `AsyncFn` cannot demand that the future is `Send`.
+trait Rpc<C, Q, A>: Copy + Send + Sync + 'static {
+    type Answer: Future<Output = Result<Response<A>, Status>> + Send;
+
+    fn send(self, stub: C, request: Q) -> Self::Answer;
+}
+
+impl<M, C, Q, A, F> Rpc<C, Q, A> for M
+where
+    M: Fn(C, Q) -> F + Copy + Send + Sync + 'static,
+    F: Future<Output = Result<Response<A>, Status>> + Send,
+{
+    type Answer = F;
+
+    fn send(self, stub: C, request: Q) -> F {
+        self(stub, request)
+    }
 }
 
 /// The gRPC clients of all coordinators.
@@ -264,23 +285,19 @@ impl ControlClient {
         .map_err(|failed| failed.into_error(self, "watch the cluster", Duration::ZERO))
     }
 
-    /// Passes a copy of `request` to `call`, and repeats this until a coordinator answers or `patience` ends.
+    /// Sends `request` by `rpc`, and repeats this until a coordinator answers or `patience` ends.
     // Any coordinator will do: one that does not lead passes the call on to the leader. So clients need not know the
     // leader, which may also be hidden behind a proxy.
-    async fn call<R, T, F>(
+    fn call<Q: Clone + Send + Sync + 'static, A: Send + 'static>(
         &self,
         doing: &'static str,
-        request: R,
-        call: impl Fn(Stub, R) -> F + Sync,
-    ) -> Result<T, NetError>
-    where
-        R: Clone + Send + Sync,
-        F: Future<Output = Result<Response<T>, Status>> + Send,
-    {
-        self.call_service(doing, |connection| {
-            call(control_stub(connection), request.clone())
-        })
-        .await
+        rpc: impl for<'s> Rpc<&'s mut Stub, Q, A>,
+        request: Q,
+    ) -> BoxFuture<'_, Result<A, NetError>> {
+        Box::pin(self.call_service(doing, move |connection| {
+            let request = request.clone();
+            async move { rpc.send(&mut control_stub(connection), request).await }
+        }))
     }
 
     /// Does the same as [`call`](Self::call) for any service of the coordinators.
@@ -354,7 +371,9 @@ impl ControlClient {
                     // tonic creates a status with a cause when the connection fails; a coordinator's own answer has
                     // none.
                     let answered = status.source().is_none();
-                    if answered && !is_retryable(kind) {
+                    // A lasting error is the decision of the whole group, which another
+                    // coordinator would only repeat.
+                    if answered && !kind.is_transient() {
                         return Err(RoundFailure::Answered(NetError::Control {
                             doing,
                             addr: addr.clone(),
@@ -415,15 +434,6 @@ impl RoundFailure {
             },
         }
     }
-}
-
-/// Reports whether another coordinator, or the same one later, may succeed.
-// Any other kind is the decision of the whole group, which another coordinator would only repeat.
-const fn is_retryable(kind: ErrorKind) -> bool {
-    matches!(
-        kind,
-        ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Busy
-    )
 }
 
 impl Stubs {

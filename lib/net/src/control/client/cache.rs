@@ -9,9 +9,8 @@ use millpond_proto::wire::pb::{self, Document};
 use millpond_proto::work::{WorkReport, WorkResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tonic::{Response, Status};
 
-use super::{Connection, ControlClient, MAX_VIEW_LEN};
+use super::{Connection, ControlClient, MAX_VIEW_LEN, Rpc};
 use crate::NetError;
 
 /// The client of the `Cache` service of one coordinator.
@@ -22,16 +21,12 @@ impl ControlClient {
     ///
     /// # Errors
     /// `Invalid` for a wrong order; `Denied` without an operator's rights; `Unavailable` when no coordinator answers.
-    pub fn submit_job<'a>(&'a self, spec: &'a JobSpec) -> BoxFuture<'a, Result<Job, NetError>> {
+    pub fn submit_job(&self, spec: &JobSpec) -> BoxFuture<'_, Result<Job, NetError>> {
         let request = pb::SubmitJobRequest {
             spec: Document::of(spec).json,
             request_id: rand::random(),
         };
-        Box::pin(
-            self.call_cache("submit the job", request, |mut stub, request| async move {
-                stub.submit_job(request).await
-            }),
-        )
+        self.call_cache("submit the job", CacheStub::submit_job, request)
     }
 
     /// Returns the pins with all recorded jobs, or with `only` this one.
@@ -42,11 +37,7 @@ impl ControlClient {
         let request = pb::ListJobsRequest {
             id: only.map_or(0, |id| id.0),
         };
-        Box::pin(
-            self.call_cache("list jobs", request, |mut stub, request| async move {
-                stub.list_jobs(request).await
-            }),
-        )
+        self.call_cache("list jobs", CacheStub::list_jobs, request)
     }
 
     /// Cancels a job.
@@ -73,11 +64,7 @@ impl ControlClient {
         retry: bool,
     ) -> BoxFuture<'_, Result<Job, NetError>> {
         let request = pb::ChangeJobRequest { id: id.0, retry };
-        Box::pin(
-            self.call_cache(doing, request, |mut stub, request| async move {
-                stub.change_job(request).await
-            }),
-        )
+        self.call_cache(doing, CacheStub::change_job, request)
     }
 
     /// Sends a node's report on its jobs, and returns its work. The leader answers when it has news, or after a moment.
@@ -88,11 +75,8 @@ impl ControlClient {
         &self,
         report: &WorkReport,
     ) -> BoxFuture<'_, Result<WorkResponse, NetError>> {
-        Box::pin(self.call_cache(
-            "exchange work",
-            Document::of(report),
-            |mut stub, request| async move { stub.exchange_work(request).await },
-        ))
+        let request = Document::of(report);
+        self.call_cache("exchange work", CacheStub::exchange_work, request)
     }
 
     /// Sends the growth of a process's counters.
@@ -100,11 +84,8 @@ impl ControlClient {
         &self,
         report: &UsageReport,
     ) -> BoxFuture<'_, Result<UsageReceipt, NetError>> {
-        Box::pin(self.call_cache(
-            "report usage",
-            Document::of(report),
-            |mut stub, request| async move { stub.report_usage(request).await },
-        ))
+        let request = Document::of(report);
+        self.call_cache("report usage", CacheStub::report_usage, request)
     }
 
     /// Returns the usage of the cluster.
@@ -112,11 +93,8 @@ impl ControlClient {
     /// # Errors
     /// `Denied` without the rights of a viewer; `Unavailable`.
     pub fn usage(&self) -> BoxFuture<'_, Result<UsageTables, NetError>> {
-        Box::pin(self.call_cache(
-            "get usage",
-            pb::UsageRequest {},
-            |mut stub, request| async move { stub.usage(request).await },
-        ))
+        let request = pb::UsageRequest {};
+        self.call_cache("get usage", CacheStub::usage, request)
     }
 
     /// Has a node measure the cached part of a path. The client's call timeout must allow for a walk
@@ -128,11 +106,12 @@ impl ControlClient {
         &self,
         query: &CachedQuery,
     ) -> BoxFuture<'_, Result<CachedReport, NetError>> {
-        Box::pin(self.call_cache(
+        let request = Document::of(query);
+        self.call_cache(
             "measure the cached part",
-            Document::of(query),
-            |mut stub, request| async move { stub.measure_cached(request).await },
-        ))
+            CacheStub::measure_cached,
+            request,
+        )
     }
 
     /// Returns the text of a backup of the coordinators' state. It contains all their secrets.
@@ -140,11 +119,8 @@ impl ControlClient {
     /// # Errors
     /// `Denied` without an operator's rights; `Unavailable`.
     pub fn backup(&self) -> BoxFuture<'_, Result<String, NetError>> {
-        Box::pin(self.call_cache(
-            "make a backup",
-            pb::BackupRequest {},
-            |mut stub, request| async move { stub.backup(request).await },
-        ))
+        let request = pb::BackupRequest {};
+        self.call_cache("make a backup", CacheStub::backup, request)
     }
 
     /// Returns the cluster to the state of `backup`, unless this is a `dry_run`. Lists the changes.
@@ -156,11 +132,8 @@ impl ControlClient {
         backup: String,
         dry_run: bool,
     ) -> BoxFuture<'_, Result<Vec<String>, NetError>> {
-        Box::pin(self.call_cache(
-            "restore the backup",
-            pb::RestoreRequest { backup, dry_run },
-            |mut stub, request| async move { stub.restore(request).await },
-        ))
+        let request = pb::RestoreRequest { backup, dry_run };
+        self.call_cache("restore the backup", CacheStub::restore, request)
     }
 
     /// Sends a `LogCall` of `millpond-write-log`, and returns its answer.
@@ -172,50 +145,45 @@ impl ControlClient {
         &self,
         call: &impl Serialize,
     ) -> BoxFuture<'_, Result<T, NetError>> {
-        Box::pin(self.call_cache(
-            "use the write-back log",
-            Document::of(call),
-            |mut stub, request| async move { stub.write_back(request).await },
-        ))
+        let request = Document::of(call);
+        self.call_cache("use the write-back log", CacheStub::write_back, request)
     }
 
     /// Makes a call of the `Cache` service, and returns the value in its answer.
-    async fn call_cache<R, T, F>(
+    fn call_cache<Q: Clone + Send + Sync + 'static, T: DeserializeOwned>(
         &self,
         doing: &'static str,
-        request: R,
-        call: impl Fn(CacheStub, R) -> F + Sync,
-    ) -> Result<T, NetError>
-    where
-        R: Clone + Send + Sync,
-        T: DeserializeOwned,
-        F: Future<Output = Result<Response<Document>, Status>> + Send,
-    {
-        let attempt = |connection| {
-            let stub = CacheStub::new(connection).max_decoding_message_size(MAX_VIEW_LEN);
-            call(stub, request.clone())
+        rpc: impl for<'s> Rpc<&'s mut CacheStub, Q, Document>,
+        request: Q,
+    ) -> BoxFuture<'_, Result<T, NetError>> {
+        let attempt = move |connection| {
+            let mut stub = CacheStub::new(connection).max_decoding_message_size(MAX_VIEW_LEN);
+            let request = request.clone();
+            async move { rpc.send(&mut stub, request).await }
         };
-        let other_release = |message| NetError::Control {
+        let other_release = move |message| NetError::Control {
             doing,
             addr: self.addrs().join(", "),
             kind: ErrorKind::Unsupported,
             message,
         };
-        match self.call_service(doing, attempt).await {
-            Ok(answer) => answer.parse().map_err(|error| {
-                other_release(format!(
-                    "the answer cannot be read ({error}): use the release of the coordinators"
-                ))
-            }),
-            // gRPC gives no message for an unknown service.
-            Err(NetError::Control {
-                kind: ErrorKind::Unsupported,
-                message,
-                ..
-            }) if message.is_empty() => Err(other_release(
-                "its release lacks this feature: upgrade the coordinators".to_owned(),
-            )),
-            Err(error) => Err(error),
-        }
+        Box::pin(async move {
+            match self.call_service(doing, attempt).await {
+                Ok(answer) => answer.parse().map_err(|error| {
+                    other_release(format!(
+                        "the answer cannot be read ({error}): use the release of the coordinators"
+                    ))
+                }),
+                // gRPC gives no message for an unknown service.
+                Err(NetError::Control {
+                    kind: ErrorKind::Unsupported,
+                    message,
+                    ..
+                }) if message.is_empty() => Err(other_release(
+                    "its release lacks this feature: upgrade the coordinators".to_owned(),
+                )),
+                Err(error) => Err(error),
+            }
+        })
     }
 }

@@ -1,10 +1,11 @@
 //! Calls for tokens, keys and certificates.
 
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use millpond_proto::NodeId;
 use millpond_proto::wire::pb;
 
-use super::ControlClient;
+use super::{ControlClient, Stub};
 use crate::NetError;
 use crate::control::AccessKeyList;
 use crate::control::types::{CertifyReply, TokenInfo, TokenRequest};
@@ -14,24 +15,13 @@ impl ControlClient {
     ///
     /// # Errors
     /// `Denied` if the coordinator gives none to this host; `Unavailable` if no coordinator answers.
-    pub fn certify<'a>(
-        &'a self,
-        csr_pem: &'a str,
-    ) -> BoxFuture<'a, Result<CertifyReply, NetError>> {
-        Box::pin(async move {
-            let request = pb::CertifyRequest {
-                role: pb::Role::Client.into(),
-                csr_pem: csr_pem.to_owned(),
-            };
-            let response = self
-                .call(
-                    "get a certificate",
-                    request,
-                    |mut stub, request| async move { stub.certify(request).await },
-                )
-                .await?;
-            Ok(response.try_into()?)
-        })
+    pub fn certify(&self, csr_pem: &str) -> BoxFuture<'_, Result<CertifyReply, NetError>> {
+        let request = pb::CertifyRequest {
+            role: pb::Role::Client.into(),
+            csr_pem: csr_pem.to_owned(),
+        };
+        let call = self.call("get a certificate", Stub::certify, request);
+        Box::pin(async move { Ok(call.await?.try_into()?) })
     }
 
     /// Creates a join token. Returns its text and its description.
@@ -43,20 +33,17 @@ impl ControlClient {
         &self,
         token: TokenRequest,
     ) -> BoxFuture<'_, Result<(String, TokenInfo), NetError>> {
+        let request = pb::CreateTokenRequest {
+            role: token.role,
+            ttl_ms: token.ttl.as_millis() as u64,
+            uses: token.uses.unwrap_or(0),
+            mounts: token.mounts,
+            nodes_only: token.nodes_only,
+            read_only: token.read_only,
+        };
+        let call = self.call("create a token", Stub::create_token, request);
         Box::pin(async move {
-            let request = pb::CreateTokenRequest {
-                role: token.role,
-                ttl_ms: token.ttl.as_millis() as u64,
-                uses: token.uses.unwrap_or(0),
-                mounts: token.mounts,
-                nodes_only: token.nodes_only,
-                read_only: token.read_only,
-            };
-            let response = self
-                .call("create a token", request, |mut stub, request| async move {
-                    stub.create_token(request).await
-                })
-                .await?;
+            let response = call.await?;
             Ok((response.token, response.info.unwrap_or_default().into()))
         })
     }
@@ -66,16 +53,9 @@ impl ControlClient {
     /// # Errors
     /// `Denied`; `Unavailable`.
     pub fn tokens(&self) -> BoxFuture<'_, Result<Vec<TokenInfo>, NetError>> {
-        Box::pin(async move {
-            let response = self
-                .call(
-                    "list tokens",
-                    pb::ListTokensRequest {},
-                    |mut stub, request| async move { stub.list_tokens(request).await },
-                )
-                .await?;
-            Ok(response.tokens.into_iter().map(Into::into).collect())
-        })
+        let request = pb::ListTokensRequest {};
+        let call = self.call("list tokens", Stub::list_tokens, request);
+        Box::pin(call.map_ok(|response| response.tokens.into_iter().map(Into::into).collect()))
     }
 
     /// Returns the access keys that a gateway with this client's certificate accepts.
@@ -83,16 +63,9 @@ impl ControlClient {
     /// # Errors
     /// `Denied`; `Unavailable`; `Unsupported` from a coordinator of an earlier release.
     pub fn access_keys(&self) -> BoxFuture<'_, Result<AccessKeyList, NetError>> {
-        Box::pin(async move {
-            let response = self
-                .call(
-                    "list access keys",
-                    pb::ListAccessKeysRequest {},
-                    |mut stub, request| async move { stub.list_access_keys(request).await },
-                )
-                .await?;
-            Ok(response.into())
-        })
+        let request = pb::ListAccessKeysRequest {};
+        let call = self.call("list access keys", Stub::list_access_keys, request);
+        Box::pin(call.map_ok(Into::into))
     }
 
     /// Returns the key with which `node`, the caller, encrypts its disks.
@@ -100,34 +73,19 @@ impl ControlClient {
     /// # Errors
     /// `Denied`; `Unavailable`; `Unsupported` if a coordinator runs an earlier release.
     pub fn disk_key(&self, node: NodeId) -> BoxFuture<'_, Result<Vec<u8>, NetError>> {
-        Box::pin(async move {
-            let request = pb::DiskKeyRequest { node_id: node.0 };
-            let response = self
-                .call(
-                    "get the disk key",
-                    request,
-                    |mut stub, request| async move { stub.disk_key(request).await },
-                )
-                .await?;
-            Ok(response.key)
-        })
+        let request = pb::DiskKeyRequest { node_id: node.0 };
+        let call = self.call("get the disk key", Stub::disk_key, request);
+        Box::pin(call.map_ok(|response| response.key))
     }
 
     /// Revokes the token `id`. Certificates that it brought stay valid.
     ///
     /// # Errors
     /// `NotFound` if there is no such token; `Denied`; `Unavailable`.
-    pub fn revoke_token<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), NetError>> {
-        Box::pin(async move {
-            let request = pb::RevokeTokenRequest { id: id.to_owned() };
-            self.call(
-                "revoke the token",
-                request,
-                |mut stub, request| async move { stub.revoke_token(request).await },
-            )
-            .await?;
-            Ok(())
-        })
+    pub fn revoke_token(&self, id: &str) -> BoxFuture<'_, Result<(), NetError>> {
+        let request = pb::RevokeTokenRequest { id: id.to_owned() };
+        let call = self.call("revoke the token", Stub::revoke_token, request);
+        Box::pin(call.map_ok(drop))
     }
 
     /// Revokes all present certificates of `name` (such as `node-7` or `client-1f2e3d4c`). For a client, its token is
@@ -137,12 +95,8 @@ impl ControlClient {
     /// `Invalid` for a malformed name; `Denied`; `Unavailable`.
     // The coordinators keep no list of clients. Clients that were let in by the same token have the same name, and are
     // revoked together.
-    pub fn revoke_certificates<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), NetError>> {
-        Box::pin(async move {
-            let name = name.to_owned();
-            self.revoke(pb::RevokeCertificatesRequest { name, all: false })
-                .await
-        })
+    pub fn revoke_certificates(&self, name: &str) -> BoxFuture<'_, Result<(), NetError>> {
+        self.revoke(name.to_owned(), false)
     }
 
     /// Replaces the cluster's certificate authority, which revokes all certificates and tokens of the cluster.
@@ -150,22 +104,14 @@ impl ControlClient {
     /// # Errors
     /// `Denied`; `Unavailable`.
     pub fn replace_authority(&self) -> BoxFuture<'_, Result<(), NetError>> {
-        Box::pin(async move {
-            let name = String::new();
-            self.revoke(pb::RevokeCertificatesRequest { name, all: true })
-                .await
-        })
+        self.revoke(String::new(), true)
     }
 
     /// Sends the call behind [`revoke_certificates`](Self::revoke_certificates) and
     /// [`replace_authority`](Self::replace_authority).
-    async fn revoke(&self, request: pb::RevokeCertificatesRequest) -> Result<(), NetError> {
-        self.call(
-            "revoke certificates",
-            request,
-            |mut stub, request| async move { stub.revoke_certificates(request).await },
-        )
-        .await?;
-        Ok(())
+    fn revoke(&self, name: String, all: bool) -> BoxFuture<'_, Result<(), NetError>> {
+        let request = pb::RevokeCertificatesRequest { name, all };
+        let call = self.call("revoke certificates", Stub::revoke_certificates, request);
+        Box::pin(call.map_ok(drop))
     }
 }

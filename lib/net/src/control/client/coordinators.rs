@@ -1,9 +1,10 @@
 //! Calls that read and change the group of coordinators.
 
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use millpond_proto::wire::pb;
 
-use super::ControlClient;
+use super::{ControlClient, Stub};
 use crate::NetError;
 use crate::control::types::CoordinatorInfo;
 
@@ -13,39 +14,24 @@ impl ControlClient {
     /// # Errors
     /// `Unavailable` if no coordinator answers.
     pub fn coordinators(&self) -> BoxFuture<'_, Result<Vec<CoordinatorInfo>, NetError>> {
-        Box::pin(async move {
-            let response = self
-                .call(
-                    "list the coordinators",
-                    pb::CoordinatorsRequest {},
-                    |mut stub, request| async move { stub.coordinators(request).await },
-                )
-                .await?;
-            Ok(coordinator_infos(response))
-        })
+        let request = pb::CoordinatorsRequest {};
+        let call = self.call("list the coordinators", Stub::coordinators, request);
+        Box::pin(call.map_ok(coordinator_infos))
     }
 
     /// Adds the waiting coordinator at `addr` to the group. Returns the members.
     ///
     /// # Errors
     /// `Unavailable` if that coordinator or the group does not answer; `Invalid` for a malformed address.
-    pub fn add_coordinator<'a>(
-        &'a self,
-        addr: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<CoordinatorInfo>, NetError>> {
-        Box::pin(async move {
-            let request = pb::AddCoordinatorRequest {
-                addr: addr.to_owned(),
-            };
-            let response = self
-                .call(
-                    "add the coordinator",
-                    request,
-                    |mut stub, request| async move { stub.add_coordinator(request).await },
-                )
-                .await?;
-            Ok(coordinator_infos(response))
-        })
+    pub fn add_coordinator(
+        &self,
+        addr: &str,
+    ) -> BoxFuture<'_, Result<Vec<CoordinatorInfo>, NetError>> {
+        let request = pb::AddCoordinatorRequest {
+            addr: addr.to_owned(),
+        };
+        let call = self.call("add the coordinator", Stub::add_coordinator, request);
+        Box::pin(call.map_ok(coordinator_infos))
     }
 
     /// Removes the coordinator `id` from the group. Returns the remaining members.
@@ -56,16 +42,9 @@ impl ControlClient {
         &self,
         id: u64,
     ) -> BoxFuture<'_, Result<Vec<CoordinatorInfo>, NetError>> {
-        Box::pin(async move {
-            let response = self
-                .call(
-                    "remove the coordinator",
-                    pb::RemoveCoordinatorRequest { id },
-                    |mut stub, request| async move { stub.remove_coordinator(request).await },
-                )
-                .await?;
-            Ok(coordinator_infos(response))
-        })
+        let request = pb::RemoveCoordinatorRequest { id };
+        let call = self.call("remove the coordinator", Stub::remove_coordinator, request);
+        Box::pin(call.map_ok(coordinator_infos))
     }
 
     /// Makes the coordinator `id` the leader. Returns the members.
@@ -73,16 +52,9 @@ impl ControlClient {
     /// # Errors
     /// `NotFound` if there is no such coordinator; `Unavailable` or `Timeout` if it does not become the leader.
     pub fn transfer_lead(&self, id: u64) -> BoxFuture<'_, Result<Vec<CoordinatorInfo>, NetError>> {
-        Box::pin(async move {
-            let response = self
-                .call(
-                    "transfer the lead",
-                    pb::TransferLeadRequest { id },
-                    |mut stub, request| async move { stub.transfer_lead(request).await },
-                )
-                .await?;
-            Ok(coordinator_infos(response))
-        })
+        let request = pb::TransferLeadRequest { id };
+        let call = self.call("transfer the lead", Stub::transfer_lead, request);
+        Box::pin(call.map_ok(coordinator_infos))
     }
 }
 

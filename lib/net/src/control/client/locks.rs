@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use millpond_proto::wire::{BadMessage, pb};
 use millpond_proto::{LockAnswer, LockCall};
 
-use super::ControlClient;
+use super::{ControlClient, Stub};
 use crate::NetError;
 use crate::control::types::LockInfo;
 
@@ -17,23 +18,17 @@ impl ControlClient {
     /// # Errors
     /// `Denied`; `Unsupported` if the coordinators' release has no locks; `Unavailable`.
     // Counted from the sending, the lease ends at the client before the coordinators can give its locks to others.
-    pub fn open_locks<'a>(
-        &'a self,
+    pub fn open_locks(
+        &self,
         session: u64,
-        client: &'a str,
-    ) -> BoxFuture<'a, Result<Duration, NetError>> {
-        Box::pin(async move {
-            let request = pb::OpenLocksRequest {
-                session,
-                client: client.to_owned(),
-            };
-            let response = self
-                .call("open locks", request, |mut stub, request| async move {
-                    stub.open_locks(request).await
-                })
-                .await?;
-            Ok(Duration::from_millis(response.lease_ms))
-        })
+        client: &str,
+    ) -> BoxFuture<'_, Result<Duration, NetError>> {
+        let request = pb::OpenLocksRequest {
+            session,
+            client: client.to_owned(),
+        };
+        let call = self.call("open locks", Stub::open_locks, request);
+        Box::pin(call.map_ok(|response| Duration::from_millis(response.lease_ms)))
     }
 
     /// Carries out `calls` in order and returns their results. `number` must grow by one with each new message. To
@@ -49,18 +44,14 @@ impl ControlClient {
         number: u64,
         calls: &'a [LockCall],
     ) -> BoxFuture<'a, Result<Vec<LockAnswer>, NetError>> {
+        let request = pb::ChangeLocksRequest {
+            session,
+            number,
+            calls: calls.iter().map(Into::into).collect(),
+        };
+        let call = self.call("change locks", Stub::change_locks, request);
         Box::pin(async move {
-            let request = pb::ChangeLocksRequest {
-                session,
-                number,
-                calls: calls.iter().map(Into::into).collect(),
-            };
-            let response = self
-                .call("change locks", request, |mut stub, request| async move {
-                    stub.change_locks(request).await
-                })
-                .await?;
-            let answers = response.answers.into_iter().map(LockAnswer::try_from);
+            let answers = call.await?.answers.into_iter().map(LockAnswer::try_from);
             let answers = answers.collect::<Result<Vec<_>, _>>()?;
             if answers.len() != calls.len() {
                 let why = format!("{} answers to {} calls", answers.len(), calls.len());
@@ -75,23 +66,17 @@ impl ControlClient {
     ///
     /// # Errors
     /// Like [`change_locks`](Self::change_locks).
-    pub fn await_locks<'a>(
-        &'a self,
+    pub fn await_locks(
+        &self,
         session: u64,
-        tickets: &'a [u64],
-    ) -> BoxFuture<'a, Result<Vec<u64>, NetError>> {
-        Box::pin(async move {
-            let request = pb::AwaitLocksRequest {
-                session,
-                tickets: tickets.to_vec(),
-            };
-            let response = self
-                .call("await locks", request, |mut stub, request| async move {
-                    stub.await_locks(request).await
-                })
-                .await?;
-            Ok(response.settled)
-        })
+        tickets: &[u64],
+    ) -> BoxFuture<'_, Result<Vec<u64>, NetError>> {
+        let request = pb::AwaitLocksRequest {
+            session,
+            tickets: tickets.to_vec(),
+        };
+        let call = self.call("await locks", Stub::await_locks, request);
+        Box::pin(call.map_ok(|response| response.settled))
     }
 
     /// Ends `session` and releases all its locks.
@@ -99,14 +84,9 @@ impl ControlClient {
     /// # Errors
     /// `Denied`; `Unavailable`.
     pub fn close_locks(&self, session: u64) -> BoxFuture<'_, Result<(), NetError>> {
-        Box::pin(async move {
-            let request = pb::CloseLocksRequest { session };
-            self.call("close locks", request, |mut stub, request| async move {
-                stub.close_locks(request).await
-            })
-            .await?;
-            Ok(())
-        })
+        let request = pb::CloseLocksRequest { session };
+        let call = self.call("close locks", Stub::close_locks, request);
+        Box::pin(call.map_ok(drop))
     }
 
     /// Returns all locks that clients hold or wait for.
@@ -114,15 +94,10 @@ impl ControlClient {
     /// # Errors
     /// `Denied`; `Unavailable`.
     pub fn locks(&self) -> BoxFuture<'_, Result<Vec<LockInfo>, NetError>> {
+        let request = pb::ListLocksRequest {};
+        let call = self.call("list locks", Stub::list_locks, request);
         Box::pin(async move {
-            let response = self
-                .call(
-                    "list locks",
-                    pb::ListLocksRequest {},
-                    |mut stub, request| async move { stub.list_locks(request).await },
-                )
-                .await?;
-            let locks = response.locks.into_iter().map(LockInfo::try_from);
+            let locks = call.await?.locks.into_iter().map(LockInfo::try_from);
             Ok(locks.collect::<Result<_, _>>()?)
         })
     }

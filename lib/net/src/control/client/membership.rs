@@ -1,12 +1,13 @@
 //! Calls of cache nodes about their membership, and of operators about cache nodes.
 
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use millpond_proto::clock::unix_ms;
 use millpond_proto::wire::pb;
 use millpond_proto::{Finding, NodeId, NodeStats};
 use std::time::SystemTime;
 
-use super::ControlClient;
+use super::{ControlClient, Stub};
 use crate::NetError;
 use crate::control::types::{
     AuditRecord, ClusterStatus, HeartbeatReply, JoinReply, JoinRequest, NodeUpdate,
@@ -18,19 +19,10 @@ impl ControlClient {
     /// # Errors
     /// `Unavailable` if no coordinator answers. Another kind if the coordinator refuses: `Stale` or `Invalid` for a
     /// data directory of another cluster.
-    pub fn join<'a>(
-        &'a self,
-        request: &'a JoinRequest,
-    ) -> BoxFuture<'a, Result<JoinReply, NetError>> {
-        Box::pin(async move {
-            let request = pb::JoinRequest::from(request);
-            let response = self
-                .call("join", request, |mut stub, request| async move {
-                    stub.join(request).await
-                })
-                .await?;
-            Ok(response.try_into()?)
-        })
+    pub fn join(&self, request: &JoinRequest) -> BoxFuture<'_, Result<JoinReply, NetError>> {
+        let request = pb::JoinRequest::from(request);
+        let call = self.call("join", Stub::join, request);
+        Box::pin(async move { Ok(call.await?.try_into()?) })
     }
 
     /// Reports that the node is alive, with its counters.
@@ -43,22 +35,17 @@ impl ControlClient {
         incarnation: u64,
         stats: NodeStats,
     ) -> BoxFuture<'_, Result<HeartbeatReply, NetError>> {
+        let request = pb::HeartbeatRequest {
+            node_id: node.0,
+            incarnation,
+            stats: Some(stats.into()),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            clock_ms: unix_ms(SystemTime::now()),
+            knows_write_back: true,
+        };
+        let call = self.call("send a heartbeat", Stub::heartbeat, request);
         Box::pin(async move {
-            let request = pb::HeartbeatRequest {
-                node_id: node.0,
-                incarnation,
-                stats: Some(stats.into()),
-                release: env!("CARGO_PKG_VERSION").to_owned(),
-                clock_ms: unix_ms(SystemTime::now()),
-                knows_write_back: true,
-            };
-            let response = self
-                .call(
-                    "send a heartbeat",
-                    request,
-                    |mut stub, request| async move { stub.heartbeat(request).await },
-                )
-                .await?;
+            let response = call.await?;
             Ok(HeartbeatReply {
                 version: response.version,
                 drain: response.drain,
@@ -78,19 +65,14 @@ impl ControlClient {
         trial: u64,
         findings: Vec<Finding>,
     ) -> BoxFuture<'_, Result<(), NetError>> {
-        Box::pin(async move {
-            let request = pb::ReportTrialRequest {
-                node_id: node.0,
-                incarnation,
-                trial,
-                findings: findings.into_iter().map(Into::into).collect(),
-            };
-            self.call("report a trial", request, |mut stub, request| async move {
-                stub.report_trial(request).await
-            })
-            .await?;
-            Ok(())
-        })
+        let request = pb::ReportTrialRequest {
+            node_id: node.0,
+            incarnation,
+            trial,
+            findings: findings.into_iter().map(Into::into).collect(),
+        };
+        let call = self.call("report a trial", Stub::report_trial, request);
+        Box::pin(call.map_ok(drop))
     }
 
     /// Leaves the cluster.
@@ -98,7 +80,7 @@ impl ControlClient {
     /// # Errors
     /// `Stale` if another process has joined as this node since; `Unavailable` if no coordinator answers.
     pub fn leave(&self, node: NodeId, incarnation: u64) -> BoxFuture<'_, Result<(), NetError>> {
-        Box::pin(async move { self.send_leave(node, incarnation, false).await })
+        self.send_leave(node, incarnation, false)
     }
 
     /// Starts to drain the node: it owns no blocks any more, and transfers those that it has cached to their new owners
@@ -111,26 +93,22 @@ impl ControlClient {
         node: NodeId,
         incarnation: u64,
     ) -> BoxFuture<'_, Result<(), NetError>> {
-        Box::pin(async move { self.send_leave(node, incarnation, true).await })
+        self.send_leave(node, incarnation, true)
     }
 
     /// Sends the call behind [`leave`](Self::leave) and, with `later`, [`announce_leave`](Self::announce_leave).
-    async fn send_leave(
+    fn send_leave(
         &self,
         node: NodeId,
         incarnation: u64,
         later: bool,
-    ) -> Result<(), NetError> {
+    ) -> BoxFuture<'_, Result<(), NetError>> {
         let request = pb::LeaveRequest {
             node_id: node.0,
             incarnation,
             later,
         };
-        self.call("leave", request, |mut stub, request| async move {
-            stub.leave(request).await
-        })
-        .await?;
-        Ok(())
+        Box::pin(self.call("leave", Stub::leave, request).map_ok(drop))
     }
 
     /// Changes an operator's setting of the node `id`, or removes the node.
@@ -143,17 +121,12 @@ impl ControlClient {
         id: NodeId,
         change: NodeUpdate,
     ) -> BoxFuture<'_, Result<(), NetError>> {
-        Box::pin(async move {
-            let request = pb::ChangeNodeRequest {
-                node_id: id.0,
-                change: Some(change.into()),
-            };
-            self.call("change the node", request, |mut stub, request| async move {
-                stub.change_node(request).await
-            })
-            .await?;
-            Ok(())
-        })
+        let request = pb::ChangeNodeRequest {
+            node_id: id.0,
+            change: Some(change.into()),
+        };
+        let call = self.call("change the node", Stub::change_node, request);
+        Box::pin(call.map_ok(drop))
     }
 
     /// Returns the cluster view with the latest report of each node.
@@ -161,16 +134,9 @@ impl ControlClient {
     /// # Errors
     /// `Unavailable` if no coordinator answers.
     pub fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, NetError>> {
-        Box::pin(async move {
-            let response = self
-                .call(
-                    "get the status",
-                    pb::StatusRequest {},
-                    |mut stub, request| async move { stub.status(request).await },
-                )
-                .await?;
-            Ok(response.try_into()?)
-        })
+        let request = pb::StatusRequest {};
+        let call = self.call("get the status", Stub::status, request);
+        Box::pin(async move { Ok(call.await?.try_into()?) })
     }
 
     /// Returns the latest `last` changes of the cluster, the oldest first; all that are remembered if `last` is 0.
@@ -178,15 +144,8 @@ impl ControlClient {
     /// # Errors
     /// `Denied` for callers that may not change the cluster; `Unavailable`.
     pub fn audit(&self, last: u32) -> BoxFuture<'_, Result<Vec<AuditRecord>, NetError>> {
-        Box::pin(async move {
-            let response = self
-                .call(
-                    "read the audit",
-                    pb::AuditRequest { last },
-                    |mut stub, request| async move { stub.audit(request).await },
-                )
-                .await?;
-            Ok(response.changes.into_iter().map(Into::into).collect())
-        })
+        let request = pb::AuditRequest { last };
+        let call = self.call("read the audit", Stub::audit, request);
+        Box::pin(call.map_ok(|response| response.changes.into_iter().map(Into::into).collect()))
     }
 }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use millpond_proto::wire::pb;
 use millpond_proto::{Mount, MountPath};
 
-use super::ControlClient;
+use super::{ControlClient, Stub};
 use crate::NetError;
 use crate::control::types::{MountChecks, MountResult};
 
@@ -15,44 +16,36 @@ impl ControlClient {
     ///
     /// # Errors
     /// `Invalid` if the path is taken, or the URI of the store is wrong; `Unavailable` if no coordinator answers.
-    pub fn add_mount<'a>(
-        &'a self,
-        path: &'a MountPath,
-        ufs: &'a str,
+    pub fn add_mount(
+        &self,
+        path: &MountPath,
+        ufs: &str,
         options: BTreeMap<String, String>,
-    ) -> BoxFuture<'a, Result<Mount, NetError>> {
-        Box::pin(async move {
-            let added = self.add_mount_with(path, ufs, options, MountChecks::default());
-            Ok(added.await?.mount)
-        })
+    ) -> BoxFuture<'_, Result<Mount, NetError>> {
+        let call = self.add_mount_with(path, ufs, options, MountChecks::default());
+        Box::pin(call.map_ok(|added| added.mount))
     }
 
     /// Mounts the store `ufs` at `path` after the given checks.
     ///
     /// # Errors
     /// Like [`add_mount`](Self::add_mount). `Invalid` also if a cache node cannot use the store.
-    pub fn add_mount_with<'a>(
-        &'a self,
-        path: &'a MountPath,
-        ufs: &'a str,
+    pub fn add_mount_with(
+        &self,
+        path: &MountPath,
+        ufs: &str,
         options: BTreeMap<String, String>,
         checks: MountChecks,
-    ) -> BoxFuture<'a, Result<MountResult, NetError>> {
-        Box::pin(async move {
-            let request = pb::AddMountRequest {
-                path: path.to_string(),
-                ufs: ufs.to_owned(),
-                options,
-                r#try: checks.tries,
-                dry_run: checks.dry_run,
-            };
-            let response = self
-                .call("add the mount", request, |mut stub, request| async move {
-                    stub.add_mount(request).await
-                })
-                .await?;
-            Ok(response.try_into()?)
-        })
+    ) -> BoxFuture<'_, Result<MountResult, NetError>> {
+        let request = pb::AddMountRequest {
+            path: path.to_string(),
+            ufs: ufs.to_owned(),
+            options,
+            r#try: checks.tries,
+            dry_run: checks.dry_run,
+        };
+        let call = self.call("add the mount", Stub::add_mount, request);
+        Box::pin(async move { Ok(call.await?.try_into()?) })
     }
 
     /// Sets and removes options of the mount at `path` after the given checks.
@@ -60,52 +53,33 @@ impl ControlClient {
     /// # Errors
     /// `NotFound` if there is no such mount; `Invalid` if a cache node cannot use the store with these options;
     /// `Unavailable` if no coordinator answers.
-    pub fn update_mount<'a>(
-        &'a self,
-        path: &'a MountPath,
+    pub fn update_mount(
+        &self,
+        path: &MountPath,
         set: BTreeMap<String, String>,
         unset: Vec<String>,
         checks: MountChecks,
-    ) -> BoxFuture<'a, Result<MountResult, NetError>> {
-        Box::pin(async move {
-            let request = pb::UpdateMountRequest {
-                path: path.to_string(),
-                set,
-                unset,
-                r#try: checks.tries,
-                dry_run: checks.dry_run,
-            };
-            let response = self
-                .call(
-                    "update the mount",
-                    request,
-                    |mut stub, request| async move { stub.update_mount(request).await },
-                )
-                .await?;
-            Ok(response.try_into()?)
-        })
+    ) -> BoxFuture<'_, Result<MountResult, NetError>> {
+        let request = pb::UpdateMountRequest {
+            path: path.to_string(),
+            set,
+            unset,
+            r#try: checks.tries,
+            dry_run: checks.dry_run,
+        };
+        let call = self.call("update the mount", Stub::update_mount, request);
+        Box::pin(async move { Ok(call.await?.try_into()?) })
     }
 
     /// Removes the mount at `path` and returns it.
     ///
     /// # Errors
     /// `NotFound` if there is no such mount; `Unavailable` if no coordinator answers.
-    pub fn remove_mount<'a>(
-        &'a self,
-        path: &'a MountPath,
-    ) -> BoxFuture<'a, Result<Mount, NetError>> {
-        Box::pin(async move {
-            let request = pb::RemoveMountRequest {
-                path: path.to_string(),
-            };
-            let response = self
-                .call(
-                    "remove the mount",
-                    request,
-                    |mut stub, request| async move { stub.remove_mount(request).await },
-                )
-                .await?;
-            Ok(MountResult::try_from(response)?.mount)
-        })
+    pub fn remove_mount(&self, path: &MountPath) -> BoxFuture<'_, Result<Mount, NetError>> {
+        let request = pb::RemoveMountRequest {
+            path: path.to_string(),
+        };
+        let call = self.call("remove the mount", Stub::remove_mount, request);
+        Box::pin(async move { Ok(MountResult::try_from(call.await?)?.mount) })
     }
 }
