@@ -4,9 +4,11 @@
 //! starts has a copy of each descriptor until `exec`, and a forked worker for as long as it lives.
 //! So closing the file does not free the lock for certain.
 
-use std::fs::{File, TryLockError};
-use std::io;
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::{self, Seek, Write};
 use std::ops::{Deref, DerefMut};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -19,6 +21,32 @@ pub struct LockableFile {
 }
 
 impl LockableFile {
+    /// Opens the lock file at `path`, and creates it with `mode` if it is missing.
+    ///
+    /// # Errors
+    /// As [`OpenOptions::open`].
+    pub fn open(path: &Path, mode: u32) -> io::Result<Self> {
+        let mut options = OpenOptions::new();
+        // Not truncated: if the file is locked, it has the id of the process that holds the lock.
+        options.read(true).write(true).create(true).truncate(false);
+        options.mode(mode).open(path).map(Self::from)
+    }
+
+    /// Returns the process id in the file. It only improves a message, so a failure is ignored.
+    pub fn read_pid(&mut self) -> Option<u32> {
+        io::read_to_string(&self.file).ok()?.trim().parse().ok()
+    }
+
+    /// Replaces the content of the file by the id of this process.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn write_pid(&mut self) -> io::Result<()> {
+        self.file.set_len(0)?;
+        self.file.rewind()?;
+        writeln!(self.file, "{}", process::id())
+    }
+
     /// Takes the exclusive lock without waiting.
     ///
     /// # Errors

@@ -34,6 +34,13 @@ pub fn all_addresses(port: u16) -> SocketAddr {
     }
 }
 
+/// Splits `HOST:PORT` at the last colon, because an IPv6 address has others. Returns `None` if the
+/// host is empty or the port is not a number.
+pub fn host_and_port(addr: &str) -> Option<(&str, u16)> {
+    let (host, port) = addr.rsplit_once(':').filter(|(host, _)| !host.is_empty())?;
+    Some((host, port.parse().ok()?))
+}
+
 /// Listens for TCP at `addr`. Needs a tokio runtime.
 ///
 /// # Errors

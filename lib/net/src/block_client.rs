@@ -27,7 +27,7 @@ use arc_swap::ArcSwapOption;
 use futures::future::BoxFuture;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::pb;
-use millpond_proto::{BlockId, Epoch, ErrorKind, FileId, NodeId, NodeStats};
+use millpond_proto::{BlockId, Epoch, ErrorKind, FileId, Member, NodeId, NodeStats};
 use parking_lot::Mutex;
 use prost::Message;
 use quinn::{ClientConfig, VarInt};
@@ -57,6 +57,15 @@ pub struct PeerAddr {
     pub id: NodeId,
     /// The node's address, `host:port`, as the cluster view gives it.
     pub addr: String,
+}
+
+impl From<&Member> for PeerAddr {
+    fn from(member: &Member) -> Self {
+        Self {
+            id: member.id,
+            addr: member.addr.clone(),
+        }
+    }
 }
 
 /// Timeouts and transport of a [`BlockClient`].
@@ -409,7 +418,7 @@ impl ClientState {
     fn peer(self: &Arc<Self>, peer: &PeerAddr) -> Arc<PeerState> {
         let mut peers = self.peers.lock();
         if let Some(state) = peers.get(&peer.id)
-            && state.addr() == peer.addr
+            && state.addr == peer.addr
         {
             return Arc::clone(state);
         }

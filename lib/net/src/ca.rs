@@ -108,18 +108,13 @@ impl ClusterCa {
         };
         let mut sections = pem_sections(&text).into_iter();
         match (sections.next(), sections.next()) {
-            (Some(key), Some(cert)) => {
-                Self::from_pem(cert, key)
-                    .map(Some)
-                    .map_err(|e| NetError::Damaged {
-                        path,
-                        why: e.to_string(),
-                    })
-            }
-            _ => Err(NetError::Damaged {
-                path,
-                why: "it does not hold a key and a certificate".into(),
-            }),
+            (Some(key), Some(cert)) => Self::from_pem(cert, key)
+                .map(Some)
+                .map_err(|e| NetError::damaged(&path, e)),
+            _ => Err(NetError::damaged(
+                &path,
+                "it does not hold a key and a certificate",
+            )),
         }
     }
 

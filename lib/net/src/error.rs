@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -213,17 +213,28 @@ fn or_kind(message: &str, kind: ErrorKind) -> String {
     }
 }
 
+/// Returns the kind of a failure to use a file or a socket of this host.
+pub fn io_kind(error: &io::Error) -> ErrorKind {
+    match error.kind() {
+        io::ErrorKind::NotFound => ErrorKind::NotFound,
+        io::ErrorKind::PermissionDenied => ErrorKind::Denied,
+        _ => ErrorKind::Unavailable,
+    }
+}
+
 impl NetError {
+    /// Returns the error for a file whose content cannot be used.
+    pub(crate) fn damaged(path: &Path, why: impl ToString) -> Self {
+        let (path, why) = (path.to_owned(), why.to_string());
+        Self::Damaged { path, why }
+    }
+
     /// Returns the kind of the error.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Tls { .. } | Self::Address { .. } => ErrorKind::Invalid,
             Self::Denied { .. } => ErrorKind::Denied,
-            Self::File { source, .. } | Self::Bind { source, .. } => match source.kind() {
-                io::ErrorKind::NotFound => ErrorKind::NotFound,
-                io::ErrorKind::PermissionDenied => ErrorKind::Denied,
-                _ => ErrorKind::Unavailable,
-            },
+            Self::File { source, .. } | Self::Bind { source, .. } => io_kind(source),
             Self::Damaged { .. } | Self::NoToken { .. } | Self::OtherCluster { .. } => {
                 ErrorKind::Invalid
             }

@@ -32,4 +32,4 @@ mod stream;
 pub mod tcp;
 pub mod tls;
 
-pub use error::NetError;
+pub use error::{NetError, io_kind};

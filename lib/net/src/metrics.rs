@@ -11,22 +11,13 @@ use millpond_proto::wire::frame::NodeOp;
 
 use crate::NetError;
 
-/// The process that the metrics belong to. It is part of their names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Component {
-    /// A cache node.
-    Node,
-    /// A client.
-    Client,
-}
-
-impl Component {
-    /// Returns the part of metric names that stands for the process.
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Node => "node",
-            Self::Client => "client",
-        }
+millpond_proto::named_enum! {
+    /// The process that the metrics belong to. It is part of their names.
+    pub enum Component {
+        /// A cache node.
+        Node = "node",
+        /// A client.
+        Client = "client",
     }
 }
 

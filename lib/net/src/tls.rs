@@ -119,18 +119,13 @@ impl TlsIdentity {
         };
         let sections = pem_sections(&text);
         let [key, cert, ca] = sections.as_slice() else {
-            return Err(NetError::Damaged {
-                path,
-                why: format!("{} PEM sections instead of 3", sections.len()),
-            });
+            let why = format!("{} PEM sections instead of 3", sections.len());
+            return Err(NetError::damaged(&path, why));
         };
         let identity = Self::new(ca.clone(), cert.clone(), key.clone());
         match identity.role() {
             Ok(_) => Ok(Some(identity)),
-            Err(error) => Err(NetError::Damaged {
-                path,
-                why: error.to_string(),
-            }),
+            Err(error) => Err(NetError::damaged(&path, error)),
         }
     }
 

@@ -117,7 +117,7 @@ pub enum ConfigError {
         message: String,
     },
     /// The file has an unknown key.
-    #[error("unknown key `{key}` in {}{}", path.display(), Hint(nearest))]
+    #[error("unknown key `{key}` in {}{}", path.display(), hint(nearest.as_deref()))]
     UnknownKey {
         /// The file.
         path: PathBuf,
@@ -184,15 +184,11 @@ impl ConfigError {
     }
 }
 
-/// Prints the end of the error for an unknown key: the most similar known key, or how to list all of them.
-struct Hint<'a>(&'a Option<String>);
-
-impl fmt::Display for Hint<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Some(nearest) => write!(f, "; did you mean `{nearest}`?"),
-            None => f.write_str("; --print-config lists the known keys"),
-        }
+/// Returns the end of the error for an unknown key: the most similar known key, or how to list all of them.
+fn hint(nearest: Option<&str>) -> String {
+    match nearest {
+        Some(nearest) => format!("; did you mean `{nearest}`?"),
+        None => "; --print-config lists the known keys".to_owned(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Errors that end a process.
 
+use std::fmt::Display;
 use std::io;
 
 use millpond_proto::ErrorKind;
@@ -13,6 +14,11 @@ impl UsageError {
     /// Returns a usage error with this message.
     pub fn new(message: impl Into<String>) -> Self {
         Self(message.into())
+    }
+
+    /// Returns the conversion of a parser's complaint about the value of `--flag`.
+    pub fn in_flag<Why: Display>(flag: &str) -> impl Fn(Why) -> Self {
+        move |why| Self(format!("--{flag} {why}"))
     }
 
     /// Returns [`ErrorKind::Invalid`].

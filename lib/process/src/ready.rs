@@ -1,6 +1,7 @@
 //! The line on stdout that reports a process as ready.
 
 use std::io::Write;
+use std::net::SocketAddr;
 
 /// Prints one line, `ready key=value key=value`, on stdout. Whoever started the process reads the real addresses from
 /// it, so all ports may be configured as 0. Errors are ignored, because a closed stdout means that nobody waits for the
@@ -9,6 +10,11 @@ pub fn announce_ready(fields: &[(&str, String)]) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(line(fields).as_bytes());
     let _ = out.flush();
+}
+
+/// Returns the value of a field for a listener that may be switched off.
+pub fn address_or_none(addr: Option<SocketAddr>) -> String {
+    addr.map_or_else(|| "none".to_owned(), |addr| addr.to_string())
 }
 
 /// Returns the value of `key` in a ready line; `None` if the line is another one or lacks the key.

@@ -28,7 +28,7 @@ use tracing::{debug, info};
 
 use super::ClientState;
 use super::peer::PeerState;
-use super::response::Response;
+use super::response::{Response, ResponseBody};
 use crate::assembly::VerifiedData;
 use crate::local::host_id;
 use crate::metrics::{BlockClientMetrics, DataTransport, LocalFailure};
@@ -306,7 +306,8 @@ impl PeerState {
             data_len: request.len,
             trailer_len: data.checksums.len() as u32 * 4,
         };
-        Response::complete(head, request, Arc::clone(self), data)
+        let body = ResponseBody::Complete(data);
+        Response::new(head, request, Arc::clone(self), body)
     }
 
     /// Returns the name and secret of the node's socket. If they are not known, starts a task that asks for them, and
@@ -340,7 +341,7 @@ impl PeerState {
             return;
         }
         if state.backoff.failures() == 0 {
-            let node = self.node();
+            let node = self.node;
             info!(%node, %error, "the node's socket on this host failed; using the network");
         }
         let pause = jittered(state.backoff.fail(), rand::random());
@@ -366,7 +367,9 @@ impl SocketLookup {
             offer = self.request_offer(shared) => offer,
         };
         let Some(offer) = offer else {
-            return self.pause(MAX_BACKOFF);
+            let until = StdInstant::now() + MAX_BACKOFF;
+            peer.socket.state.lock().phase = SocketPhase::Paused { until };
+            return;
         };
         let until = Instant::now() + LOOKUP_TIMEOUT;
         let channel = match timeout_at(until, SocketChannel::open(&offer)).await {
@@ -376,7 +379,7 @@ impl SocketLookup {
             }
             Err(_) => return peer.socket_failed(local, &SocketError::timeout()),
         };
-        debug!(node = %peer.node(), "the node is on this host: using its socket");
+        debug!(node = %peer.node, "the node is on this host: using its socket");
         // Idle connections may lead to an earlier process of the node.
         peer.socket.close();
         peer.socket.idle.lock().push(channel);
@@ -397,17 +400,10 @@ impl SocketLookup {
         match answer.await {
             Ok(data) => query::decode(&data.bytes).ok(),
             Err(error) => {
-                debug!(node = %self.peer.node(), %error, "no socket on this host");
+                debug!(node = %self.peer.node, %error, "no socket on this host");
                 None
             }
         }
-    }
-
-    /// Leaves the socket unused for the time `pause`.
-    fn pause(&self, pause: Duration) {
-        self.peer.socket.state.lock().phase = SocketPhase::Paused {
-            until: StdInstant::now() + pause,
-        };
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::link::PeerLink;
 use super::liveness::{PeerLiveness, WaitFailure};
 use super::presence::PeerPresence;
-use super::response::{EncryptedRepetition, IncomingData, Response};
+use super::response::{EncryptedRepetition, IncomingData, Response, ResponseBody};
 use super::tcp::{TcpLease, TcpPool};
 use super::{BlockClient, BlockClientConfig, ClientState, PeerAddr, local};
 use crate::NetError;
@@ -90,18 +90,6 @@ impl PeerState {
             clear_pool: Arc::new(TcpPool::new()),
             batch_failed: Mutex::new(None),
         }
-    }
-
-    pub(super) fn addr(&self) -> &str {
-        &self.addr
-    }
-
-    pub(super) const fn node(&self) -> NodeId {
-        self.node
-    }
-
-    pub(super) fn metrics(&self) -> &BlockClientMetrics {
-        &self.metrics
     }
 
     /// Sends a request and reads the head of the response.
@@ -185,7 +173,8 @@ impl PeerState {
             stall_timeout: shared.config.stall_timeout,
             repetition,
         };
-        Response::incoming(head, request, Arc::clone(self), data)
+        let body = ResponseBody::Incoming(Box::new(data));
+        Response::new(head, request, Arc::clone(self), body)
     }
 
     /// Opens the two directions for one request for `op`, by `deadline`.

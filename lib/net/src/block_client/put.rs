@@ -120,7 +120,7 @@ impl PeerState {
         match head.outcome {
             Ok(()) => Ok(head),
             Err(kind) => Err(NetError::Refused {
-                node: self.node(),
+                node: self.node,
                 kind,
                 message: self.read_message(recv, head.trailer_len).await,
                 epoch: head.epoch,

@@ -47,7 +47,7 @@ pub struct FetchedData {
 
 /// The data of a response.
 #[derive(Debug)]
-enum ResponseBody {
+pub(super) enum ResponseBody {
     /// The data are arriving.
     Incoming(Box<IncomingData>),
     /// The data are complete and verified.
@@ -75,28 +75,8 @@ pub(super) struct EncryptedRepetition {
 }
 
 impl Response {
-    /// Returns the response to `request` whose data follow on a connection.
-    pub(super) fn incoming(
-        head: ResponseHead,
-        request: &NodeRequest,
-        peer: Arc<PeerState>,
-        data: IncomingData,
-    ) -> Self {
-        Self::new(head, request, peer, ResponseBody::Incoming(Box::new(data)))
-    }
-
-    /// Returns the response to `request` whose data were read on this host.
-    pub(super) fn complete(
-        head: ResponseHead,
-        request: &NodeRequest,
-        peer: Arc<PeerState>,
-        data: VerifiedData,
-    ) -> Self {
-        Self::new(head, request, peer, ResponseBody::Complete(data))
-    }
-
     /// Returns the response to `request` with this head and body.
-    const fn new(
+    pub(super) const fn new(
         head: ResponseHead,
         request: &NodeRequest,
         peer: Arc<PeerState>,
@@ -130,9 +110,9 @@ impl Response {
             result = repetition.read_data(&peer, page).await;
         }
         if matches!(result, Err(NetError::Corrupt { .. })) {
-            peer.metrics().corrupt_pages.inc();
+            peer.metrics.corrupt_pages.inc();
         }
-        peer.metrics().request_ended(op, CallOutcome::of(&result));
+        peer.metrics.request_ended(op, CallOutcome::of(&result));
         result
     }
 
@@ -161,7 +141,7 @@ impl Response {
             AssemblyError::TooLong => wrong_trailer(),
             AssemblyError::TooShort => peer.malformed(FrameError::Short),
             AssemblyError::Corrupt(page) => NetError::Corrupt {
-                node: peer.node(),
+                node: peer.node,
                 block: self.block,
                 page,
             },
@@ -171,8 +151,7 @@ impl Response {
             if matches!(self.op, NodeOp::Read | NodeOp::Peek | NodeOp::Batch) {
                 peer.presence.record_data();
             }
-            peer.metrics()
-                .received(incoming.transport(), received as u64);
+            peer.metrics.received(incoming.transport(), received as u64);
         }
         assembly.finish().map_err(failed)
     }
@@ -216,7 +195,7 @@ impl EncryptedRepetition {
     ) -> BoxFuture<'a, Result<VerifiedData, NetError>> {
         Box::pin(async move {
             let (shared, request) = (&self.client.shared, &self.request);
-            debug!(node = %peer.node(), block = %request.block, "asking again for damaged data");
+            debug!(node = %peer.node, block = %request.block, "asking again for damaged data");
             // A node verifies the page of a single byte, and drops the block if that is damaged.
             let one_byte = NodeRequest {
                 op: NodeOp::Peek,
@@ -230,7 +209,7 @@ impl EncryptedRepetition {
             if let Ok(response) = asked.await
                 && response.receive().await.is_ok()
             {
-                peer.metrics().corrupt_pages.inc();
+                peer.metrics.corrupt_pages.inc();
             }
             let asked = peer.request_with(shared, request, Encryption::On, self.deadline);
             asked.await?.receive().await

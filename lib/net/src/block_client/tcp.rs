@@ -141,7 +141,7 @@ impl PeerState {
         deadline: Instant,
     ) -> Result<PeerExchange, NetError> {
         let timeout = || NetError::Timeout {
-            node: self.node(),
+            node: self.node,
             doing: "connecting to",
         };
         let pool = self.pool_for(encryption);
@@ -246,7 +246,7 @@ impl PeerState {
         if encryption == Encryption::Off {
             tls = Arc::new(tcp::ask_for_clear(&tls));
         }
-        let name = ServerName::try_from(self.node().to_string()).map_err(|e| e.to_string())?;
+        let name = ServerName::try_from(self.node.to_string()).map_err(|e| e.to_string())?;
         let (tls, name) = (&tls, &name);
         let connect = |addr| async move {
             let stream = match quic {
@@ -262,7 +262,7 @@ impl PeerState {
         };
         let connection = connected.map_err(|error| error.to_string())?;
         let is_clear = connection.is_clear();
-        debug!(node = %self.node(), addr = self.addr(), is_clear, "connected over TCP");
+        debug!(node = %self.node, addr = self.addr, is_clear, "connected over TCP");
         if encryption == Encryption::Off && !is_clear {
             self.tell_encrypted();
         }
@@ -273,7 +273,7 @@ impl PeerState {
     fn tell_encrypted(&self) {
         if !self.clear_pool.told_encrypted.swap(true, Ordering::Relaxed) {
             info!(
-                node = %self.node(),
+                node = %self.node,
                 "the node demands encryption, so its data stay encrypted; start it with --encryption off to change that"
             );
         }

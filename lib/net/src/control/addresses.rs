@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
+use crate::address::host_and_port;
+
 /// The addresses of one group of coordinators, shared by all clients of the group.
 #[derive(Debug)]
 // A process that knows only one coordinator would be cut off when that one fails.
@@ -51,14 +53,13 @@ impl CoordinatorAddrs {
 /// Reports whether a reported address can lead to a coordinator from this host. `local` says whether the coordinators
 /// are known to run on this host.
 fn is_usable(addr: &str, local: bool) -> bool {
-    let Some((host, port)) = addr.rsplit_once(':') else {
+    let Some((host, 1..)) = host_and_port(addr) else {
         return false;
     };
     // A coordinator that does not know its public address reports the one that it listens on: 0.0.0.0, or a loopback
     // address that means another host here.
     let is_unspecified = ip(host).is_some_and(|ip| ip.is_unspecified());
-    let has_port = port.parse::<u16>().is_ok_and(|port| port != 0);
-    !host.is_empty() && has_port && !is_unspecified && (local || !is_loopback(host))
+    !is_unspecified && (local || !is_loopback(host))
 }
 
 /// Returns the host of a `host:port`.

@@ -45,10 +45,6 @@ impl Routing {
 
     /// Returns the address of `node`; `None` if the view does not contain it.
     pub fn peer(&self, node: NodeId) -> Option<PeerAddr> {
-        let member = self.view.member(node)?;
-        Some(PeerAddr {
-            id: node,
-            addr: member.addr.clone(),
-        })
+        self.view.member(node).map(PeerAddr::from)
     }
 }

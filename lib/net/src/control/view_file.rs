@@ -18,7 +18,7 @@ pub(super) fn load(path: &Path) -> Result<Option<ClusterView>, NetError> {
     };
     match serde_json::from_str(&text) {
         Ok(view) => Ok(Some(view)),
-        Err(error) => Err(damaged(path, &error)),
+        Err(error) => Err(NetError::damaged(path, error)),
     }
 }
 
@@ -27,17 +27,10 @@ pub(super) fn coordinators(path: &Path) -> Result<Vec<String>, NetError> {
     let Some(text) = file::read(path)? else {
         return Ok(Vec::new());
     };
-    let kept: Value = serde_json::from_str(&text).map_err(|error| damaged(path, &error))?;
+    let kept: Value =
+        serde_json::from_str(&text).map_err(|error| NetError::damaged(path, error))?;
     let addrs = kept[COORDINATORS].as_array().into_iter().flatten();
     Ok(addrs.filter_map(Value::as_str).map(str::to_owned).collect())
-}
-
-/// Returns the error for a file that is not valid JSON.
-fn damaged(path: &Path, error: &serde_json::Error) -> NetError {
-    NetError::Damaged {
-        path: path.to_owned(),
-        why: error.to_string(),
-    }
 }
 
 /// Replaces the file `path`. It is readable by its owner alone, because mount options may contain secrets.
@@ -46,10 +39,10 @@ pub(super) fn save(
     view: &ClusterView,
     coordinators: &[String],
 ) -> Result<(), NetError> {
-    let mut kept = serde_json::to_value(view).map_err(|error| damaged(path, &error))?;
+    let mut kept = serde_json::to_value(view).map_err(|error| NetError::damaged(path, error))?;
     kept[COORDINATORS] = coordinators.into();
     file::write(
         path,
-        &serde_json::to_vec_pretty(&kept).map_err(|error| damaged(path, &error))?,
+        &serde_json::to_vec_pretty(&kept).map_err(|error| NetError::damaged(path, error))?,
     )
 }

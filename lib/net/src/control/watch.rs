@@ -105,10 +105,7 @@ impl ViewWatch {
                 saved: None,
             };
             let tasks = TaskTracker::new();
-            let stopped = stop.clone();
-            tasks.spawn(async move {
-                stopped.run_until_cancelled(follower.run()).await;
-            });
+            tasks.spawn(stop.clone().run_until_cancelled_owned(follower.run()));
             tasks.close();
             Ok(Self {
                 client,
