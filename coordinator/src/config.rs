@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use millpond_net::address::all_addresses;
+use millpond_net::address::{all_addresses, host_and_port};
 use millpond_process::config::ENV_PREFIX;
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::{ConfigError, Size, admin_address, default_data_dir};
@@ -308,11 +308,7 @@ impl CoordinatorSettings {
 
 /// Checks that `text` has the form `HOST:PORT`. The host may be a name, which is not resolved.
 fn check_host_and_port(key: &str, text: &str) -> Result<(), ConfigError> {
-    let parts = text.rsplit_once(':');
-    let valid = parts.is_some_and(|(host, port)| {
-        !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
-    });
-    if valid {
+    if host_and_port(text).is_some_and(|(_, port)| port != 0) {
         return Ok(());
     }
     let why = format!("{text:?} is not an address; write HOST:PORT, like 10.0.0.1:7000");

@@ -1,8 +1,7 @@
 //! The coordinator's data directory, which one process at a time may use.
 
-use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::TryLockError;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use millpond_disk::LockableFile;
@@ -31,30 +30,18 @@ impl CoordinatorDataDir {
             source,
         };
         millpond_disk::make_private_dir(path).map_err(failed)?;
-        let mut lock = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            // The file has the id of the process that holds the lock, and the error message shows it.
-            .truncate(false)
-            .mode(0o600)
-            .open(path.join(LOCK_FILE))
-            .map(LockableFile::from)
-            .map_err(failed)?;
+        let mut lock = LockableFile::open(&path.join(LOCK_FILE), 0o600).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::Error(source)) => return Err(failed(source)),
             Err(TryLockError::WouldBlock) => {
-                let mut pid = String::new();
-                // The process id only improves the message, so a failure to read it is ignored.
-                let _ = lock.read_to_string(&mut pid);
                 return Err(DataDirError::InUse {
                     path: path.to_owned(),
-                    pid: pid.trim().parse().ok(),
+                    pid: lock.read_pid(),
                 });
             }
         }
-        write_pid(&mut lock).map_err(failed)?;
+        lock.write_pid().map_err(failed)?;
         Ok(Self {
             path: path.to_owned(),
             _lock: lock,
@@ -65,13 +52,6 @@ impl CoordinatorDataDir {
     pub fn path(&self) -> &Path {
         &self.path
     }
-}
-
-/// Replaces the content of the lock file by the id of this process.
-fn write_pid(lock: &mut File) -> io::Result<()> {
-    lock.set_len(0)?;
-    lock.rewind()?;
-    writeln!(lock, "{}", std::process::id())
 }
 
 /// The reason why the data directory cannot be used.

@@ -173,7 +173,7 @@ impl Consensus {
         let (published, locks) = (machine.published(), machine.locks());
         let write_logs = machine.write_logs();
         let log = log::LogStore::new(db.clone());
-        let network = network::RaftClientFactory::new(transport);
+        let network = network::RaftClientFactory(transport);
         let raft = Raft::new(id, raft_config()?, network, log, machine).await;
         let raft = raft.map_err(ConsensusError::start)?;
         let mut snapshots = JoinSet::new();
@@ -291,6 +291,11 @@ impl Consensus {
     /// Subscribes to the state. The receiver keeps only the latest value, so a slow reader skips some.
     pub fn published(&self) -> watch::Receiver<PublishedState> {
         self.published.clone()
+    }
+
+    /// Returns the present published state. The next change waits until the reference is dropped.
+    pub(crate) fn state(&self) -> watch::Ref<'_, PublishedState> {
+        self.published.borrow()
     }
 
     /// Subscribes to the file locks. The receiver keeps only the latest value.
@@ -478,7 +483,7 @@ pub enum CommitError {
     )]
     Timeout,
     /// Another coordinator leads.
-    #[error("this coordinator does not lead; {}", LeaderHint(leader))]
+    #[error("this coordinator does not lead; {}", leader_hint(leader.as_deref()))]
     NotLeader {
         /// The leader's address. `None` if no leader is known.
         leader: Option<String>,
@@ -499,14 +504,10 @@ impl CommitError {
     }
 }
 
-/// The end of the message of [`CommitError::NotLeader`]: the coordinator to ask instead.
-struct LeaderHint<'a>(&'a Option<String>);
-
-impl std::fmt::Display for LeaderHint<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.0 {
-            Some(addr) => write!(f, "ask {addr}"),
-            None => f.write_str("no leader is known, try again in a moment"),
-        }
+/// Returns the end of the message of [`CommitError::NotLeader`]: the coordinator to ask instead.
+fn leader_hint(leader: Option<&str>) -> String {
+    match leader {
+        Some(addr) => format!("ask {addr}"),
+        None => "no leader is known, try again in a moment".to_owned(),
     }
 }

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use futures::future::BoxFuture;
+use millpond_process::ready::address_or_none;
 use millpond_process::{UsageError, announce_ready, shutdown, telemetry};
 use tokio_util::sync::CancellationToken;
 
@@ -69,13 +70,10 @@ pub fn run(
             }
             Err(error) => return Err(error.into()),
         };
-        let admin = coordinator.admin_addr();
+
         announce_ready(&[
             ("listen", coordinator.addr().to_string()),
-            (
-                "admin",
-                admin.map_or_else(|| "none".to_owned(), |a| a.to_string()),
-            ),
+            ("admin", address_or_none(coordinator.admin_addr())),
             ("cluster", coordinator.cluster().to_string()),
             ("id", coordinator.id().to_string()),
         ]);

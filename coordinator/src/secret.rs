@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
+use millpond_net::io_kind;
 use millpond_proto::ErrorKind;
 
 /// Fewest characters of a secret. A generated one has 64, from 256 random bits.
@@ -267,11 +268,7 @@ impl SecretError {
     /// Returns the kind of the error, which tells the caller whether to retry.
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Io { source, .. } => match source.kind() {
-                io::ErrorKind::PermissionDenied => ErrorKind::Denied,
-                io::ErrorKind::NotFound => ErrorKind::NotFound,
-                _ => ErrorKind::Unavailable,
-            },
+            Self::Io { source, .. } => io_kind(source),
             Self::Open { .. } => ErrorKind::Denied,
             Self::Short { .. } => ErrorKind::Invalid,
         }

@@ -79,6 +79,9 @@ const MAX_WATCHERS: usize = 20_000;
 /// Largest request, in bytes.
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 
+/// The result of a gRPC method.
+type RpcResult<T> = Result<Response<T>, Status>;
+
 /// The `Control` service. Clones share everything.
 #[derive(Debug, Clone)]
 pub struct ControlService {
@@ -111,7 +114,7 @@ impl ControlService {
         &self,
         rpc: ControlRpc,
         call: impl Future<Output = Result<T, CallFailure>>,
-    ) -> Result<Response<T>, Status> {
+    ) -> RpcResult<T> {
         let started = Instant::now();
         let answer = call.instrument(tracing::Span::current()).await;
         let kind = answer.as_ref().err().map(CallFailure::kind);

@@ -186,8 +186,7 @@ async fn record_missing_identity(
         tracing::info!(%cluster, %block_size, "new cluster");
     }
     let known = {
-        let published = consensus.published();
-        let state = published.borrow();
+        let state = consensus.state();
         if state.ca_key.is_some() {
             return Ok(());
         }

@@ -111,11 +111,8 @@ async fn announce_address(context: Arc<CoordinatorContext>) {
                     result.map_err(|e| e.to_string())
                 }
                 Some((_, leader)) => {
-                    let result = context
-                        .peers
-                        .request_entry(&leader, consensus.id(), own)
-                        .await;
-                    result.map_err(|e| e.to_string())
+                    let result = context.peers.request_entry(&leader, consensus.id(), own);
+                    result.await.map_err(|e| e.to_string())
                 }
                 // Its old address is out of date, so no leader can send it a heartbeat. Any other member passes the
                 // request on.
@@ -186,11 +183,8 @@ async fn declare_dead_nodes(context: Arc<CoordinatorContext>, death_timeout: Dur
     let mut ticks = tokio::time::interval(period);
     // The sweeps that a stalled process missed need not be made up for.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            () = context.stop.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
+    let stop = &context.stop;
+    while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let Ok(view) = context.consensus.view() else {
             continue;
         };
@@ -253,11 +247,8 @@ async fn end_expired_leases(context: Arc<CoordinatorContext>) {
     let locks = context.consensus.locks();
     let mut ticks = tokio::time::interval(LEASE_SWEEP_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            () = context.stop.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
+    let stop = &context.stop;
+    while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         if !context.consensus.is_leader() {
             context.leases.lock().reset();
             continue;

@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::Stream;
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
@@ -95,13 +96,7 @@ impl IncomingConnections {
                 unidentified: Arc::clone(&unidentified),
                 tasks: tasks.clone(),
             };
-            let stop = stop.clone();
-            tasks.spawn(async move {
-                tokio::select! {
-                    () = acceptor.run() => {}
-                    () = stop.cancelled() => {}
-                }
-            });
+            tasks.spawn(stop.clone().run_until_cancelled_owned(acceptor.run()));
         }
         Self { ready }
     }
@@ -201,7 +196,7 @@ async fn identify_caller(
         };
         return Ok(CallerConnection {
             caller,
-            stream: CallerStream::Plain(stream),
+            stream: Either::Left(stream),
         });
     }
     // The certificate to show depends on the server name in the first message, so that is read before the handshake
@@ -235,7 +230,7 @@ async fn identify_caller(
     }
     Ok(CallerConnection {
         caller,
-        stream: CallerStream::Tls(Box::new(stream)),
+        stream: Either::Right(Box::new(stream)),
     })
 }
 
@@ -243,14 +238,8 @@ async fn identify_caller(
 #[derive(Debug)]
 pub struct CallerConnection {
     caller: Caller,
-    stream: CallerStream,
-}
-
-/// The byte stream of a connection, with or without TLS.
-#[derive(Debug)]
-enum CallerStream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    /// The byte stream, without or with TLS.
+    stream: Either<TcpStream, Box<TlsStream<TcpStream>>>,
 }
 
 impl Connected for CallerConnection {
@@ -267,10 +256,7 @@ impl AsyncRead for CallerConnection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            CallerStream::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            CallerStream::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
-        }
+        Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
@@ -280,23 +266,14 @@ impl AsyncWrite for CallerConnection {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.stream {
-            CallerStream::Plain(stream) => Pin::new(stream).poll_write(cx, data),
-            CallerStream::Tls(stream) => Pin::new(stream).poll_write(cx, data),
-        }
+        Pin::new(&mut self.stream).poll_write(cx, data)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            CallerStream::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            CallerStream::Tls(stream) => Pin::new(stream).poll_flush(cx),
-        }
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            CallerStream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            CallerStream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -286,10 +286,9 @@ impl Consensus {
     /// Sends no heartbeats as the leader while `other` runs, so that another coordinator can win an election. openraft
     /// 0.9 cannot transfer leadership.
     pub async fn pause_heartbeats_during<T>(&self, other: impl Future<Output = T>) -> T {
-        let quiet = HeartbeatPause::begin(self);
-        let done = other.await;
-        drop(quiet);
-        done
+        self.raft.runtime_config().heartbeat(false);
+        let _pause = HeartbeatPause(self);
+        other.await
     }
 
     /// Stands for election until this coordinator leads. Followers refuse a candidate while they hear from a leader, so
@@ -332,13 +331,6 @@ impl Consensus {
 
 /// Pauses the leader's heartbeats until it is dropped, also when the call is cancelled.
 struct HeartbeatPause<'a>(&'a Consensus);
-
-impl<'a> HeartbeatPause<'a> {
-    fn begin(consensus: &'a Consensus) -> Self {
-        consensus.raft.runtime_config().heartbeat(false);
-        Self(consensus)
-    }
-}
 
 impl Drop for HeartbeatPause<'_> {
     fn drop(&mut self) {

@@ -15,7 +15,6 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, BasicNode, LogId, Vote};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -43,9 +42,7 @@ pub trait RaftTransport: Send + Sync + 'static {
 }
 
 /// Creates a client for each other coordinator, as openraft asks for them.
-pub(super) struct RaftClientFactory {
-    transport: Arc<dyn RaftTransport>,
-}
+pub(super) struct RaftClientFactory(pub(super) Arc<dyn RaftTransport>);
 
 /// Sends Raft messages to one other coordinator.
 pub(super) struct RaftClient {
@@ -69,18 +66,12 @@ struct LongAppend {
 type RaftReply<T, E = openraft::error::Infallible> =
     Result<T, RPCError<u64, BasicNode, RaftError<u64, E>>>;
 
-impl RaftClientFactory {
-    pub(super) const fn new(transport: Arc<dyn RaftTransport>) -> Self {
-        Self { transport }
-    }
-}
-
 impl RaftNetworkFactory<RaftTypes> for RaftClientFactory {
     type Network = RaftClient;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftClient {
         RaftClient {
-            transport: Arc::clone(&self.transport),
+            transport: Arc::clone(&self.0),
             target,
             addr: node.addr.clone(),
             silent: AtomicBool::new(false),
@@ -138,25 +129,6 @@ impl RaftClient {
         }
     }
 
-    /// Sends one message as JSON, and decodes the answer.
-    async fn call<T, E>(
-        &self,
-        kind: ConsensusKind,
-        message: &impl Serialize,
-        option: RPCOption,
-    ) -> RaftReply<T, E>
-    where
-        T: DeserializeOwned,
-        E: std::error::Error + DeserializeOwned,
-    {
-        let body = serde_json::to_vec(message).map_err(|e| NetworkError::new(&e))?;
-        let limit = option.hard_ttl();
-        let sent = self
-            .transport
-            .send(self.target, &self.addr, kind, body, limit);
-        self.decode(sent.await)
-    }
-
     /// Decodes the answer to a message.
     fn decode<T, E>(&self, answer: Result<Vec<u8>, PeerError>) -> RaftReply<T, E>
     where
@@ -176,9 +148,7 @@ impl RaftClient {
             serde_json::from_slice(&answer).map_err(|e| NetworkError::new(&e))?;
         answer.map_err(|error| RemoteError::new(self.target, error).into())
     }
-}
 
-impl RaftClient {
     /// Logs one line when the coordinator stops answering, and one when it answers again.
     fn log_reachability(&self, error: Option<&PeerError>) {
         let (coordinator, addr) = (self.target, &self.addr);
@@ -248,7 +218,12 @@ impl RaftNetwork<RaftTypes> for RaftClient {
         rpc: VoteRequest<u64>,
         option: RPCOption,
     ) -> RaftReply<VoteResponse<u64>> {
-        self.call(ConsensusKind::Vote, &rpc, option).await
+        let body = serde_json::to_vec(&rpc).map_err(|e| NetworkError::new(&e))?;
+        let (kind, limit) = (ConsensusKind::Vote, option.hard_ttl());
+        let sent = self
+            .transport
+            .send(self.target, &self.addr, kind, body, limit);
+        self.decode(sent.await)
     }
 }
 

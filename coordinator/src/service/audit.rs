@@ -46,8 +46,7 @@ pub(crate) fn audited(op: ClusterOp, by: String, what: impl Into<String>) -> Clu
 impl ControlService {
     /// Returns the `last` latest changes, oldest first. 0 means all that are kept.
     pub(super) fn recent_changes(&self, last: u32) -> pb::AuditResponse {
-        let published = self.context.consensus.published();
-        let audit = Arc::clone(&published.borrow().audit);
+        let audit = Arc::clone(&self.context.consensus.state().audit);
         let skipped = match last {
             0 => 0,
             last => audit.len().saturating_sub(last as usize),

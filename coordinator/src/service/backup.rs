@@ -71,7 +71,7 @@ impl ControlService {
     }
 
     fn present_state(&self) -> Result<Arc<Backup>, CommandRefused> {
-        let state = self.context.consensus.published().borrow().backup.clone();
+        let state = self.context.consensus.state().backup.clone();
         state.ok_or(CommandRefused::NotBootstrapped)
     }
 }

@@ -12,14 +12,14 @@ use millpond_proto::work::WorkReport;
 use millpond_write_log::{LogCall, LogStatus};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 use tracing::instrument;
 
 use super::audit::{audited, caller_name};
 use super::caller_limits::CallerLimits;
 use super::failure::CallFailure;
 use super::rights::{Right, now_ms};
-use super::{ControlService, job_orders};
+use super::{ControlService, RpcResult, job_orders};
 use crate::engine::ClusterOp;
 use crate::engine::jobs::{JobOp, NewJob};
 use crate::metrics::ControlRpc;
@@ -40,7 +40,7 @@ macro_rules! leave_to_leader {
     };
 }
 
-type Answer = Result<Response<Document>, Status>;
+type Answer = RpcResult<Document>;
 
 #[tonic::async_trait]
 impl Cache for ControlService {

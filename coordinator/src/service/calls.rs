@@ -6,7 +6,7 @@ use std::sync::Arc;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::control_server::Control;
 use millpond_proto::{ErrorKind, NodeId};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 use tracing::instrument;
 
 use super::audit::{audited, caller_name};
@@ -14,7 +14,7 @@ use super::caller_limits::CallerLimits;
 use super::failure::CallFailure;
 use super::forwarding::LeaderClient;
 use super::rights::{self, Grant, Right};
-use super::{ControlService, MAX_WATCHERS, group_admin, mounts, validation, watch};
+use super::{ControlService, MAX_WATCHERS, RpcResult, group_admin, mounts, validation, watch};
 use crate::engine::ClusterOp;
 use crate::group::ENTER_TIMEOUT;
 use crate::metrics::ControlRpc;
@@ -34,10 +34,7 @@ macro_rules! leave_to_leader {
 impl Control for ControlService {
     /// Adds a cache node to the cluster, or takes it back, and returns its certificate and the view.
     #[instrument(skip_all, fields(node = request.get_ref().node_id))]
-    async fn join(
-        &self,
-        request: Request<pb::JoinRequest>,
-    ) -> Result<Response<pb::JoinResponse>, Status> {
+    async fn join(&self, request: Request<pb::JoinRequest>) -> RpcResult<pb::JoinResponse> {
         let call = async {
             let node = NodeId(request.get_ref().node_id);
             let grant = self.authorize(&request, Right::JoinAsNode(node))?;
@@ -57,12 +54,10 @@ impl Control for ControlService {
     async fn heartbeat(
         &self,
         request: Request<pb::HeartbeatRequest>,
-    ) -> Result<Response<pb::HeartbeatResponse>, Status> {
+    ) -> RpcResult<pb::HeartbeatResponse> {
         let call = async {
-            self.authorize(
-                &request,
-                Right::ActAsNode(NodeId(request.get_ref().node_id)),
-            )?;
+            let node = NodeId(request.get_ref().node_id);
+            self.authorize(&request, Right::ActAsNode(node))?;
             leave_to_leader!(self, request, heartbeat);
             self.take_heartbeat(request.into_inner()).await
         };
@@ -74,7 +69,7 @@ impl Control for ControlService {
     async fn report_trial(
         &self,
         request: Request<pb::ReportTrialRequest>,
-    ) -> Result<Response<pb::ReportTrialResponse>, Status> {
+    ) -> RpcResult<pb::ReportTrialResponse> {
         let call = async {
             let node = NodeId(request.get_ref().node_id);
             self.authorize(&request, Right::ActAsNode(node))?;
@@ -91,19 +86,13 @@ impl Control for ControlService {
 
     /// Marks a node as left. With `later` the node first hands over its blocks, and leaves in a second call.
     #[instrument(skip_all, fields(node = request.get_ref().node_id))]
-    async fn leave(
-        &self,
-        request: Request<pb::LeaveRequest>,
-    ) -> Result<Response<pb::LeaveResponse>, Status> {
+    async fn leave(&self, request: Request<pb::LeaveRequest>) -> RpcResult<pb::LeaveResponse> {
         let call = async {
-            self.authorize(
-                &request,
-                Right::ActAsNode(NodeId(request.get_ref().node_id)),
-            )?;
+            let node = NodeId(request.get_ref().node_id);
+            self.authorize(&request, Right::ActAsNode(node))?;
             leave_to_leader!(self, request, leave);
             let author = caller_name(&request);
             let request = request.into_inner();
-            let node = NodeId(request.node_id);
             let incarnation = request.incarnation;
             let leave = match request.later {
                 true => {
@@ -126,7 +115,7 @@ impl Control for ControlService {
     async fn certify(
         &self,
         request: Request<pb::CertifyRequest>,
-    ) -> Result<Response<pb::CertifyResponse>, Status> {
+    ) -> RpcResult<pb::CertifyResponse> {
         let call = async {
             let grant = self.authorize(&request, Right::Certify)?;
             // Only the leader counts uses of tokens. A renewal needs no token, so any coordinator can sign it.
@@ -157,10 +146,7 @@ impl Control for ControlService {
 
     /// Opens a stream of cluster views.
     #[instrument(skip_all)]
-    async fn watch(
-        &self,
-        request: Request<pb::WatchRequest>,
-    ) -> Result<Response<watch::ViewStream>, Status> {
+    async fn watch(&self, request: Request<pb::WatchRequest>) -> RpcResult<watch::ViewStream> {
         let call = async {
             self.authorize(&request, Right::WatchView)?;
             self.overtake_watcher(request.get_ref()).await?;
@@ -179,7 +165,7 @@ impl Control for ControlService {
     async fn add_mount(
         &self,
         request: Request<pb::AddMountRequest>,
-    ) -> Result<Response<pb::MountResponse>, Status> {
+    ) -> RpcResult<pb::MountResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             // A node may have to try the store before the leader can answer.
@@ -195,7 +181,7 @@ impl Control for ControlService {
     async fn update_mount(
         &self,
         request: Request<pb::UpdateMountRequest>,
-    ) -> Result<Response<pb::MountResponse>, Status> {
+    ) -> RpcResult<pb::MountResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             // A node may have to try the store before the leader can answer.
@@ -212,7 +198,7 @@ impl Control for ControlService {
     async fn remove_mount(
         &self,
         request: Request<pb::RemoveMountRequest>,
-    ) -> Result<Response<pb::MountResponse>, Status> {
+    ) -> RpcResult<pb::MountResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             leave_to_leader!(self, request, remove_mount);
@@ -224,10 +210,7 @@ impl Control for ControlService {
 
     /// Returns the cluster view, and the heartbeats and statistics of the nodes.
     #[instrument(level = "debug", skip_all)]
-    async fn status(
-        &self,
-        request: Request<pb::StatusRequest>,
-    ) -> Result<Response<pb::StatusResponse>, Status> {
+    async fn status(&self, request: Request<pb::StatusRequest>) -> RpcResult<pb::StatusResponse> {
         // Callers that may watch the view get the secrets there anyway. Everybody else sees the status without them.
         let redacted = self.authorize(&request, Right::WatchView).is_err();
         let limits = CallerLimits::for_request(&request);
@@ -261,7 +244,7 @@ impl Control for ControlService {
     async fn coordinators(
         &self,
         request: Request<pb::CoordinatorsRequest>,
-    ) -> Result<Response<pb::CoordinatorsResponse>, Status> {
+    ) -> RpcResult<pb::CoordinatorsResponse> {
         let call = async {
             match self.leader_for(&request) {
                 Ok(Some(leader)) => {
@@ -280,7 +263,7 @@ impl Control for ControlService {
     async fn add_coordinator(
         &self,
         request: Request<pb::AddCoordinatorRequest>,
-    ) -> Result<Response<pb::CoordinatorsResponse>, Status> {
+    ) -> RpcResult<pb::CoordinatorsResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             leave_to_leader!(self, request, add_coordinator, within ENTER_TIMEOUT);
@@ -295,7 +278,7 @@ impl Control for ControlService {
     async fn remove_coordinator(
         &self,
         request: Request<pb::RemoveCoordinatorRequest>,
-    ) -> Result<Response<pb::CoordinatorsResponse>, Status> {
+    ) -> RpcResult<pb::CoordinatorsResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             leave_to_leader!(self, request, remove_coordinator);
@@ -309,7 +292,7 @@ impl Control for ControlService {
     async fn transfer_lead(
         &self,
         request: Request<pb::TransferLeadRequest>,
-    ) -> Result<Response<pb::CoordinatorsResponse>, Status> {
+    ) -> RpcResult<pb::CoordinatorsResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             leave_to_leader!(self, request, transfer_lead);
@@ -323,7 +306,7 @@ impl Control for ControlService {
     async fn create_token(
         &self,
         request: Request<pb::CreateTokenRequest>,
-    ) -> Result<Response<pb::CreateTokenResponse>, Status> {
+    ) -> RpcResult<pb::CreateTokenResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             leave_to_leader!(self, request, create_token);
@@ -338,7 +321,7 @@ impl Control for ControlService {
     async fn list_tokens(
         &self,
         request: Request<pb::ListTokensRequest>,
-    ) -> Result<Response<pb::ListTokensResponse>, Status> {
+    ) -> RpcResult<pb::ListTokensResponse> {
         let call = async {
             self.authorize(&request, Right::Inspect)?;
             leave_to_leader!(self, request, list_tokens);
@@ -353,7 +336,7 @@ impl Control for ControlService {
     async fn list_access_keys(
         &self,
         request: Request<pb::ListAccessKeysRequest>,
-    ) -> Result<Response<pb::ListAccessKeysResponse>, Status> {
+    ) -> RpcResult<pb::ListAccessKeysResponse> {
         let limits = CallerLimits::for_request(&request);
         let all = async {
             self.authorize(&request, Right::WatchView)?;
@@ -371,7 +354,7 @@ impl Control for ControlService {
     async fn disk_key(
         &self,
         request: Request<pb::DiskKeyRequest>,
-    ) -> Result<Response<pb::DiskKeyResponse>, Status> {
+    ) -> RpcResult<pb::DiskKeyResponse> {
         let call = async {
             let node = NodeId(request.get_ref().node_id);
             self.authorize(&request, Right::ActAsNode(node))?;
@@ -386,13 +369,15 @@ impl Control for ControlService {
     async fn revoke_token(
         &self,
         request: Request<pb::RevokeTokenRequest>,
-    ) -> Result<Response<pb::RevokeTokenResponse>, Status> {
+    ) -> RpcResult<pb::RevokeTokenResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             leave_to_leader!(self, request, revoke_token);
-            let author = caller_name(&request);
-            self.propose_token_revocation(request.into_inner().id, author)
-                .await
+            let (author, id) = (caller_name(&request), request.into_inner().id);
+            let what = format!("token {id} revoked");
+            let revoke = audited(ClusterOp::RevokeToken { id }, author, what);
+            self.context.propose(revoke).await?;
+            Ok(pb::RevokeTokenResponse {})
         };
         self.answer_call(ControlRpc::RevokeToken, call).await
     }
@@ -402,7 +387,7 @@ impl Control for ControlService {
     async fn revoke_certificates(
         &self,
         request: Request<pb::RevokeCertificatesRequest>,
-    ) -> Result<Response<pb::RevokeCertificatesResponse>, Status> {
+    ) -> RpcResult<pb::RevokeCertificatesResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             leave_to_leader!(self, request, revoke_certificates);
@@ -425,10 +410,7 @@ impl Control for ControlService {
 
     /// Returns the latest changes of the cluster with their authors.
     #[instrument(level = "debug", skip_all)]
-    async fn audit(
-        &self,
-        request: Request<pb::AuditRequest>,
-    ) -> Result<Response<pb::AuditResponse>, Status> {
+    async fn audit(&self, request: Request<pb::AuditRequest>) -> RpcResult<pb::AuditResponse> {
         let call = async {
             self.authorize(&request, Right::Inspect)?;
             leave_to_leader!(self, request, audit);
@@ -443,7 +425,7 @@ impl Control for ControlService {
     async fn change_node(
         &self,
         request: Request<pb::ChangeNodeRequest>,
-    ) -> Result<Response<pb::ChangeNodeResponse>, Status> {
+    ) -> RpcResult<pb::ChangeNodeResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
             let change = validation::node_change(request.get_ref())?;
@@ -466,7 +448,7 @@ impl Control for ControlService {
     async fn open_locks(
         &self,
         request: Request<pb::OpenLocksRequest>,
-    ) -> Result<Response<pb::OpenLocksResponse>, Status> {
+    ) -> RpcResult<pb::OpenLocksResponse> {
         let call = async {
             self.authorize(&request, Right::Lock)?;
             leave_to_leader!(self, request, open_locks);
@@ -480,7 +462,7 @@ impl Control for ControlService {
     async fn change_locks(
         &self,
         request: Request<pb::ChangeLocksRequest>,
-    ) -> Result<Response<pb::ChangeLocksResponse>, Status> {
+    ) -> RpcResult<pb::ChangeLocksResponse> {
         let call = async {
             self.authorize(&request, Right::Lock)?;
             // Checked here: the leader sees the connection of this coordinator, and not the caller's certificate.
@@ -496,7 +478,7 @@ impl Control for ControlService {
     async fn await_locks(
         &self,
         request: Request<pb::AwaitLocksRequest>,
-    ) -> Result<Response<pb::AwaitLocksResponse>, Status> {
+    ) -> RpcResult<pb::AwaitLocksResponse> {
         let call = async {
             self.authorize(&request, Right::Lock)?;
             leave_to_leader!(self, request, await_locks);
@@ -510,11 +492,14 @@ impl Control for ControlService {
     async fn close_locks(
         &self,
         request: Request<pb::CloseLocksRequest>,
-    ) -> Result<Response<pb::CloseLocksResponse>, Status> {
+    ) -> RpcResult<pb::CloseLocksResponse> {
         let call = async {
             self.authorize(&request, Right::Lock)?;
             leave_to_leader!(self, request, close_locks);
-            self.close_lock_session(request.get_ref().session).await
+            let session = request.get_ref().session;
+            let close = ClusterOp::CloseLocks { session };
+            self.context.propose(close).await?;
+            Ok(pb::CloseLocksResponse {})
         };
         self.answer_call(ControlRpc::CloseLocks, call).await
     }
@@ -524,7 +509,7 @@ impl Control for ControlService {
     async fn list_locks(
         &self,
         request: Request<pb::ListLocksRequest>,
-    ) -> Result<Response<pb::ListLocksResponse>, Status> {
+    ) -> RpcResult<pb::ListLocksResponse> {
         let call = async {
             self.authorize(&request, Right::SeeLocks)?;
             let limits = CallerLimits::for_request(&request);

@@ -76,8 +76,7 @@ pub struct CoordinatorContext {
 impl CoordinatorContext {
     /// Returns the certificate and the key of the authority; `None` until the replicated state has them.
     pub fn recorded_authority(&self) -> Option<(Arc<str>, Arc<SecretText>)> {
-        let published = self.consensus.published();
-        let state = published.borrow();
+        let state = self.consensus.state();
         state.ca_pem.clone().zip(state.ca_key.clone())
     }
 
@@ -109,7 +108,7 @@ impl CoordinatorContext {
     pub(super) fn check_understood(&self, format: u32) -> Result<(), ProposalError> {
         // A format that the log has already is no new hurdle. A coordinator that does not lead gets a clearer error from the
         // consensus.
-        let in_log = self.consensus.published().borrow().format.max(1);
+        let in_log = self.consensus.state().format.max(1);
         if format <= in_log || !self.consensus.is_leader() {
             return Ok(());
         }

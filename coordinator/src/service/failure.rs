@@ -1,7 +1,5 @@
 //! The error of a call.
 
-use std::fmt;
-
 use millpond_net::NetError;
 use millpond_proto::ErrorKind;
 use millpond_proto::mount::MountTableError;
@@ -15,7 +13,8 @@ use crate::engine::CommandRefused;
 use crate::raft::{CommitError, GroupError, PeerError};
 
 /// The error of a call: a kind, from which the gRPC code follows, and a message for the caller.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{message}")]
 pub(super) struct CallFailure {
     kind: ErrorKind,
     message: String,
@@ -41,12 +40,6 @@ impl CallFailure {
 
     pub(super) const fn kind(&self) -> ErrorKind {
         self.kind
-    }
-}
-
-impl fmt::Display for CallFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
     }
 }
 

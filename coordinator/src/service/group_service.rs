@@ -8,8 +8,9 @@ use millpond_proto::wire::pb::group_server::{Group, GroupServer};
 use millpond_proto::wire::status::grpc_status;
 use tonic::{Request, Response, Status};
 
-use super::CoordinatorContext;
+use super::failure::CallFailure;
 use super::group_admin::record_in_audit;
+use super::{CoordinatorContext, RpcResult};
 use crate::engine::command::latest_format;
 use crate::founding::GroupSearch as _;
 use crate::group::{Caller, MAX_MESSAGE};
@@ -50,7 +51,7 @@ impl Group for GroupService {
     async fn consensus(
         &self,
         request: Request<pb::ConsensusRequest>,
-    ) -> Result<Response<pb::ConsensusResponse>, Status> {
+    ) -> RpcResult<pb::ConsensusResponse> {
         require_coordinator(&request)?;
         let request = request.into_inner();
         let consensus = &self.context.consensus;
@@ -72,27 +73,21 @@ impl Group for GroupService {
             .peers
             .record_formats(of_others.map(|(id, format)| (*id, *format)));
         let body = consensus.receive(request.kind(), &request.body).await;
-        match body {
-            Ok(body) => Ok(Response::new(pb::ConsensusResponse {
-                body,
-                format: latest_format(),
-            })),
-            Err(error) => Err(grpc_status(ErrorKind::Invalid, error.to_string())),
-        }
+        Ok(Response::new(pb::ConsensusResponse {
+            body: body.map_err(|error| CallFailure::invalid(error.to_string()))?,
+            format: latest_format(),
+        }))
     }
 
     /// Adds the calling coordinator to the group, or updates its address. A coordinator that does not lead passes the
     /// request on to the leader.
-    async fn enter(
-        &self,
-        request: Request<pb::EnterRequest>,
-    ) -> Result<Response<pb::EnterResponse>, Status> {
+    async fn enter(&self, request: Request<pb::EnterRequest>) -> RpcResult<pb::EnterResponse> {
         require_coordinator(&request)?;
         let request = request.into_inner();
         let consensus = &self.context.consensus;
         if consensus.is_leader() {
             let entered = consensus.add_member(request.id, &request.addr).await;
-            entered.map_err(|e| grpc_status(e.kind(), e.to_string()))?;
+            entered.map_err(CallFailure::from)?;
             let by = format!("coordinator {}", request.id);
             let what = format!(
                 "coordinator {} in the group, at {}",
@@ -110,9 +105,7 @@ impl Group for GroupService {
                     .context
                     .peers
                     .request_entry(&addr, request.id, &request.addr);
-                entered
-                    .await
-                    .map_err(|e| grpc_status(e.kind(), e.to_string()))?;
+                entered.await.map_err(CallFailure::from)?;
                 Ok(Response::new(pb::EnterResponse {}))
             }
             _ => Err(grpc_status(
@@ -126,7 +119,7 @@ impl Group for GroupService {
     async fn introduce(
         &self,
         request: Request<pb::IntroduceRequest>,
-    ) -> Result<Response<pb::IntroduceResponse>, Status> {
+    ) -> RpcResult<pb::IntroduceResponse> {
         require_coordinator(&request)?;
         let consensus = &self.context.consensus;
         let standing = consensus.standing().await;
@@ -145,13 +138,10 @@ impl Group for GroupService {
     }
 
     /// Stands for election until this coordinator leads.
-    async fn lead(
-        &self,
-        request: Request<pb::LeadRequest>,
-    ) -> Result<Response<pb::LeadResponse>, Status> {
+    async fn lead(&self, request: Request<pb::LeadRequest>) -> RpcResult<pb::LeadResponse> {
         require_coordinator(&request)?;
         let led = self.context.consensus.stand_for_election().await;
-        led.map_err(|e| grpc_status(e.kind(), e.to_string()))?;
+        led.map_err(CallFailure::from)?;
         Ok(Response::new(pb::LeadResponse {}))
     }
 }

@@ -13,8 +13,7 @@ use crate::engine::{ClusterOp, SecretText};
 impl ControlService {
     /// Returns all access keys that have not expired.
     pub(super) fn valid_access_keys(&self) -> pb::ListAccessKeysResponse {
-        let published = self.context.consensus.published();
-        let (state, now_ms) = (published.borrow(), now_ms());
+        let (state, now_ms) = (self.context.consensus.state(), now_ms());
         let valid = state
             .tokens
             .iter()
@@ -37,14 +36,7 @@ impl ControlService {
         &self,
         node: NodeId,
     ) -> Result<pb::DiskKeyResponse, CallFailure> {
-        let recorded = || {
-            self.context
-                .consensus
-                .published()
-                .borrow()
-                .disk_secret
-                .clone()
-        };
+        let recorded = || self.context.consensus.state().disk_secret.clone();
         if recorded().is_none() {
             let secret = SecretText(hex::encode(rand::random::<[u8; 32]>()));
             self.context.propose(ClusterOp::DiskSecret(secret)).await?;

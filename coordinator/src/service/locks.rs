@@ -93,17 +93,6 @@ impl ControlService {
         Ok(pb::AwaitLocksResponse::default())
     }
 
-    /// Closes a lock session, which releases its locks.
-    pub(super) async fn close_lock_session(
-        &self,
-        session: u64,
-    ) -> Result<pb::CloseLocksResponse, CallFailure> {
-        self.context
-            .propose(ClusterOp::CloseLocks { session })
-            .await?;
-        Ok(pb::CloseLocksResponse {})
-    }
-
     /// Lists all file locks, held and queued.
     pub(super) fn all_file_locks(&self) -> pb::ListLocksResponse {
         let locks = Arc::clone(&self.context.consensus.locks().borrow());

@@ -114,11 +114,7 @@ impl ControlService {
     async fn propose_mount_change(&self, change: ClusterCommand) -> Result<Mount, CallFailure> {
         match self.context.propose(change).await? {
             CommandAnswer::Mount(mount) => Ok(mount),
-            CommandAnswer::Done
-            | CommandAnswer::Joined(_)
-            | CommandAnswer::Locks(_)
-            | CommandAnswer::WriteBack(_)
-            | CommandAnswer::Job(_) => Err(CallFailure::internal(
+            _ => Err(CallFailure::internal(
                 "a mount command was answered with something else",
             )),
         }

@@ -27,14 +27,7 @@ impl ControlService {
     ) -> Result<pb::JoinResponse, CallFailure> {
         let (mut join, csr_pem) = validation::join(request)?;
         if join.weight == 0 {
-            let requested_weights = Arc::clone(
-                &self
-                    .context
-                    .consensus
-                    .published()
-                    .borrow()
-                    .requested_weights,
-            );
+            let requested_weights = Arc::clone(&self.context.consensus.state().requested_weights);
             let first = *self.context.first_capacity.get_or_init(|| join.capacity);
             let node = join.identity.as_ref().map(|identity| identity.node);
             join.weight = requested_weights.fair_weight(node, join.capacity, first);
@@ -103,8 +96,7 @@ impl ControlService {
         if member.state == MemberState::Joining && !must_wait {
             version = self.activate_together(node, incarnation).await?;
         }
-        let published = self.context.consensus.published();
-        let drain = published.borrow().draining.contains(&node);
+        let drain = self.context.consensus.state().draining.contains(&node);
         let trials = match member.state.serves() {
             true => self.context.trials.due_for_node(node, now),
             false => Vec::new(),

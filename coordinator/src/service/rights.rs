@@ -159,8 +159,7 @@ impl ControlService {
         request: &'r Request<T>,
     ) -> Option<&'r PeerIdentity> {
         let caller = request.extensions().get::<Caller>()?;
-        let published = self.context.consensus.published();
-        let revoked = is_revoked(&published.borrow(), caller);
+        let revoked = is_revoked(&self.context.consensus.state(), caller);
         caller.holder.as_deref().filter(|_| !revoked)
     }
 
@@ -189,8 +188,7 @@ impl ControlService {
             });
         }
         let shown = shown_token(request);
-        let published = self.context.consensus.published();
-        let tokens = Arc::clone(&published.borrow().tokens);
+        let tokens = Arc::clone(&self.context.consensus.state().tokens);
         let token = shown.and_then(|(id, _)| Some((id, tokens.get(id)?)));
         let (id, token) = token.ok_or(CommandRefused::BadToken)?;
         Ok(PeerIdentity {
@@ -241,14 +239,13 @@ impl ControlService {
 
     /// Explains why the token `id` does not admit a process as `role`, and names the remedy.
     fn explain_refusal(&self, id: &str, secret: &str, role: TokenRole) -> String {
-        let tokens = Arc::clone(&self.context.consensus.published().borrow().tokens);
+        let tokens = Arc::clone(&self.context.consensus.state().tokens);
         tokens::explain_refusal(&tokens, (id, &sha256(secret)), role, now_ms())
     }
 
     /// Reports whether `secret` is that of the token `id`, and the token is valid for `role`.
     fn admits(&self, id: &str, secret: &str, role: TokenRole) -> bool {
-        let published = self.context.consensus.published();
-        let tokens = Arc::clone(&published.borrow().tokens);
+        let tokens = Arc::clone(&self.context.consensus.state().tokens);
         let token = tokens.get(id);
         token.is_some_and(|token| token.admits(&sha256(secret), role, now_ms()))
     }

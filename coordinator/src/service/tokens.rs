@@ -130,8 +130,7 @@ impl ControlService {
 
     /// Lists the tokens that are neither expired nor used up.
     pub(super) fn usable_tokens(&self) -> pb::ListTokensResponse {
-        let published = self.context.consensus.published();
-        let tokens = Arc::clone(&published.borrow().tokens);
+        let tokens = Arc::clone(&self.context.consensus.state().tokens);
         let now_ms = now_ms();
         let good = tokens
             .iter()
@@ -139,18 +138,6 @@ impl ControlService {
         pb::ListTokensResponse {
             tokens: good.map(|(id, token)| token_info(id, token)).collect(),
         }
-    }
-
-    /// Revokes the token `id`.
-    pub(super) async fn propose_token_revocation(
-        &self,
-        id: String,
-        by: String,
-    ) -> Result<pb::RevokeTokenResponse, CallFailure> {
-        let what = format!("token {id} revoked");
-        let revoke = audited(ClusterOp::RevokeToken { id }, by, what);
-        self.context.propose(revoke).await?;
-        Ok(pb::RevokeTokenResponse {})
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use millpond_proto::ClusterView;
 use millpond_proto::wire::{pb, view_delta};
@@ -104,10 +104,7 @@ impl Stream for ViewStream {
             return Poll::Ready(None);
         }
         loop {
-            let Poll::Ready(state) = Pin::new(&mut this.states).poll_next(cx) else {
-                return Poll::Pending;
-            };
-            let Some(state) = state else {
+            let Some(state) = ready!(Pin::new(&mut this.states).poll_next(cx)) else {
                 return Poll::Ready(None);
             };
             let caller = this.caller.as_ref();

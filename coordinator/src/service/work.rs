@@ -164,6 +164,6 @@ impl ControlService {
 
     /// Returns the jobs and pins as the log has them.
     pub(super) fn job_table(&self) -> Arc<JobTable> {
-        Arc::clone(&self.context.consensus.published().borrow().jobs)
+        Arc::clone(&self.context.consensus.state().jobs)
     }
 }

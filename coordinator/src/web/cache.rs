@@ -11,7 +11,7 @@ use millpond_proto::wire::pb::{self, Document};
 use millpond_write_log::LogCall;
 
 use super::caller::WebCaller;
-use super::reply::{ApiError, ApiResult, PathParts, json, json_bytes, parse};
+use super::reply::{ApiError, ApiResult, PathParts, json, parse, relay};
 
 /// `GET /jobs`: returns the active and the recent jobs.
 pub(super) async fn jobs(caller: WebCaller) -> ApiResult {
@@ -60,9 +60,7 @@ pub(super) async fn change_job(caller: WebCaller, path: PathParts<(String, Strin
         id: job_number(&id)?,
         retry,
     })?;
-    Ok(json_bytes(
-        caller.service.change_job(request).await?.into_inner().json,
-    ))
+    relay(caller.service.change_job(request).await?)
 }
 
 /// `GET /cached?path=PATH&max_files=N`: returns the cached part of a path.
@@ -79,33 +77,20 @@ pub(super) async fn cached(caller: WebCaller, uri: Uri) -> ApiResult {
         path: MountPath::parse(&path).map_err(ApiError::invalid)?,
         max_files: max_files.map_err(|_| ApiError::invalid("max_files must be a whole number"))?,
     };
-    Ok(json_bytes(
-        caller
-            .service
-            .measure_cached(caller.inspect(Document::of(&query))?)
-            .await?
-            .into_inner()
-            .json,
-    ))
+    let request = caller.inspect(Document::of(&query))?;
+    relay(caller.service.measure_cached(request).await?)
 }
 
 /// `GET /usage`: returns the usage by mount, client, node and directory.
 pub(super) async fn usage(caller: WebCaller) -> ApiResult {
-    Ok(json_bytes(
-        caller
-            .service
-            .usage(caller.inspect(pb::UsageRequest {})?)
-            .await?
-            .into_inner()
-            .json,
-    ))
+    let request = caller.inspect(pb::UsageRequest {})?;
+    relay(caller.service.usage(request).await?)
 }
 
 /// `GET /write-back`: returns the backlog of each write-back mount.
 pub(super) async fn write_back(caller: WebCaller) -> ApiResult {
     let request = caller.inspect(Document::of(&LogCall::Status))?;
-    let answer = caller.service.write_back(request).await?;
-    Ok(json_bytes(answer.into_inner().json))
+    relay(caller.service.write_back(request).await?)
 }
 
 /// Returns the pins with the job `id`, or with all jobs for 0.

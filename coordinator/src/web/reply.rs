@@ -34,13 +34,18 @@ pub(super) fn json(value: &impl Serialize) -> ApiResult {
 }
 
 /// Returns the answer with a JSON text.
-pub(super) fn json_bytes(json: Vec<u8>) -> Response {
+fn json_bytes(json: Vec<u8>) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "application/json"),
         (header::CACHE_CONTROL, "no-store"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
     (headers, json).into_response()
+}
+
+/// Passes on the JSON with which the `Cache` service has answered.
+pub(super) fn relay(answer: tonic::Response<Document>) -> ApiResult {
+    Ok(json_bytes(answer.into_inner().json))
 }
 
 /// Returns the value in the answer of a gRPC call.
