@@ -95,13 +95,8 @@ pub struct TrialReporter {
 impl TrialReporter {
     /// Sends the findings. If no coordinator answers, only logs that.
     pub async fn send(self, findings: Vec<Finding>) {
-        let Self {
-            control,
-            node,
-            incarnation,
-            trial,
-        } = self;
-        let report = control.report_trial(node, incarnation, trial, findings);
+        let control = &self.control;
+        let report = control.report_trial(self.node, self.incarnation, self.trial, findings);
         if let Err(error) = report.await {
             warn!(%error, "cannot report the result of a store trial; the coordinator asks another node");
         }

@@ -279,7 +279,7 @@ impl NodeSettings {
             check_host_port("advertise", advertise)?;
         }
         let admin = admin_address(&self.admin, self.insecure_plaintext)
-            .map_err(|why| UsageError(format!("--admin {why}")))?;
+            .map_err(UsageError::in_flag("admin"))?;
         if let Some(weight) = self.weight
             && !(1..=MAX_WEIGHT).contains(&weight)
         {
@@ -334,9 +334,9 @@ impl NodeSettings {
             ));
         }
         let transport = self.transport.parse();
-        let transport = transport.map_err(|why| UsageError::new(format!("--transport {why}")))?;
+        let transport = transport.map_err(UsageError::in_flag("transport"))?;
         let encryption = self.encryption.parse();
-        let encryption = encryption.map_err(|why| UsageError(format!("--encryption {why}")))?;
+        let encryption = encryption.map_err(UsageError::in_flag("encryption"))?;
         Ok(NodeConfig {
             local_users,
             transport,

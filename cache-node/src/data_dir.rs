@@ -1,7 +1,7 @@
 //! The node's data directory. It keeps the node's identity across restarts.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Read, Seek, Write};
+use std::fs::{self, File, TryLockError};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use millpond_disk::LockableFile;
@@ -50,21 +50,9 @@ impl NodeDataDir {
     /// [`NodeError::InUse`] if another process has locked it, [`NodeError::Damaged`] if `node.json` is malformed,
     /// [`NodeError::Io`] if it cannot be read or written.
     pub fn open(path: &Path) -> Result<Self, NodeError> {
-        let failed = |doing| {
-            move |source| NodeError::Io {
-                doing,
-                path: path.to_owned(),
-                source,
-            }
-        };
+        let failed = |doing| NodeError::io(path, doing);
         fs::create_dir_all(path).map_err(failed("create the data directory"))?;
-        let lock = lock(path).map_err(|error| match error {
-            DataDirLockError::InUse(pid) => NodeError::InUse {
-                path: path.to_owned(),
-                pid,
-            },
-            DataDirLockError::Io(source) => failed("lock the data directory")(source),
-        })?;
+        let lock = lock(path)?;
         let file = path.join(NODE_FILE);
         let node = match fs::read_to_string(&file) {
             Ok(text) => parse_node_file(&text).map_err(|why| NodeError::Damaged {
@@ -152,44 +140,23 @@ impl NodeDataDir {
 const NODE_FILE: &str = "node.json";
 const LOCK_FILE: &str = "lock";
 
-/// The reason why the directory could not be locked.
-enum DataDirLockError {
-    /// Another process has locked it. `None` if its process id could not be read.
-    InUse(Option<u32>),
-    Io(io::Error),
-}
-
 /// Locks the directory with `flock` and writes this process's id into the lock file. The lock lasts while the returned
 /// file is open.
-fn lock(dir: &Path) -> Result<LockableFile, DataDirLockError> {
-    let mut file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        // If the file is locked, it holds the id of the process that has locked it.
-        .truncate(false)
-        .open(dir.join(LOCK_FILE))
-        .map(LockableFile::from)
-        .map_err(DataDirLockError::Io)?;
+fn lock(dir: &Path) -> Result<LockableFile, NodeError> {
+    let failed = NodeError::io(dir, "lock the data directory");
+    let mut file = LockableFile::open(&dir.join(LOCK_FILE), 0o666).map_err(&failed)?;
     // The kernel releases this lock when the process ends in any way. A lock file that only has to exist would stay
     // after a crash.
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            let mut pid = String::new();
-            // The process id is only for the error message, which does without it.
-            let _ = file.read_to_string(&mut pid);
-            return Err(DataDirLockError::InUse(pid.trim().parse().ok()));
+            let (path, pid) = (dir.to_owned(), file.read_pid());
+            return Err(NodeError::InUse { path, pid });
         }
-        Err(TryLockError::Error(error)) => return Err(DataDirLockError::Io(error)),
+        Err(TryLockError::Error(error)) => return Err(failed(error)),
     }
-    let write_pid = |file: &mut File| {
-        file.set_len(0)?;
-        file.rewind()?;
-        writeln!(file, "{}", std::process::id())
-    };
-    match write_pid(&mut file) {
-        Err(error) if !is_full(&error) => Err(DataDirLockError::Io(error)),
+    match file.write_pid() {
+        Err(error) if !is_full(&error) => Err(failed(error)),
         _ => Ok(file),
     }
 }
@@ -227,11 +194,8 @@ fn write_node_file(dir: &Path, id: [u8; 16], member: Option<Membership>) -> Resu
         // The rename is a change of the directory, which has to be synced for itself.
         File::open(dir)?.sync_all()
     };
-    write().map_err(|source| NodeError::Io {
-        doing: "write the data directory",
-        path: dir.join(NODE_FILE),
-        source,
-    })
+    let path = dir.join(NODE_FILE);
+    write().map_err(NodeError::io(&path, "write the data directory"))
 }
 
 #[cfg(test)]

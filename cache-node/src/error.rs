@@ -2,9 +2,9 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use millpond_net::NetError;
+use millpond_net::{NetError, io_kind};
 use millpond_proto::{ClusterId, ErrorKind};
 
 /// The reason why a node cannot start or go on.
@@ -101,6 +101,15 @@ pub enum NodeError {
 }
 
 impl NodeError {
+    /// Returns the conversion of a failure to do something with `path`.
+    pub(crate) fn io(path: &Path, doing: &'static str) -> impl Fn(io::Error) -> Self {
+        move |source| Self::Io {
+            doing,
+            path: path.to_owned(),
+            source,
+        }
+    }
+
     /// Returns the error's kind, which tells the caller what to do.
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -115,14 +124,5 @@ impl NodeError {
             }
             Self::Store(source) => source.kind(),
         }
-    }
-}
-
-/// Returns the kind of an operating system's error.
-fn io_kind(error: &io::Error) -> ErrorKind {
-    match error.kind() {
-        io::ErrorKind::NotFound => ErrorKind::NotFound,
-        io::ErrorKind::PermissionDenied => ErrorKind::Denied,
-        _ => ErrorKind::Unavailable,
     }
 }

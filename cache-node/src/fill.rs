@@ -222,20 +222,12 @@ impl FillGuard {
     /// Removes the fill from the table and tells its callers the outcome. A second call has no effect.
     fn finish(&self, outcome: Result<(), FillError>) {
         // Removed first, so that a caller that hears of a failure can start a new fill.
-        let removed = {
-            let mut in_flight = self.inner.in_flight.lock();
-            match in_flight.entry(self.fill.block()) {
-                Entry::Occupied(entry) if Arc::ptr_eq(entry.get(), &self.fill) => {
-                    entry.remove();
-                    true
-                }
-                _ => false,
-            }
+        match self.inner.in_flight.lock().entry(self.fill.block()) {
+            Entry::Occupied(entry) if Arc::ptr_eq(entry.get(), &self.fill) => entry.remove(),
+            _ => return,
         };
-        if removed {
-            self.inner.metrics.fills_in_flight.dec();
-            self.fill.finish(outcome);
-        }
+        self.inner.metrics.fills_in_flight.dec();
+        self.fill.finish(outcome);
     }
 }
 

@@ -353,15 +353,8 @@ impl HandOver {
     }
 
     /// Sends a block, and removes it once it has arrived. Returns `None` if it is gone.
-    async fn move_one(
-        &self,
-        Move {
-            block: id,
-            to,
-            stays,
-        }: Move,
-        pace: &Pace,
-    ) -> Option<PutOutcome> {
+    async fn move_one(&self, order: Move, pace: &Pace) -> Option<PutOutcome> {
+        let id = order.block;
         let NodeService {
             view,
             quotas,
@@ -381,9 +374,9 @@ impl HandOver {
         };
         let (block, source) = (store.read_whole(&id).await?, entry.source());
         let file = source.as_ref().map(|source| (source, entry.size));
-        let outcome = send_block(view, &self.peers, Some(to), id, &block, file).await;
+        let outcome = send_block(view, &self.peers, Some(order.to), id, &block, file).await;
         if outcome == PutOutcome::Kept {
-            if !stays && !view.misplaced.is_kept(&id) {
+            if !order.stays && !view.misplaced.is_kept(&id) {
                 store.remove(&id).await;
             }
             self.copies.lock().remove(&id);

@@ -60,6 +60,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 
 use futures::future::BoxFuture;
+use millpond_process::ready::address_or_none;
 
 /// Runs the `cache-node` command: reads the settings and runs a node until SIGINT or SIGTERM.
 ///
@@ -89,12 +90,9 @@ pub fn run_with_args(args: NodeArgs) -> BoxFuture<'static, anyhow::Result<()>> {
 
 /// Prints that the node is ready, with its addresses and number.
 fn announce(ready: node::Ready, s3: Option<SocketAddr>) {
-    let admin = ready
-        .admin
-        .map_or_else(|| "none".to_owned(), |addr| addr.to_string());
     let mut fields = vec![
         ("listen", ready.listen.to_string()),
-        ("admin", admin),
+        ("admin", address_or_none(ready.admin)),
         ("node", ready.node.to_string()),
     ];
     fields.extend(s3.map(|addr| ("s3", addr.to_string())));

@@ -2,6 +2,7 @@
 
 mod store;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -75,37 +76,37 @@ impl NodeMetrics {
 
     /// Counts an answer about the attributes of a path.
     pub fn count_stat(&self, from: AnswerSource) {
-        self.count_metadata(MetadataOp::Stat, from);
+        self.count_metadata("stat", from);
     }
 
     /// Counts an answer with a page of a directory.
     pub fn count_list(&self, from: AnswerSource) {
-        self.count_metadata(MetadataOp::List, from);
+        self.count_metadata("list", from);
     }
 
     /// Counts an answer to a metadata request.
-    fn count_metadata(&self, op: MetadataOp, from: AnswerSource) {
+    fn count_metadata(&self, op: &'static str, from: AnswerSource) {
         let labels = MetadataLabels { op, from };
         self.metadata_answers.get_or_create(&labels).inc();
     }
 
     /// Counts a block request that was answered from `tier`.
     pub fn count_served(&self, tier: Tier) {
-        self.count_read(tier, CallOutcome::Ok);
+        self.reads(tier, CallOutcome::Ok).inc();
     }
 
     /// Counts a block request that was answered with an error.
     pub fn count_failed(&self, kind: ErrorKind) {
-        self.count_read(Tier::None, CallOutcome::Failed(kind));
+        self.reads(Tier::None, kind.into()).inc();
     }
 
-    /// Counts a block request with its outcome.
-    fn count_read(&self, tier: Tier, outcome: CallOutcome) {
+    /// Returns the counter of the reads that `tier` has answered with `outcome`.
+    fn reads(&self, tier: Tier, outcome: CallOutcome) -> impl Deref<Target = Counter> {
         let labels = ReadLabels {
             tier: tier.name(),
             outcome,
         };
-        self.block_reads.get_or_create(&labels).inc();
+        self.block_reads.get_or_create(&labels)
     }
 
     /// Counts the end of a fill from `source` and its duration. `failure` is `None` if it succeeded.
@@ -131,22 +132,12 @@ impl NodeMetrics {
 
     /// Returns the number of block requests answered from `tier`.
     pub fn served_count(&self, tier: Tier) -> u64 {
-        let labels = ReadLabels {
-            tier: tier.name(),
-            outcome: CallOutcome::Ok,
-        };
-        self.block_reads.get_or_create(&labels).get()
+        self.reads(tier, CallOutcome::Ok).get()
     }
 
     /// Returns the number of block requests answered with an error.
     fn failed_count(&self) -> u64 {
-        let of_kind = |kind| {
-            let labels = ReadLabels {
-                tier: Tier::None.name(),
-                outcome: CallOutcome::Failed(kind),
-            };
-            self.block_reads.get_or_create(&labels).get()
-        };
+        let of_kind = |kind| self.reads(Tier::None, CallOutcome::Failed(kind)).get();
         ErrorKind::ALL.into_iter().map(of_kind).sum()
     }
 
@@ -272,16 +263,9 @@ millpond_proto::label_enum! {
     }
 }
 
-millpond_proto::label_enum! {
-    enum MetadataOp {
-        Stat = "stat",
-        List = "list",
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct MetadataLabels {
-    op: MetadataOp,
+    op: &'static str,
     from: AnswerSource,
 }
 

@@ -38,7 +38,7 @@ use crate::hand_over::HandOver;
 use crate::jobs::{JobWorker, ListStore};
 use crate::memory::{MemoryPlan, share_memory};
 use crate::metadata::NodeMetadata;
-use crate::metrics::{NodeMetrics, StoreCollector};
+use crate::metrics::StoreCollector;
 use crate::peers::PeerBlocks;
 use crate::pins::Pins;
 use crate::quotas::QuotaKeeper;
@@ -151,7 +151,7 @@ pub fn run(
         let mut ufs = UfsTable::new(ufs_context.clone());
         let others = millpond_write_back::Cluster::new(&watch, peers.clone());
         ufs.write_back = Some(write_back::open(&config, key, member, others).await?);
-        let ufs = Arc::new(ufs);
+
         let fills = Fills::new(
             store.clone(),
             Arc::new(
@@ -164,12 +164,12 @@ pub fn run(
         let metadata = NodeMetadata::sharing(&plan, store.clone(), Arc::clone(&metrics));
         let service = Arc::new(NodeService {
             me: member,
-            view: Arc::clone(&view),
+            view,
             store: store.clone(),
             fills: fills.clone(),
-            ufs: Arc::clone(&ufs),
+            ufs: Arc::new(ufs),
             metadata: Arc::clone(&metadata),
-            metrics: Arc::clone(&metrics),
+            metrics,
             peek_misses: PeekMisses::default(),
             heat: Heat::default(),
             quotas,
@@ -197,16 +197,12 @@ pub fn run(
             server_metrics,
         );
         let listen = agent.listen();
-        info!(node = %member, %listen, epoch = %view.load().epoch(), "serving blocks");
+        info!(node = %member, %listen, epoch = %service.view.load().epoch(), "serving blocks");
 
         let tasks = TaskTracker::new();
         let applier = ViewApplier {
-            me: member,
-            view,
-            ufs,
-            metadata: Arc::clone(&metadata),
+            service: Arc::clone(&service),
             peers: peers.clone(),
-            metrics: Arc::clone(&metrics),
         };
         // Ends the node. Cancelled later than `stop` if blocks have to be handed over first.
         let end = CancellationToken::new();
@@ -351,12 +347,8 @@ async fn shutdown_admin(admin: Option<AdminServer>) {
 
 /// Applies each new cluster view to the parts of the node.
 struct ViewApplier {
-    me: NodeId,
-    view: Arc<CurrentView>,
-    ufs: Arc<UfsTable>,
-    metadata: Arc<NodeMetadata>,
+    service: Arc<NodeService>,
     peers: BlockClient,
-    metrics: Arc<NodeMetrics>,
 }
 
 impl ViewApplier {
@@ -383,17 +375,22 @@ impl ViewApplier {
     /// Makes `routing` the view in use. Closes the stores and connections that it no longer needs, and forgets the
     /// metadata below the mounts that differ; all of it if the node enters service.
     fn apply(&self, routing: &Routing) {
+        let service = &*self.service;
         let view = Arc::clone(&routing.view);
         let epoch = i64::try_from(view.epoch.0).unwrap_or(i64::MAX);
-        self.metrics.epoch.set(epoch);
-        self.ufs.retain(&view.mounts);
+        service.metrics.epoch.set(epoch);
+        service.ufs.retain(&view.mounts);
         self.peers.retain(|node| answers_requests(&view, node));
-        let before = self.view.load();
+        let before = service.view.load();
         // Writers tell only the nodes that are in service.
-        let serves = |view: &ClusterView| view.member(self.me).is_some_and(|me| me.state.serves());
+        let serves =
+            |view: &ClusterView| view.member(service.me).is_some_and(|me| me.state.serves());
         let enters_service = serves(&view) && !serves(before.view());
         let ring = Arc::clone(&routing.ring);
-        if self.view.advance(Arc::clone(&view), ring, Instant::now()) {
+        if service
+            .view
+            .advance(Arc::clone(&view), ring, Instant::now())
+        {
             let mounts = view.mounts.iter().len();
             debug!(
                 version = view.version,
@@ -408,7 +405,8 @@ impl ViewApplier {
                 .chain(enters_service.then_some("/"))
             {
                 let (path, recursive) = (path.to_owned(), true);
-                self.metadata
+                service
+                    .metadata
                     .forget(&PathChange { path, recursive }, 0, false);
             }
         }

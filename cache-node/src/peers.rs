@@ -179,10 +179,7 @@ impl Peek for PeerBlocks {
     ) -> Result<Block, ErrorKind> {
         let placement = self.view.load();
         let member = placement.view().member(node);
-        let peer = PeerAddr {
-            id: node,
-            addr: member.ok_or(ErrorKind::NotFound)?.addr.clone(),
-        };
+        let peer = PeerAddr::from(member.ok_or(ErrorKind::NotFound)?);
         let request = NodeRequest {
             len: job.block_len(),
             file_size: job.file_size,
@@ -211,10 +208,7 @@ impl Peek for PeerBlocks {
                 continue;
             }
             answers.push(async move {
-                let peer = PeerAddr {
-                    id: member.id,
-                    addr: member.addr.clone(),
-                };
+                let peer = PeerAddr::from(member);
                 let answer = self.ask(&peer, is_earlier, block, epoch, patience);
                 let (has_it, leftovers) = self.wait_for(&peer, &block, answer).await?;
                 if let Some(leftovers) = leftovers {

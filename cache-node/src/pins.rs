@@ -9,18 +9,12 @@ use millpond_store::Policy;
 use tokio::sync::watch;
 
 /// The pins, as this node last heard of them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Pins(watch::Sender<Option<Arc<PinSet>>>);
 
 /// A set of pinned paths.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct PinSet(HashSet<String>);
-
-impl Default for Pins {
-    fn default() -> Self {
-        Self(watch::Sender::new(None))
-    }
-}
 
 impl Pins {
     /// Replaces the pins.

@@ -126,10 +126,7 @@ async fn offer(
     else {
         return PutOutcome::Refused(ErrorKind::Unavailable);
     };
-    let peer = PeerAddr {
-        id: owner.id,
-        addr: owner.addr.clone(),
-    };
+    let peer = PeerAddr::from(owner);
     let end = id.index * placement.view().block_size.bytes() + block.len() as u64;
     let request = NodeRequest {
         len: block.len() as u32,

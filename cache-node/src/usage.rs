@@ -91,10 +91,7 @@ async fn check_neighbour(service: &NodeService, peers: &BlockClient) {
             let placement = service.view.load();
             let others = placement.view().serving().filter(|it| it.id != service.me);
             let next = others.min_by_key(|it| (it.id < service.me, it.id));
-            next.map(|it| PeerAddr {
-                id: it.id,
-                addr: it.addr.clone(),
-            })
+            next.map(PeerAddr::from)
         };
         if let Some(neighbour) = neighbour {
             peers.check(neighbour).await;

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use millpond_client::WalkedFiles;
 use millpond_proto::change::parent;
 use millpond_proto::wire::manage::{CacheCall, split_for_calls};
@@ -61,13 +60,8 @@ impl<'a> ListedPaths<'a> {
                 paths,
                 age_ms: self.began.elapsed().as_millis() as u64,
             };
-            join_all(
-                nodes
-                    .all()
-                    .into_iter()
-                    .map(|node| nodes.call_once::<()>(node, &call, CHECK_TIMEOUT)),
-            )
-            .await;
+            let tell = |node| nodes.call_once::<()>(node, &call, CHECK_TIMEOUT);
+            nodes.ask_all(tell).await;
         }
     }
 }

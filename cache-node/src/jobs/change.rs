@@ -70,13 +70,8 @@ impl JobRun {
     /// Reports whether a node remembers a file at or below `path`, whose blocks may be gone already.
     pub(super) async fn is_known_to_nodes(&self, path: &MountPath) -> bool {
         let call = CacheCall::Knows(path.clone());
-        let answers = join_all(
-            self.nodes
-                .all()
-                .into_iter()
-                .map(|node| self.nodes.call::<bool>(node, &call)),
-        )
-        .await;
+        let ask = |node| self.nodes.call::<bool>(node, &call);
+        let answers = self.nodes.ask_all(ask).await;
         answers
             .iter()
             .any(|answer| matches!(answer, Ok(Some(true))))
@@ -90,14 +85,8 @@ impl JobRun {
             change,
         };
         let mut bytes = 0;
-        for answer in join_all(
-            self.nodes
-                .all()
-                .into_iter()
-                .map(|node| self.nodes.call::<u64>(node, &call)),
-        )
-        .await
-        {
+        let ask = |node| self.nodes.call::<u64>(node, &call);
+        for answer in self.nodes.ask_all(ask).await {
             match answer {
                 Ok(changed) => bytes += changed.unwrap_or_default(),
                 Err(error) => self.progress.fail(path.as_str(), &error_chain(&error)),

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::{JoinAll, join_all};
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_proto::wire::manage::CacheCall;
@@ -45,6 +46,11 @@ impl JobNodes {
         members
             .filter(|node| answers_requests(placement.view(), *node))
             .collect()
+    }
+
+    /// Asks [`all`](Self::all) nodes at once, and returns their answers.
+    pub(crate) fn ask_all<F: Future>(&self, ask: impl FnMut(NodeId) -> F) -> JoinAll<F> {
+        join_all(self.all().into_iter().map(ask))
     }
 
     /// Sends `call` to `node`, again and again while the node is unreachable or busy. Returns `None` if the node is gone.
@@ -91,10 +97,7 @@ impl JobNodes {
         else {
             return Ok(None);
         };
-        let peer = PeerAddr {
-            id: node,
-            addr: member.addr.clone(),
-        };
+        let peer = PeerAddr::from(member);
         self.peers
             .manage(&peer, call.clone(), patience)
             .await
@@ -104,12 +107,9 @@ impl JobNodes {
 
 /// Reports whether a call failed because of its node, and not because of its content or a store.
 const fn is_node_fault(error: &NetError) -> bool {
-    !matches!(error, NetError::Refused { .. } | NetError::Encode(_))
-        || matches!(
-            error,
-            NetError::Refused {
-                kind: ErrorKind::Busy,
-                ..
-            }
-        )
+    match error {
+        NetError::Refused { kind, .. } => matches!(kind, ErrorKind::Busy),
+        NetError::Encode(_) => false,
+        _ => true,
+    }
 }

@@ -113,12 +113,8 @@ impl JobRun {
 
     /// Returns a list from any node that has it.
     async fn fetch_list(&self, id: ListId) -> Option<Vec<u8>> {
-        let first_pieces = self
-            .nodes
-            .all()
-            .into_iter()
-            .map(|node| async move { Some((node, self.piece(node, id, 0).await?)) });
-        for (node, mut list) in join_all(first_pieces).await.into_iter().flatten() {
+        let first_piece = |node| async move { Some((node, self.piece(node, id, 0).await?)) };
+        for (node, mut list) in self.nodes.ask_all(first_piece).await.into_iter().flatten() {
             while list.len() <= MAX_LIST_BYTES
                 && let Some(piece) = self
                     .piece(node, id, list.len())

@@ -1,7 +1,6 @@
 //! Coalesces equal requests: callers with the same key share one. The request runs only while somebody waits for it.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
@@ -77,14 +76,6 @@ impl<K: Hash + Eq, V: Clone> RunningRequests<K, V> {
             // Next time there are twice as many, so that each request costs the same however many are running.
             self.sweep_at = MIN_SWEEP_AT.max(2 * self.by_key.len());
         }
-    }
-}
-
-impl<K, V: Clone> fmt::Debug for RequestCoalescer<K, V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RequestCoalescer")
-            .field("running", &self.running.lock().by_key.len())
-            .finish()
     }
 }
 

@@ -1,7 +1,6 @@
 //! The clients that hold a [lease](millpond_proto::lease) from this node, and the changes that they have confirmed.
 
 use std::collections::HashMap;
-use std::fmt;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -157,12 +156,6 @@ impl Lease {
 
     fn holds(&self, now: Instant) -> bool {
         now < self.ends && !self.holder.gone.is_cancelled()
-    }
-}
-
-impl fmt::Debug for Leases {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Leases").field(&self.0.lock().len()).finish()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt::Error;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
+use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
@@ -80,17 +80,15 @@ fn encode_losses(encoder: &mut DescriptorEncoder<'_>, stats: &TierStats) -> Resu
         &corrupt,
     )?;
 
-    let refused = Family::<RefusedLabels, Counter>::default();
+    let refused = Family::<_, Counter>::default();
+    let count = |tier: Tier, why: RefusalReason, blocks| {
+        let labels = [("tier", tier.name()), ("reason", why.name())];
+        refused.get_or_create(&labels).inc_by(blocks);
+    };
     for why in RefusalReason::ALL {
-        let on_disk = RefusedLabels::new(Tier::Disk, why);
-        refused
-            .get_or_create(&on_disk)
-            .inc_by(stats.disk_refused.count(why));
+        count(Tier::Disk, why, stats.disk_refused.count(why));
     }
-    let too_large = RefusedLabels::new(Tier::Memory, RefusalReason::TooLarge);
-    refused
-        .get_or_create(&too_large)
-        .inc_by(stats.memory_refused);
+    count(Tier::Memory, RefusalReason::TooLarge, stats.memory_refused);
     export(
         encoder,
         "millpond_node_refused_blocks",
@@ -133,7 +131,7 @@ fn encode_losses(encoder: &mut DescriptorEncoder<'_>, stats: &TierStats) -> Resu
 
 /// Encodes the state of each directory's breakers.
 fn encode_disks(encoder: &mut DescriptorEncoder<'_>, disks: &[DiskHealth]) -> Result<(), Error> {
-    let states = Family::<DiskLabels, Gauge>::default();
+    let states = Family::<_, Gauge>::default();
     for disk in disks {
         for access in DiskAccess::ALL {
             let now = match access {
@@ -141,11 +139,11 @@ fn encode_disks(encoder: &mut DescriptorEncoder<'_>, disks: &[DiskHealth]) -> Re
                 DiskAccess::Write => disk.writes,
             };
             for state in BreakerState::ALL {
-                let labels = DiskLabels {
-                    dir: disk.dir.display().to_string(),
-                    access: access.name(),
-                    state: state.name(),
-                };
+                let labels = [
+                    ("dir", disk.dir.display().to_string()),
+                    ("access", access.to_string()),
+                    ("state", state.to_string()),
+                ];
                 let holds = i64::from(state == now);
                 states.get_or_create(&labels).set(holds);
             }
@@ -205,28 +203,6 @@ fn encode_counter(
 /// Returns `value` as Prometheus gauges need it, at most `i64::MAX`.
 fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RefusedLabels {
-    tier: &'static str,
-    reason: &'static str,
-}
-
-impl RefusedLabels {
-    const fn new(tier: Tier, why: RefusalReason) -> Self {
-        Self {
-            tier: tier.name(),
-            reason: why.name(),
-        }
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct DiskLabels {
-    dir: String,
-    access: &'static str,
-    state: &'static str,
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(super) fn prepare(config: &NodeConfig) -> anyhow::Result<Vec<DiskTierDir>> {
     let mut first_error = None;
     for dir in &config.disks {
         let created = create_writable(dir)
-            .and_then(|()| fs::metadata(dir).map_err(io_error(dir, "look at the directory")));
+            .and_then(|()| fs::metadata(dir).map_err(NodeError::io(dir, "look at the directory")));
         let device = match created {
             Ok(metadata) => metadata.dev(),
             Err(error) => {
@@ -71,7 +71,7 @@ pub(super) fn prepare(config: &NodeConfig) -> anyhow::Result<Vec<DiskTierDir>> {
 
 /// Creates a directory if it does not exist, and checks that files can be written and deleted in it.
 fn create_writable(dir: &Path) -> Result<(), NodeError> {
-    fs::create_dir_all(dir).map_err(io_error(dir, "create the directory of the disk tier"))?;
+    fs::create_dir_all(dir).map_err(NodeError::io(dir, "create the directory of the disk tier"))?;
     let probe = dir.join(".probe");
     match fs::write(&probe, b"x") {
         // A full disk works: its blocks are served, and evicted for new ones.
@@ -79,16 +79,22 @@ fn create_writable(dir: &Path) -> Result<(), NodeError> {
             let _ = fs::remove_file(&probe);
             return Ok(());
         }
-        written => written.map_err(io_error(dir, "write to the directory of the disk tier"))?,
+        written => written.map_err(NodeError::io(
+            dir,
+            "write to the directory of the disk tier",
+        ))?,
     }
-    fs::remove_file(&probe).map_err(io_error(dir, "delete in the directory of the disk tier"))
+    fs::remove_file(&probe).map_err(NodeError::io(
+        dir,
+        "delete in the directory of the disk tier",
+    ))
 }
 
 /// Returns the limit of one directory in bytes: `configured`, or else a default that depends on the free space. Returns
 /// `None` if the disk is too full for a default disk tier.
 fn dir_capacity(dir: &Path, configured: Option<Size>) -> anyhow::Result<Option<u64>> {
     let space = rustix::fs::statvfs(dir)
-        .map_err(|errno| io_error(dir, "ask for the free space of")(errno.into()))?;
+        .map_err(|errno| NodeError::io(dir, "ask for the free space of")(errno.into()))?;
     let total = space.f_blocks.saturating_mul(space.f_frsize);
     if let Some(capacity) = configured {
         if capacity.0 > total {
@@ -113,15 +119,6 @@ fn dir_capacity(dir: &Path, configured: Option<Size>) -> anyhow::Result<Option<u
         return Ok(None);
     }
     Ok(Some(capacity.0.max(MIN_DEFAULT_CAPACITY.0)))
-}
-
-/// Returns a function that turns an error into one that names the failed action, `doing`, and the directory.
-fn io_error(dir: &Path, doing: &'static str) -> impl Fn(std::io::Error) -> NodeError {
-    move |source| NodeError::Io {
-        doing,
-        path: dir.to_owned(),
-        source,
-    }
 }
 
 /// Returns the total size of all files below `dir` in bytes. Ignores what cannot be read.

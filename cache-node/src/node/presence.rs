@@ -48,10 +48,7 @@ async fn has_company(service: &NodeService, peers: &BlockClient) -> bool {
     let deadline = Instant::now() + WITNESS_PATIENCE;
     let answers: FuturesUnordered<_> = witnesses
         .into_iter()
-        .map(|member| PeerAddr {
-            id: member.id,
-            addr: member.addr.clone(),
-        })
+        .map(PeerAddr::from)
         .map(|peer| async move { peers.stats(&peer, deadline).await.is_ok() })
         .collect();
     answers.is_empty() || answers.any(std::future::ready).await

@@ -13,7 +13,7 @@ use millpond_net::tcp::{self, TcpEndpoint};
 use millpond_net::tls::PeerRole;
 use millpond_net::{NetError, quic};
 use millpond_process::{AdminServer, Readiness, SharedRegistry, Size, UsageError};
-use millpond_proto::{ClusterId, ErrorKind, NodeId};
+use millpond_proto::{ClusterId, ClusterView, NodeId};
 use millpond_store::{BlockStore, DiskConfig, DiskKey, ScrubConfig, StoreConfig};
 
 use crate::agent::{Agent, JoinGrant, NodeDescription};
@@ -132,14 +132,7 @@ pub(super) async fn first_view(
         if let Some(grant) = agent.try_join(stop).await? {
             return start_joined(agent, endpoint, grant).await.map(Some);
         }
-        let watch = watch_view(
-            agent,
-            WatchConfig {
-                cluster: Some(member.cluster),
-                ..WatchConfig::default()
-            },
-        )
-        .await?;
+        let watch = watch_view(agent, member.cluster, None).await?;
         if let Some(routing) = watch.current() {
             return Ok(Some(InitialView {
                 grant: None,
@@ -164,15 +157,7 @@ async fn start_joined(
     grant: JoinGrant,
 ) -> anyhow::Result<InitialView> {
     endpoint.replace_identity(&grant.identity)?;
-    let watch = watch_view(
-        agent,
-        WatchConfig {
-            cluster: Some(grant.member.cluster),
-            initial: Some(grant.view.clone()),
-            ..WatchConfig::default()
-        },
-    )
-    .await?;
+    let watch = watch_view(agent, grant.member.cluster, Some(grant.view.clone())).await?;
     let routing = match watch.current() {
         Some(routing) => routing,
         None => Arc::new(Routing::first(grant.view.clone())),
@@ -196,12 +181,7 @@ pub(super) async fn disk_key(
     }
     loop {
         match agent.control().disk_key(node).await {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Busy
-                ) =>
-            {
+            Err(error) if error.kind().is_transient() => {
                 warn!(%error, "waiting for a coordinator, because only they have the key of the disk cache");
                 tokio::time::sleep(KEY_RETRY).await;
             }
@@ -232,10 +212,16 @@ pub(super) async fn open_store(
 }
 
 /// Starts to watch for cluster views, and stores each in the data directory.
-async fn watch_view(agent: &Agent, config: WatchConfig) -> Result<ViewWatch, NetError> {
+async fn watch_view(
+    agent: &Agent,
+    cluster: ClusterId,
+    initial: Option<ClusterView>,
+) -> Result<ViewWatch, NetError> {
     let config = WatchConfig {
         file: Some(agent.data_dir().view_file()),
-        ..config
+        cluster: Some(cluster),
+        initial,
+        ..WatchConfig::default()
     };
     ViewWatch::start(agent.control().clone(), config).await
 }

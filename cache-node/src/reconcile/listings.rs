@@ -32,13 +32,8 @@ impl Reconciler {
             sleep(LISTING_PAUSE).await;
             for dirs in split_for_calls(self.service.metadata.digests.take_news()) {
                 let call = CacheCall::Listed(dirs);
-                join_all(
-                    self.nodes
-                        .all()
-                        .into_iter()
-                        .map(|node| self.nodes.call_once::<()>(node, &call, CALL_TIMEOUT)),
-                )
-                .await;
+                let tell = |node| self.nodes.call_once::<()>(node, &call, CALL_TIMEOUT);
+                self.nodes.ask_all(tell).await;
             }
         }
     }

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::time::SystemTime;
 
 use millpond_disk::DiskError;
 use millpond_proto::BlockId;
@@ -10,7 +9,7 @@ use millpond_proto::BlockId;
 use crate::admission::{Admission, RefusalReason};
 use crate::block::{Block, Hit};
 use crate::disk::{DiskAccess, DiskConfig, DiskTier, FileRange, SharedFile};
-use crate::stats::{DiskHealth, TierStats};
+use crate::stats::TierStats;
 
 /// The directories of the disk tier. Blocks are spread over them in proportion to capacity. If a disk fails, its blocks
 /// go to the next directory.
@@ -148,26 +147,6 @@ impl Disks {
         for tier in &self.tiers {
             tier.remove(id);
         }
-    }
-
-    /// Removes a block from the directories where its expiry time has passed.
-    pub(crate) fn remove_expired(&self, id: &BlockId) {
-        for tier in &self.tiers {
-            tier.remove_expired(id);
-        }
-    }
-
-    /// Returns the blocks with an expiry time that were found when the directories were opened.
-    pub(crate) fn take_expiries(&self) -> Vec<(SystemTime, BlockId)> {
-        self.tiers
-            .iter()
-            .flat_map(DiskTier::take_expiries)
-            .collect()
-    }
-
-    /// Returns the state of each directory's breakers.
-    pub(crate) fn health(&self) -> Vec<DiskHealth> {
-        self.tiers.iter().map(DiskTier::health).collect()
     }
 
     /// Adds the counters of all directories to `stats`.

@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::admission::{Admission, DiskOutcome, InsertOutcome, RefusalReason};
 use crate::block::{Block, Hit};
-use crate::disk::{DiskConfig, FileRange, ScrubConfig, SharedFile};
+use crate::disk::{DiskConfig, DiskTier, FileRange, ScrubConfig, SharedFile};
 use crate::disks::Disks;
 use crate::memory::MemoryTier;
 use crate::policy::Policy;
@@ -110,7 +110,7 @@ impl BlockStore {
             tasks.spawn(async move { scrubbed.scrub(config.scrub, stop_scrub).await });
         }
         let memory = MemoryTier::new(config.memory);
-        let expiries = Expiries::new(disks.take_expiries());
+        let expiries = Expiries::new(disks.iter().flat_map(DiskTier::take_expiries).collect());
         let (expiring, stop_expiring) = (expiries.clone(), stop.clone());
         let (from_memory, from_disks) = (memory.clone(), Arc::clone(&disks));
         tasks.spawn(async move {
@@ -279,7 +279,7 @@ impl BlockStore {
 
     /// Returns the state of each directory of the disk tier: whether requests use or bypass its disk.
     pub fn disk_health(&self) -> Vec<DiskHealth> {
-        self.inner.disks.health()
+        self.inner.disks.iter().map(DiskTier::health).collect()
     }
 
     /// Returns a snapshot of the counters.

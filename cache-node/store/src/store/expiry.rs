@@ -51,8 +51,11 @@ impl Expiries {
                 let _ = memory.get(id);
             }
             let disks = Arc::clone(disks);
-            let removed =
-                spawn_blocking(move || expired.iter().for_each(|id| disks.remove_expired(id)));
+            let removed = spawn_blocking(move || {
+                for disk in disks.iter() {
+                    expired.iter().for_each(|id| disk.remove_expired(id));
+                }
+            });
             // Fails only if the task panics.
             let _ = removed.await;
         }
