@@ -4,7 +4,7 @@ use millpond_net::control::AuditRecord;
 use serde::Serialize;
 
 use crate::connect::ClusterArgs;
-use crate::output::{self, PrintArgs};
+use crate::output::PrintArgs;
 
 /// List the latest changes of mounts, nodes, tokens and coordinators
 ///
@@ -38,15 +38,9 @@ pub(crate) struct ChangeRow {
 pub(crate) async fn run(args: AuditArgs) -> anyhow::Result<()> {
     let changes = args.cluster.control()?.audit(args.last).await?;
     let rows: Vec<_> = changes.into_iter().map(ChangeRow::from).collect();
-    if args.output.is_json() {
-        return output::json(&rows);
-    }
-    let mut table = output::table(&["when", "who", "what", ">epoch"]);
-    table.add_rows(
-        rows.into_iter()
-            .map(|row| [row.at, row.by, row.what, row.epoch.to_string()]),
-    );
-    Ok(output::line(table.trim_fmt())?)
+    let header = ["when", "who", "what", ">epoch"];
+    let cells = |row: ChangeRow| [row.at, row.by, row.what, row.epoch.to_string()];
+    args.output.print_rows(rows, header, cells)
 }
 
 impl From<AuditRecord> for ChangeRow {

@@ -23,19 +23,13 @@ pub(crate) struct CertArgs {
 
 #[derive(Debug, Subcommand)]
 enum CertCommand {
-    Ls(CertLsArgs),
-    Revoke(CertRevokeArgs),
-}
-
-/// List the holders of certificates, and revoked certificates
-///
-/// Shows cache nodes, and clients whose token is still valid.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
+    /// List the holders of certificates, and revoked certificates
+    ///
+    /// Shows cache nodes, and clients whose token is still valid.
+    #[command(after_help = "Example:
   millpond cert ls")]
-struct CertLsArgs {
-    #[command(flatten)]
-    output: PrintArgs,
+    Ls(PrintArgs),
+    Revoke(CertRevokeArgs),
 }
 
 /// Revoke all present certificates of a node or client
@@ -73,7 +67,7 @@ struct CertificateRow {
 pub(crate) async fn run(args: CertArgs) -> anyhow::Result<()> {
     let control = args.cluster.control()?;
     match args.command {
-        CertCommand::Ls(args) => list(&control, args.output).await,
+        CertCommand::Ls(output) => list(&control, output).await,
         CertCommand::Revoke(args) => {
             let Some(name) = args.name else {
                 // Coordinators keep no list of clients, so their certificates cannot be revoked one by one. A new
@@ -112,13 +106,6 @@ async fn list(control: &ControlClient, output: PrintArgs) -> anyhow::Result<()> 
         }
     };
     let rows: Vec<CertificateRow> = names.into_iter().map(row).collect();
-    if output.is_json() {
-        return output::json(&rows);
-    }
-    let mut table = output::table(&["name", "revoked if issued before"]);
-    table.add_rows(
-        rows.into_iter()
-            .map(|row| [row.name, row.revoked.unwrap_or_default()]),
-    );
-    Ok(output::line(table.trim_fmt())?)
+    let cells = |row: CertificateRow| [row.name, row.revoked.unwrap_or_default()];
+    output.print_rows(rows, ["name", "revoked if issued before"], cells)
 }

@@ -119,15 +119,18 @@ impl ClusterArgs {
 }
 
 impl StoreUriArgs {
-    /// Opens the one store, or the namespace, that contains all paths `texts`. Returns it with the normalized paths.
+    /// Runs `work` on the one store, or the namespace, that has all paths `texts`, with the
+    /// normalized paths.
     ///
     /// # Errors
-    /// [`UsageError`] if the paths are in several stores; otherwise the reason why the store cannot be opened.
-    pub(crate) async fn open_paths(
+    /// [`UsageError`] if the paths are in several stores; otherwise the reason why the store cannot
+    /// be opened, or the error of `work`.
+    pub(crate) async fn with_paths<T>(
         &self,
         cluster: &ClusterArgs,
         texts: &[String],
-    ) -> anyhow::Result<(FileSystemSession, Vec<String>)> {
+        work: impl AsyncFnOnce(&FileSystem, Vec<String>) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let names: Vec<StorePath> = texts
             .iter()
             .map(|text| parse_store_path(text))
@@ -139,7 +142,8 @@ impl StoreUriArgs {
             return Err(UsageError::new(message).into());
         }
         let session = self.open(cluster, store.as_deref(), None).await?;
-        Ok((session, names.into_iter().map(|name| name.path).collect()))
+        let paths = names.into_iter().map(|name| name.path).collect();
+        session.run(async |fs| work(fs, paths).await).await
     }
 
     /// Checks that `--option` is only given together with a store.

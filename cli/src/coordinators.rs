@@ -27,20 +27,14 @@ pub(crate) struct CoordinatorsArgs {
 
 #[derive(Debug, Subcommand)]
 enum CoordinatorsCommand {
-    Ls(CoordinatorsLsArgs),
+    /// List the coordinators and their roles
+    #[command(after_help = "Examples:
+  millpond coordinators ls
+  millpond coordinators ls --coordinator 10.0.0.1:7000,10.0.0.2:7000 -o json")]
+    Ls(PrintArgs),
     Add(CoordinatorsAddArgs),
     Rm(CoordinatorsRmArgs),
     Transfer(CoordinatorsTransferArgs),
-}
-
-/// List the coordinators and their roles
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:
-  millpond coordinators ls
-  millpond coordinators ls --coordinator 10.0.0.1:7000,10.0.0.2:7000 -o json")]
-pub(crate) struct CoordinatorsLsArgs {
-    #[command(flatten)]
-    output: PrintArgs,
 }
 
 /// Add a coordinator that was started with --wait
@@ -111,7 +105,7 @@ pub(crate) struct CoordinatorRow {
 pub(crate) async fn run(args: CoordinatorsArgs) -> anyhow::Result<()> {
     let control = args.cluster.control()?;
     let (output, group) = match args.command {
-        CoordinatorsCommand::Ls(args) => (args.output, control.coordinators().await?),
+        CoordinatorsCommand::Ls(output) => (output, control.coordinators().await?),
         CoordinatorsCommand::Add(args) => {
             // The new coordinator receives the whole log before the call returns.
             let patient = control.with_patience(ControlConfig {
@@ -129,7 +123,8 @@ pub(crate) async fn run(args: CoordinatorsArgs) -> anyhow::Result<()> {
             (args.output, control.transfer_lead(id).await?)
         }
     };
-    print(output, group)
+    let rows: Vec<_> = group.into_iter().map(CoordinatorRow::from).collect();
+    output.print(&rows, CoordinatorRow::table(&rows).trim_fmt())
 }
 
 /// Returns the ID of the coordinator that `text` names by its ID or its address.
@@ -147,15 +142,6 @@ async fn find_id(control: &ControlClient, text: &str) -> anyhow::Result<u64> {
         ))
     })?;
     Ok(found.id)
-}
-
-/// Prints the coordinators.
-fn print(args: PrintArgs, group: Vec<CoordinatorInfo>) -> anyhow::Result<()> {
-    let rows: Vec<_> = group.into_iter().map(CoordinatorRow::from).collect();
-    match args.is_json() {
-        true => output::json(&rows),
-        false => Ok(output::line(CoordinatorRow::table(&rows).trim_fmt())?),
-    }
 }
 
 impl CoordinatorRow {
@@ -183,30 +169,21 @@ impl CoordinatorRow {
 
 impl From<CoordinatorInfo> for CoordinatorRow {
     fn from(info: CoordinatorInfo) -> Self {
-        let CoordinatorInfo {
-            id,
-            addr,
-            leads,
-            votes,
-            behind,
-            release,
-            silent,
-        } = info;
         // A coordinator that has just died is recorded as the leader until the others have elected another one.
-        let state = match (silent, leads, votes) {
+        let state = match (info.silent, info.leads, info.votes) {
             (true, ..) => "dead",
             (_, true, _) => LEADER,
             (_, _, true) => "follower",
             _ => "catching up",
         };
         Self {
-            id,
-            addr,
-            leads,
-            votes,
-            behind,
+            id: info.id,
+            addr: info.addr,
+            leads: info.leads,
+            votes: info.votes,
+            behind: info.behind,
             state,
-            version: release,
+            version: info.release,
         }
     }
 }

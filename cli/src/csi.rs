@@ -123,7 +123,7 @@ pub(crate) async fn run(args: CsiArgs, log: &LogArgs) -> anyhow::Result<()> {
         upgrades_mounts: args.upgrade_mounts,
     };
     let admin = admin_address(&args.admin, args.insecure_plaintext)
-        .map_err(|why| UsageError(format!("--admin {why}")))?;
+        .map_err(UsageError::in_flag("admin"))?;
     if admin.is_some() && !config.is_node {
         return Err(
             UsageError::new("--admin serves the metrics of mounts, so it needs --node").into(),

@@ -24,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use args::DevArgs;
 use args::{DatasetOrigin, DevPlan, MountPlan};
-use cluster::{DevClusterPlan, log_pattern};
 use dataset::Recipe;
 use environment::{DevEnvironment, NAMESPACE_DIR};
 use passes::{DevWorkload, ReadAccess};
@@ -76,7 +75,10 @@ async fn start_and_measure(
         "starting a coordinator and {} cache nodes",
         plan.nodes
     ));
-    environment.start_cluster(&plan.cluster(bytes)).await?;
+    // The remaining nodes must be able to hold the dataset after one was killed.
+    let enough = Size((2 * bytes).max(MIN_NODE_DISK));
+    let disk = plan.node_disk.unwrap_or(enough);
+    environment.start_cluster(plan, disk).await?;
     let fs = environment
         .connect(plan, &dataset.uri, dataset.options.clone())
         .await?;
@@ -121,14 +123,11 @@ async fn measure(
     let victim = *nodes.last().context("there is no node")?;
     let kill = async { environment.cluster()?.kill(victim).await };
     let node_loss = workload.pass("node loss", kill).await?;
-    let problems = [&cold, &warm, &node_loss]
-        .into_iter()
-        .flat_map(|o| o.problems.clone());
     Ok(DevReport {
-        problems: problems.collect(),
-        cold: cold.pass,
-        warm: warm.pass,
-        node_loss: node_loss.pass,
+        problems: [&*cold.problems, &warm.problems, &node_loss.problems].concat(),
+        cold,
+        warm,
+        node_loss,
         ufs_amplification: DevReport::amplification(ufs_bytes, workload.bytes()),
         dataset: DatasetSummary {
             ufs: uri.to_owned(),
@@ -179,7 +178,7 @@ async fn wait_for_signal(
     for (name, admin) in cluster.admins() {
         notice(format!("metrics      http://{admin}/metrics  ({name})"));
     }
-    notice(format!("logs         {}", log_pattern(&root).display()));
+    notice(format!("logs         {}", root.join("*.log").display()));
     notice(format!(
         "try          millpond status --coordinator {coordinator}\n\
          \x20            millpond ring show {NAMESPACE_DIR}/… --coordinator {coordinator}\n\
@@ -294,25 +293,8 @@ async fn create_sample(
     };
     Ok(SourceDataset {
         source: DatasetSource::Directory(dir),
-        files: files
-            .into_iter()
-            .map(|f| SourceFile::local(f.path, f.size))
-            .collect(),
+        files,
         uri,
         options: BTreeMap::from([("shape".to_owned(), SAMPLE_SHAPE.to_owned())]),
     })
-}
-
-impl DevPlan {
-    /// Returns the settings of the cluster for a dataset of `dataset` bytes.
-    fn cluster(&self, dataset: u64) -> DevClusterPlan {
-        // The remaining nodes must be able to hold the dataset after one was killed.
-        let enough = Size((2 * dataset).max(MIN_NODE_DISK));
-        DevClusterPlan {
-            nodes: self.nodes,
-            block_size: self.block_size,
-            memory: self.node_memory,
-            disk: self.node_disk.unwrap_or(enough),
-        }
-    }
 }

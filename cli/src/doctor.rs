@@ -17,7 +17,7 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
-use crate::output::{self, PrintArgs, printable};
+use crate::output::{PrintArgs, printable};
 use cluster_facts::ClusterFacts;
 use finding::{DoctorFinding, Severity};
 use host_facts::HostFacts;
@@ -79,10 +79,7 @@ pub(crate) struct DoctorReport {
 /// Runs `millpond doctor`.
 pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<()> {
     let report = Box::pin(Examination::make(&args.scope)).await?.judge();
-    match args.output.is_json() {
-        true => output::json(&report)?,
-        false => output::line(report.text())?,
-    }
+    args.output.print(&report, report.text())?;
     anyhow::ensure!(report.failures == 0, "not all checks passed");
     Ok(())
 }

@@ -92,7 +92,7 @@ pub(crate) fn refuse_flags<F: Default + PartialEq>(flags: &F) -> Result<(), Usag
 
 /// Runs `millpond format ec://NAME`.
 pub(crate) async fn format(args: &StoreArgs, flags: &ErasureFormatFlags) -> Result<()> {
-    let (uri, options, print) = (&args.uri, args.options()?, args.print);
+    let (uri, options, print) = (&args.uri, args.options()?, args.output);
     let options = flags.disks.add_to(options)?;
     let (Some(parity), true) = (flags.parity, options.contains_key("disks")) else {
         bail!(UsageError::new(
@@ -114,7 +114,7 @@ pub(crate) async fn status(uri: &str, flags: &DiskFlags, print: PrintArgs) -> Re
 
 /// Runs `millpond fsck ec://NAME`. Fails unless the store is whole at the end.
 pub(crate) async fn fsck(args: &StoreArgs, repair: bool, flags: &ErasureFsckFlags) -> Result<()> {
-    let (uri, options, print) = (&args.uri, args.options()?, args.print);
+    let (uri, options, print) = (&args.uri, args.options()?, args.output);
     let mut options = flags.disks.add_to(options)?;
     let mode = match (flags.remove_lost, repair || !flags.replace.is_empty()) {
         (true, _) => CheckMode::RemoveLost,

@@ -175,16 +175,11 @@ async fn cluster_reports(cluster: &ClusterArgs) -> Option<(ClusterStatus, UsageT
 
 /// Prints the shares as bars, and the advice.
 fn print(explanation: &Explanation) -> std::io::Result<()> {
-    let Explanation {
-        measured,
-        bytes,
-        seconds,
-        ..
-    } = explanation;
-    let rate = human((*bytes as f64 / seconds.max(1e-6)) as u64);
+    let (measured, bytes, seconds) = (explanation.measured, explanation.bytes, explanation.seconds);
+    let rate = human((bytes as f64 / seconds.max(1e-6)) as u64);
     output::line(format!(
         "{measured}: {} in {seconds:.2} s, {rate}/s\n",
-        human(*bytes)
+        human(bytes)
     ))?;
     for (hop, share) in &explanation.shares {
         let line = format!(

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use millpond_client::{ClientConfig, FileSystem};
 use millpond_gateway::{Buckets, GatewayServer};
 use millpond_process::logging::LogArgs;
+use millpond_process::ready::address_or_none;
 use millpond_process::{
     AdminServer, Readiness, SharedRegistry, UsageError, announce_ready, config, shared_registry,
     shutdown, telemetry,
@@ -101,9 +102,7 @@ pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> 
         check_buckets(&fs, &options.buckets).await?;
         let server = GatewayServer::start_with_registry(fs.clone(), options, web, registry).await?;
         readiness.set_ready();
-        let admin = admin
-            .as_ref()
-            .map_or_else(|| "none".to_owned(), |admin| admin.addr().to_string());
+        let admin = address_or_none(admin.as_ref().map(AdminServer::addr));
         announce_ready(&[("listen", server.addr().to_string()), ("admin", admin)]);
         stop.run_until_cancelled(mount::shrink_under_pressure(&fs))
             .await;

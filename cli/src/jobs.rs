@@ -121,18 +121,11 @@ struct ChangeArgs {
 
 /// Runs `millpond load`.
 pub(crate) async fn load(args: LoadArgs) -> anyhow::Result<()> {
-    let LoadArgs {
-        replicas,
-        pin,
-        metadata_only,
-        max_rate,
-        ..
-    } = args;
     let spec = JobSpec {
-        replicas,
-        pin,
-        metadata_only,
-        max_rate,
+        replicas: args.replicas,
+        pin: args.pin,
+        metadata_only: args.metadata_only,
+        max_rate: args.max_rate,
         ..JobSpec::new(JobKind::Load, Vec::new())
     };
     submit(spec, &args.common, args.wait).await

@@ -111,12 +111,9 @@ fn print_keys(args: &KeysetArgs) -> anyhow::Result<()> {
             false => "disabled",
         },
     });
-    if args.output.is_json() {
-        return output::json(&rows.collect::<Vec<_>>());
-    }
-    let mut table = output::table(&["id", "status"]);
-    table.add_rows(rows.map(|row| [row.id.to_string(), row.status.to_owned()]));
-    Ok(output::line(table.trim_fmt())?)
+    let cells = |row: KeyRow| [row.id.to_string(), row.status.to_owned()];
+    args.output
+        .print_rows(rows.collect(), ["id", "status"], cells)
 }
 
 fn usage_error(error: KeysetError) -> UsageError {

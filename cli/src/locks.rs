@@ -5,7 +5,7 @@ use millpond_proto::{LockFamily, LockKind, LockRange};
 use serde::Serialize;
 
 use crate::connect::ClusterArgs;
-use crate::output::{self, PrintArgs};
+use crate::output::PrintArgs;
 
 /// List file locks of mounts with --locks cluster
 ///
@@ -48,12 +48,8 @@ pub(crate) async fn run(args: LocksArgs) -> anyhow::Result<()> {
     let mut rows: Vec<_> = locks.into_iter().map(LockRow::from).collect();
     // The sort is stable: waiting requests keep the order in which they will be granted.
     rows.sort_by(|a, b| (&a.path, a.waits).cmp(&(&b.path, b.waits)));
-    if args.output.is_json() {
-        return output::json(&rows);
-    }
-    let mut table = output::table(&["path", "lock", "bytes", "state", "mount", ">process"]);
-    table.add_rows(rows.iter().map(LockRow::cells));
-    Ok(output::line(table.trim_fmt())?)
+    let header = ["path", "lock", "bytes", "state", "mount", ">process"];
+    args.output.print_rows(rows, header, |row| row.cells())
 }
 
 impl LockRow {
@@ -85,20 +81,16 @@ impl LockRow {
 
 impl From<LockInfo> for LockRow {
     fn from(info: LockInfo) -> Self {
-        let LockInfo {
-            lock,
-            client,
-            waits,
-        } = info;
+        let lock = info.lock;
         Self {
             path: lock.path,
             family: lock.family,
             kind: lock.kind,
             first: lock.range.first,
             last: (lock.range.last < LockRange::WHOLE.last).then_some(lock.range.last),
-            client,
+            client: info.client,
             pid: lock.pid,
-            waits,
+            waits: info.waits,
         }
     }
 }

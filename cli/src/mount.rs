@@ -178,11 +178,12 @@ async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::R
         return background::start(&args.dir, &setup.state_dir(&args.dir)).await;
     }
     if args.is_supervisor() {
-        logging::init(settings.log())?;
+        logging::init(&settings.log)?;
         return supervisor::run(args).await;
     }
     setup.mount.survives_process = supervisor.is_open();
-    telemetry::init(settings.log(), "millpond-mount", settings.otlp_endpoint())?;
+    let collector = settings.otlp_endpoint.as_deref();
+    telemetry::init(&settings.log, "millpond-mount", collector)?;
     let stop = shutdown::token();
     let takeover = supervisor.takeover().await?;
     let dir = match &takeover {

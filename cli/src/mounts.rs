@@ -36,7 +36,11 @@ pub(crate) struct MountsArgs {
 #[derive(Debug, Subcommand)]
 enum MountsCommand {
     Add(MountsAddArgs),
-    Ls(MountsLsArgs),
+    /// List the mount table
+    #[command(after_help = "Examples:
+  millpond mounts ls
+  millpond mounts ls -o json")]
+    Ls(PrintArgs),
     /// Show one entry of the mount table, with its options
     ///
     /// Secret options are hidden.
@@ -98,16 +102,6 @@ struct StoreTrialArgs {
     /// Only try the store; change nothing
     #[arg(long)]
     dry_run: bool,
-}
-
-/// List the mount table
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:
-  millpond mounts ls
-  millpond mounts ls -o json")]
-pub(crate) struct MountsLsArgs {
-    #[command(flatten)]
-    output: PrintArgs,
 }
 
 /// The arguments of commands that only name an entry.
@@ -172,7 +166,7 @@ pub(crate) async fn run(args: MountsArgs) -> anyhow::Result<()> {
     let cluster = &args.cluster;
     match args.command {
         MountsCommand::Add(args) => add(args, cluster).await,
-        MountsCommand::Ls(args) => list(args, cluster).await,
+        MountsCommand::Ls(output) => list(output, cluster).await,
         MountsCommand::Show(args) => show(args, cluster).await,
         MountsCommand::Update(args) => update(args, cluster).await,
         MountsCommand::Rm(args) => remove(args, cluster).await,
@@ -189,26 +183,21 @@ async fn add(args: MountsAddArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let control = args.trial.prepare(&control, &args.uri, &options).await?;
     let care = args.trial.requested();
     let mounted = control.add_mount_with(&path, &args.uri, options, care);
-    print_entry(
-        args.output,
-        args.trial.result_word("added"),
-        &mounted.await?,
-    )
+    let done = args.trial.result_word("added");
+    print_entry(args.output, done, &mounted.await?)
 }
 
 /// Prints all entries.
-async fn list(args: MountsLsArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+async fn list(output: PrintArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let status = status::status_with_leader(&cluster.control()?).await?;
     let rows: Vec<_> = status.view.mounts.iter().map(MountRow::new).collect();
-    if args.output.is_json() {
-        return output::json(&rows);
-    }
     if rows.is_empty() {
-        return Ok(output::line(
+        return output.print(
+            &rows,
             "no mounts; add one with `millpond mounts add PATH URI`",
-        )?);
+        );
     }
-    Ok(output::line(MountRow::table(&rows).trim_fmt())?)
+    output.print(&rows, MountRow::table(&rows).trim_fmt())
 }
 
 /// Prints one entry with its options.
@@ -250,11 +239,8 @@ async fn update(args: MountsUpdateArgs, cluster: &ClusterArgs) -> anyhow::Result
     let control = cluster.control()?;
     let control = args.trial.prepare(&control, &before.ufs, &options).await?;
     let mounted = control.update_mount(&path, set, args.unset, args.trial.requested());
-    print_entry(
-        args.output,
-        args.trial.result_word("updated"),
-        &mounted.await?,
-    )
+    let done = args.trial.result_word("updated");
+    print_entry(args.output, done, &mounted.await?)
 }
 
 /// Removes an entry.
@@ -263,15 +249,8 @@ async fn remove(args: OneEntryArgs, cluster: &ClusterArgs) -> anyhow::Result<()>
         .control()?
         .remove_mount(&parse_mount_path(&args.path)?)
         .await?;
-    print_entry(
-        args.output,
-        "removed",
-        &MountResult {
-            mount,
-            tried: None,
-            warnings: Vec::new(),
-        },
-    )
+    let text = format!("removed {} ({})", mount.path, mount.ufs);
+    args.output.print(&MountRow::new(&mount), text)
 }
 
 /// Prints the table as a file for `mounts apply`.

@@ -7,7 +7,7 @@ use millpond_net::control::NodeUpdate;
 use millpond_proto::NodeId;
 
 use crate::connect::ClusterArgs;
-use crate::output::{self, PrintArgs};
+use crate::output::PrintArgs;
 use crate::status::NodeRow;
 
 /// List and administer cache nodes
@@ -138,10 +138,7 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<()> {
         drain::wait(&control, node).await?;
     }
     let rows = NodeRow::all(&control.status().await?);
-    match output.is_json() {
-        true => output::json(&rows),
-        false => Ok(output::line(NodeRow::table(&rows).trim_fmt())?),
-    }
+    output.print(&rows, NodeRow::table(&rows).trim_fmt())
 }
 
 #[cfg(test)]

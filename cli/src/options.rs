@@ -16,7 +16,7 @@ pub(crate) struct StoreArgs {
     #[arg(long = "option", value_name = "KEY=VALUE", value_parser = parse_option)]
     options: Vec<(String, String)>,
     #[command(flatten)]
-    pub(crate) print: PrintArgs,
+    pub(crate) output: PrintArgs,
 }
 
 impl StoreArgs {

@@ -32,6 +32,29 @@ impl PrintArgs {
     pub(crate) fn is_json(self) -> bool {
         self.json || self.format == ResultFormat::Json
     }
+
+    /// Prints `value` as JSON if that was asked for, and otherwise `text`.
+    pub(crate) fn print(self, value: &impl Serialize, text: impl AsRef<str>) -> anyhow::Result<()> {
+        match self.is_json() {
+            true => json(value),
+            false => Ok(line(text)?),
+        }
+    }
+
+    /// Prints `rows` as JSON if that was asked for, and otherwise a [`table`] of their `cells`.
+    pub(crate) fn print_rows<R: Serialize, const N: usize>(
+        self,
+        rows: Vec<R>,
+        header: [&str; N],
+        cells: impl Fn(R) -> [String; N],
+    ) -> anyhow::Result<()> {
+        if self.is_json() {
+            return json(&rows);
+        }
+        let mut table = table(&header);
+        table.add_rows(rows.into_iter().map(cells));
+        Ok(line(table.trim_fmt())?)
+    }
 }
 
 /// Prints `text` and a newline.

@@ -24,7 +24,10 @@ pub(crate) struct TokenArgs {
 #[derive(Debug, Subcommand)]
 enum TokenCommand {
     Create(TokenCreateArgs),
-    Ls(TokenLsArgs),
+    /// List the valid tokens
+    #[command(after_help = "Example:
+  millpond token ls")]
+    Ls(PrintArgs),
     Revoke(TokenRevokeArgs),
 }
 
@@ -77,15 +80,6 @@ enum TokenRoleArg {
     Viewer,
     /// A program that uses a gateway; the token is ACCESS_KEY:SECRET_KEY
     S3,
-}
-
-/// List the valid tokens
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  millpond token ls")]
-pub(crate) struct TokenLsArgs {
-    #[command(flatten)]
-    output: PrintArgs,
 }
 
 /// Revoke a token
@@ -145,20 +139,15 @@ pub(crate) async fn run(args: TokenArgs) -> anyhow::Result<()> {
                 ..TokenRequest::new(role, args.ttl)
             };
             let (token, info) = control.create_token(order).await?;
-            if args.output.is_json() {
-                return output::json(&TokenRow::new(info, Some(token)));
-            }
-            // Only the token, so that the output can be redirected to a token file.
-            Ok(output::line(token)?)
+            let row = TokenRow::new(info, Some(token.clone()));
+            // Without JSON, only the token, so that the output can be redirected to a token file.
+            args.output.print(&row, token)
         }
-        TokenCommand::Ls(args) => {
+        TokenCommand::Ls(output) => {
             let tokens = control.tokens().await?;
             let rows: Vec<_> = tokens.into_iter().map(|t| TokenRow::new(t, None)).collect();
-            if args.output.is_json() {
-                return output::json(&rows);
-            }
-            let mut table = output::table(&["id", "role", "mounts", "expires", "uses left"]);
-            table.add_rows(rows.into_iter().map(|row| {
+            let header = ["id", "role", "mounts", "expires", "uses left"];
+            output.print_rows(rows, header, |row| {
                 let uses = row
                     .uses_left
                     .map_or_else(|| "any".to_owned(), |n| n.to_string());
@@ -172,8 +161,7 @@ pub(crate) async fn run(args: TokenArgs) -> anyhow::Result<()> {
                     false => mounts,
                 };
                 [row.id, row.role, mounts, row.expires, uses]
-            }));
-            Ok(output::line(table.trim_fmt())?)
+            })
         }
         TokenCommand::Revoke(args) => {
             control.revoke_token(&args.id).await?;

@@ -12,7 +12,7 @@ use millpond_volume::{
 
 use crate::connect::{classify_ufs_error, ufs_context};
 use crate::options::StoreArgs;
-use crate::output::{self, human, printable};
+use crate::output::{human, printable};
 
 const HEADING: &str = "Volumes";
 
@@ -113,34 +113,25 @@ pub(crate) async fn run(args: VolumeArgs) -> Result<()> {
     match args.command {
         VolumeCommand::Status(store) => {
             let status = open(&store).await?.status().await?;
-            print(&store, &status, describe(&status))
+            store.output.print(&status, describe(&status))
         }
         VolumeCommand::Gc(store) => {
             let done = open(&store).await?.collect_garbage().await?;
             let (blocks, bytes, sessions) = (done.blocks, human(done.bytes), done.sessions);
-            print(
-                &store,
-                &done,
-                format!("deleted {blocks} blocks, {bytes}; ended {sessions} dead sessions"),
-            )
+            let text = format!("deleted {blocks} blocks, {bytes}; ended {sessions} dead sessions");
+            store.output.print(&done, text)
         }
         VolumeCommand::Backup(store) => {
             let backup = open(&store).await?.back_up().await?;
-            print(
-                &store,
-                &backup,
-                format!("stored the backup {}, {}", backup.name, human(backup.bytes)),
-            )
+            let text = format!("stored the backup {}, {}", backup.name, human(backup.bytes));
+            store.output.print(&backup, text)
         }
         VolumeCommand::Restore(args) => restore(args).await,
         VolumeCommand::Adopt(args) => adopt(args).await,
         VolumeCommand::Compact(store) => {
             let done = open(&store).await?.compact().await?;
-            print(
-                &store,
-                &done,
-                format!("rewrote {} into {} blocks", human(done.bytes), done.blocks),
-            )
+            let text = format!("rewrote {} into {} blocks", human(done.bytes), done.blocks);
+            store.output.print(&done, text)
         }
     }
 }
@@ -155,11 +146,8 @@ async fn restore(args: RestoreArgs) -> Result<()> {
     let restored = millpond_volume::restore(&store.uri, &options, settings, ufs_context()).await;
     let (volume, backup) = restored.map_err(classify_ufs_error)?;
     let status = describe(&volume.status().await?);
-    print(
-        store,
-        &backup,
-        format!("restored the backup {}\n{status}", printable(&backup.name)),
-    )
+    let text = format!("restored the backup {}\n{status}", printable(&backup.name));
+    store.output.print(&backup, text)
 }
 
 async fn adopt(args: AdoptArgs) -> Result<()> {
@@ -168,7 +156,7 @@ async fn adopt(args: AdoptArgs) -> Result<()> {
     (settings.alias, settings.force) = (args.alias, args.force);
     let adopted = millpond_volume::adopt(&store.uri, &options, settings, ufs_context()).await;
     let status = adopted.map_err(classify_ufs_error)?.status().await?;
-    print(store, &status, describe(&status))
+    store.output.print(&status, describe(&status))
 }
 
 /// Runs `millpond format` for a volume.
@@ -193,7 +181,7 @@ pub(crate) async fn format(store: &StoreArgs, flags: VolumeFormatFlags) -> Resul
          Its files cannot be read without the database {database}\n\
          Mount it with: millpond mount {uri} DIR{more}"
     );
-    print(store, &status, text)
+    store.output.print(&status, text)
 }
 
 // Not a parser of clap, whose errors repeat the text. That may have a password.
@@ -227,7 +215,7 @@ pub(crate) async fn fsck(store: &StoreArgs, options: CheckOptions) -> Result<()>
         "checked {} inodes and {} blocks: {verdict}",
         report.inodes, report.blocks
     ));
-    print(store, &report, lines.join("\n"))?;
+    store.output.print(&report, lines.join("\n"))?;
     ensure!(
         left == 0,
         "problems that remain: {left}. --repair mends names and link counts; for a bad block, put \
@@ -240,14 +228,6 @@ async fn open(store: &StoreArgs) -> Result<Arc<Volume>> {
     Volume::open(&store.uri, &store.options()?, ufs_context())
         .await
         .map_err(classify_ufs_error)
-}
-
-/// Prints `result` if JSON is wanted, else `text`.
-fn print(store: &StoreArgs, result: &impl serde::Serialize, text: String) -> Result<()> {
-    match store.print.is_json() {
-        true => output::json(result),
-        false => Ok(output::line(text)?),
-    }
 }
 
 fn describe(status: &VolumeStatus) -> String {

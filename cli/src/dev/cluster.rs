@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use anyhow::{Context, bail};
 use futures::future::{join_all, try_join_all};
 use millpond_process::config::ENV_PREFIX;
 use millpond_process::{Size, ready, telemetry};
-use millpond_proto::{BlockSize, NodeId};
+use millpond_proto::NodeId;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
+use super::args::DevPlan;
 use crate::terminate::terminate;
 
 /// Time that a process has to become ready.
@@ -22,17 +23,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time that a process has to end after a signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The size of a cluster to start.
-#[derive(Debug, Clone)]
-pub(crate) struct DevClusterPlan {
-    pub(crate) nodes: usize,
-    pub(crate) block_size: BlockSize,
-    /// Size of each node's memory cache.
-    pub(crate) memory: Size,
-    /// Size of each node's disk cache.
-    pub(crate) disk: Size,
-}
 
 /// A running cluster. Its processes end when this value is dropped, and when this process ends.
 #[derive(Debug)]
@@ -50,10 +40,11 @@ struct DevNode {
 
 impl DevCluster {
     /// Starts all processes, and waits until they are ready. Their data and logs are below `root`.
+    /// `disk` is the size of each node's disk cache.
     ///
     /// # Errors
     /// If a process ends or is not ready in time. The error contains the last lines of its log.
-    pub(crate) async fn start(root: &Path, plan: &DevClusterPlan) -> anyhow::Result<Self> {
+    pub(crate) async fn start(root: &Path, plan: &DevPlan, disk: Size) -> anyhow::Result<Self> {
         // The kernel chooses the ports, so that several clusters can run on one host. Each process reports its port
         // when it is ready.
         let loopback = "127.0.0.1:0";
@@ -77,7 +68,7 @@ impl DevCluster {
         ];
         let coordinator = DevProcess::start("coordinator", root, &args).await?;
         let join = coordinator.field("listen")?.to_owned();
-        let (memory, disk) = (plan.memory.to_string(), plan.disk.to_string());
+        let (memory, disk) = (plan.node_memory.to_string(), disk.to_string());
         let nodes = (1..=plan.nodes).map(async |number| {
             let name = format!("node-{number}");
             let data_dir = dir(&name);
@@ -252,9 +243,4 @@ fn last_lines(log: &Path) -> String {
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<_> = text.lines().collect();
     lines[lines.len().saturating_sub(15)..].join("\n")
-}
-
-/// Returns the pattern that matches all log files.
-pub(crate) fn log_pattern(root: &Path) -> PathBuf {
-    root.join("*.log")
 }

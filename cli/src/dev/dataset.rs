@@ -8,6 +8,8 @@ use std::time::UNIX_EPOCH;
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
+use super::source::SourceFile;
+
 /// The parameters of a dataset. Equal recipes give equal bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Recipe {
@@ -21,15 +23,6 @@ pub(crate) struct Recipe {
     pub(crate) small_files: u32,
     /// Size of the largest small file, in bytes. Sizes are spread evenly from 1 to it.
     pub(crate) small_max: u64,
-}
-
-/// One file of a dataset.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SampleFile {
-    /// Path relative to the dataset's root.
-    pub(crate) path: String,
-    /// Size in bytes.
-    pub(crate) size: u64,
 }
 
 /// Number of small files in one directory.
@@ -54,14 +47,16 @@ impl Recipe {
     }
 
     /// Returns all files, ordered by path.
-    pub(crate) fn files(&self) -> Vec<SampleFile> {
-        let large = (0..self.large_files).map(|i| SampleFile {
+    pub(crate) fn files(&self) -> Vec<SourceFile> {
+        let large = (0..self.large_files).map(|i| SourceFile {
             path: format!("large/part-{i:03}.bin"),
             size: self.large_size,
+            version: None,
         });
-        let small = (0..self.small_files).map(|i| SampleFile {
+        let small = (0..self.small_files).map(|i| SourceFile {
             path: format!("small/{:03}/item-{i:06}.dat", i / PER_DIRECTORY),
             size: 1 + mix_bits(self.seed ^ u64::from(i)) % self.small_max,
+            version: None,
         });
         large.chain(small).collect()
     }
@@ -109,7 +104,7 @@ impl Recipe {
     }
 
     /// Writes one file, and returns its modification time in nanoseconds.
-    fn write(&self, index: u64, file: &SampleFile, path: &Path) -> anyhow::Result<u64> {
+    fn write(&self, index: u64, file: &SourceFile, path: &Path) -> anyhow::Result<u64> {
         let cannot = || format!("cannot write the sample dataset's {}", path.display());
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir).with_context(cannot)?;
@@ -191,7 +186,7 @@ mod tests {
     }
 
     fn bytes(root: &Path, recipe: &Recipe) -> Vec<Vec<u8>> {
-        let read = |file: SampleFile| fs::read(root.join("files").join(file.path)).unwrap();
+        let read = |file: SourceFile| fs::read(root.join("files").join(file.path)).unwrap();
         recipe.files().into_iter().map(read).collect()
     }
 

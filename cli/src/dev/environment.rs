@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use millpond_client::{ClientConfig, FileSystem};
 use millpond_fuse::{FuseMetrics, MountError, MountOptions, MountedFs, PageCacheMode};
 use millpond_net::control::ControlClient;
-use millpond_process::{SharedRegistry, shared_registry, telemetry};
+use millpond_process::{SharedRegistry, Size, shared_registry, telemetry};
 use millpond_proto::{ErrorKind, MountPath};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use super::args::{DatasetOrigin, DevPlan, MountPlan};
-use super::cluster::{DevCluster, DevClusterPlan};
+use super::cluster::DevCluster;
 
 /// Path of the dataset in the namespace.
 pub(crate) const NAMESPACE_DIR: &str = "/data";
@@ -76,8 +76,8 @@ impl DevEnvironment {
     }
 
     /// Starts the cluster.
-    pub(crate) async fn start_cluster(&mut self, plan: &DevClusterPlan) -> anyhow::Result<()> {
-        self.cluster = Some(DevCluster::start(self.root.path(), plan).await?);
+    pub(crate) async fn start_cluster(&mut self, plan: &DevPlan, disk: Size) -> anyhow::Result<()> {
+        self.cluster = Some(DevCluster::start(self.root.path(), plan, disk).await?);
         Ok(())
     }
 

@@ -44,13 +44,6 @@ pub(crate) struct DevWorkload {
     pub(crate) stop: CancellationToken,
 }
 
-/// The figures of one pass, and descriptions of its first problems.
-#[derive(Debug)]
-pub(crate) struct PassOutcome {
-    pub(crate) pass: PassFigures,
-    pub(crate) problems: Vec<String>,
-}
-
 impl DevWorkload {
     /// Returns the size of all files together, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
@@ -65,7 +58,7 @@ impl DevWorkload {
         self: &Arc<Self>,
         name: &'static str,
         midway: impl Future<Output = anyhow::Result<()>>,
-    ) -> anyhow::Result<PassOutcome> {
+    ) -> anyhow::Result<PassFigures> {
         let before = self.fs.sources();
         let progress = Arc::new(PassProgress::new(name, self.bytes())?);
         let started = Instant::now();
@@ -76,23 +69,14 @@ impl DevWorkload {
         };
         let (results, midway) = tokio::join!(reading, midway);
         midway?;
-        let results = results?;
-        let seconds = started.elapsed().as_secs_f64();
+        let mut pass = results?;
+        pass.seconds = started.elapsed().as_secs_f64();
         progress.bar.finish_and_clear();
         if self.stop.is_cancelled() {
             bail!("interrupted");
         }
-        let pass = PassFigures {
-            bytes: results.bytes,
-            seconds,
-            sources: PassSources::between(&before, &self.fs.sources(), results.bytes),
-            errors: results.errors,
-            mismatches: results.mismatches,
-        };
-        Ok(PassOutcome {
-            pass,
-            problems: results.problems,
-        })
+        pass.sources = PassSources::between(&before, &self.fs.sources(), pass.bytes);
+        Ok(pass)
     }
 
     /// Drops the dataset from the kernel's page cache, so that the next read reaches the mount.
@@ -119,7 +103,7 @@ impl DevWorkload {
     async fn read_all(
         self: &Arc<Self>,
         progress: &Arc<PassProgress>,
-    ) -> anyhow::Result<ReaderResults> {
+    ) -> anyhow::Result<PassFigures> {
         let next = Arc::new(AtomicUsize::new(0));
         let mut readers = JoinSet::new();
         for _ in 0..self.readers {
@@ -128,7 +112,7 @@ impl DevWorkload {
             let runtime = Handle::current();
             readers.spawn_blocking(move || workload.reader(&next, &progress, &runtime));
         }
-        let mut results = ReaderResults::default();
+        let mut results = PassFigures::default();
         while let Some(reader) = readers.join_next().await {
             results.add(reader?);
         }
@@ -138,13 +122,8 @@ impl DevWorkload {
     }
 
     /// Reads files until none is left. Blocks, so it needs a thread of its own.
-    fn reader(
-        &self,
-        next: &AtomicUsize,
-        progress: &PassProgress,
-        runtime: &Handle,
-    ) -> ReaderResults {
-        let mut results = ReaderResults::default();
+    fn reader(&self, next: &AtomicUsize, progress: &PassProgress, runtime: &Handle) -> PassFigures {
+        let mut results = PassFigures::default();
         let mut buffer = vec![0; READ_SIZE];
         while !self.stop.is_cancelled() {
             let index = next.fetch_add(1, Ordering::Relaxed);
@@ -241,16 +220,7 @@ impl OpenDatasetFile {
     }
 }
 
-/// The results of one or more readers.
-#[derive(Debug, Default)]
-struct ReaderResults {
-    bytes: u64,
-    errors: u64,
-    mismatches: u64,
-    problems: Vec<String>,
-}
-
-impl ReaderResults {
+impl PassFigures {
     /// Adds the description of a problem, unless there are enough.
     fn add_problem(&mut self, problem: String) {
         if self.problems.len() < MAX_PROBLEMS {

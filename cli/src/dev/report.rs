@@ -56,6 +56,9 @@ pub(crate) struct PassFigures {
     pub(crate) errors: u64,
     /// Number of files with a wrong byte.
     pub(crate) mismatches: u64,
+    /// Descriptions of the first problems. The report shows those of all passes together.
+    #[serde(skip)]
+    pub(crate) problems: Vec<String>,
 }
 
 /// The bytes of a pass by their source.
@@ -244,6 +247,7 @@ mod tests {
             sources,
             errors: 1,
             mismatches: 2,
+            problems: Vec::new(),
         };
         DevReport {
             cold: pass.clone(),

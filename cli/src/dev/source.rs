@@ -34,18 +34,7 @@ pub(crate) struct SourceFile {
     /// Size in bytes.
     pub(crate) size: u64,
     /// Version in the store. `None` for a local file.
-    version: Option<FileVersion>,
-}
-
-impl SourceFile {
-    /// Describes a file of a local directory.
-    pub(crate) fn local(path: String, size: u64) -> Self {
-        Self {
-            path,
-            size,
-            version: None,
-        }
-    }
+    pub(crate) version: Option<FileVersion>,
 }
 
 /// Opens the store at `uri` and lists all files in it.

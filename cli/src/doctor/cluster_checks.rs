@@ -8,7 +8,7 @@ use millpond_proto::MemberState;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 
 use super::cluster_facts::{ClusterFacts, ContactError};
-use super::finding::{Check, DoctorFinding, Severity, roughly, time_left};
+use super::finding::{Check, DoctorFinding, Severity, roughly};
 use super::node_checks;
 use crate::look_up_cost::LookUpCost;
 
@@ -170,7 +170,7 @@ fn clocks(offsets: &[(String, i64)]) -> Vec<DoctorFinding> {
 fn authority(end: SystemTime, now: SystemTime) -> DoctorFinding {
     let remedy =
         "run `millpond cert revoke --all`, and restart all nodes and mounts with new tokens";
-    let Some(left) = time_left(end, now) else {
+    let Ok(left) = end.duration_since(now) else {
         return CERTIFICATES.failure("the cluster's authority has expired".to_owned(), remedy);
     };
     let message = format!("the cluster's authority expires in {}", roughly(left));

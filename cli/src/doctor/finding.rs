@@ -1,6 +1,6 @@
 //! The result of one check.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -82,11 +82,6 @@ impl Check {
             remedy: Some(remedy.to_owned()),
         }
     }
-}
-
-/// Returns the time from `now` until `end`; `None` if it has passed.
-pub(super) fn time_left(end: SystemTime, now: SystemTime) -> Option<Duration> {
-    end.duration_since(now).ok()
 }
 
 /// Formats a duration in its largest unit.

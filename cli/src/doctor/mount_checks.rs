@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use millpond_fuse::control::{Config, Stats};
 
-use super::finding::{Check, DoctorFinding, roughly, time_left};
+use super::finding::{Check, DoctorFinding, roughly};
 use super::mount_facts::{CertificateTimes, DiskSpace, MountAnswer, MountFacts, MountFiles};
 use crate::output::human;
 
@@ -156,7 +156,7 @@ fn certificate(
             );
         }
     };
-    let Some(left) = time_left(times.end, now) else {
+    let Ok(left) = times.end.duration_since(now) else {
         return check.failure(
             format!("{name} has expired"),
             "mount again; on another host than a coordinator's, with a new --token-file",
@@ -164,7 +164,7 @@ fn certificate(
     };
     let message = format!("{name} expires in {}", roughly(left));
     // A mount is a little late with every renewal. Half of the time for it is no accident.
-    match left < time_left(times.end, times.renewal).unwrap_or_default() / 2 {
+    match left < times.end.duration_since(times.renewal).unwrap_or_default() / 2 {
         true => check.warning(
             format!("{message}, and its renewal is overdue"),
             "let the mount reach a coordinator; its log says why the renewal fails",

@@ -52,10 +52,7 @@ pub(super) async fn contact_all(
         .filter(|member| member.state != MemberState::Left);
     let contacts = present.map(|member| async move {
         let _turn = turns.acquire().await;
-        let peer = PeerAddr {
-            id: member.id,
-            addr: member.addr.clone(),
-        };
+        let peer = PeerAddr::from(member);
         // A whole request over TCP, too: the kernel accepts connections for a process that hangs.
         let (quic, tcp) = tokio::join!(ask(quic, &peer), ask(tcp, &peer));
         NodeContact {

@@ -57,8 +57,7 @@ pub(crate) struct WriteArgs {
 
 /// Runs `millpond fs mkdir`.
 pub(super) async fn mkdir(args: MkdirArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let (session, paths) = args.target.open_paths(cluster, &args.paths).await?;
-    let made = session.run(async |fs| {
+    let make = async |fs: &FileSystem, paths: Vec<String>| {
         for path in &paths {
             match args.parents {
                 true => create_all_dirs(fs, path).await?,
@@ -66,22 +65,21 @@ pub(super) async fn mkdir(args: MkdirArgs, cluster: &ClusterArgs) -> anyhow::Res
             }
         }
         Ok(())
-    });
-    made.await
+    };
+    args.target.with_paths(cluster, &args.paths, make).await
 }
 
 /// Runs `millpond fs touch`.
 pub(super) async fn touch(args: TouchArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let (session, texts) = args.target.open_paths(cluster, &args.paths).await?;
-    let touched = session.run(async |fs| {
+    let touch = async |fs: &FileSystem, texts: Vec<String>| {
         for text in texts.chunks(1) {
             for path in glob::expand_all(fs, text).await? {
                 touch_one(fs, &path, path == text[0]).await?;
             }
         }
         Ok(())
-    });
-    touched.await
+    };
+    args.target.with_paths(cluster, &args.paths, touch).await
 }
 
 /// Sets the modification time of `path` to now. If nothing exists there, and the path `is_named`
@@ -119,10 +117,8 @@ pub(super) async fn write(
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
     let texts = std::slice::from_ref(&args.path);
-    let (session, paths) = args.target.open_paths(cluster, texts).await?;
-    let result = write_to(session.fs(), &paths[0], placement).await;
-    session.close().await;
-    let bytes = result?;
+    let write = async |fs: &FileSystem, to: Vec<String>| write_to(fs, &to[0], placement).await;
+    let bytes = args.target.with_paths(cluster, texts, write).await?;
     let path = &args.path;
     Ok(output::line(format!("wrote {} to {path}", human(bytes)))?)
 }

@@ -8,6 +8,7 @@ use super::glob::{self, FilterPattern};
 use super::transfer::{
     self, PathFilter, SameFileRule, TransferPair, TransferReport, TransferSettings,
 };
+use super::tree_path::PlainPathRule::{BySlash, Local, Namespace};
 use super::tree_path::{FileTree, LocatedFile, OpenTrees, PlainPathRule, TreePath, not_found};
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::options::parse_option;
@@ -150,14 +151,7 @@ impl TransferArgs {
 
 /// Runs `millpond fs cp`.
 pub(super) async fn cp(args: CpArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    run(
-        args.paths,
-        args.copy_args,
-        PlainPathRule::BySlash,
-        PlainPathRule::BySlash,
-        cluster,
-    )
-    .await
+    run(args.paths, args.copy_args, BySlash, BySlash, cluster).await
 }
 
 /// Runs `millpond fs get`.
@@ -166,26 +160,12 @@ pub(super) async fn get(args: GetArgs, cluster: &ClusterArgs) -> anyhow::Result<
     if paths.len() == 1 {
         paths.push("./".to_owned());
     }
-    run(
-        paths,
-        args.copy_args,
-        PlainPathRule::Namespace,
-        PlainPathRule::Local,
-        cluster,
-    )
-    .await
+    run(paths, args.copy_args, Namespace, Local, cluster).await
 }
 
 /// Runs `millpond fs put`.
 pub(super) async fn put(args: PutArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    run(
-        args.paths,
-        args.copy_args,
-        PlainPathRule::Local,
-        PlainPathRule::Namespace,
-        cluster,
-    )
-    .await
+    run(args.paths, args.copy_args, Local, Namespace, cluster).await
 }
 
 /// Copies all `paths` but the last one to the last one. `plain` and `plain_to` say where paths without a URI scheme
@@ -203,7 +183,7 @@ async fn run(
         let (from, to) = trees.locate_all(&paths, plain, &to, plain_to).await?;
         // A `cp` to the namespace may be a mistyped local path. The parent directory must exist then, so that the
         // mistake is noticed.
-        let parents_must_exist = plain_to == PlainPathRule::BySlash && !to.is_local();
+        let parents_must_exist = plain_to == BySlash && !to.is_local();
         copy(from, &to, &copy_args, parents_must_exist).await
     };
     let copied = copied.await;

@@ -23,8 +23,9 @@ pub(super) async fn with_matches<T>(
     texts: &[String],
     work: impl AsyncFnOnce(&FileSystem, Vec<String>) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let (session, paths) = target.open_paths(cluster, texts).await?;
-    let done = session.run(async |fs| work(fs, expand_all(fs, &paths).await?).await);
+    let done = target.with_paths(cluster, texts, async |fs, paths| {
+        work(fs, expand_all(fs, &paths).await?).await
+    });
     done.await
 }
 

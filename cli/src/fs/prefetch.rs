@@ -17,7 +17,7 @@ use millpond_process::UsageError;
 
 use crate::connect::ClusterArgs;
 use crate::local_mount::LocalMount;
-use crate::output::{self, PrintArgs};
+use crate::output::PrintArgs;
 use crate::path_list::read_list;
 
 /// Load files into a cache before programs read them
@@ -88,13 +88,11 @@ fn send_hint_list(mount: &LocalMount, file: &Path, args: PrintArgs) -> anyhow::R
     let files = lines
         .filter(|line| !line.is_empty() && !line.starts_with(b"#"))
         .count();
-    if args.is_json() {
-        return output::json(&serde_json::json!({ "mount": mount.dir(), "files": files }));
-    }
+    let json = serde_json::json!({ "mount": mount.dir(), "files": files });
     let text = format!(
         "sent {files} paths to the mount at {}, which loads them ahead of the programs that read them; \
          `millpond stats` shows the progress",
         mount.dir().display()
     );
-    Ok(output::line(text)?)
+    args.print(&json, text)
 }

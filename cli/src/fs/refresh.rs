@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::connect::{ClusterArgs, namespace_path};
 use crate::local_mount::LocalMount;
-use crate::output::{self, PrintArgs};
+use crate::output::PrintArgs;
 
 /// Discard cached metadata of a path, so that a change in its store is seen at once
 ///
@@ -90,15 +90,9 @@ async fn refresh_through_mount(
         told: Vec::new(),
         silent: Vec::new(),
     };
-    if args.output.is_json() {
-        output::json(&report)?;
-    } else {
-        let dir = mount.dir().display();
-        output::line(format!(
-            "{}: the mount at {dir} asks the store again",
-            report.path
-        ))?;
-    }
+    let (path, dir) = (&report.path, mount.dir().display());
+    let text = format!("{path}: the mount at {dir} asks the store again");
+    args.output.print(&report, text)?;
     if after.bad_lines > before.bad_lines {
         bail!("the mount refused the path: its log says why");
     }
@@ -126,15 +120,9 @@ async fn refresh_namespace(args: &RefreshArgs, cluster: &ClusterArgs) -> anyhow:
         told: names(&told),
         silent: names(&silent),
     };
-    if args.output.is_json() {
-        output::json(&report)?;
-    } else {
-        output::line(format!(
-            "{}: {} nodes and the clients that they serve ask the store again",
-            report.path,
-            told.len()
-        ))?;
-    }
+    let (path, nodes) = (&report.path, told.len());
+    let text = format!("{path}: {nodes} nodes and the clients that they serve ask the store again");
+    args.output.print(&report, text)?;
     if !silent.is_empty() {
         bail!(
             "no answer from {}: they may serve old metadata until it expires; repeat the command when \

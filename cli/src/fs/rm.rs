@@ -1,15 +1,15 @@
 //! The `millpond fs rm` command.
 
 use crate::output::printable;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::bail;
 use futures::StreamExt;
 use indicatif::ProgressBar;
-use millpond_client::{ClientError, FileSystem, Removal};
+use millpond_client::{FileSystem, Removal};
 use millpond_process::UsageError;
 use millpond_proto::{ErrorKind, Refusal};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::glob;
@@ -63,18 +63,10 @@ pub(super) async fn run(args: FsRmArgs, cluster: &ClusterArgs) -> anyhow::Result
         paths = later;
         removed.add(&remove_in_store(&args, now, cluster).await?);
     }
-    let RemovalCounts {
-        files,
-        directories,
-        failed,
-    } = removed;
-    match args.output.is_json() {
-        true => output::json(&removed)?,
-        false => output::line(format!(
-            "removed {files} files and {directories} directories"
-        ))?,
-    }
-    if failed > 0 {
+    let (files, directories) = (removed.files, removed.directories);
+    let text = format!("removed {files} files and {directories} directories");
+    args.output.print(&removed, text)?;
+    if let failed @ 1.. = removed.failed {
         bail!("{failed} could not be removed, see above");
     }
     Ok(())
@@ -95,13 +87,13 @@ async fn remove_in_store(
     paths: Vec<String>,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<RemovalCounts> {
-    let (session, paths) = args.target.open_paths(cluster, &paths).await?;
-    let removing = RemovalProgress::new(session.fs(), args);
-    let result = removing.remove_all(&paths).await;
-    removing.line.finish_and_clear();
-    session.close().await;
-    result?;
-    Ok(removing.finish())
+    let remove = async |fs: &FileSystem, paths: Vec<String>| {
+        let removing = RemovalProgress::new(fs, args);
+        let result = removing.remove_all(&paths).await;
+        removing.line.finish_and_clear();
+        result.map(|()| removing.counts.into_inner())
+    };
+    args.target.with_paths(cluster, &paths, remove).await
 }
 
 /// A removal in progress: its counters, and its line on the terminal.
@@ -109,9 +101,7 @@ struct RemovalProgress<'a> {
     fs: FileSystem,
     args: &'a FsRmArgs,
     line: ProgressBar,
-    files: AtomicU64,
-    directories: AtomicU64,
-    failed: AtomicU64,
+    counts: Mutex<RemovalCounts>,
 }
 
 impl<'a> RemovalProgress<'a> {
@@ -123,9 +113,7 @@ impl<'a> RemovalProgress<'a> {
             fs: fs.clone(),
             args,
             line,
-            files: AtomicU64::new(0),
-            directories: AtomicU64::new(0),
-            failed: AtomicU64::new(0),
+            counts: Mutex::default(),
         }
     }
 
@@ -175,33 +163,20 @@ impl<'a> RemovalProgress<'a> {
 
     /// Counts a removed or failed entry, and prints the error if there is one.
     fn count(&self, removal: Removal) {
+        let mut counts = self.counts.lock();
         let count = match (&removal.result, removal.is_dir) {
-            (Ok(()), true) => &self.directories,
-            (Ok(()), false) => &self.files,
+            (Ok(()), true) => &mut counts.directories,
+            (Ok(()), false) => &mut counts.files,
             (Err(error), _) => {
-                self.print_error(&removal.path, error);
-                &self.failed
+                let text = format!("{}: {error}", removal.path);
+                // The progress line would otherwise overwrite the message.
+                self.line.suspend(|| output::notice(printable(&text)));
+                &mut counts.failed
             }
         };
-        let so_far = count.fetch_add(1, Ordering::Relaxed) + 1;
+        *count += 1;
         self.line
-            .set_message(format!("{so_far}  {}", printable(&removal.path)));
-    }
-
-    /// Prints an error above the progress line.
-    fn print_error(&self, path: &str, error: &ClientError) {
-        let text = format!("{path}: {error}");
-        // The progress line would otherwise overwrite the message.
-        self.line.suspend(|| output::notice(printable(&text)));
-    }
-
-    /// Returns the final numbers.
-    fn finish(&self) -> RemovalCounts {
-        RemovalCounts {
-            files: self.files.load(Ordering::Relaxed),
-            directories: self.directories.load(Ordering::Relaxed),
-            failed: self.failed.load(Ordering::Relaxed),
-        }
+            .set_message(format!("{count}  {}", printable(&removal.path)));
     }
 }
 

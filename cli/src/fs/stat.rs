@@ -2,7 +2,7 @@
 
 use crate::output::printable;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_client::{Attr, FileKind, FileSystem};
+use millpond_client::{FileKind, FileSystem};
 use millpond_proto::ErrorKind;
 use serde::Serialize;
 
@@ -44,13 +44,13 @@ struct StatReport {
 /// Runs `millpond fs stat`.
 pub(super) async fn run(args: StatArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let texts = std::slice::from_ref(&args.path);
-    let (session, named) = args.target.open_paths(cluster, texts).await?;
-    let reports = session.run(async |fs| {
+    let look_up = async |fs: &FileSystem, named: Vec<String>| {
         let paths = stream::iter(glob::expand_all(fs, &named).await?);
         let reports = paths.map(|path| StatReport::of(fs, path));
-        reports.buffered(PARALLEL_LOOK_UPS).try_collect().await
-    });
-    let reports: Vec<StatReport> = reports.await?;
+        let reports: Vec<_> = reports.buffered(PARALLEL_LOOK_UPS).try_collect().await?;
+        Ok((reports, named))
+    };
+    let (reports, named) = args.target.with_paths(cluster, texts, look_up).await?;
     match (&*reports, args.output.is_json()) {
         ([report], true) if named.contains(&report.row.path) => output::json(report),
         (_, true) => output::json(&reports),
@@ -62,7 +62,7 @@ impl StatReport {
     /// Looks `path` up.
     async fn of(fs: &FileSystem, path: String) -> anyhow::Result<Self> {
         let attr = fs.stat(&path).await?;
-        let target = match attr.kind {
+        let link_target = match attr.kind {
             FileKind::Symlink => match fs.read_link(&path).await {
                 // A link may point to a place that this client may not see. Its own attributes can still be shown.
                 Err(error) if error.kind() == ErrorKind::Denied => None,
@@ -70,18 +70,13 @@ impl StatReport {
             },
             _ => None,
         };
-        Ok(Self::new(path, &attr, target))
-    }
-
-    /// Converts the attributes of `path`.
-    fn new(path: String, attr: &Attr, link_target: Option<String>) -> Self {
-        Self {
-            row: FileRow::new(path, attr),
+        Ok(Self {
+            row: FileRow::new(path, &attr),
             version: attr.version.as_ref().map(ToString::to_string),
             file_id: attr.file_id.map(|id| id.to_string()),
             ufs: attr.ufs_uri.to_string(),
             link_target,
-        }
+        })
     }
 
     /// Prints the attributes as text.

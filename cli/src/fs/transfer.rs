@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub(super) use report::{TransferProgress, TransferReport};
+pub(super) use report::{FileFailure, TransferProgress, TransferReport};
 pub(super) use scan::PathFilter;
 
 use super::tree_path::{LocatedFile, TreeFeatures, TreePath};

@@ -169,8 +169,7 @@ impl GatewaySection {
     }
 
     pub(super) fn admin(&self) -> Result<Option<SocketAddr>, UsageError> {
-        admin_address(&self.admin, self.insecure_plaintext)
-            .map_err(|why| UsageError(format!("--admin {why}")))
+        admin_address(&self.admin, self.insecure_plaintext).map_err(UsageError::in_flag("admin"))
     }
 
     fn buckets(&self) -> Result<Buckets, UsageError> {

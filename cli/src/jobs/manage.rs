@@ -70,16 +70,10 @@ pub(crate) async fn run(args: JobArgs) -> anyhow::Result<()> {
     let control = args.cluster.control()?;
     let (job, format) = match args.command {
         JobCommand::Ls { output } => return print_list(&control.jobs(None).await?.jobs, output),
-        JobCommand::Show(FollowArgs {
-            job: OneJobArgs { id, output },
-            wait,
-        }) => {
-            let job = control
-                .jobs(Some(JobId(id)))
-                .await?
-                .jobs
-                .pop()
-                .context("the coordinator returned no job")?;
+        JobCommand::Show(FollowArgs { job, wait }) => {
+            let OneJobArgs { id, output } = job;
+            let job = control.jobs(Some(JobId(id))).await?.jobs.pop();
+            let job = job.context("the coordinator returned no job")?;
             if wait {
                 return follow::finish(&control, job, true, output).await;
             }
@@ -89,13 +83,8 @@ pub(crate) async fn run(args: JobArgs) -> anyhow::Result<()> {
             (control.cancel_job(JobId(id)).await?, output)
         }
         JobCommand::Retry(FollowArgs { job, wait }) => {
-            return follow::finish(
-                &control,
-                control.retry_job(JobId(job.id)).await?,
-                wait,
-                job.output,
-            )
-            .await;
+            let retried = control.retry_job(JobId(job.id)).await?;
+            return follow::finish(&control, retried, wait, job.output).await;
         }
     };
     match format.is_json() {

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, bail};
 use millpond_coordinator::group::{GroupAdmin, GroupCallError};
 use millpond_coordinator::secret::{GroupSecret, MIN_CHARS};
+use millpond_net::address::host_and_port;
 use millpond_net::control::{JoinToken, TokenInfo};
 
 use super::api::{ApiArgs, parse_name};
@@ -169,12 +170,8 @@ fn is_valid_at(text: &str, role: &str, valid: &[TokenInfo], time: SystemTime) ->
 
 /// Accepts `HOST:PORT`.
 fn parse_address(text: &str) -> Result<String, &'static str> {
-    match text.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
-            Ok(text.to_owned())
-        }
-        _ => Err("write HOST:PORT, such as coord:7000"),
-    }
+    host_and_port(text).ok_or("write HOST:PORT, such as coord:7000")?;
+    Ok(text.to_owned())
 }
 
 /// Accepts a lifetime that the coordinators accept, so that a wrong one fails before any Secret is written.

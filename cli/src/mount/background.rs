@@ -29,10 +29,7 @@ pub(super) async fn start(dir: &Path, state_dir: &Path) -> anyhow::Result<()> {
     let begin = log.seek(SeekFrom::End(0)).context("cannot use the log")?;
     let program = std::env::current_exe().context("cannot find the millpond program itself")?;
     let mut child = Command::new(program)
-        .args(arguments_for(
-            MountProcessRole::Supervisor,
-            std::env::args_os().skip(1),
-        ))
+        .args(MountProcessRole::Supervisor.arguments())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(log.try_clone().context("cannot use the log")?)
@@ -113,11 +110,15 @@ pub(super) enum MountProcessRole {
     StartCheck,
 }
 
+impl MountProcessRole {
+    /// Returns the arguments of this process, changed for a process in this role.
+    pub(super) fn arguments(self) -> Vec<OsString> {
+        arguments_for(self, std::env::args_os().skip(1))
+    }
+}
+
 /// Returns the command line `given` with the flag that gives a process the role `role`.
-pub(super) fn arguments_for(
-    role: MountProcessRole,
-    given: impl Iterator<Item = OsString>,
-) -> Vec<OsString> {
+fn arguments_for(role: MountProcessRole, given: impl Iterator<Item = OsString>) -> Vec<OsString> {
     // The roles form a chain: each process starts the next one with its own arguments, so only one flag changes.
     let mut arguments = Vec::new();
     for argument in given.filter(|argument| argument != "--continued") {

@@ -5,7 +5,7 @@ use millpond_process::memory::{ShrinkableCache, watch};
 use millpond_process::metrics::export;
 use millpond_process::{Size, UsageError};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
+use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Unit;
@@ -65,17 +65,11 @@ impl ShrinkableCache for WatchedCache {
 #[derive(Debug)]
 pub(crate) struct MemoryCollector(pub(crate) FileSystem);
 
-/// The metric label `use`: what the memory is used for.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct UseLabel {
-    r#use: &'static str,
-}
-
 impl Collector for MemoryCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let memory = self.0.memory();
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
-        let uses = Family::<UseLabel, Gauge>::default();
+        let uses = Family::<_, Gauge>::default();
         for (name, bytes) in [
             ("cached", memory.cached),
             ("reading", memory.fetching),
@@ -84,8 +78,7 @@ impl Collector for MemoryCollector {
             ("sending", memory.sending),
             ("metadata", memory.metadata),
         ] {
-            let label = UseLabel { r#use: name };
-            uses.get_or_create(&label).set(signed(bytes));
+            uses.get_or_create(&[("use", name)]).set(signed(bytes));
         }
         let bytes = Some(&Unit::Bytes);
         export(

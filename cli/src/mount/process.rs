@@ -10,6 +10,7 @@ use millpond_client::FileSystem;
 use millpond_fuse::settings::LocksMode;
 use millpond_fuse::takeover::Takeover;
 use millpond_fuse::{FuseMetrics, MountOptions, MountedFs, dead};
+use millpond_process::ready::address_or_none;
 use millpond_process::{Readiness, SharedRegistry, announce_ready};
 use millpond_proto::Epoch;
 use tokio::runtime::Handle;
@@ -93,9 +94,7 @@ impl MountProcess<'_> {
         }
         self.supervisor.report_serving(&mounted).await;
         readiness.set_ready();
-        let admin = self
-            .admin
-            .map_or_else(|| "none".to_owned(), |admin| admin.to_string());
+        let admin = address_or_none(self.admin);
         announce_ready(&[("mount", self.dir.display().to_string()), ("admin", admin)]);
         tokio::select! {
             () = stop.cancelled() => {}

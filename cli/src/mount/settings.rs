@@ -1,9 +1,11 @@
 //! The settings of a mount: read in layers, checked, and converted for the client and the FUSE adapter.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use millpond_client::ClientConfig;
 use millpond_fuse::MountOptions;
@@ -23,9 +25,9 @@ use crate::options::option_map;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct MountSettings {
     /// URL of an OpenTelemetry collector. Outside of `[mount]`, so that all programs have the same key and variable.
-    otlp_endpoint: Option<String>,
+    pub(super) otlp_endpoint: Option<String>,
     mount: MountSection,
-    log: LogConfig,
+    pub(super) log: LogConfig,
 }
 
 /// The flags that were given, in the shape of [`MountSettings`].
@@ -74,16 +76,6 @@ impl MountSettings {
         Ok(settings)
     }
 
-    /// Returns the log settings.
-    pub(super) const fn log(&self) -> &LogConfig {
-        &self.log
-    }
-
-    /// Returns the URL of the OpenTelemetry collector.
-    pub(super) fn otlp_endpoint(&self) -> Option<&str> {
-        self.otlp_endpoint.as_deref()
-    }
-
     /// Prints the settings as TOML on stdout.
     pub(super) fn print(&self) -> anyhow::Result<()> {
         let text = to_toml(self)?;
@@ -106,14 +98,8 @@ impl MountSettings {
             metadata_mode: mount.metadata,
             metadata_ttl: mount.metadata_ttl,
             local_socket: parse_auto("local-socket", &mount.local_socket)?,
-            transport: mount
-                .transport
-                .parse()
-                .map_err(|why| UsageError(format!("--transport {why}")))?,
-            encryption: mount
-                .encryption
-                .parse()
-                .map_err(|why| UsageError(format!("--encryption {why}")))?,
+            transport: parse_flag("transport", &mount.transport)?,
+            encryption: parse_flag("encryption", &mount.encryption)?,
             nodes_only: mount.nodes_only,
             zone: mount.zone.clone(),
             label: mount.label.clone(),
@@ -165,11 +151,9 @@ impl MountSettings {
             // Where files can be written, the kernel must ask at each open which version is current.
             kernel_opens: mount.read_only && opens_if_read_only,
             passthrough,
-            page_cache: (mount.page_cache.parse())
-                .map_err(|why| UsageError(format!("--page-cache {why}")))?,
+            page_cache: parse_flag("page-cache", &mount.page_cache)?,
             send_killed: mount.send_killed,
-            log_names: (mount.log_names.parse())
-                .map_err(|why| UsageError(format!("--log-names {why}")))?,
+            log_names: parse_flag("log-names", &mount.log_names)?,
             io_uring: parse_auto("io-uring", &mount.io_uring)?,
             xattr: parse_auto("xattr", &mount.xattr)?,
             ..defaults
@@ -178,7 +162,7 @@ impl MountSettings {
             client,
             mount: options,
             admin: admin_address(&mount.admin, mount.insecure_plaintext)
-                .map_err(|why| UsageError(format!("--admin {why}")))?,
+                .map_err(UsageError::in_flag("admin"))?,
             options: mount.options.clone(),
             opens_if_read_only,
             is_supervised: false,
@@ -276,6 +260,11 @@ fn parse_auto(setting: &str, text: &str) -> Result<bool, UsageError> {
             "--{setting} {text:?} is neither auto nor off"
         ))),
     }
+}
+
+/// Parses the value of a setting, and names its flag in the error.
+fn parse_flag<T: FromStr<Err: Display>>(setting: &str, text: &str) -> Result<T, UsageError> {
+    text.parse().map_err(UsageError::in_flag(setting))
 }
 
 /// Parses octal permission bits. `setting` is the flag's name, for the error.

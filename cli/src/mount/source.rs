@@ -1,5 +1,6 @@
 //! The SOURCE argument: a store, or a directory of a cluster's namespace.
 
+use millpond_net::address::host_and_port;
 use millpond_process::UsageError;
 
 use crate::connect::normalize_path;
@@ -25,13 +26,7 @@ pub(crate) fn parse_source(text: &str) -> Result<MountSource, UsageError> {
         Some(at) => text.split_at(at),
         None => (text, "/"),
     };
-    let has_port = |host: &str| {
-        // The port follows the last colon: an IPv6 address contains others.
-        let port = host
-            .rsplit_once(':')
-            .map(|(name, port)| (name, port.parse::<u16>()));
-        matches!(port, Some((name, Ok(_))) if !name.is_empty())
-    };
+    let has_port = |host| host_and_port(host).is_some();
     // A malformed URI counts as a store, too: opening it gives the better error message.
     if text.contains("://") || hosts.is_empty() || !hosts.split(',').all(has_port) {
         return Ok(MountSource::Store(text.to_owned()));

@@ -10,6 +10,7 @@ use millpond_client::LoadSummary;
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use crate::fs::transfer::FileFailure;
 use crate::output::{self, PrintArgs, human};
 
 /// Number of failures that the report lists. Each failure is also printed when it happens.
@@ -42,7 +43,7 @@ pub(super) struct PrefetchReport {
     failed: u64,
     /// The first [`MAX_LISTED_FAILURES`] failures.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    failures: Vec<PrefetchFailure>,
+    failures: Vec<FileFailure>,
 }
 
 /// Number and size of the files to load.
@@ -50,13 +51,6 @@ pub(super) struct PrefetchReport {
 struct PrefetchTotal {
     files: u64,
     bytes: u64,
-}
-
-/// A file that could not be loaded, and the reason.
-#[derive(Debug, Clone, Serialize)]
-struct PrefetchFailure {
-    path: String,
-    error: String,
 }
 
 /// Counts loaded files, and shows the progress.
@@ -125,24 +119,14 @@ impl PrefetchMonitor {
 
     /// Counts a file that was read through a mount.
     pub(super) fn count_read(&self, path: &str, bytes: u64) {
-        let files = {
-            let report = &mut self.state.lock().report;
-            report.files += 1;
-            report.read = Some(report.read.unwrap_or(0) + bytes);
-            report.files
-        };
-        self.show_file(files, path);
+        self.count_file(path, |report| *report.read.get_or_insert(0) += bytes);
     }
 
     /// Counts a file that cache nodes loaded.
     pub(super) fn count_loaded(&self, path: &str, loaded: LoadSummary) {
-        let files = {
-            let report = &mut self.state.lock().report;
-            report.files += 1;
+        self.count_file(path, |report| {
             report.loaded = Some(report.loaded.unwrap_or_default().and(loaded));
-            report.files
-        };
-        self.show_file(files, path);
+        });
     }
 
     /// Prints why `path` could not be loaded, and counts the failure.
@@ -158,7 +142,7 @@ impl PrefetchMonitor {
         report.failed += 1;
         if report.failures.len() < MAX_LISTED_FAILURES {
             let path = path.to_owned();
-            report.failures.push(PrefetchFailure { path, error });
+            report.failures.push(FileFailure { path, error });
         }
     }
 
@@ -171,9 +155,12 @@ impl PrefetchMonitor {
         report
     }
 
-    /// Shows the number of loaded files and the last path.
-    fn show_file(&self, files: u64, path: &str) {
-        let total = self.state.lock().total.files;
+    /// Counts a file that is done, with what `add` records of it, and shows it beside the bar.
+    fn count_file(&self, path: &str, add: impl FnOnce(&mut PrefetchReport)) {
+        let mut state = self.state.lock();
+        state.report.files += 1;
+        add(&mut state.report);
+        let (files, total) = (state.report.files, state.total.files);
         self.bar
             .set_message(format!("{files}/{total} files  {}", printable(path)));
     }
@@ -185,10 +172,7 @@ impl PrefetchReport {
     /// # Errors
     /// If anything could not be loaded.
     pub(super) fn print(&self, args: PrintArgs) -> anyhow::Result<()> {
-        match args.is_json() {
-            true => output::json(self)?,
-            false => output::line(self.text())?,
-        }
+        args.print(self, self.text())?;
         match self.failed {
             0 => Ok(()),
             failed => {

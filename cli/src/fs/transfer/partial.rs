@@ -141,7 +141,7 @@ impl PartialFile {
 }
 
 /// Returns the directory of the destination.
-fn dir_of(to: &Path) -> &Path {
+pub(super) fn dir_of(to: &Path) -> &Path {
     let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty());
     dir.unwrap_or_else(|| Path::new("."))
 }

@@ -31,18 +31,18 @@ pub(in crate::fs) struct TransferReport {
     /// Number of files that could not be copied or removed.
     pub(in crate::fs) failed: u64,
     /// The first [`MAX_LISTED_FAILURES`] failures.
-    pub(in crate::fs) failures: Vec<TransferFailure>,
+    pub(in crate::fs) failures: Vec<FileFailure>,
     pub(in crate::fs) seconds: f64,
     pub(in crate::fs) dry_run: bool,
     /// True if a signal stopped the copy before its end.
     pub(in crate::fs) interrupted: bool,
 }
 
-/// A file that could not be copied or removed, and the reason.
+/// A file that could not be loaded, copied or removed, and the reason.
 #[derive(Debug, Clone, Serialize)]
-pub(in crate::fs) struct TransferFailure {
-    path: String,
-    error: String,
+pub(in crate::fs) struct FileFailure {
+    pub(in crate::fs) path: String,
+    pub(in crate::fs) error: String,
 }
 
 /// Counts copied files, and shows the progress on a terminal.
@@ -86,13 +86,9 @@ impl TransferProgress {
 
     /// Counts a copied file, for which `bytes` bytes were transferred.
     pub(super) fn count_copied(&self, from: &TreePath, bytes: u64) {
-        let files = {
-            let mut report = self.report.lock();
-            report.files += 1;
-            report.bytes += bytes;
-            report.files
-        };
-        self.show_file(files, &from.path);
+        let files = self.count_file(bytes);
+        let text = format!("{files} files  {}", printable(&from.path));
+        self.bar.set_message(text);
     }
 
     /// Counts a file that the destination already has.
@@ -109,11 +105,7 @@ impl TransferProgress {
 
     /// Counts and prints a file that a dry run would copy.
     pub(super) fn plan_copy(&self, from: &TreePath, to: &TreePath, size: u64) {
-        {
-            let mut report = self.report.lock();
-            report.files += 1;
-            report.bytes += size;
-        }
+        self.count_file(size);
         self.print_plan(&format!("would copy {from} to {to}"));
     }
 
@@ -131,7 +123,7 @@ impl TransferProgress {
 
     /// Prints why the file `path` failed, and counts the failure.
     pub(in crate::fs) fn report_failure(&self, path: &str, error: &anyhow::Error) {
-        let failure = TransferFailure {
+        let failure = FileFailure {
             path: path.to_owned(),
             error: format!("{error:#}"),
         };
@@ -153,10 +145,12 @@ impl TransferProgress {
         report
     }
 
-    /// Shows the number of copied files and the last path.
-    fn show_file(&self, files: u64, path: &str) {
-        self.bar
-            .set_message(format!("{files} files  {}", printable(path)));
+    /// Counts a file of `bytes`, and returns the number of files so far.
+    fn count_file(&self, bytes: u64) -> u64 {
+        let mut report = self.report.lock();
+        report.files += 1;
+        report.bytes += bytes;
+        report.files
     }
 
     /// Prints a line of the plan of a dry run.
@@ -174,19 +168,11 @@ impl TransferReport {
     /// # Errors
     /// If a file failed, or the copy was interrupted.
     pub(in crate::fs) fn print(&self, args: PrintArgs) -> anyhow::Result<()> {
-        match args.is_json() {
-            true => output::json(self)?,
-            false => output::line(self.text())?,
-        }
-        let Self {
-            failed,
-            interrupted,
-            ..
-        } = self;
-        if *interrupted {
+        args.print(self, self.text())?;
+        if self.interrupted {
             bail!("interrupted: repeat the command to copy the remaining files");
         }
-        if *failed > 0 {
+        if let failed @ 1.. = self.failed {
             bail!("{failed} failed, see above; repeat the command when the cause is fixed");
         }
         Ok(())

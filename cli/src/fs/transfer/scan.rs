@@ -10,6 +10,7 @@ use millpond_client::{Attr, FileKind};
 use millpond_proto::path::join;
 use tokio::sync::mpsc::Sender;
 
+use super::partial::dir_of;
 use super::{Transfer, TransferJob, TransferPair};
 use crate::fs::glob::FilterPattern;
 use crate::fs::local_files::{self, blocking};
@@ -277,12 +278,7 @@ async fn follow_link(place: &TreePath) -> anyhow::Result<Attr> {
     if attr.is_dir() {
         let path = place.path.clone();
         blocking(move || {
-            let dir = Path::new(&path).parent().unwrap_or_else(|| Path::new("."));
-            let dir = if dir.as_os_str().is_empty() {
-                Path::new(".")
-            } else {
-                dir
-            };
+            let dir = dir_of(Path::new(&path));
             let cannot = || format!("cannot look at {path}");
             // Such a link would be followed forever.
             let leads_up = dir

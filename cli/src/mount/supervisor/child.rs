@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use tokio::time::Instant;
 
 use super::Program;
-use crate::mount::background::{MountProcessRole, arguments_for};
+use crate::mount::background::MountProcessRole;
 use crate::mount::link::{Link, Order};
 
 /// A process that serves the mount, or is about to.
@@ -54,9 +54,7 @@ impl MountChild {
         };
         sent.context("cannot pass the mount to its next process")?;
         let mut command = program.command();
-        command
-            .args(arguments_for(role, std::env::args_os().skip(1)))
-            .stdin(other_end);
+        command.args(role.arguments()).stdin(other_end);
         if role != MountProcessRole::Mount {
             // Only the first process prints the line that reports the mount as ready.
             command.stdout(Stdio::null());

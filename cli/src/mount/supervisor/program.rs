@@ -14,7 +14,7 @@ use millpond_fuse::takeover;
 use millpond_process::UsageError;
 use rustix::fs::{Mode, OFlags};
 
-use crate::mount::background::{MountProcessRole, arguments_for};
+use crate::mount::background::MountProcessRole;
 
 /// An executable file, held open. It can be started again after a package manager has replaced or removed it.
 #[derive(Debug)]
@@ -85,12 +85,7 @@ impl Program {
             Err(_) => bail!("{path} is not a millpond program that can take a mount over"),
         }
         // Settings that were changed by mistake would stop the old program too, so there would be no way back.
-        let output = self
-            .run(arguments_for(
-                MountProcessRole::StartCheck,
-                std::env::args_os().skip(1),
-            ))
-            .await?;
+        let output = self.run(MountProcessRole::StartCheck.arguments()).await?;
         let said = String::from_utf8_lossy(&output.stderr);
         let said = said.trim().trim_start_matches("error: ");
         ensure!(

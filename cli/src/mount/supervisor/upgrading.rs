@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::child::{Ending, MountChild};
 use super::{Program, Supervisor, footprint};
-use crate::mount::background::{MountProcessRole, arguments_for};
+use crate::mount::background::MountProcessRole;
 use crate::mount::link::{Link, Order, UpgradeAnswer, UpgradeRequest};
 
 /// An upgrade in progress.
@@ -168,10 +168,7 @@ impl Supervisor {
         // The descriptors stay open in the socket's queue, while `exec` closes all others.
         let (link, other_end) = Link::pair()?;
         link.send(&state, &descriptors).await?;
-        let arguments = arguments_for(
-            MountProcessRole::UpgradedSupervisor,
-            std::env::args_os().skip(1),
-        );
+        let arguments = MountProcessRole::UpgradedSupervisor.arguments();
         Err(self
             .program
             .command()
