@@ -142,7 +142,13 @@ fn the_members_of_a_moved_directory_are_copied_together() {
     let Some(pond) = Fixture::start(2, "2") else {
         return;
     };
-    pond.put_files("run", 40, 1);
+    // Files of a later second wait for the earlier ones, since they may vouch for them.
+    let second = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    wait_for("files of one second", || {
+        let began = second();
+        pond.put_files("run", 40, 1);
+        second() == began
+    });
     pond.store.put("lake", "archive/", "");
     let held = pond.store.faults().hold(Some(S3Op::Write));
     fs::rename(pond.at("run"), pond.at("archive")).unwrap();
