@@ -88,7 +88,7 @@ fn send_hint_list(mount: &LocalMount, file: &Path, args: PrintArgs) -> anyhow::R
     let files = lines
         .filter(|line| !line.is_empty() && !line.starts_with(b"#"))
         .count();
-    let json = serde_json::json!({ "mount": mount.dir(), "files": files });
+    let json = serde_json::json!({ "mount": mount.dir().to_string_lossy(), "files": files });
     let text = format!(
         "sent {files} paths to the mount at {}, which loads them ahead of the programs that read them; \
          `millpond stats` shows the progress",

@@ -1,6 +1,8 @@
 //! `millpond fs prefetch` on a mount, which loads files into the cache directory.
 
+use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
 
 use serde_json::Value;
 
@@ -39,4 +41,20 @@ fn prefetch_loads_the_other_files_and_names_the_one_that_failed() {
         let stats: Value = serde_json::from_slice(&stats).unwrap();
         stats["client"]["disk"]["used"].as_u64() >= Some(190_000)
     });
+}
+
+#[test]
+fn prefetch_takes_a_mount_point_whose_name_is_no_text() {
+    let Some(fixture) = MountFixture::at(OsStr::from_bytes(b"m\xff")) else {
+        return;
+    };
+    succeeds(&fixture.mount(&fixture.options("")));
+    let dir = fixture.dir().join("d");
+    let report = succeeds(&millpond(&["fs", "prefetch", "--json"], &dir));
+    assert_eq!(serde_json::from_str::<Value>(&report).unwrap()["files"], 20);
+
+    let list = fixture.root().join("list");
+    fs::write(&list, "d/00\n").unwrap();
+    let args = ["fs", "prefetch", "--list", list.to_str().unwrap()];
+    assert!(succeeds(&millpond(&args, &fixture.dir())).contains("sent 1 paths"));
 }

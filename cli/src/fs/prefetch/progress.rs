@@ -23,7 +23,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default, Clone, Serialize)]
 pub(super) struct PrefetchReport {
     /// Mount point of the mount that read the files. `None` if cache nodes loaded them.
-    pub(super) mount: Option<PathBuf>,
+    pub(super) mount: Option<String>,
     /// Number of loaded files.
     files: u64,
     /// Bytes and blocks that cache nodes loaded. `None` if a mount read the files.
@@ -78,7 +78,7 @@ impl PrefetchMonitor {
         let report = PrefetchReport {
             read: mount.is_some().then_some(0),
             loaded: mount.is_none().then(LoadSummary::default),
-            mount,
+            mount: mount.map(|dir| dir.display().to_string()),
             ..PrefetchReport::default()
         };
         let state = PrefetchCounters {
@@ -210,7 +210,7 @@ impl PrefetchReport {
             }
         }
         if let Some(mount) = &self.mount {
-            text.push_str(&format!(" read through the mount at {}", mount.display()));
+            text.push_str(&format!(" read through the mount at {}", mount));
         }
         if let Some(why) = &self.not_kept_because {
             text.push_str(&format!(", not all kept: {why}"));

@@ -52,13 +52,18 @@ pub(super) async fn read_all(
     // them. So the files are read here.
     let (mut files, mut seen) = (Vec::new(), HashSet::new());
     for path in paths {
-        match glob::expand(&FileTree::Local, &path.to_string_lossy()).await {
+        // Only text can be a pattern.
+        let Some(pattern) = path.to_str() else {
+            find_files(path, mount, &monitor, &mut seen, &mut files);
+            continue;
+        };
+        match glob::expand(&FileTree::Local, pattern).await {
             Ok(matches) => {
                 for path in matches {
                     find_files(Path::new(&path), mount, &monitor, &mut seen, &mut files);
                 }
             }
-            Err(error) => monitor.report_failure(&path.to_string_lossy(), error),
+            Err(error) => monitor.report_failure(pattern, error),
         }
     }
     if config.takes_hints {

@@ -1,5 +1,6 @@
 //! A local store and a mount point for tests.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ pub(crate) const MILLPOND: &str = env!("CARGO_BIN_EXE_millpond");
 /// test.
 pub(crate) struct MountFixture {
     temp: TempDir,
+    name: &'static OsStr,
 }
 
 /// Reports whether the running test can mount. If not, prints that it is skipped.
@@ -27,11 +29,16 @@ pub(crate) fn can_mount() -> bool {
 impl MountFixture {
     /// Creates the files. Returns `None` where nothing can be mounted.
     pub(crate) fn new() -> Option<Self> {
+        Self::at(OsStr::new("mnt"))
+    }
+
+    /// Does the same with a mount point called `name`.
+    pub(crate) fn at(name: &'static OsStr) -> Option<Self> {
         if !can_mount() {
             return None;
         }
         let temp = tempfile::tempdir().unwrap();
-        let fixture = Self { temp };
+        let fixture = Self { temp, name };
         fs::create_dir(fixture.dir()).unwrap();
         fs::create_dir_all(fixture.store().join("d")).unwrap();
         for n in 0..20 {
@@ -49,7 +56,7 @@ impl MountFixture {
 
     /// Returns the mount point.
     pub(crate) fn dir(&self) -> PathBuf {
-        self.root().join("mnt")
+        self.root().join(self.name)
     }
 
     /// Returns the directory that is the store.
