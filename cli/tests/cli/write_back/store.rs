@@ -142,11 +142,13 @@ fn the_members_of_a_moved_directory_are_copied_together() {
     let Some(pond) = Fixture::start(2, "2") else {
         return;
     };
-    // Files of a later second wait for the earlier ones, since they may vouch for them.
+    // Files of a later second, and the last ones of a second, wait for the others: they may be
+    // markers.
     let second = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
     wait_for("files of one second", || {
         let began = second();
         pond.put_files("run", 40, 1);
+        pond.store.put("lake", "run/DONE", "");
         second() == began
     });
     pond.store.put("lake", "archive/", "");
