@@ -355,8 +355,8 @@ impl BlockClient {
         }
     }
 
-    /// Closes the block files that nodes on this host have passed. Until then, a block that its node has dropped can
-    /// still be read for a moment.
+    /// Closes the block files that nodes on this host have passed. Without this, a block that its
+    /// node has dropped can be read for another second.
     pub fn close_block_files(&self) {
         if let Some(local) = &self.shared.local {
             local.descriptors.clear();
