@@ -86,11 +86,16 @@ impl<'a> SupervisedMount<'a> {
     /// Checks that the staging directory becomes empty: nothing was put aside, and nothing is left over.
     pub(crate) fn assert_nothing_staged(&self) {
         assert_eq!(self.config().unsent, []);
+        let mut seen = std::collections::HashSet::new();
         wait_for("an empty staging directory", || {
-            fs::read_dir(self.root().join("state/staging"))
-                .unwrap()
-                .count()
-                == 0
+            let files = fs::read_dir(self.root().join("state/staging")).unwrap();
+            let left: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+            for path in left.iter().filter(|path| seen.insert((*path).clone())) {
+                let is_note = path.extension().is_some_and(|end| end == "note");
+                let note = is_note.then(|| fs::read_to_string(path));
+                eprintln!("still staged: {} {note:?}", path.display());
+            }
+            left.is_empty()
         });
     }
 }
