@@ -52,7 +52,8 @@ pub struct Abilities {
 }
 
 impl Abilities {
-    /// Those of a store of plain objects that keeps all conditions, and takes parts of any length.
+    /// Returns the abilities of a store of plain objects that checks all conditions, and takes
+    /// parts of any length.
     pub(crate) fn of_own_objects() -> Self {
         Self {
             write: true,
