@@ -2,7 +2,9 @@
 //! files on file systems that have no files without a name.
 //!
 //! While such a file is in doubt, a *note* `.millpond-headers/note.SUBJECT` has the path of its
-//! object. The writer keeps the note locked, so one that can be locked is left from a crash.
+//! object and the name of its writer's host. The writer keeps the note locked, so one of this host
+//! that can be locked is left from a crash. The locks of other hosts may not be visible here, so
+//! their notes must also be old.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -26,6 +28,9 @@ const MAX_NOTE_LEN: u64 = 1 << 16;
 
 /// Shortest time between two sweeps.
 const MIN_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Age from which the note of another host can count as abandoned.
+const FOREIGN_NOTE_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// A note. If it is dropped without being [removed](Self::remove), a sweep settles it.
 #[derive(Debug)]
@@ -53,7 +58,9 @@ impl Note {
             // The zero byte tells a whole path from the beginning of one.
             let is_written = file.try_lock().is_ok()
                 && file.set_len(0).is_ok()
-                && file.write_all(format!("{path}\0").as_bytes()).is_ok();
+                && file
+                    .write_all(format!("{path}\0{}", host_name()).as_bytes())
+                    .is_ok();
             if is_written && root.is_durable() && file.sync_all().is_ok() {
                 let _ = place.sync(root);
             }
@@ -113,11 +120,26 @@ fn settle_if_abandoned(root: &Root, name: &str, subject: &str) -> Option<()> {
     let (file, mut text) = (LockableFile::from(File::from(fd)), String::new());
     file.try_lock().ok()?;
     (&*file).take(MAX_NOTE_LEN).read_to_string(&mut text).ok()?;
-    if let Some(path) = text.strip_suffix('\0').filter(|path| is_well_formed(path)) {
+    if let Some((path, host)) = text
+        .split_once('\0')
+        .filter(|(path, _)| is_well_formed(path))
+    {
+        // Notes of 0.5.0 name no host.
+        let is_foreign = !host.is_empty() && host != host_name();
+        if is_foreign && file.metadata().ok()?.modified().ok()?.elapsed().ok()? < FOREIGN_NOTE_AGE {
+            return None;
+        }
         match subject.contains('-') {
             true => long_headers::remove_unless_at(root, subject, path),
             false => drop(unfinished::abort(root, path, subject)),
         }
     }
     rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::empty()).ok()
+}
+
+fn host_name() -> String {
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }

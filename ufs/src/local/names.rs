@@ -153,7 +153,11 @@ pub(super) fn remove_dir(root: &Root, path: &str) -> Result<(), UfsError> {
     let unlink = || rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::REMOVEDIR);
     remove_entry(root, path, &place, || {
         let removed = match unlink() {
-            Err(Errno::NOTEMPTY | Errno::EXIST) if unnamed::remove_leftover(root, path) => unlink(),
+            Err(Errno::NOTEMPTY | Errno::EXIST)
+                if unnamed::remove_leftovers(root, path).is_some() =>
+            {
+                unlink()
+            }
             removed => removed,
         };
         removed.map_err(|errno| match errno {

@@ -187,7 +187,7 @@ impl UnfinishedFile {
             rustix::fs::fsync(&self.fd).map_err(fail)?;
         }
         let placed = match &self.named {
-            Some((place, name)) => self.replace(root, place, attributes, condition, |_| {
+            Some((place, name)) => self.replace(root, place, attributes, condition, || {
                 self.rename_into_place(place, name, condition)
             }),
             None => self.link_into_place(root, place, attributes, condition),
@@ -201,8 +201,8 @@ impl UnfinishedFile {
         Ok(root.trust_version(&stat, inode::mtime(&stamped)))
     }
 
-    /// Runs `rename`, which gives the file the name `place` and is told whether the directory is
-    /// locked. A condition on the version is checked once more under that lock.
+    /// Runs `rename`, which gives the file the name `place`, with the directory locked. A condition
+    /// on the version is checked once more under that lock.
     // Also locked without a condition: another process may be between the check of its condition and
     // its rename.
     fn replace(
@@ -211,14 +211,14 @@ impl UnfinishedFile {
         place: &NameInDir,
         attributes: &Attributes,
         condition: &Condition,
-        rename: impl FnOnce(bool) -> Result<(), Errno>,
+        rename: impl FnOnce() -> Result<(), Errno>,
     ) -> Result<(), UfsError> {
         let lock = place.lock();
         if matches!(condition, Condition::Version(_)) {
             self.check(place.stat()?.as_ref(), condition)?;
         }
         let rename = move || {
-            let renamed = rename(lock.is_some());
+            let renamed = rename();
             drop(lock);
             renamed.map_err(|errno| self.fail(errno))
         };
@@ -254,8 +254,8 @@ impl UnfinishedFile {
             let placed = match linked {
                 Ok(()) => place.sync_if_durable(root),
                 Err(Errno::EXIST) if *condition != Condition::Absent => {
-                    self.replace(root, place, attributes, condition, |is_locked| {
-                        unnamed::replace(root, self.fd(), place, is_locked)
+                    self.replace(root, place, attributes, condition, || {
+                        unnamed::replace(root, self.fd(), place)
                     })
                 }
                 Err(errno) => Err(self.fail(errno)),

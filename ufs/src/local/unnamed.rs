@@ -6,17 +6,20 @@
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 use millpond_proto::ErrorKind;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags};
+use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
 use crate::local::fsync;
 use crate::local::name_in_dir::{NameInDir, proc_path};
 use crate::local::root::Root;
-use crate::name::{unfinished_id, unfinished_name};
+use crate::name::{UNFINISHED, unfinished_id, unfinished_name};
 
 /// Attempts to make a directory, while others remove the one above it because it is empty.
 pub(super) const MAX_ATTEMPTS: usize = 16;
+
+/// The end of the name that a file has while it replaces another.
+const INTERIM_SUFFIX: &str = "replacement";
 
 /// Creates a file without a name in the nearest directory above `path` that exists. Returns `None`
 /// if that fails, as on file systems that have no such files, or if more than `max_new` are missing.
@@ -83,44 +86,48 @@ pub(super) fn link(
     fsync::sync_link_count(root, file)
 }
 
-/// Gives `file` the name `place` in one step, whatever has it now. `is_locked` says that the caller
-/// holds the lock of the directory.
-pub(super) fn replace(
-    root: &Root,
-    file: BorrowedFd<'_>,
-    place: &NameInDir,
-    is_locked: bool,
-) -> Result<(), Errno> {
-    let (dir, link) = (place.dir(), |name: &str| link(root, file, place, name));
-    // A link replaces nothing, so the file needs another name for a moment.
-    let interim = match is_locked {
-        true => interim_name(),
-        false => unfinished_name(place.name(), &unfinished_id()),
-    };
-    let unlink = || rustix::fs::unlinkat(dir, &interim, AtFlags::empty());
-    match link(&interim) {
-        Err(Errno::EXIST) => unlink().and_then(|()| link(&interim)),
-        linked => linked,
-    }?;
-    rustix::fs::renameat(dir, &interim, dir, place.name()).inspect_err(|_| {
-        // The caller needs the first error.
-        let _ = unlink();
+/// Gives `file` the name `place` in one step, whatever has it now.
+pub(super) fn replace(root: &Root, file: BorrowedFd<'_>, place: &NameInDir) -> Result<(), Errno> {
+    // A link replaces nothing, so the file needs another name for a moment. No two writers share
+    // one: on a cluster file system, the lock of the directory may hold on this host alone.
+    let interim = unfinished_name(INTERIM_SUFFIX, &unfinished_id());
+    let dir = place.dir();
+    link(root, file, place, &interim)
+        .and_then(|()| rustix::fs::renameat(dir, &interim, dir, place.name()))
+        .inspect_err(|_| {
+            // The caller needs the first error.
+            let _ = rustix::fs::unlinkat(dir, &interim, AtFlags::empty());
+        })
+}
+
+/// Removes the files that crashes within [`replace`] have left in `dir`, if it has nothing else.
+/// Returns `None` if something stays.
+///
+/// A replacement that another host makes in this moment, of an object that was just deleted, may
+/// fail by that. It has not been acknowledged.
+pub(super) fn remove_leftovers(root: &Root, dir: &str) -> Option<()> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW;
+    let opened = root.open_below(UfsOp::RemoveDir, dir, flags).ok()?;
+    let mut leftovers = Vec::new();
+    for entry in Dir::new(opened).ok()? {
+        match entry.ok()?.file_name().to_str().ok()? {
+            "." | ".." => {}
+            name if is_interim(name) => leftovers.push(format!("{dir}/{name}")),
+            _ => return None,
+        }
+    }
+    leftovers.iter().try_for_each(|path| {
+        let place = NameInDir::open_parent(root, UfsOp::RemoveDir, path).ok()?;
+        // Writers hold this lock while they use such a name.
+        let _lock = place.lock()?;
+        rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::empty()).ok()
     })
 }
 
-/// Removes the file that a crash within [`replace`] has left in `dir`. Reports whether there was one.
-pub(super) fn remove_leftover(root: &Root, dir: &str) -> bool {
-    let path = format!("{dir}/{}", interim_name());
-    NameInDir::open_parent(root, UfsOp::RemoveDir, &path).is_ok_and(|place| {
-        matches!(place.stat(), Ok(Some(_)))
-            && place.lock().is_some_and(|_lock| {
-                rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::empty()).is_ok()
-            })
-    })
-}
-
-/// Returns the name that a file has while it replaces another. Only the holder of the directory's
-/// lock uses it, so a file that the next holder finds there is left from a crash.
-fn interim_name() -> String {
-    unfinished_name("replacement", "0000000000000000")
+/// Reports whether a file has `name` while it replaces another.
+fn is_interim(name: &str) -> bool {
+    let parts = name
+        .strip_prefix(UNFINISHED)
+        .and_then(|it| it.split_once('-'));
+    parts.is_some_and(|(_id, suffix)| suffix == INTERIM_SUFFIX)
 }

@@ -332,21 +332,24 @@ async fn a_gateway_leaves_no_trace_of_an_object_until_it_is_complete() {
         .await;
     assert_eq!(refused.unwrap_err().refusal(), Some(Refusal::Exists));
 
-    // A crash in the moment of a replacement leaves this file.
-    let crash = || {
-        std::fs::write(
-            dir.path()
-                .join("a/b/.millpond-unfinished-0000000000000000-replacement"),
-            "x",
-        )
-        .unwrap()
-    };
-    crash();
+    // A writer on another host is in the moment of a replacement, or has crashed in it.
+    let interim = ["0000000000000000", "0123456789abcdef"].map(|id| {
+        dir.path()
+            .join(format!("a/b/.millpond-unfinished-{id}-replacement"))
+    });
+    for file in &interim {
+        std::fs::write(file, "x").unwrap();
+    }
     ufs.put("a/b/f", Bytes::from("new"), &plain, &Condition::Any)
         .await
         .unwrap();
     assert_eq!(std::fs::read(dir.path().join("a/b/f")).unwrap(), b"new");
-    crash();
+    ufs.remove_dir("a/b").await.unwrap_err();
+    assert!(
+        interim
+            .iter()
+            .all(|file| std::fs::read(file).unwrap() == b"x")
+    );
     ufs.remove("a/b/f").await.unwrap();
     ufs.remove_dir("a/b").await.unwrap();
 }
@@ -386,11 +389,21 @@ async fn a_gateway_removes_what_a_killed_one_has_noted_but_nothing_that_is_in_us
     ] {
         std::fs::write(at(&format!("note.{subject}")), format!("{path}\0")).unwrap();
     }
+    for (subject, days) in [("0-d", 0), ("0-e", 2)] {
+        let note = at(&format!("note.{subject}"));
+        std::fs::write(at(subject), "x").unwrap();
+        std::fs::write(&note, "coming\0another-host").unwrap();
+        let written = std::time::SystemTime::now() - std::time::Duration::from_hours(24 * days);
+        std::fs::File::open(note)
+            .unwrap()
+            .set_modified(written)
+            .unwrap();
+    }
     let running = std::fs::File::open(at("note.0-c")).unwrap();
     rustix::fs::flock(&running, rustix::fs::FlockOperation::LockExclusive).unwrap();
     let ufs = open_as_gateway(dir.path()).await;
     put(&*ufs, "other", &Attributes::default()).await;
-    assert_eq!(names(), ["0-c", used, "note.0-c"]);
+    assert_eq!(names(), ["0-c", "0-d", used, "note.0-c", "note.0-d"]);
     assert!(!temporary.exists());
     let info = ufs.object_call("kept", &ObjectCall::Describe(None)).await;
     assert_eq!(
