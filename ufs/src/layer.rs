@@ -273,6 +273,12 @@ impl<L: UfsLayer> Ufs for L {
         self.wrap_call(info, self.inner().remove(path)).await
     }
 
+    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        let info = CallInfo::new(UfsOp::Remove, path, CallCost::Light);
+        self.wrap_call(info, self.inner().remove_copied(path, version))
+            .await
+    }
+
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
         let info = CallInfo::new(UfsOp::Remove, path, CallCost::Light);
         self.wrap_call(info, self.inner().remove_member(path)).await

@@ -294,7 +294,7 @@ impl Ufs for ObjectUfs {
     }
 
     async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.0.remove(path).await
+        self.0.remove(path, None).await
     }
 
     async fn hold(
@@ -304,6 +304,10 @@ impl Ufs for ObjectUfs {
     ) -> Result<Option<HeldVersion>, UfsError> {
         let key = self.0.key(UfsOp::Read, path)?;
         self.0.backend.hold(&key, version).await
+    }
+
+    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        self.0.remove(path, Some(version)).await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {

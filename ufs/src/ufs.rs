@@ -326,6 +326,15 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         self.remove(path).await
     }
 
+    /// Ends a rename by copy: removes the file or link at `path` if it still has `version`. Where
+    /// the store has no conditional removals, the version is compared right before.
+    ///
+    /// # Errors
+    /// `Stale` if it has another version; the errors of [`remove`](Self::remove).
+    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        remove_if_unchanged(self, path, version, self.remove(path)).await
+    }
+
     /// Creates an empty directory at `path`.
     ///
     /// # Errors
@@ -446,6 +455,47 @@ pub(crate) trait PathErrors: Ufs {
 }
 
 impl<U: Ufs + ?Sized> PathErrors for U {}
+
+/// Removes the file at `path` if it has `version`. `plain_removal` is run for a store that has no
+/// conditional one.
+///
+/// # Errors
+/// The errors of [`Ufs::remove_copied`].
+pub async fn remove_if_unchanged<U: Ufs + ?Sized>(
+    ufs: &U,
+    path: &str,
+    version: &FileVersion,
+    plain_removal: BoxFuture<'_, Result<(), UfsError>>,
+) -> Result<(), UfsError> {
+    // Some stores ignore the condition without an error.
+    if ufs.stat(path).await?.version.as_ref() != Some(version) {
+        return Err(ufs.error(
+            ErrorKind::Stale,
+            UfsOp::Remove,
+            path,
+            "the file was replaced",
+        ));
+    }
+    match ufs
+        .object_call(path, &ObjectCall::RemoveIf(version.clone()))
+        .await
+    {
+        Err(error) if error.kind() == ErrorKind::Unsupported => plain_removal.await,
+        removed => removed.map(drop),
+    }
+}
+
+/// Returns the outcome of a rename whose last step has `removed` the old name. It is no failure if
+/// somebody else has replaced or removed the file there.
+///
+/// # Errors
+/// Any other error of the removal.
+pub fn ignore_replaced(removed: Result<(), UfsError>) -> Result<(), UfsError> {
+    match removed {
+        Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => Ok(()),
+        removed => removed,
+    }
+}
 
 /// Implements [`Ufs::file_id`] for the store at `root`.
 pub(crate) fn file_id_in(root: &str, object_uri: &str, version: &FileVersion, size: u64) -> FileId {

@@ -1,6 +1,10 @@
 //! The `millpond fs mv` command.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use anyhow::bail;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_client::{Attr, RenameMode};
 use millpond_proto::Refusal;
 
@@ -8,7 +12,7 @@ use super::cp::{MissingParents, expand, pair_with_destinations};
 use super::transfer::{
     self, PathFilter, SameFileRule, TransferPair, TransferReport, TransferSettings,
 };
-use super::tree_path::{FileTree, OpenTrees, PlainPathRule};
+use super::tree_path::{FileTree, LocatedFile, OpenTrees, PlainPathRule};
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::PrintArgs;
 
@@ -95,6 +99,9 @@ async fn move_all(
     };
     let shown = first.to.to_string();
     let sources: Vec<_> = rest.iter().map(|pair| pair.from.clone()).collect();
+    let listings =
+        stream::iter(sources.clone()).map(|source| async move { files_of(&source).await });
+    let copied: Vec<_> = listings.buffered(args.jobs.into()).try_collect().await?;
     let settings = TransferSettings {
         jobs: usize::from(args.jobs),
         compare: SameFileRule::Never,
@@ -108,9 +115,76 @@ async fn move_all(
     report.to = shown;
     // After a failure all sources stay, so that the command can be repeated.
     if report.failed == 0 && !report.interrupted {
-        for source in sources {
+        for (source, copied) in sources.iter().zip(&copied) {
+            check_unchanged(source, copied).await?;
             source.place.remove(&source.attr).await?;
         }
     }
     Ok(Some(report))
+}
+
+/// Files and links by their paths.
+type Files = HashMap<String, Arc<Attr>>;
+
+/// Returns the file `source`, or all that its store has below that directory now.
+async fn files_of(source: &LocatedFile) -> anyhow::Result<Files> {
+    if !source.attr.is_dir() {
+        return Ok([(source.place.path.clone(), Arc::new(source.attr.clone()))].into());
+    }
+    if let FileTree::Remote(fs) = &source.place.tree {
+        fs.refresh(&source.place.path, true).await?;
+    }
+    let mut files = Files::new();
+    let mut dirs = vec![source.place.clone()];
+    while let Some(dir) = dirs.pop() {
+        for entry in dir.tree.list(&dir.path).try_concat().await? {
+            let place = dir.entry(&entry.name);
+            if entry.attr.is_dir() {
+                dirs.push(place);
+            } else {
+                files.insert(place.path, entry.attr);
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// Fails if `source` has a file that is not among those that were `copied`, or another version.
+async fn check_unchanged(source: &LocatedFile, copied: &Files) -> anyhow::Result<()> {
+    let place = source.place.clone();
+    if let FileTree::Remote(fs) = &place.tree {
+        fs.refresh(&place.path, false).await?;
+    }
+    let Some(attr) = place.find_attr().await? else {
+        return Ok(());
+    };
+    for (path, now) in files_of(&LocatedFile { place, attr }).await? {
+        let was_copied = |attr: &Attr| {
+            copied
+                .get(&path)
+                .is_some_and(|old| match (&old.version, &attr.version) {
+                    // The removal of one hard link gives the others a new version.
+                    (Some(version), Some(new)) if old.nlink.unwrap_or(1) == 1 => version == new,
+                    _ => old.size == attr.size && old.mtime == attr.mtime,
+                })
+        };
+        if was_copied(&now) {
+            continue;
+        }
+        // Write-back gives a file another version when it ships it.
+        if let FileTree::Remote(fs) = &source.place.tree
+            && fs
+                .former_attr(&path, &now)
+                .await
+                .is_some_and(|it| was_copied(&it))
+        {
+            continue;
+        }
+        bail!(
+            "{} was written during the copy, so {} stays: copy it again when its writer is done",
+            source.place.at(path),
+            source.place
+        );
+    }
+    Ok(())
 }

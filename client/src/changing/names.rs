@@ -5,7 +5,7 @@
 //! | `validation` | checks before a store is asked |
 //! | `make`, `copy` | directories, links and special files; copies within a store |
 //! | `remove`, `remove_all` | the removal of one entry, and of a directory with everything in it |
-//! | `rename`, `move_tree`, `journal` | renames; those of directories in object stores, and notes of them |
+//! | `rename`, `move_file`, `move_tree`, `journal` | renames; those of files and directories in object stores, and notes of them |
 //! | `objects` | tags, versions and removals as S3 has them |
 //! | `markers` | directories that remain when they become empty |
 //! | `drafts` | the consequences for files that are being written |
@@ -22,6 +22,7 @@ mod drafts;
 pub(crate) mod journal;
 mod make;
 pub(crate) mod markers;
+mod move_file;
 mod move_tree;
 pub(crate) mod new_parents;
 mod objects;

@@ -2,6 +2,7 @@
 //! of directories.
 
 mod cut;
+mod raced;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;

@@ -340,6 +340,13 @@ impl Ufs for EncodedUfs {
             .await
     }
 
+    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        let path = self.stored_path(UfsOp::Remove, path)?;
+        self.inner
+            .remove_copied(&path, &etag::stored_version(version))
+            .await
+    }
+
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
         self.inner
             .remove_member(&self.stored_path(UfsOp::Remove, path)?)

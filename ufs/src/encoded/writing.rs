@@ -124,11 +124,10 @@ impl EncodedUfs {
             (_, RenameMode::NoReplace) => Condition::Absent,
             _ => Condition::Any,
         };
+        let copied = file.1.clone();
         self.rewrite(from, file, to, &condition).await?;
         // After a power failure, a local directory must have one of the two.
         self.sync(to).await?;
-        self.inner
-            .remove_old_name(&self.stored_path(UfsOp::Remove, from)?)
-            .await
+        crate::ufs::ignore_replaced(self.remove_copied(from, &copied).await)
     }
 }

@@ -132,8 +132,13 @@ impl ObjectTree {
         Ok(object.into())
     }
 
-    /// Removes the file at `path`. Its directory stays, depending on [`DirectoryMode`].
-    pub(super) async fn remove(&self, path: &str) -> Result<(), UfsError> {
+    /// Removes the file at `path`, in the version `only` if that is given. Its directory stays,
+    /// depending on [`DirectoryMode`].
+    pub(super) async fn remove(
+        &self,
+        path: &str,
+        only: Option<&FileVersion>,
+    ) -> Result<(), UfsError> {
         let key = self.writable_key(UfsOp::Remove, path).await?;
         let below = format!("{key}/");
         let (found, marker) =
@@ -144,12 +149,21 @@ impl ObjectTree {
                 return Err(self.refused(Refusal::IsADirectory, UfsOp::Remove, path, cause));
             }
             (None, false) => return Err(self.not_found(UfsOp::Remove, path)),
+            (Some(object), false) if only.is_some() && object.version.as_ref() != only => {
+                let cause = "the file was replaced";
+                return Err(self.error(ErrorKind::Stale, UfsOp::Remove, path, cause));
+            }
             (Some(_), false) => {}
         }
         // The marker is written before the file is removed, so that the directory never disappears
         // in between.
         if let Some(marker) = marker? {
             self.put_marker(UfsOp::Remove, &marker).await?;
+        }
+        if let Some(version) = only
+            && self.writer().delete_if(&key, version).await?
+        {
+            return Ok(());
         }
         self.writer().delete(UfsOp::Remove, &key).await
     }
@@ -230,18 +244,6 @@ impl ObjectTree {
             self.put_marker(UfsOp::RemoveDir, &marker).await?;
         }
         self.writer().delete(UfsOp::RemoveDir, &object).await
-    }
-
-    /// Creates the marker of the parent directory if `path` is its only entry.
-    pub(super) async fn keep_parent_directory(
-        &self,
-        op: UfsOp,
-        path: &str,
-    ) -> Result<(), UfsError> {
-        match self.marker_to_keep_parent(path).await? {
-            Some(marker) => self.put_marker(op, &marker).await,
-            None => Ok(()),
-        }
     }
 
     /// Returns the key of the marker that the parent directory needs to outlive `path`, or `None`

@@ -4,6 +4,7 @@ use millpond_proto::{ErrorKind, Refusal};
 
 use super::{HeadResult, ObjectMeta, ObjectTree};
 use crate::error::{UfsError, UfsOp};
+use crate::ufs::ignore_replaced;
 use crate::write::{Condition, RenameMode};
 
 impl ObjectTree {
@@ -57,9 +58,7 @@ impl ObjectTree {
             .writer()
             .copy(op, &object, &new, None, &condition)
             .await?;
-        // The old directory must not disappear with its last file.
-        self.keep_parent_directory(op, from).await?;
-        let removed = self.writer().delete(op, &old).await;
+        let removed = ignore_replaced(self.remove(from, object.version.as_ref()).await);
         // A leased or immutable object can be copied but not removed.
         if is_new && removed.as_ref().is_err_and(|e| e.refusal().is_some()) {
             self.remove_copy(&copy).await;

@@ -445,6 +445,10 @@ impl Ufs for RemoteUfs {
         self.ask(UfsOp::Remove, path, call).await
     }
 
+    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        crate::ufs::remove_if_unchanged(self, path, version, self.remove(path)).await
+    }
+
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
         let call = RemoteCall::RemoveMember { path: path.into() };
         self.ask(UfsOp::Remove, path, call).await

@@ -7,7 +7,7 @@
 //! - A failure before the first removal deletes the copies again, so that nothing has changed.
 //! - A failure after it leaves the rest of the old directory, and the note, for the next mount.
 //! - Files that others add to the old directory meanwhile are moved too, if they are there when the copies are
-//!   complete.
+//!   complete. An original is removed only in the version that was copied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use millpond_proto::path::join;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+use millpond_ufs::ufs::{ignore_replaced, remove_if_unchanged};
 use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
 use parking_lot::Mutex;
 
@@ -120,8 +121,8 @@ impl ChangeService {
     }
 }
 
-/// Finishes a rename that stopped at an unknown point. Files at the new path are not replaced: they are copies, or
-/// newer.
+/// Finishes a rename that stopped at an unknown point. A file at the new path is replaced only by a
+/// newer original.
 pub(super) async fn resume(source: &Target, target: &Target) -> Result<(), ClientError> {
     let members = match list_tree(&*source.ufs, &source.below, u64::MAX).await {
         Ok(members) => members.unwrap_or_default(),
@@ -271,6 +272,11 @@ impl TreeMove {
             let unsure = may_have_happened(&error);
             if exists && (may_be_there || tries > 1) {
                 let there = self.ufs.stat(&to).await?;
+                // The original was saved again after an earlier process had copied it.
+                if may_be_there && metadata.mtime > there.mtime {
+                    let condition = there.version.map_or(Condition::Any, Condition::Version);
+                    return self.ufs.copy(&from, &to, &condition).await.map(drop);
+                }
                 return match there.kind == metadata.kind && there.size == metadata.size {
                     true => Ok(()),
                     false => Err(error),
@@ -326,7 +332,10 @@ impl TreeMove {
                 .object_call(&self.to, &ObjectCall::RemoveHidden)
                 .await;
         }
-        if self.remove_members(&self.to, copied).await.is_err() {
+        // The copies need not have the versions of their originals.
+        let mut copies = copied.clone();
+        copies.values_mut().for_each(|copy| copy.version = None);
+        if self.remove_members(&self.to, &copies).await.is_err() {
             return false;
         }
         if !top_is_new {
@@ -373,9 +382,12 @@ impl TreeMove {
                 .map(|(path, metadata)| (path.clone(), metadata.clone()))
                 .collect();
             if fresh.is_empty() {
-                self.remove_members(&self.from, &now).await?;
-                // If anything is left in it, it is only its marker.
-                return match self.ufs.remove_dir(&self.from).await {
+                let removal = async {
+                    self.remove_members(&self.from, &now).await?;
+                    self.ufs.remove_dir(&self.from).await
+                };
+                return match removal.await {
+                    // A file was saved meanwhile, which the next round moves.
                     Err(error) if error.refusal() == Some(Refusal::NotEmpty) => continue,
                     Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
                     Ok(()) | Err(_) => Ok(()),
@@ -395,21 +407,33 @@ impl TreeMove {
     }
 
     /// Removes `members` below `dir`: files before directories, and the deepest directories first.
+    /// A file stays if it has another version than its member names.
     async fn remove_members(&self, dir: &str, members: &Members) -> Result<(), UfsError> {
         let (dirs, mut files) = split(members);
         let last = files.pop();
         stream::iter(files)
-            .map(|(path, _)| async move {
+            .map(|(path, member)| async move {
                 let at = join(dir, &path);
-                remove_surely(|| self.ufs.remove_member(&at)).await
+                let remove = || async {
+                    let plain = self.ufs.remove_member(&at);
+                    match &member.version {
+                        Some(version) => remove_if_unchanged(&*self.ufs, &at, version, plain).await,
+                        None => plain.await,
+                    }
+                };
+                ignore_replaced(remove_surely(remove).await)
             })
             .buffer_unordered(PARALLEL)
             .try_collect::<Vec<()>>()
             .await?;
         // This removal leaves a marker, so that neither the directory nor its parent disappears before its turn.
-        if let Some((path, _)) = last {
+        if let Some((path, member)) = last {
             let at = join(dir, &path);
-            remove_surely(|| self.ufs.remove(&at)).await?;
+            let remove = || match &member.version {
+                Some(version) => self.ufs.remove_copied(&at, version),
+                None => self.ufs.remove(&at),
+            };
+            ignore_replaced(remove_surely(remove).await)?;
         }
         for (path, _) in dirs.into_iter().rev() {
             ignore_missing(self.ufs.remove_dir(&join(dir, &path)).await)?;

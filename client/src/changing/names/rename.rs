@@ -7,6 +7,7 @@ use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 
+use super::move_file::move_file;
 use super::remove::may_have_happened;
 use super::validation::check_name;
 use crate::changing::ChangeService;
@@ -190,9 +191,7 @@ impl ChangeService {
                 RenameMode::Replace | RenameMode::Exchange => Condition::Any,
             };
             let moving = async {
-                let copy = copy_file(source, target, &before, &condition).await?;
-                let file = self.verified_copy(source, &before, &copy).await;
-                remove_original(source, &before).await?;
+                let file = move_file(source, target, before, condition).await?;
                 if file.is_some() {
                     self.report_rename(source, target, file).await;
                 }
@@ -202,27 +201,6 @@ impl ChangeService {
         }
         self.keep_empty_parent(source).await;
         Ok(())
-    }
-
-    /// Returns the versions for the nodes, if `copy` is sure to have the content of `before`. The
-    /// source may have been replaced just before the store copied it.
-    async fn verified_copy(
-        &self,
-        source: &Target,
-        before: &Metadata,
-        copy: &Metadata,
-    ) -> Option<RenamedFile> {
-        if self.cluster.snapshot().has_no_nodes() {
-            return None;
-        }
-        let file = renamed_file(before, Some(copy.version.clone()?))?;
-        let is_same = copy.version == before.version
-            || source
-                .ufs
-                .stat(&source.below)
-                .await
-                .is_ok_and(|now| now.version == before.version);
-        is_same.then_some(file)
     }
 
     /// Lets the cached blocks of `file`, or else of a directory, follow from `source` to `target`.
@@ -244,46 +222,6 @@ pub(super) fn renamed_file(before: &Metadata, new: Option<FileVersion>) -> Optio
         old,
         new,
     })
-}
-
-/// Copies a file. `before` describes the version to be moved, `condition` what may be replaced.
-async fn copy_file(
-    source: &Target,
-    target: &Target,
-    before: &Metadata,
-    condition: &Condition,
-) -> Result<Metadata, UfsError> {
-    let ufs = &source.ufs;
-    let copied = ufs.copy(&source.below, &target.below, condition).await;
-    match copied {
-        // A repeated copy of the same version has the same outcome. That is not so if nothing may be at the new path,
-        // since the first attempt may have put the copy there.
-        Err(error) if may_have_happened(&error) && *condition == Condition::Any => {
-            let now = ufs.stat(&source.below).await?;
-            if now.version != before.version {
-                return Err(error);
-            }
-            ufs.copy(&source.below, &target.below, condition).await
-        }
-        result => result,
-    }
-}
-
-/// Removes the file that was copied in the version `before`.
-async fn remove_original(source: &Target, before: &Metadata) -> Result<(), UfsError> {
-    let ufs = &source.ufs;
-    let Err(error) = ufs.remove(&source.below).await else {
-        return Ok(());
-    };
-    match ufs.stat(&source.below).await {
-        now if is_gone(&now) => Ok(()),
-        Ok(now) if now.version == before.version && may_have_happened(&error) => {
-            ufs.remove(&source.below).await
-        }
-        // Another client has written the file meanwhile. That is a new file, which stays.
-        Ok(now) if now.version != before.version => Ok(()),
-        Ok(_) | Err(_) => Err(error),
-    }
 }
 
 /// Returns why `there`, the entry at the new path, cannot be replaced; `None` if it can. Whether a directory is empty

@@ -82,6 +82,11 @@ pub(crate) async fn conditions_hold(store: &dyn Store) {
     upload.complete(4, &Condition::Absent).await.unwrap();
     assert!(read(&*ufs, "uploaded").await == b"data");
     assert!(unfinished(&*ufs).await.is_empty());
+    let refused = ufs.remove_copied("uploaded", &first).await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Stale);
+    let copied = stat(&*ufs, "uploaded").await.1;
+    ufs.remove_copied("uploaded", &copied).await.unwrap();
+    assert_eq!(kind(&*ufs, "uploaded").await, Err(ErrorKind::NotFound));
     let remove_if = ObjectCall::RemoveIf;
     let refused = ufs.object_call("new", &remove_if(first)).await.unwrap_err();
     if refused.kind() != ErrorKind::Unsupported {

@@ -245,6 +245,12 @@ impl Ufs for WriteBackUfs {
             .map_err(self.error_of(UfsOp::Remove, path))
     }
 
+    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        self.remove_file_in_version(path, version)
+            .await
+            .map_err(self.error_of(UfsOp::Remove, path))
+    }
+
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
         let removed = match self
             .remove_file(path, Change::RemoveMember, CommitKind::Plain)

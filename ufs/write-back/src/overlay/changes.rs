@@ -2,7 +2,7 @@
 
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use millpond_ufs::name::{MALFORMED, NameFault, find_fault, is_well_formed};
 use millpond_ufs::object_call::ObjectCall;
 use millpond_ufs::{Attributes, Condition, EntryKind};
@@ -262,6 +262,32 @@ impl WriteBackUfs {
                     _ if found.existing()?.is_directory() => Err(is_a_directory()),
                     _ => Ok(vec![found.then(path, change.clone(), String::new())].into()),
                 }
+            })
+        })
+        .await
+    }
+
+    /// Removes the old name of a renamed file, if it still holds the version that was `copied`.
+    pub(super) async fn remove_file_in_version(
+        &self,
+        path: &str,
+        copied: &FileVersion,
+    ) -> Result<()> {
+        self.commit(CommitKind::Rename, || {
+            Box::pin(async {
+                let found = self.find(path).await?;
+                let is_same = match &found.existing()?.version {
+                    Some(now) => {
+                        now == copied
+                            || self.version_before_shipping(path, now).await?.as_ref()
+                                == Some(copied)
+                    }
+                    None => false,
+                };
+                if !is_same {
+                    return Err(Failure::new(ErrorKind::Stale, "the file was replaced"));
+                }
+                Ok(vec![found.then(path, Change::Remove, String::new())].into())
             })
         })
         .await

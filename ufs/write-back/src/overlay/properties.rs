@@ -248,7 +248,12 @@ impl WriteBackUfs {
                 return Err(Failure::new(ErrorKind::Unsupported, cause));
             }
             ObjectCall::ListKeys(query) => return self.list_keys(path, query).await,
-            ObjectCall::FormerVersion(version) => return self.former_version(path, version).await,
+            ObjectCall::FormerVersion(version) => {
+                let former = self.version_before_shipping(path, version).await?;
+                return former
+                    .map(ObjectAnswer::FormerVersion)
+                    .ok_or_else(Failure::not_found);
+            }
             ObjectCall::Versioning => {
                 let answer = self.ask_if_up(self.store.object_call(path, call)).await;
                 return Ok(answer.ok_or_else(store_is_down)??);
@@ -308,14 +313,18 @@ impl WriteBackUfs {
     }
 
     /// Answers [`ObjectCall::FormerVersion`] from the write id on the object.
-    async fn former_version(&self, path: &str, version: &FileVersion) -> Result<ObjectAnswer> {
+    pub(super) async fn version_before_shipping(
+        &self,
+        path: &str,
+        version: &FileVersion,
+    ) -> Result<Option<FileVersion>> {
         if WriteId::of_version(version).is_none()
             && let Some((id, stored)) = write_id_at(&*self.store, path).await?
             && stored == *version
         {
-            return Ok(ObjectAnswer::FormerVersion(id.version()));
+            return Ok(Some(id.version()));
         }
-        Err(Failure::not_found())
+        Ok(None)
     }
 
     async fn describe(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer> {
