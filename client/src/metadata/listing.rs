@@ -2,6 +2,7 @@
 //! listing comes from the cache; another one is read from the store once for all readers.
 
 mod names;
+mod position;
 mod shared_listing;
 mod store_listing;
 

@@ -178,7 +178,7 @@ async fn a_listing_continues_after_an_interruption_without_gaps() {
     take(pages.next().await.unwrap().unwrap());
     // More failures than the S3 driver retries by itself. The entries around the interruption are deleted, too.
     server.faults().fail_next(6, 503);
-    for gone in [3, 500, 996, 997, 998] {
+    for gone in [3, 500].into_iter().chain(900..999) {
         server.delete("bucket", &format!("d/f{gone:04}"));
     }
     while let Some(page) = pages.next().await {

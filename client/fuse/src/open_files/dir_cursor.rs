@@ -90,7 +90,7 @@ pub(crate) struct DirCursor {
     broken: bool,
     /// Names of the entries 0, `ANCHOR_DISTANCE`, 2 × `ANCHOR_DISTANCE`, …
     anchors: Vec<Box<str>>,
-    /// The place at which an earlier process has left the listing.
+    /// The place at which an earlier process has left the listing, or at which it has failed.
     inherited: Option<DirPosition>,
 }
 
@@ -189,8 +189,8 @@ impl DirCursor {
         self.broken = false;
     }
 
-    /// Gives the number `number` to the entry that follows those which an earlier process has
-    /// returned. Counting would skip entries if the program has removed some meanwhile.
+    /// Gives the number `number` to the entry that follows those which were returned before
+    /// `position`. Counting would skip entries if the program has removed some meanwhile.
     async fn seek_inherited(
         &mut self,
         position: &DirPosition,
@@ -214,10 +214,13 @@ impl DirCursor {
                 return Ok(());
             }
         }
-        // If the entry was removed between the two listings, counting is all that is left.
-        if next.is_none() {
-            (self.base, self.at_end) = (number, true);
+        if next.is_some() {
+            // The entry was removed between the two listings.
+            let path = self.path.clone();
+            return Err(ClientError::Stale { path });
         }
+        self.base = number;
+        self.at_end = true;
         Ok(())
     }
 
@@ -265,6 +268,10 @@ impl DirCursor {
             Ok(Some(_)) => {}
             Ok(None) => self.pages = None,
             Err(_) => {
+                if !self.window.is_empty() {
+                    let names = self.window.drain(..).map(|entry| entry.name);
+                    self.inherited = Some(DirPosition::new((self.base..).zip(names).collect()));
+                }
                 self.restart();
                 self.broken = true;
             }

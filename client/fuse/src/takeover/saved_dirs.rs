@@ -74,6 +74,10 @@ impl SavedState {
 }
 
 impl DirPosition {
+    pub(crate) const fn new(names: Vec<(usize, Box<str>)>) -> Self {
+        Self(names)
+    }
+
     /// Reports whether the names tell where entry `number` is.
     pub(crate) fn covers(&self, number: usize) -> bool {
         let ends = self.0.first().zip(self.0.last());

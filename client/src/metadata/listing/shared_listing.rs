@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 use super::ListingPage;
 use super::names::FileNames;
-use super::store_listing::{ListedDirectory, ListingPosition, StoreListing};
+use super::position::ListingPosition;
+use super::store_listing::{ListedDirectory, StoreListing};
 use crate::attr::DirEntry;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
@@ -261,7 +262,7 @@ impl ListingReader {
             };
             if let Some((page, next_number)) = next {
                 self.page = next_number;
-                self.passed.skip_past(&page.entries);
+                page.entries.iter().for_each(|it| self.passed.add(&it.name));
                 return Ok(Some(page));
             }
         }

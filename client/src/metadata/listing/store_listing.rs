@@ -1,6 +1,6 @@
 //! One listing of a store, page by page. If it breaks off, it continues where it stopped.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -12,6 +12,7 @@ use millpond_ufs::Ufs;
 use millpond_ufs::ufs::EntryStream;
 use tokio::time::{sleep, timeout_at};
 
+use super::position::{ListingPosition, PositionLost, ReturnedNames};
 use crate::attr::DirEntry;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
@@ -33,15 +34,6 @@ pub(super) struct ListedDirectory {
     pub(super) may_be_absent: bool,
 }
 
-/// The position that a listing has reached, from which another listing of the same directory can continue.
-#[derive(Debug, Default, Clone)]
-pub(super) struct ListingPosition {
-    /// Entries so far, hidden ones included.
-    count: usize,
-    /// The names of the last few entries, in order.
-    last: VecDeque<Arc<str>>,
-}
-
 /// A listing of a store, and its position.
 pub(super) struct StoreListing {
     target: ListedDirectory,
@@ -55,18 +47,9 @@ pub(super) struct StoreListing {
 struct ListingStream {
     ufs: Arc<dyn Ufs>,
     pages: BoxStream<'static, Result<TimedPage, ClientError>>,
-    skip: Skip,
+    returned: ReturnedNames,
     /// True if the pages come from the directory's owner.
     by_owner: bool,
-}
-
-/// The entries that a repeated listing has to skip.
-enum Skip {
-    Nothing,
-    /// All entries up to this name.
-    To(Arc<str>),
-    /// This many entries, since none of the remembered names exists any more.
-    Count(usize),
 }
 
 /// A page as the store sent it.
@@ -127,7 +110,7 @@ impl StoreListing {
             if error.kind() == ErrorKind::NotFound
                 && listed
                 && self.target.may_be_absent
-                && self.passed.count == 0
+                && self.passed.is_at_start()
             {
                 return Ok(None);
             }
@@ -148,7 +131,7 @@ impl StoreListing {
         }
     }
 
-    /// Returns the next page of the store or the owner, with the entries that are to be skipped. Opens the stream if
+    /// Returns the next page of the store or the owner, without the entries that were returned. Opens the stream if
     /// there is none.
     async fn next_raw(
         &mut self,
@@ -157,49 +140,31 @@ impl StoreListing {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
-                let stream =
-                    open_stream(service, &self.target, self.passed.skip(), self.direct).await?;
+                let stream = open_stream(service, &self.target, &self.passed, self.direct).await?;
                 self.stream.insert(stream)
             }
         };
-        loop {
-            match stream.pages.next().await {
-                Some(Ok(page)) => return Ok(Some(page)),
-                Some(Err(error)) => return Err(error),
-                None => {}
+        let Some((listed, asked_at)) = stream.pages.next().await.transpose()? else {
+            return Ok(None);
+        };
+        let mut page = Vec::with_capacity(listed.len());
+        for entry in listed {
+            let is_new = stream.returned.is_new(&entry.name);
+            if is_new.map_err(|PositionLost| self.target.lost_position())? {
+                page.push(entry);
             }
-            if !matches!(stream.skip, Skip::To(_)) {
-                return Ok(None);
-            }
-            // The last entry was removed meanwhile. The listing continues after the one before it.
-            self.passed.forget_last();
-            *stream = open_stream(service, &self.target, self.passed.skip(), self.direct).await?;
         }
+        Ok(Some((page, asked_at)))
     }
 
-    /// Converts the entries of `page` that are new and not hidden, and moves the position past them. Returns `None` if
+    /// Converts the entries of `page` that are not hidden, and moves the position past them. Returns `None` if
     /// there are none.
     fn accept(
         &mut self,
         service: &MetadataService,
         (mut page, asked_at): TimedPage,
     ) -> Option<RawPage> {
-        let stream = self.stream.as_mut()?;
-        match &mut stream.skip {
-            Skip::Nothing => {}
-            Skip::To(name) => {
-                page.drain(..=page.iter().position(|entry| *entry.name == **name)?);
-                stream.skip = Skip::Nothing;
-            }
-            Skip::Count(left) => {
-                let passed = page.len().min(*left);
-                page.drain(..passed);
-                *left -= passed;
-                if *left == 0 {
-                    stream.skip = Skip::Nothing;
-                }
-            }
-        }
+        let stream = self.stream.as_ref()?;
         let ListedDirectory {
             path,
             mount,
@@ -207,8 +172,7 @@ impl StoreListing {
             hidden,
             ..
         } = &self.target;
-        self.passed
-            .add(page.iter().map(|entry| entry.name.as_str()));
+        page.iter().for_each(|entry| self.passed.add(&entry.name));
         page.retain(|entry| !hidden.contains(&entry.name));
         service.cache.add_cached_attributes(path, &mut page);
         let convert = |entry| DirEntry::from_listed(entry, *mount, &*stream.ufs, below);
@@ -221,6 +185,15 @@ impl StoreListing {
 }
 
 impl ListedDirectory {
+    /// Logs that the listing cannot be continued, and returns the error for that.
+    fn lost_position(&self) -> ClientError {
+        tracing::warn!(
+            path = self.path,
+            "the listing of a large directory that its store does not sort broke off; list it again"
+        );
+        ClientError::stale(&self.path)
+    }
+
     /// Returns a better error than `error` if a look-up explains it: that the path does not exist, or is no directory.
     async fn explain(&self, service: &Arc<MetadataService>, error: ClientError) -> ClientError {
         let at_root = self.below.is_empty();
@@ -236,53 +209,21 @@ impl ListedDirectory {
     }
 }
 
-impl ListingPosition {
-    /// Moves the position past `entries`.
-    pub(super) fn skip_past(&mut self, entries: &[DirEntry]) {
-        self.add(entries.iter().map(|entry| &*entry.name));
-    }
-
-    /// Moves the position past `names`.
-    fn add<'a>(&mut self, names: impl ExactSizeIterator<Item = &'a str>) {
-        let count = names.len();
-        self.count += count;
-        self.last
-            .extend(names.skip(count.saturating_sub(REMEMBERED)).map(Arc::from));
-        while self.last.len() > REMEMBERED {
-            self.last.pop_front();
-        }
-    }
-
-    /// Returns what a listing that continues from here has to skip. If none of the remembered names is left, it counts
-    /// entries, which skips too many if further entries were removed.
-    fn skip(&self) -> Skip {
-        match self.last.back() {
-            Some(name) => Skip::To(Arc::clone(name)),
-            None if self.count > 0 => Skip::Count(self.count),
-            None => Skip::Nothing,
-        }
-    }
-
-    /// Moves the position back by one entry.
-    fn forget_last(&mut self) {
-        if self.last.pop_back().is_some() {
-            self.count -= 1;
-        }
-    }
-}
-
-/// Starts a listing that skips `skip`. With `direct` it asks the store, otherwise the directory's owner if there is
+/// Starts a listing after `passed`. With `direct` it asks the store, otherwise the directory's owner if there is
 /// one.
 async fn open_stream(
     service: &Arc<MetadataService>,
     target: &ListedDirectory,
-    skip: Skip,
+    passed: &ListingPosition,
     direct: bool,
 ) -> Result<ListingStream, ClientError> {
+    let returned = passed
+        .filter()
+        .map_err(|PositionLost| target.lost_position())?;
     let snapshot = service.cluster.snapshot();
     let ufs = service.cluster.open_store(&snapshot, target.mount).await?;
     // A listing that continues may have begun at the store, whose order the owner's copy need not share.
-    let question = match direct || !matches!(skip, Skip::Nothing) {
+    let question = match direct || !passed.is_at_start() {
         true => None,
         false => service.owner_query(&snapshot, target.mount, &target.below),
     };
@@ -292,14 +233,14 @@ async fn open_stream(
             ListingStream {
                 pages: service.pages_by_owner(question),
                 ufs,
-                skip,
+                returned,
                 by_owner: true,
             }
         }
         None => ListingStream {
             pages: timed_pages(ufs.list(&target.below)),
             ufs,
-            skip,
+            returned,
             by_owner: false,
         },
     })
@@ -315,6 +256,3 @@ fn timed_pages(pages: EntryStream) -> BoxStream<'static, Result<TimedPage, Clien
     })
     .boxed()
 }
-
-/// Names that a position remembers. A listing continues after the last of them that still exists.
-const REMEMBERED: usize = 8;
