@@ -16,7 +16,7 @@ mod pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond_names::NameLimits;
+use millpond_names::{NameLimits, NameState};
 use millpond_proto::change::parent;
 use millpond_proto::lease::{RENEWAL, WatchedPaths};
 use millpond_proto::wire::query::{LeaseAnswer, WatchAnswer, WatchPosition};
@@ -184,6 +184,9 @@ impl NodeMetadata {
         let mut pending = self.pending.write();
         // With the table locked: whoever finds a change gone from it must find it in the log.
         let changes = pending.end(origin, number);
+        if changes.is_empty() {
+            return;
+        }
         self.forget_call(&changes, origin, true);
         drop(pending);
         self.wake_clients(&changes, origin);
@@ -283,6 +286,11 @@ impl NodeMetadata {
                 false => self.names.lock().forget(change),
             }
             self.infos.forget(change);
+            let is_directory =
+                |state: &NameState| state.metadata().is_some_and(Metadata::is_directory);
+            self.names
+                .lock()
+                .forget_missing_parents(&change.path, is_directory);
             // Published last, since clients ask again at once.
             if publish {
                 self.changes.publish(change.clone(), origin);

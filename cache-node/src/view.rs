@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use millpond_proto::overlap::PathAliases;
 use millpond_proto::{BlockId, ClusterView, Epoch, MemberState, Mount, MountId, NodeId, Ring};
 
 use crate::hand_over::Misplaced;
@@ -26,6 +27,7 @@ pub struct Placement {
     view: Arc<ClusterView>,
     ring: Arc<Ring>,
     past: VecDeque<PastRing>,
+    aliases: PathAliases,
 }
 
 /// A previous ring and the time until which its owners are asked.
@@ -39,6 +41,7 @@ impl Placement {
     /// Creates the placement of the first view. `ring` belongs to the view's epoch.
     pub fn new(view: Arc<ClusterView>, ring: Arc<Ring>) -> Self {
         Self {
+            aliases: PathAliases::of(&view.mounts),
             view,
             ring,
             past: VecDeque::new(),
@@ -59,7 +62,15 @@ impl Placement {
             });
             past.truncate(PAST_RINGS);
         }
-        Self { view, ring, past }
+        Self {
+            past,
+            ..Self::new(view, ring)
+        }
+    }
+
+    /// Returns the directories that the view's mount table shows under several paths.
+    pub(crate) const fn aliases(&self) -> &PathAliases {
+        &self.aliases
     }
 
     /// Returns the cluster view.

@@ -11,6 +11,7 @@ mod cli {
     mod access_log;
     mod arguments;
     mod backup;
+    mod coherence;
     mod coordinators;
     mod crash;
     mod csi;

@@ -114,6 +114,14 @@ impl ClusterService {
         snapshot.store(mount).is_some_and(|it| it.log.is_some())
     }
 
+    /// Reports whether a directory of `mount` disappears with its last file, unless it has a marker.
+    pub(crate) fn has_implicit_directories(&self, mount: MountId) -> bool {
+        let snapshot = self.snapshot();
+        let mount = snapshot.view().mounts.by_id(mount);
+        let mode = mount.and_then(|mount| mount.options.get("directories"));
+        mode.is_some_and(|mode| mode.trim().eq_ignore_ascii_case("implicit"))
+    }
+
     /// Returns the current view with its ring and stores.
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()

@@ -13,6 +13,7 @@
 //! | [`checksum`] | CRC32C per 64 KiB page |
 //! | [`ring`] | [`Ring`]: the nodes that own a block |
 //! | [`mount`] | [`MountTable`]: the store that serves a path |
+//! | [`overlap`] | mounts that show the same files |
 //! | [`path`] | [`join`](path::join): the path of a name in a directory |
 //! | [`store_kind`] | [`StoreKind`]: the kind of store that a URI names |
 //! | [`lock`] | [`Lock`]: file locks of programs, for a whole cluster |
@@ -58,6 +59,7 @@ pub mod metadata;
 mod metrics;
 pub mod mount;
 pub mod mountinfo;
+pub mod overlap;
 pub mod path;
 pub mod price;
 pub mod profile;

@@ -2,13 +2,14 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | `invalidation`, `notifier` | tells the kernel to drop what it has cached |
+//! | `invalidation`, `expiry_queue`, `notifier` | tells the kernel to drop what it has cached |
 //! | `page_cache`, `kernel_readahead` | decides which files bypass the page cache; the kernel's readahead |
 //! | `passthrough` | files that the kernel reads from the cache directory itself |
 //! | `kernel_listings`, `link_targets` | directory listings that the kernel may cache; targets of symbolic links |
 //! | `inode_limit` | keeps the inodes within the memory limit |
 //! | `failed_lookups`, `failed_reads` | answer the requests that the kernel sends after a failure |
 
+mod expiry_queue;
 pub(crate) mod failed_lookups;
 pub(crate) mod failed_reads;
 pub(crate) mod inode_limit;
@@ -24,7 +25,9 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use millpond_client::Directory;
+use parking_lot::Mutex;
 
+use expiry_queue::ExpiryQueue;
 use failed_lookups::FailedLookups;
 use failed_reads::FailedReads;
 use kernel_listings::KernelListings;
@@ -38,6 +41,8 @@ use passthrough::PassthroughFiles;
 pub(crate) struct KernelCache {
     /// The directory listings that the kernel may have cached.
     pub(crate) listings: KernelListings<Directory>,
+    /// Names of changed files that the kernel has yet to expire.
+    expiring: Mutex<ExpiryQueue>,
     /// Cached targets of symbolic links.
     pub(crate) link_targets: LinkTargets,
     /// Errors of look-ups, for the requests that follow them.
@@ -58,6 +63,7 @@ impl KernelCache {
     pub(crate) fn new(mode: PageCacheMode, wants_passthrough: bool, deadline: Duration) -> Self {
         Self {
             listings: KernelListings::new(),
+            expiring: Mutex::default(),
             link_targets: LinkTargets::default(),
             failed_lookups: FailedLookups::default(),
             failed_reads: FailedReads::new(deadline),

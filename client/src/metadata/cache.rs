@@ -406,7 +406,12 @@ impl MetadataCache {
         self.log_change(change);
         self.bursts.forget(change);
         self.infos.forget(change);
-        self.names.lock().cache.forget(change);
+        let names = &mut self.names.lock().cache;
+        names.forget(change);
+        names.forget_missing_parents(
+            &change.path,
+            |state| matches!(&state.known, Some(PathState::Present(attr)) if attr.is_dir()),
+        );
     }
 
     /// Does the same for a directory whose attributes changed, and keeps what is known of its names.

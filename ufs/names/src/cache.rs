@@ -247,6 +247,17 @@ impl<T> NameCache<T> {
         }
     }
 
+    /// Forgets the answers by which a directory above `path` is missing. In an object store, a new
+    /// file brings its directories along.
+    pub fn forget_missing_parents(&mut self, path: &str, is_directory: impl Fn(&T) -> bool) {
+        for dir in std::iter::successors(parent(path), |dir| parent(dir)) {
+            let known = self.answers.get(dir);
+            if known.is_some_and(|(answer, _)| !is_directory(&answer.value)) {
+                self.remove_answer(dir);
+            }
+        }
+    }
+
     /// Forgets the state of `path`. If it is a directory, the names in it stay known.
     pub fn forget_attributes(&mut self, path: &str) {
         self.remove_answer(path);

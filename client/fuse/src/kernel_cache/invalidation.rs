@@ -113,7 +113,32 @@ fn find_affected(mount: &Arc<MountState>, change: &PathChange) -> Vec<AffectedPa
         affected[0].needs_new_lookup = true;
         expire_if_removed(mount, ino, change.path.clone());
     }
+    queue_file_names(mount, change, &mut affected);
     affected
+}
+
+/// Has the names of the files that `change` has `affected` expire
+/// [in the background](super::expiry_queue). Marks those for which it has to wait instead.
+fn queue_file_names(mount: &Arc<MountState>, change: &PathChange, affected: &mut [AffectedPath]) {
+    // The end of a change is reported too, but no writer waits for that.
+    let is_beginning = mount.fs.is_being_changed(|| Some(change.path.clone()));
+    let mut queue = mount.kernel.expiring.lock();
+    for path in affected {
+        let is_unused_file = path.ino.is_some() && !path.is_dir && !path.needs_new_lookup;
+        let Some(name) = path.entry.as_ref().filter(|_| is_unused_file) else {
+            continue;
+        };
+        path.needs_new_lookup = is_beginning && queue.contains(name);
+        if queue.push(name.clone(), !change.recursive) {
+            let task = Arc::clone(mount);
+            mount.spawn_to_end(async move {
+                let next_batch = || task.kernel.expiring.lock().next_batch();
+                while let Some(names) = next_batch() {
+                    let _ = expire_names(&task, names).await;
+                }
+            });
+        }
+    }
 }
 
 /// Has the kernel drop the attributes of the `affected` paths, and the listings that have them.

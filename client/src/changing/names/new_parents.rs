@@ -1,11 +1,11 @@
 //! The directories that a file brings along in an object store. Other clients may have cached their
-//! absence, and no change of the file itself reaches those.
+//! absence, and the writer of the file does not wait for those.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use millpond_proto::ErrorKind;
 use millpond_proto::change::parent;
+use millpond_proto::{ErrorKind, PathChange};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -22,10 +22,18 @@ const FILLED_FOR: Duration = Duration::from_secs(10);
 /// Most directories that are remembered. When there are more, all are forgotten.
 const MAX_FILLED: usize = 10_000;
 
-/// The directories into which this client has lately written, with the time. They save a look-up for
+/// The directories in which this client has lately opened or written files. They save a look-up for
 /// each file where nothing is cached.
 #[derive(Debug, Default)]
-pub(crate) struct FilledDirectories(Mutex<HashMap<String, Instant>>);
+pub(crate) struct FilledDirectories(Mutex<HashMap<String, Sighting>>);
+
+/// A moment at which a directory existed.
+#[derive(Debug, Clone, Copy)]
+struct Sighting {
+    at: Instant,
+    /// Number of the last change that was known then.
+    seq: u64,
+}
 
 impl ChangeService {
     /// Runs `write`, which makes the file `target`. Then announces the directories that came with it.
@@ -34,35 +42,73 @@ impl ChangeService {
         target: &Target,
         write: impl Future<Output = Result<T, E>> + Unpin,
     ) -> Result<T, E> {
-        if self.cluster.peers.is_none() || target.is_file_system() {
+        if !self.announces_parents(target) {
             return write.await;
         }
-        let above = std::iter::successors(parent(&target.path), |dir| parent(dir));
-        let (mut new, mut is_unknown) = (Vec::new(), false);
-        for dir in above.take(target.below.matches('/').count()) {
-            let filled = self.filled.0.lock().get(dir).copied();
-            if filled.is_some_and(|at| at.elapsed() < FILLED_FOR) {
-                break;
-            }
-            if !is_unknown {
-                match timeout(LOOK_UP_TIMEOUT, Box::pin(self.metadata.look_up(dir))).await {
-                    Ok(Ok(attr)) if attr.is_dir() => break,
-                    Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {}
-                    _ => is_unknown = true,
-                }
-            }
-            new.push(dir);
-        }
+        let cache = &self.metadata.cache;
+        let begun = cache.seq();
+        let missing = self.count_missing_parents(target).await;
         let written = write.await?;
-        for dir in new {
-            // Each alone. Beside one of its entries, a change would only say that it has new times.
-            Box::pin(self.metadata.announce(&[change_of(dir)])).await;
+        for (level, dir) in parents_of(target).enumerate() {
+            let is_moved = |change: &PathChange| change.recursive && change.concerns(dir);
+            if level < missing || cache.knows_change(begun, is_moved) {
+                // Each alone. Beside one of its entries, a change would only say that it has new times.
+                Box::pin(self.metadata.announce(&[change_of(dir)])).await;
+            }
         }
+        self.note_parent_exists(target);
+        Ok(written)
+    }
+
+    /// Remembers that the directory of `target` exists now.
+    pub(crate) fn note_parent_exists(&self, target: &Target) {
+        let Some(dir) = parents_of(target)
+            .next()
+            .filter(|_| self.announces_parents(target))
+        else {
+            return;
+        };
+        let sighting = Sighting {
+            at: Instant::now(),
+            seq: self.metadata.cache.seq(),
+        };
         let mut filled = self.filled.0.lock();
         if filled.len() >= MAX_FILLED {
             filled.clear();
         }
-        filled.extend(parent(&target.path).map(|dir| (dir.to_owned(), Instant::now())));
-        Ok(written)
+        filled.insert(dir.to_owned(), sighting);
     }
+
+    /// Reports whether a file at `target` can bring directories along, and other clients can be told.
+    fn announces_parents(&self, target: &Target) -> bool {
+        self.cluster.peers.is_some() && !target.is_file_system()
+    }
+
+    /// Counts the directories above `target` up to the first that is known to exist.
+    async fn count_missing_parents(&self, target: &Target) -> usize {
+        for (level, dir) in parents_of(target).enumerate() {
+            let sighting = self.filled.0.lock().get(dir).copied();
+            if let Some(Sighting { at, seq }) = sighting
+                && at.elapsed() < FILLED_FOR
+                && !self
+                    .metadata
+                    .cache
+                    .changed_since(seq, |it| it.concerns(dir))
+            {
+                return level;
+            }
+            match timeout(LOOK_UP_TIMEOUT, Box::pin(self.metadata.look_up(dir))).await {
+                Ok(Ok(attr)) if attr.is_dir() => return level,
+                Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {}
+                _ => break,
+            }
+        }
+        parents_of(target).count()
+    }
+}
+
+/// Returns the directories between `target` and the root of its mount, the nearest first.
+fn parents_of(target: &Target) -> impl Iterator<Item = &str> + Send {
+    let above = std::iter::successors(parent(&target.path), |dir| parent(dir));
+    above.take(target.below.matches('/').count())
 }

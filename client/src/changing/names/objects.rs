@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, change};
+use millpond_proto::{ErrorKind, PathChange, change};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::uri::is_on_own_disks;
 
@@ -35,9 +35,9 @@ impl ChangeService {
                 self.marked.remove(path);
                 self.announce_parents(&target, true).await;
             }
-            ObjectCall::RemoveIf(_) => self.announce_parents(&target, true).await,
+            ObjectCall::RemoveIf(_) => drop(self.announce_parents(&target, true).await),
             // The removal of a delete marker brings directories back.
-            ObjectCall::RemoveVersion(_) => self.announce_parents(&target, false).await,
+            ObjectCall::RemoveVersion(_) => drop(self.announce_parents(&target, false).await),
             _ => {}
         }
         Ok(answer)
@@ -58,7 +58,13 @@ impl ChangeService {
     }
 
     /// Announces a change of the directories above `target` in its mount; with `only_vanished`, of those that are gone.
-    async fn announce_parents(&self, target: &Target, only_vanished: bool) {
+    /// Returns these changes.
+    pub(super) async fn announce_parents(
+        &self,
+        target: &Target,
+        only_vanished: bool,
+    ) -> Vec<PathChange> {
+        let mut announced = Vec::new();
         let (mut path, mut below) = (&*target.path, &*target.below);
         // To learn that a prefix is empty, `ec://` reads the tombstones of all its former keys.
         let only_vanished =
@@ -72,9 +78,11 @@ impl ChangeService {
                     .await
                     .is_err_and(|error| error.kind() == ErrorKind::NotFound)
             {
-                return;
+                break;
             }
             self.metadata.announce(&[change_of(path)]).await;
+            announced.push(change_of(path));
         }
+        announced
     }
 }

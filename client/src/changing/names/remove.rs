@@ -1,6 +1,7 @@
 //! Removes files, links and empty directories.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond_proto::{ErrorKind, Refusal, change};
 use millpond_ufs::{Attributes, Metadata, UfsError};
@@ -10,6 +11,10 @@ use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+
+/// Time for which the kernel of a mount keeps the name of an implicit directory that it has emptied.
+/// Without the name, it would fail the `rmdir` with which `rm -r` goes on.
+const VANISH_DELAY: Duration = Duration::from_millis(500);
 
 impl ChangeService {
     /// Removes the file or link `path`. If it is being written, its open handles stay usable.
@@ -36,6 +41,13 @@ impl ChangeService {
         let call = remove_checked(target.ufs.remove_dir(&target.below), || {
             target.ufs.stat(&target.below)
         });
+        let call = async {
+            match self.cluster.has_implicit_directories(target.mount) {
+                // The directory has gone with its last file, which `rm -r` does not expect.
+                true => ignore_missing(call.await),
+                false => call.await,
+            }
+        };
         self.make_change("removing", &target, &entry_changes(&target), call)
             .await?;
         self.marked.remove(path);
@@ -44,7 +56,7 @@ impl ChangeService {
     }
 
     /// Gives the parent of `removed`, an entry that is gone, a marker object if it is empty. Without one the directory
-    /// would disappear from its object store.
+    /// would disappear from its object store. With `directories=implicit` it does, which is announced.
     pub(super) async fn keep_empty_parent(self: &Arc<Self>, removed: &Target) {
         // This costs the requests of one `mkdir` for each removal in a directory without a known marker.
         let (Some(parent), Some((below, _))) = (
@@ -56,6 +68,9 @@ impl ChangeService {
         if removed.abilities.atomic_rename || self.marked.contains(parent) {
             return;
         }
+        if self.cluster.has_implicit_directories(removed.mount) {
+            return Box::pin(self.announce_vanished_parents(removed)).await;
+        }
         match removed.ufs.create_dir(below, &Attributes::default()).await {
             Ok(()) => self.marked.insert(parent),
             // The directory is not empty.
@@ -65,6 +80,18 @@ impl ChangeService {
                 error = &error as &dyn std::error::Error,
                 "an empty directory may disappear: its marker could not be written"
             ),
+        }
+    }
+
+    /// Announces the directories that have gone with `removed`: to other clients at once, and to
+    /// this client's kernel after [`VANISH_DELAY`].
+    async fn announce_vanished_parents(&self, removed: &Target) {
+        for change in self.announce_parents(removed, true).await {
+            let metadata = Arc::clone(&self.metadata);
+            self.cluster.tasks.start(async move {
+                tokio::time::sleep(VANISH_DELAY).await;
+                metadata.publish(change);
+            });
         }
     }
 }

@@ -42,6 +42,7 @@ impl ChangeService {
             return self.open_existing(&target, attr, purpose).await;
         }
         let parent = self.parent_of(&target.path).await?;
+        self.note_parent_exists(&target);
         let attributes = inherit(&parent, &attributes, false);
         let draft = Draft::new_file(self, &target, attributes, exclusive).with_purpose(purpose);
         let mut is_taken = false;
@@ -146,6 +147,7 @@ impl ChangeService {
                 return Err(ClientError::not_a_file(&target.path));
             }
         }
+        self.note_parent_exists(target);
         let base = self.reading.open_target(target, Arc::clone(&attr))?;
         let id = base.file_id();
         let draft = Draft::with_base(self, target, base).with_purpose(purpose);

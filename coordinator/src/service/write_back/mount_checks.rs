@@ -1,9 +1,9 @@
 //! Errors and warnings for a mount that asks for write-back.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use millpond_proto::StoreKind;
+use millpond_proto::overlap::share_files;
 use millpond_proto::{Finding, Mount, MountTable};
 use millpond_write_log::Layout;
 
@@ -93,7 +93,6 @@ impl ControlService {
 
 /// Checks that the store of `mount` can follow a log, and follows no other one in `table`.
 fn check_store(mount: &Mount, table: &MountTable) -> Result<(), String> {
-    let (driver, path) = locate(&mount.ufs);
     match StoreKind::of(&mount.ufs.to_ascii_lowercase()) {
         StoreKind::Volume => Err("write_back is for plain stores, not for volumes: leave it out"),
         StoreKind::Web => {
@@ -102,17 +101,10 @@ fn check_store(mount: &Mount, table: &MountTable) -> Result<(), String> {
         StoreKind::Hub => Err("write_back needs a writable store, and the hub is read-only"),
         StoreKind::OwnDisks | StoreKind::Memory | StoreKind::Other => Ok(()),
     }?;
-    let overlaps = |other: &&Mount| {
-        let (other_driver, other_path) = locate(&other.ufs);
-        let is_same = |option: &str| mount.options.get(option) == other.options.get(option);
-        driver == other_driver
-            && ["endpoint", "account"].into_iter().all(is_same)
-            && (path.starts_with(other_path) || other_path.starts_with(path))
-    };
     let mut others = table
         .iter()
         .filter(|it| it.path != mount.path && writes_back(it));
-    match others.find(overlaps) {
+    match others.find(|other| share_files(mount, other)) {
         Some(other) => Err(format!(
             "{} overlaps {} of the write-back mount {}, and two logs cannot keep one order: use \
              that mount, or another prefix",
@@ -120,17 +112,4 @@ fn check_store(mount: &Mount, table: &MountTable) -> Result<(), String> {
         )),
         None => Ok(()),
     }
-}
-
-/// Returns the usual scheme of a store's driver, and its bucket and prefix as one path.
-fn locate(uri: &str) -> (String, &Path) {
-    let (scheme, rest) = uri.split_once("://").unwrap_or(("file", uri));
-    let driver = match scheme.to_ascii_lowercase().as_str() {
-        "s3a" => "s3",
-        "gcs" => "gs",
-        "azure" | "abfs" | "abfss" => "az",
-        other => other,
-    }
-    .to_owned();
-    (driver, Path::new(rest))
 }

@@ -179,7 +179,9 @@ impl Draft {
         let metadata = &self.service.metadata;
         let begun = metadata.cache.seq();
         self.state().progress.begin();
-        let sent = metadata.change(&changes, Box::pin(sending)).await;
+        let change = Box::pin(metadata.change(&changes, Box::pin(sending)));
+        // Another client may have moved or removed the directory since the file was opened.
+        let sent = self.service.with_new_parents(&target, change).await;
         self.state().progress.end();
         // A new file in a volume has got its inode.
         if self.inode_id() != inode

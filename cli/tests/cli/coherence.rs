@@ -1,0 +1,143 @@
+//! A change is seen under every name that it affects, on mounts that otherwise cache for good.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::process::Command;
+
+use millpond_s3_fixture::S3Op;
+
+use super::support::lake::Lake;
+use super::support::mount_fixture::{can_mount, succeeds, wait_for};
+use super::support::process::isolated_millpond;
+
+/// Options under which no metadata expires during a test.
+const LONG_TTL: &str = "metadata_ttl=1h";
+
+/// Adds the folder `dir` of the bucket to the mount table, as `/DIR`.
+fn add_folder(lake: &Lake, dir: &str) {
+    let options = lake.store.options().into_iter();
+    let mut args = vec![
+        format!("/{dir}"),
+        format!("s3://lake/{dir}"),
+        format!("--option={LONG_TTL}"),
+    ];
+    args.extend(options.map(|(key, value)| format!("--option={key}={value}")));
+    let args = ["mounts", "add"]
+        .into_iter()
+        .chain(args.iter().map(String::as_str));
+    lake.run(&args.collect::<Vec<_>>());
+}
+
+/// Starts a cluster whose store has `run/config`, and mounts its namespace on the hosts `a` and `b`.
+fn two_hosts(option: &str) -> Option<Lake> {
+    let mut lake = can_mount().then(|| Lake::start(1, 1, &[LONG_TTL, option]))?;
+    lake.store.put("lake", "run/config", "old");
+    lake.store.put("lake", "train/labels", "old");
+    add_folder(&lake, "train");
+    for host in ["a", "b"] {
+        lake.mount_path(host, "/", isolated_millpond(), &[]);
+    }
+    Some(lake)
+}
+
+fn text(lake: &Lake, path: &str) -> String {
+    fs::read_to_string(lake.path(path)).unwrap()
+}
+
+#[test]
+fn a_change_is_seen_through_each_entry_of_the_mount_table_that_shows_the_file() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    let dirs = ["a/train", "a/data/train", "b/train", "b/data/train"];
+    for (round, written) in dirs.into_iter().enumerate() {
+        fs::write(lake.path(written).join("labels"), written).unwrap();
+        fs::write(lake.path(written).join(round.to_string()), "").unwrap();
+        for dir in dirs {
+            assert_eq!(text(&lake, &format!("{dir}/labels")), written, "{dir}");
+            assert_eq!(fs::read_dir(lake.path(dir)).unwrap().count(), round + 2);
+        }
+    }
+    fs::rename(lake.path("a/data/train"), lake.path("a/data/moved")).unwrap();
+    assert!(!lake.path("b/train/labels").exists());
+}
+
+#[test]
+fn a_name_that_was_read_can_become_a_directory_and_a_file_again() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    let name = lake.path("a/data/run/config");
+    assert_eq!(text(&lake, "b/data/run/config"), "old");
+    fs::remove_file(&name).unwrap();
+    fs::create_dir(&name).unwrap();
+    fs::write(name.join("part"), "part").unwrap();
+    assert_eq!(text(&lake, "b/data/run/config/part"), "part");
+    fs::remove_dir_all(&name).unwrap();
+    fs::write(&name, "new").unwrap();
+    assert_eq!(text(&lake, "b/data/run/config"), "new");
+}
+
+#[test]
+fn a_file_that_is_closed_after_its_directory_was_moved_brings_it_back() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    let mut result = File::create(lake.path("a/data/run/result")).unwrap();
+    fs::rename(lake.path("b/data/run"), lake.path("b/data/old")).unwrap();
+    assert!(!lake.path("b/data/run").exists());
+    result.write_all(b"done").unwrap();
+    result.sync_all().unwrap();
+    assert_eq!(text(&lake, "b/data/run/result"), "done");
+    assert_eq!(text(&lake, "a/data/run/result"), "done");
+}
+
+#[test]
+fn only_an_implicit_directory_goes_with_its_last_file() {
+    for (option, stays) in [
+        ("directories=markers", true),
+        ("directories=implicit", false),
+    ] {
+        let Some(lake) = two_hosts(option) else {
+            return;
+        };
+        fs::create_dir(lake.path("b/data/made")).unwrap();
+        assert!(lake.path("b/data/run").exists());
+        fs::rename(lake.path("a/data/run/config"), lake.path("a/data/made/f")).unwrap();
+        fs::remove_file(lake.path("a/data/made/f")).unwrap();
+        assert_eq!(lake.store.object("lake", "run/").is_some(), stays);
+        assert_eq!(lake.path("b/data/run").exists(), stays);
+        assert!(lake.path("b/data/made").exists());
+        succeeds(
+            &Command::new("rm")
+                .arg("-rf")
+                .arg(lake.path("a/data/train"))
+                .output()
+                .unwrap(),
+        );
+        assert!(!lake.path("b/data/train").exists());
+    }
+}
+
+#[test]
+fn a_move_to_another_mount_keeps_a_source_that_was_written_meanwhile() {
+    let lake = Lake::start(1, 1, &[LONG_TTL]);
+    lake.store.put("lake", "run/config", "old");
+    lake.store.put("lake", "archive/first", "");
+    add_folder(&lake, "archive");
+    let refusal = std::thread::scope(|scope| {
+        let uploads = lake.store.faults().hold(Some(S3Op::Write));
+        let moving = scope.spawn(|| lake.refused(&["fs", "mv", "/data/run", "/archive/run"]));
+        wait_for("the copy", || uploads.waiting() > 0);
+        lake.store.put("lake", "run/result", "new");
+        uploads.release();
+        moving.join().unwrap()
+    });
+    assert!(
+        refusal.contains("/data/run/result was written during the copy"),
+        "{refusal}"
+    );
+    lake.run(&["fs", "mv", "/data/run", "/archive/again"]);
+    assert_eq!(lake.read("/archive/again/result"), b"new");
+    assert!(lake.store.object("lake", "run/result").is_none());
+}
