@@ -4,7 +4,7 @@
 //! computed when a node or client first receives the data. They are stored with the block, and verified on every read
 //! from disk and by the client.
 
-use crc_fast::{CrcAlgorithm, checksum};
+use crc_fast::{CrcAlgorithm, Digest, checksum};
 
 /// Bytes that one checksum covers: 64 KiB.
 pub const PAGE_SIZE: u32 = 64 * 1024;
@@ -13,6 +13,13 @@ pub const PAGE_SIZE: u32 = 64 * 1024;
 pub fn crc32c(data: &[u8]) -> u32 {
     // The library returns every CRC as 64 bits; this one uses the lower 32.
     (checksum(CrcAlgorithm::Crc32Iscsi, data) & 0xffff_ffff) as u32
+}
+
+/// Returns the CRC32C of bytes whose own is `before`, followed by `data`. That of no bytes is 0.
+pub fn crc32c_append(before: u32, data: &[u8]) -> u32 {
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!before));
+    digest.update(data);
+    (digest.finalize() & 0xffff_ffff) as u32
 }
 
 /// Returns the number of pages in a block of `len` bytes.

@@ -16,6 +16,7 @@ mod map;
 mod names;
 mod numbered;
 mod opens;
+mod read_bytes;
 mod readers;
 mod saved;
 mod size_check;
@@ -37,6 +38,7 @@ use map::InodeMap;
 use names::ExtraNames;
 pub(crate) use numbered::VolumeNumbers;
 pub(crate) use opens::{CacheAdvice, InodeOpens};
+pub(crate) use read_bytes::{ReadBytes, ReadRun, UncomparedStart};
 pub(crate) use saved::{OpenInode, SharedInodes};
 pub(crate) use version_end::VersionEnd;
 
@@ -119,6 +121,8 @@ struct Inode {
     opens: Option<Box<InodeOpens>>,
     /// The end of the version that was last read to its end.
     end: Option<VersionEnd>,
+    /// The bytes that were read of the version that was open last.
+    read: Option<Box<ReadBytes>>,
     /// The inode's place in the shared records.
     record: Option<RecordId>,
     /// True if it was changed since it was saved there.
@@ -285,12 +289,12 @@ impl InodeTable {
         }
         let ino = found.unwrap_or_else(|free| self.insert(parent, name, kind, free));
         let inode = self.inodes.get_mut(&ino)?;
-        inode.lookups += 1;
         let pinned_attr = inode.pinned_attr(ino);
         if pinned_attr.is_none() && !version_conflict {
             inode.kind = kind;
-            inode.attr_version = version;
+            inode.note_answered_version(version, self.binding);
         }
+        inode.lookups += 1;
         Some(InodeLookup {
             ino,
             pinned_attr,
@@ -452,7 +456,7 @@ impl InodeTable {
         if inode.kind != kind || is_replaced {
             return Err(Replaced);
         }
-        inode.attr_version = version;
+        inode.note_answered_version(version, self.binding);
         Ok(None)
     }
 
@@ -744,6 +748,7 @@ impl Inode {
             unconfirmed_getattrs: 0,
             opens: None,
             end: None,
+            read: None,
             record: None,
             is_unsaved: false,
         }

@@ -212,9 +212,21 @@ impl MountState {
         self.tasks.spawn_blocking_on(work, &self.runtime)
     }
 
-    /// Remembers the end of `file` if `data`, which was read at `offset` through the inode `ino`,
-    /// reaches it. An append is recognised by that.
+    /// Adds `data`, which was read at `offset` through the inode `ino`, to the bytes that a later
+    /// version must have to count as an append.
+    pub(crate) fn sum_read(&self, ino: u64, offset: u64, data: &[u8]) {
+        let range = offset..offset + data.len() as u64;
+        let run = self.inodes.lock().run_for(ino, &range);
+        if let Some(mut run) = run {
+            run.extend(&data[(run.range.end - offset) as usize..]);
+            self.inodes.lock().add_run(ino, run);
+        }
+    }
+
+    /// Does the same as [`sum_read`](Self::sum_read), and remembers the end of `file` if `data`
+    /// reaches it.
     pub(crate) fn note_read(&self, ino: u64, file: &FileHandle, offset: u64, data: &[u8]) {
+        self.sum_read(ino, offset, data);
         if !data.is_empty() && offset + data.len() as u64 >= file.attr().size {
             let from = file.attr().size.saturating_sub(VersionEnd::MAX_LEN.into());
             let is_too_short = offset > from && (data.len() as u64) < VersionEnd::MIN_COMPARED;

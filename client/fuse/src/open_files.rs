@@ -84,6 +84,8 @@ impl OpenFiles {
 #[derive(Debug)]
 pub(crate) struct FuseFile {
     pub(crate) ino: u64,
+    /// The size of the file when the handle was opened; 0 if that is unknown.
+    pub(crate) opened_size: u64,
     /// The stored version that the handle reads while the file has no draft. `None` for a handle
     /// that was opened on a draft.
     pub(crate) file: Option<Arc<FileHandle>>,

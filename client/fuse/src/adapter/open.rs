@@ -8,8 +8,7 @@ use millpond_client::{Draft, FileHandle, Writer};
 use tracing::Instrument;
 
 use super::attempt::Attempt;
-use super::read_unopened::NO_HANDLE;
-use super::{read_only, version_switch, volume};
+use super::{read_only, read_unopened, version_switch, volume};
 use crate::callers::caller::RequestNumber;
 use crate::callers::writer_processes::WriterProcesses;
 use crate::inode::{CacheAdvice, Replaced};
@@ -85,15 +84,24 @@ pub(super) fn note_opener(
 fn open_without_handle(mount: &MountState, ino: u64, by: (OpenFlags, u32), reply: ReplyOpen) {
     let bound = mount.inodes.lock().bound_version(ino);
     let file = bound.map(|(version, FileAttr { size, .. })| OpenedVersion { ino, version, size });
-    if (mount.kernel.page_cache).leaves_opens_to_kernel(file.map_or(0, |file| file.size)) {
+    let size = file.map_or(0, |file| file.size);
+    if mount.kernel.page_cache.leaves_opens_to_kernel(size) {
         // After ENOSYS the kernel opens files itself and sends no more `open`.
         return reply.error(Errno::ENOSYS);
     }
     let timer = mount.metrics.start(FuseOp::Open);
-    let is_direct = file.is_some_and(|file| choose_for_version(mount, file, by));
+    let is_direct = file.is_some_and(|file| choose_for_version(mount, file, by))
+        || must_not_fill_pages(mount, ino, by.0);
     timer.finish(FuseOutcome::Hit);
     let flags = session::open_flags(true, false) | session::direct_flag(is_direct);
-    reply.opened(NO_HANDLE, flags);
+    reply.opened(read_unopened::stand_in_handle(size), flags);
+}
+
+/// Reports whether a new reader of `ino` bypasses the page cache, because earlier descriptors would
+/// find bytes there that are [hidden](crate::inode::UncomparedStart) from them.
+fn must_not_fill_pages(mount: &MountState, ino: u64, flags: OpenFlags) -> bool {
+    let hides_start = mount.inodes.lock().uncompared_start(ino).is_some();
+    hides_start && mount.kernel.page_cache.is_direct(flags, || true)
 }
 
 /// Decides whether `file` bypasses the page cache if it is opened `by` these flags and this thread.
@@ -154,6 +162,7 @@ fn reply_opened(
     let registration = passed.as_ref().map(|passed| passed.kernel_file.id());
     let is_direct = passed.is_none()
         && match (opened.draft(), &opened.file) {
+            (Some(_), _) if !writes && must_not_fill_pages(mount, ino, flags) => true,
             (Some(draft), _) => choose_for_draft(mount, &opened, flags, Some(draft.size())),
             (None, Some(file)) => {
                 let (version, size) = (file.file_id(), file.attr().size);
@@ -240,6 +249,7 @@ pub(super) fn open_stored(
     }
     Ok(FuseFile {
         ino: ino.0,
+        opened_size: file.attr().size,
         file: Some(file),
         draft: None,
         writer: None,
@@ -313,6 +323,7 @@ pub(super) fn register_draft_open(
     let opened = opened.map_err(|Replaced| Errno::ESTALE)?;
     let open = FuseFile {
         ino: ino.0,
+        opened_size: draft.size(),
         file: None,
         draft: Some(draft),
         writer,

@@ -8,7 +8,7 @@ use millpond_client::Draft;
 use tracing::Instrument;
 
 use super::open::confirm_open;
-use super::read_unopened;
+use super::{read_unopened, version_switch};
 use crate::callers::caller;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
@@ -24,8 +24,8 @@ pub(super) fn read(
     kind: ReadKind,
     reply: ReplyData,
 ) {
-    if fh == read_unopened::NO_HANDLE {
-        return read_unopened::read(mount, ino, offset, size, reply);
+    if let Some(opened_size) = read_unopened::opened_size(fh) {
+        return read_unopened::read(mount, ino, opened_size, offset, size, reply);
     }
     let timer = mount.metrics.start(FuseOp::Read);
     let open = match mount.file(fh) {
@@ -42,6 +42,9 @@ pub(super) fn read(
         has_filled.store(true, Ordering::SeqCst);
     }
     if let Some(draft) = open.draft() {
+        if let Err(errno) = version_switch::check_compared(mount, ino.0, offset, open.opened_size) {
+            return timer.fail(reply, errno);
+        }
         return read_draft(mount, (open.ino, draft), offset, size, timer, reply);
     }
     let Some(file) = open.file.as_ref().map(Arc::clone) else {
@@ -60,7 +63,13 @@ pub(super) fn read(
         // A read that started before the write may return either version. If the old one is gone,
         // the draft is read instead.
         let read = match (read, open.group.draft()) {
-            (Err(_), Some(draft)) => Box::pin(draft.read(offset, size)).await,
+            (Err(_), Some(draft))
+                if version_switch::check_compared(&task, open.ino, offset, open.opened_size)
+                    .is_ok() =>
+            {
+                let read = Box::pin(draft.read(offset, size)).await;
+                read.inspect(|data| task.sum_read(open.ino, offset, data))
+            }
             (read, _) => read.inspect(|data| task.note_read(open.ino, &file, offset, data)),
         };
         match timer.count(read) {
@@ -86,12 +95,14 @@ fn read_draft(
     if let Some(data) = draft.try_read(offset, size) {
         mount.metrics.add_read_bytes(data.len());
         timer.finish(FuseOutcome::Hit);
+        mount.sum_read(ino, offset, &data);
         return reply.data(&data);
     }
     let (task, tid) = (Arc::clone(mount), caller::current());
     let request = async move {
         match timer.count(draft.read(offset, size).await) {
             Ok(data) => {
+                task.sum_read(ino, offset, &data);
                 task.metrics.add_read_bytes(data.len());
                 reply.data(&data);
             }

@@ -19,14 +19,27 @@ use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyData;
 
-/// The handle in reads of files that the kernel opened itself. Real handles start at 1.
-pub(super) const NO_HANDLE: FileHandle = FileHandle(0);
+/// Marks the handle of an open that the mount has answered without keeping anything. The other bits
+/// are the size that the file had.
+const STAND_IN: u64 = 1 << 63;
+
+/// Returns the handle for such an open of a file of `size` bytes.
+pub(super) const fn stand_in_handle(size: u64) -> FileHandle {
+    FileHandle(STAND_IN | size)
+}
+
+/// Returns the size that the file of `fh` had at its open; 0 if the kernel has opened it by itself,
+/// with the handle 0. Returns `None` for a real handle.
+pub(super) fn opened_size(fh: FileHandle) -> Option<u64> {
+    (fh.0 == 0 || fh.0 & STAND_IN != 0).then_some(fh.0 & !STAND_IN)
+}
 
 /// Answers a read. Data in memory is sent from this thread, also for a file that has to be opened
 /// first.
 pub(super) fn read(
     mount: &Arc<MountState>,
     ino: INodeNo,
+    opened_size: u64,
     offset: u64,
     size: u32,
     reply: ReplyData,
@@ -36,6 +49,7 @@ pub(super) fn read(
         timer: mount.metrics.start(FuseOp::Read),
         reply,
         ino: ino.0,
+        opened_size,
         offset,
         size,
         tid: caller::current(),
@@ -60,6 +74,7 @@ struct UnopenedRead {
     timer: OpTimer,
     reply: ReplyData,
     ino: u64,
+    opened_size: u64,
     offset: u64,
     size: u32,
     /// The calling thread.
@@ -113,6 +128,14 @@ impl UnopenedRead {
 
     /// Answers with `data`.
     fn succeed(self, file: &ClientFile, data: &Bytes, outcome: FuseOutcome) {
+        // Checked last, because the read itself may have gone over to a later version.
+        if file.attr().size > self.opened_size
+            && self.opened_size > 0
+            && let Err(errno) =
+                version_switch::check_compared(&self.mount, self.ino, self.offset, self.opened_size)
+        {
+            return self.fail(errno);
+        }
         self.mount.metrics.add_read_bytes(data.len());
         self.mount.note_read(self.ino, file, self.offset, data);
         let is_at_end = self.offset + u64::from(self.size) >= file.attr().size;

@@ -1,26 +1,26 @@
 //! Lets programs that have a file open follow it when another client appends to it, as with a log.
 //!
 //! After each append the store has another version of the file, and cannot tell an append from a
-//! replacement. So the end of the old version is compared with the same place in the new one. If
-//! they match, the file switches to the new version, and its readers find more behind what they
-//! have read. The inode keeps its number, by which `tail -F` recognises the file. Otherwise the
-//! readers keep the version that they opened, and the name gets a new inode.
+//! replacement. So the end of the old version, and all that was read of it, are compared with the
+//! same places in the new one. If they match, the file switches to the new version, and its readers
+//! find more behind what they have read. Earlier bytes that were not compared are `ESTALE` for them.
+//! The inode keeps its number, by which `tail -F` recognises the file. Otherwise the readers keep
+//! the version that they opened, and the name gets a new inode.
+
+mod old_version;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::FileAttr;
-use millpond_client::{Attr, ClientError, FileHandle};
+use fuser::Errno;
+use millpond_client::{ClientError, FileHandle};
 use millpond_proto::backoff::Backoff;
-use millpond_proto::{ErrorKind, FileId, FileVersion};
+use millpond_proto::{ErrorKind, FileId};
 
+use self::old_version::OldVersion;
 use crate::inode::VersionEnd;
 use crate::kernel_cache::invalidation;
 use crate::mount_state::MountState;
-
-/// The comparison also reads the appended bytes, up to this many in total: whoever follows the file
-/// wants them next.
-const MAX_FIRST_READ: u64 = 1 << 20;
 
 /// The longest wait for the kernel to drop pages.
 pub(super) const PAGES_WAIT: Duration = Duration::from_secs(5);
@@ -49,7 +49,27 @@ pub(super) async fn switch_or_detach(mount: &Arc<MountState>, ino: u64, version:
     let _ = settled.await;
 }
 
-/// Opens `path`, if it begins with all of the version that `ino` is bound to.
+/// Fails with ESTALE if a descriptor that has opened `opened_size` bytes of `ino` could find those
+/// of another file at `offset`.
+pub(super) fn check_compared(
+    mount: &MountState,
+    ino: u64,
+    offset: u64,
+    opened_size: u64,
+) -> Result<(), Errno> {
+    let start = mount.inodes.lock().uncompared_start(ino);
+    if !start.is_some_and(|start| start.is_hidden(offset, opened_size)) {
+        return Ok(());
+    }
+    let path = mount.inodes.lock().path(ino);
+    tracing::info!(
+        path,
+        "an open file has grown or was replaced; open it again to read its earlier bytes"
+    );
+    Err(Errno::ESTALE)
+}
+
+/// Opens `path`, if it continues the version that `ino` is bound to.
 pub(super) async fn open_continuation(
     mount: &MountState,
     ino: u64,
@@ -58,10 +78,11 @@ pub(super) async fn open_continuation(
     let old = OldVersion::of_inode(mount, ino)?;
     let open = || async {
         let later = mount.fs.open(path).await?;
-        Ok(old
-            .is_continued_by(mount, path, &later)
-            .await?
-            .then_some(later))
+        let Some(uncompared) = old.compare(mount, path, &later).await? else {
+            return Ok(None);
+        };
+        mount.inodes.lock().hide_start(ino, uncompared);
+        Ok(Some(later))
     };
     until_decided(open).await.ok().flatten()
 }
@@ -87,7 +108,10 @@ async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) {
         return;
     }
     match switched {
-        Ok(Some(end)) => return inodes.note_end(ino, end),
+        Ok(Some(end)) => {
+            inodes.carry_read_bytes(ino);
+            return inodes.note_end(ino, end);
+        }
         Ok(None) => {}
         Err(error) => tracing::debug!(path, %error, "open handles keep their version of a file"),
     }
@@ -133,14 +157,15 @@ async fn try_switch(
         return Ok(None);
     };
     let new = mount.fs.open(path).await?;
-    if !old.is_continued_by(mount, path, &new).await? {
+    let Some(uncompared) = old.compare(mount, path, &new).await? else {
         return Ok(None);
-    }
+    };
     let end = read_end(&new).await?;
     if new.file_id() == old.version {
         // The caller found a version that is older than the one that the inode has switched to.
         return Ok(Some(end));
     }
+    mount.inodes.lock().hide_start(ino, uncompared);
     // The kernel fills the last page of the old version with zeros. It has to drop that page before
     // it learns the new size, or it would return the zeros as appended data. Until then the inode
     // shows the old size, while reads return bytes of the new version.
@@ -215,105 +240,4 @@ async fn read_end(file: &FileHandle) -> Result<VersionEnd, ClientError> {
     let from = file.attr().size.saturating_sub(len.into());
     let read = file.read(from, len.into()).await?;
     Ok(VersionEnd::new(file.file_id(), &read))
-}
-
-/// The version that is open on an inode, or that it is bound to.
-struct OldVersion {
-    version: FileId,
-    /// Its attributes, as the kernel knows them.
-    attr: FileAttr,
-    /// Its inode number, if it lies in a local directory and is open.
-    local_inode: Option<u64>,
-    /// Its last bytes, if it was read to its end.
-    end: Option<VersionEnd>,
-}
-
-impl OldVersion {
-    /// Describes the version of `ino`. `None` if there is none, or if it has changes that the store
-    /// does not have.
-    fn of_inode(mount: &MountState, ino: u64) -> Option<Self> {
-        let (draft, bound) = {
-            let inodes = mount.inodes.lock();
-            (inodes.draft(ino), inodes.bound_version(ino))
-        };
-        let new = |version, attr, local_inode| Self {
-            version,
-            attr,
-            local_inode,
-            end: mount.inodes.lock().end_of(ino, version),
-        };
-        if let Some((version, attr)) = bound {
-            return Some(new(version, attr, None));
-        }
-        let open = |version, attr: &Attr| {
-            let shown = mount.attr_defaults.file_attr(ino, attr);
-            new(version, shown, local_inode(attr))
-        };
-        if let Some(draft) = draft {
-            let version = draft.version()?;
-            let mut old = open(version, &draft.attr());
-            // The end of a file written here is in the kernel's pages, and was never read from the
-            // mount.
-            if old.end.is_none() {
-                let len = VersionEnd::MAX_LEN;
-                let from = old.attr.size.saturating_sub(len.into());
-                let read = draft.try_read(from, len.into());
-                old.end = read.map(|read| VersionEnd::new(version, &read));
-            }
-            return Some(old);
-        }
-        let handle = mount
-            .open
-            .files
-            .all()
-            .into_iter()
-            .find(|open| open.ino == ino)?;
-        let file = handle.file.as_ref()?;
-        Some(open(file.file_id(), file.attr()))
-    }
-
-    /// Reports whether `new` at `path` begins with all of this version. Also reads what follows.
-    async fn is_continued_by(
-        &self,
-        mount: &MountState,
-        path: &str,
-        new: &FileHandle,
-    ) -> Result<bool, ClientError> {
-        let (old_size, size) = (self.attr.size, new.attr().size);
-        let is_same_inode =
-            self.local_inode.is_some() && self.local_inode == local_inode(new.attr());
-        if new.file_id() == self.version {
-            return Ok(true);
-        }
-        if size == old_size && is_same_inode && Some(self.attr.mtime) == new.attr().mtime {
-            // Only its mode or owner has changed.
-            return Ok(true);
-        }
-        if size == old_size
-            && let Some(former) = mount.fs.former_attr(path, new.attr()).await
-            && former.file_id == Some(self.version)
-        {
-            // Write-back has shipped the same file.
-            return Ok(true);
-        }
-        if size < old_size || (size == old_size && !is_same_inode) {
-            return Ok(false);
-        }
-        let end = match self.end {
-            Some(end) if u64::from(end.len()) >= old_size.min(VersionEnd::MIN_COMPARED) => end,
-            None if old_size == 0 => VersionEnd::new(self.version, &[]),
-            _ => return Ok(false),
-        };
-        let from = old_size - u64::from(end.len());
-        let len = (size - from).min(MAX_FIRST_READ);
-        Ok(end.begins(&new.read(from, len as u32).await?))
-    }
-}
-
-/// Returns the inode number of a file in a local directory.
-const fn local_inode(attr: &Attr) -> Option<u64> {
-    match &attr.version {
-        Some(FileVersion::Local { ino, .. }) => Some(*ino),
-        _ => None,
-    }
 }

@@ -13,8 +13,8 @@ use super::hashing::InodeHashing;
 /// A change of the size is reported at every multiple of this many inodes.
 const SIZE_STEP: usize = 1024;
 
-/// Bytes that an inode takes in the hash table, in the allocator and for its past opens.
-const INODE_OVERHEAD: usize = 128;
+/// Bytes that an inode takes in the hash table, in the allocator and for its past opens and reads.
+const INODE_OVERHEAD: usize = 224;
 
 /// Bytes of an inode in the shared records, without its name.
 const RECORD_BYTES: usize = 128;

@@ -6,12 +6,29 @@
 //! invalidation is needed for that long, because the kernel may not cache the answers.
 
 use fuser::FileType;
+use millpond_proto::FileId;
 
-use super::{InodeBinding, InodeTable};
+use super::{Inode, InodeBinding, InodeTable};
 
 /// The `getattr` requests after which the kernel has the size. The first may overlap with the
 /// invalidation, the second is taken, and the third shows that it was.
 const GETATTRS_TO_CONFIRM: u8 = 3;
+
+impl Inode {
+    /// Records that an answer gives the kernel the attributes of `version`. If it had others, its
+    /// size counts as unconfirmed: it discards an answer that another one has overtaken.
+    pub(super) fn note_answered_version(&mut self, version: Option<FileId>, binding: InodeBinding) {
+        let is_other = self.lookups > 0 && self.attr_version != version;
+        if is_other
+            && self.kind == FileType::RegularFile
+            && binding != InodeBinding::Version
+            && !self.is_in_use()
+        {
+            self.unconfirmed_getattrs = GETATTRS_TO_CONFIRM;
+        }
+        self.attr_version = version;
+    }
+}
 
 impl InodeTable {
     /// Records that another client changes the file `ino`. Reports whether its attributes may be
@@ -47,7 +64,7 @@ impl InodeTable {
     /// Reports whether `ino` is open and would not be invalidated now, so that no answer with its
     /// attributes may be cached.
     pub(crate) fn awaits_size(&self, ino: u64) -> bool {
-        let awaits = |inode: &super::Inode| inode.is_in_use() && inode.unconfirmed_getattrs > 0;
+        let awaits = |inode: &Inode| inode.is_in_use() && inode.unconfirmed_getattrs > 0;
         self.inodes.get(&ino).is_some_and(awaits)
     }
 
@@ -62,11 +79,26 @@ impl InodeTable {
 
 #[cfg(test)]
 mod tests {
-    use millpond_proto::FileId;
-
     use super::*;
     use crate::attr::placeholder_attr;
     use crate::inode::ROOT;
+
+    #[test]
+    fn an_open_drops_the_size_only_if_a_listing_has_brought_another_version() {
+        for (listed, drops) in [(FileId([1; 16]), false), (FileId([2; 16]), true)] {
+            let mut table = InodeTable::new(InodeBinding::Name);
+            let kind = FileType::RegularFile;
+            table.lookup(ROOT, "f", kind, Some(FileId([1; 16])));
+            let ino = table.lookup(ROOT, "f", kind, Some(listed)).unwrap().ino;
+            let opened = table
+                .open(ino, listed, placeholder_attr(ino, kind))
+                .unwrap();
+            assert_eq!(
+                table.must_drop_attributes(ino, opened.refresh_attributes),
+                drops
+            );
+        }
+    }
 
     #[test]
     fn an_open_file_is_invalidated_only_when_the_kernel_has_its_size() {

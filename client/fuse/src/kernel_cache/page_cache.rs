@@ -166,7 +166,7 @@ impl PageCache {
 
     /// Decides whether an open with `flags` is direct. `in_auto` is asked only if the mode leaves a
     /// choice.
-    fn is_direct(&self, flags: OpenFlags, in_auto: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn is_direct(&self, flags: OpenFlags, in_auto: impl FnOnce() -> bool) -> bool {
         // With `O_DIRECT` the kernel bypasses its cache anyway. Programs are mapped many times.
         flags.0 & (libc::O_DIRECT | OPEN_TO_RUN) == 0
             && match self.mode() {

@@ -27,7 +27,8 @@ impl LogNames {
         }
     }
 
-    fn matches(&self, name: &str) -> bool {
+    /// Reports whether a file with this `name` is a log.
+    pub(crate) fn matches(&self, name: &str) -> bool {
         self.0.iter().any(|pattern| pattern.matches(name))
     }
 }

@@ -137,6 +137,7 @@ impl SavedState {
             .resume_open(ino, opening.registration, backing);
         let open = FuseFile {
             ino,
+            opened_size: file.as_ref().map_or(0, |file| file.attr().size),
             file: file.map(Arc::new),
             draft: draft.cloned(),
             writer: draft.filter(|_| saved.writes).map(Writer::reopen),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, FileTimes};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -85,6 +85,66 @@ fn appended_bytes_that_stat_has_shown_can_be_read_although_their_version_is_gone
         log.read_to_string(&mut text).unwrap();
         assert_eq!(text, "first\nsecond\n");
     }
+}
+
+/// Length of the table that [`replace_open_table`] begins with.
+const TABLE_LEN: usize = 3 << 20;
+
+/// On each kind of mount, opens a table and reads it from `read_from` on. Replaces it by a longer
+/// one that begins with `first_row` in place of zeros, and gives the descriptor to `check`.
+fn replace_open_table(read_from: usize, first_row: [u8; 3], check: impl Fn(&File)) {
+    let s3 = S3Server::start();
+    for (read_only, kernel_opens) in KINDS {
+        s3.put("data", "table", vec![0; TABLE_LEN]);
+        let rig = Rig::with("s3://data", s3.options(), |mount| {
+            mount.read_only = read_only;
+            mount.kernel_opens = kernel_opens;
+        });
+        let Some(rig) = rig else {
+            return;
+        };
+        let table = File::open(rig.path("table")).unwrap();
+        let mut rows = vec![0; TABLE_LEN - read_from];
+        table.read_exact_at(&mut rows, read_from as u64).unwrap();
+        let longer = [&first_row[..], &vec![0; TABLE_LEN - 3], b"end"].concat();
+        s3.put("data", "table", longer.clone());
+        wait_for("the longer table", || {
+            fs::metadata(rig.path("table")).unwrap().len() == longer.len() as u64
+        });
+        check(&table);
+        assert!(fs::read(rig.path("table")).unwrap() == longer);
+    }
+}
+
+/// Returns up to three bytes at `offset`, or the errno.
+fn row_at(file: &File, offset: usize) -> Result<Vec<u8>, Option<i32>> {
+    let mut row = [0; 3];
+    let len = file.read_at(&mut row, offset as u64);
+    Ok(row[..len.map_err(|error| error.raw_os_error())?].to_vec())
+}
+
+#[test]
+fn a_longer_file_with_the_same_end_is_no_append_if_a_row_that_was_read_differs() {
+    replace_open_table(0, *b"new", |table| {
+        assert_ne!(row_at(table, 0), Ok(b"new".to_vec()));
+        assert_eq!(row_at(table, TABLE_LEN), Ok(Vec::new()));
+    });
+}
+
+#[test]
+fn a_reader_of_a_whole_file_can_go_on_and_back_after_an_append() {
+    replace_open_table(0, [0; 3], |table| {
+        assert_eq!(row_at(table, TABLE_LEN), Ok(b"end".to_vec()));
+        assert_eq!(row_at(table, 0), Ok(vec![0; 3]));
+    });
+}
+
+#[test]
+fn a_reader_of_the_end_can_go_on_but_gets_no_earlier_byte_of_the_new_file() {
+    replace_open_table(TABLE_LEN - 100, *b"new", |table| {
+        assert_eq!(row_at(table, TABLE_LEN), Ok(b"end".to_vec()));
+        assert_eq!(row_at(table, 0), Err(Some(libc::ESTALE)));
+    });
 }
 
 /// A running `tail -F`, and the lines that it has printed.

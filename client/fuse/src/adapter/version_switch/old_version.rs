@@ -1,0 +1,152 @@
+//! Compares the version that programs have open with a later one.
+
+use fuser::FileAttr;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_client::{Attr, ClientError, FileHandle};
+use millpond_proto::{FileId, FileVersion};
+
+use crate::inode::{ReadBytes, ReadRun, UncomparedStart, VersionEnd};
+use crate::mount_state::MountState;
+
+/// Most bytes of one read of the new version.
+const MAX_READ: u64 = 1 << 20;
+
+/// Number of runs that are compared at a time.
+const PARALLEL_RUNS: usize = 8;
+
+/// The version that is open on an inode, or that it is bound to.
+pub(super) struct OldVersion {
+    pub(super) version: FileId,
+    /// Its attributes, as the kernel knows them.
+    pub(super) attr: FileAttr,
+    /// Its inode number, if it lies in a local directory and is open.
+    local_inode: Option<u64>,
+    /// Its last bytes, if it was read to its end.
+    end: Option<VersionEnd>,
+    read: ReadBytes,
+}
+
+impl OldVersion {
+    /// Describes the version of `ino`. `None` if there is none, or if it has changes that the store
+    /// does not have.
+    pub(super) fn of_inode(mount: &MountState, ino: u64) -> Option<Self> {
+        let (draft, bound) = {
+            let inodes = mount.inodes.lock();
+            (inodes.draft(ino), inodes.bound_version(ino))
+        };
+        let read = mount.inodes.lock().read_bytes(ino)?;
+        let new = |version, attr, local_inode| Self {
+            version,
+            attr,
+            local_inode,
+            read: read.clone(),
+            end: mount.inodes.lock().end_of(ino, version),
+        };
+        if let Some((version, attr)) = bound {
+            return Some(new(version, attr, None));
+        }
+        let open = |version, attr: &Attr| {
+            let shown = mount.attr_defaults.file_attr(ino, attr);
+            new(version, shown, local_inode(attr))
+        };
+        if let Some(draft) = draft {
+            let version = draft.version()?;
+            let mut old = open(version, &draft.attr());
+            // The end of a file written here is in the kernel's pages, and was never read from the
+            // mount.
+            if old.end.is_none() {
+                let len = VersionEnd::MAX_LEN;
+                let from = old.attr.size.saturating_sub(len.into());
+                let read = draft.try_read(from, len.into());
+                old.end = read.map(|read| VersionEnd::new(version, &read));
+            }
+            return Some(old);
+        }
+        let handle = mount
+            .open
+            .files
+            .all()
+            .into_iter()
+            .find(|open| open.ino == ino)?;
+        let file = handle.file.as_ref()?;
+        Some(open(file.file_id(), file.attr()))
+    }
+
+    /// Compares this version with `new` at `path`. Returns `None` unless `new` continues it, and
+    /// else the part of which that is not known.
+    pub(super) async fn compare(
+        &self,
+        mount: &MountState,
+        path: &str,
+        new: &FileHandle,
+    ) -> Result<Option<UncomparedStart>, ClientError> {
+        let (old_size, size) = (self.attr.size, new.attr().size);
+        let is_same_inode =
+            self.local_inode.is_some() && self.local_inode == local_inode(new.attr());
+        if new.file_id() == self.version {
+            return Ok(Some(UncomparedStart::default()));
+        }
+        if size == old_size && is_same_inode && Some(self.attr.mtime) == new.attr().mtime {
+            // Only its mode or owner has changed.
+            return Ok(Some(UncomparedStart::default()));
+        }
+        if size == old_size
+            && let Some(former) = mount.fs.former_attr(path, new.attr()).await
+            && former.file_id == Some(self.version)
+        {
+            // Write-back has shipped the same file.
+            return Ok(Some(UncomparedStart::default()));
+        }
+        if size < old_size || (size == old_size && !is_same_inode) {
+            return Ok(None);
+        }
+        let end = match self.end {
+            Some(end) if u64::from(end.len()) >= old_size.min(VersionEnd::MIN_COMPARED) => end,
+            None if old_size == 0 => VersionEnd::new(self.version, &[]),
+            _ => return Ok(None),
+        };
+        let is_log = || {
+            mount
+                .open
+                .log_names
+                .matches(path.rsplit('/').next().unwrap_or(path))
+        };
+        let runs = match self.read.runs() {
+            Some(runs) => runs.to_vec(),
+            None if is_log() => Vec::new(),
+            None => return Ok(None),
+        };
+        let from = old_size - u64::from(end.len());
+        // With the first appended bytes: whoever follows the file wants them next.
+        let last = new.read(from, (size - from).min(MAX_READ) as u32).await?;
+        let is_continued = end.begins(&last) && has_runs(new, runs).await?;
+        Ok(is_continued.then(|| UncomparedStart {
+            len: self.read.summed_from(from),
+            new_size: size,
+        }))
+    }
+}
+
+/// Returns the inode number of a file in a local directory.
+const fn local_inode(attr: &Attr) -> Option<u64> {
+    match &attr.version {
+        Some(FileVersion::Local { ino, .. }) => Some(*ino),
+        _ => None,
+    }
+}
+
+/// Reports whether `file` has the bytes of all `runs`.
+async fn has_runs(file: &FileHandle, runs: Vec<ReadRun>) -> Result<bool, ClientError> {
+    let has_run = |run: ReadRun| async move {
+        let mut found = ReadRun::empty(run.range.start);
+        for offset in run.range.clone().step_by(MAX_READ as usize) {
+            let len = (run.range.end - offset).min(MAX_READ);
+            found.extend(&file.read(offset, len as u32).await?);
+        }
+        Ok(found == run)
+    };
+    let compared = stream::iter(runs)
+        .map(has_run)
+        .buffer_unordered(PARALLEL_RUNS);
+    compared.try_all(std::future::ready).await
+}
