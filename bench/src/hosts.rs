@@ -5,11 +5,14 @@
 //! | `network` | two network namespaces and the link between them |
 //! | `tier` | the node on one host, and Millpond's mounts on the other |
 //! | `loaders` | reads as data loaders make them |
+//! | `far`, `slow_link` | a stream and a model across a link with delay, and a model from a slow store |
 //! | `others` | nginx on one host; plain `sendfile`, JuiceFS and rclone on the other |
 
+mod far;
 mod loaders;
 mod network;
 mod others;
+mod slow_link;
 mod tier;
 
 pub use network::Host;
@@ -59,6 +62,9 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 ///
 /// In the cases `loaders`, four workers read files of 112 KiB in random order, or random rows of 8 KiB of mapped files,
 /// with MTU 1500 and beside JuiceFS.
+///
+/// The cases `far` need no other product. A new mount reads a model of 384 MiB, with dd or as its library does: across a
+/// link of 1.6 Gbit/s with a round trip of 6 ms, or from a store as slow as S3.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   millpond-bench hosts
@@ -107,6 +113,13 @@ pub fn run(context: &Context, args: &HostsArgs) -> Result<Vec<Row>> {
         rows.extend(context.measure(SCENARIO, figures, || {
             loaders::measure(context, &two_hosts(MTUS[0])?, size.bytes())
         })?);
+    }
+    for case in far::CASES
+        .into_iter()
+        .filter(|case| context.wanted.wants(case))
+    {
+        let figures = [(case, Figure::Throughput.name())];
+        rows.extend(context.measure(SCENARIO, figures, || far::measure(context, case))?);
     }
     Ok(rows)
 }

@@ -15,6 +15,7 @@ mod progress;
 mod queue;
 mod source;
 mod types;
+mod unread;
 mod verified;
 
 use std::collections::HashMap;
@@ -43,6 +44,7 @@ pub use self::types::FillJob;
 use self::budget::FillBudget;
 use self::progress::Fill;
 use self::queue::FillQueue;
+use self::unread::UnreadBlocks;
 use self::verified::VerifiedFiles;
 
 /// The limits of all fills of a node.
@@ -97,6 +99,7 @@ struct FillsInner {
     budget: FillBudget,
     in_flight: Mutex<HashMap<BlockId, Arc<Fill>>>,
     verified: VerifiedFiles,
+    unread: UnreadBlocks,
     queue: FillQueue,
     metrics: Arc<NodeMetrics>,
     tasks: TaskTracker,
@@ -119,6 +122,7 @@ impl Fills {
                 budget: FillBudget::new(limits.bytes),
                 in_flight: Mutex::default(),
                 verified: VerifiedFiles::default(),
+                unread: UnreadBlocks::default(),
                 queue: FillQueue::default(),
                 metrics,
                 tasks: TaskTracker::new(),
@@ -176,6 +180,24 @@ impl Fills {
         // A fill that still asks other nodes is not joined. It may be asking the very node that called here, and both
         // would wait for each other.
         fill.reads_ufs().then(|| fill.reader())
+    }
+
+    /// Reports whether the block of `job` may wait for its reader, given `room` bytes for such blocks.
+    /// It then counts as unread. One that a reader has begun to fill may not: others join that fill.
+    pub(crate) fn admit_ahead(&self, job: &FillJob, room: u64) -> bool {
+        let is_running = self.inner.in_flight.lock().contains_key(&job.block);
+        let room = if is_running { 0 } else { room };
+        self.inner.unread.admit(job.block, job.block_len(), room)
+    }
+
+    /// Reports whether `block` was filled ahead, and its reader has yet to read some of it.
+    pub(crate) fn is_unread(&self, block: &BlockId) -> bool {
+        self.count_read(block, 0).is_some()
+    }
+
+    /// Counts a read of `len` bytes of `block`. Returns its source if it was filled ahead of that read.
+    pub(crate) fn count_read(&self, block: &BlockId, len: u32) -> Option<Tier> {
+        self.inner.unread.count_read(block, len)
     }
 
     /// Returns the files that clients have verified. A fill voids the result for its file.
@@ -306,6 +328,7 @@ async fn fill_block(
             (block, Tier::Ufs)
         }
     };
+    inner.unread.note_source(&job.block, tier);
     if is_here() {
         return Ok(tier);
     }

@@ -3,6 +3,7 @@
 mod access;
 mod batch;
 mod cached;
+mod fill_ahead;
 mod heat;
 mod local_clients;
 mod manage;
@@ -275,9 +276,12 @@ impl NodeService {
                 && self.fills.is_at_peer(block).await
     }
 
-    /// Answers which tier has the block.
+    /// Answers which tier has the block. Fills it first if the request asks for that.
     async fn probe(&self, request: &NodeRequest, reply: Reply) -> Result<(), NetError> {
         let tier = self.store.locate(&request.block);
+        if tier == Tier::None && request.cached_only {
+            return Box::pin(self.fill_ahead(request, reply)).await;
+        }
         reply.send(tier, Bytes::new(), &[]).await
     }
 
@@ -305,6 +309,7 @@ impl NodeService {
             Err(error) => return send_answer(reply, Err(error.into())).await,
         };
         let tier = first.tier;
+        self.fills.count_read(&request.block, request.len);
         if let Some(source) = &request.source {
             reply.effort().started_fill = reader.caused_store_read();
             reply.effort().limited_percent = self.ufs.accounts.limited_percent(source.mount);

@@ -19,6 +19,7 @@ use crate::data::DataService;
 use crate::metadata::MetadataService;
 use crate::reading::ReadService;
 use crate::shareable::shareable;
+use names::emptied::EmptiedDirectories;
 use names::journal::RenameJournal;
 use names::markers::MarkedDirectories;
 use names::new_parents::FilledDirectories;
@@ -37,6 +38,7 @@ pub(crate) struct ChangeService {
     pub(crate) staging: Arc<Staging>,
     /// Directories that remain when their last entry is removed.
     marked: MarkedDirectories,
+    emptied: EmptiedDirectories,
     filled: FilledDirectories,
     /// Notes of directory renames in progress.
     journal: RenameJournal,
@@ -50,6 +52,7 @@ shareable!(ChangeService {
     drafts,
     staging,
     marked,
+    emptied,
     filled,
     journal
 });
@@ -70,6 +73,7 @@ impl ChangeService {
                 &data.memory,
             ),
             marked: MarkedDirectories::default(),
+            emptied: EmptiedDirectories::default(),
             filled: FilledDirectories::default(),
             journal: RenameJournal::new(config.rename_journal.clone()),
             metadata: Arc::clone(&reading.metadata),

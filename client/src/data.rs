@@ -31,6 +31,7 @@ use crate::pieces::Layout;
 use crate::shareable::shareable;
 use budget::MemoryBudget;
 use disk::LocalDisk;
+use fetch::ahead_queue::AheadQueue;
 use fetch::in_flight::FetchesInFlight;
 use memory::LocalMemory;
 
@@ -45,6 +46,8 @@ pub(crate) struct DataService {
     pub(crate) disk: Option<LocalDisk>,
     /// Ranges of pieces that are being fetched.
     pub(crate) fetches: Arc<FetchesInFlight>,
+    /// Read-ahead that waits for the link to the nodes.
+    pub(crate) ahead_queue: Arc<AheadQueue>,
     /// The speed at which the cache nodes answer.
     pub(crate) peer_pace: Mutex<Pace>,
     /// Earned by requests to a store, and spent on sending late ones a second time.
@@ -59,6 +62,7 @@ shareable!(DataService {
     memory,
     disk,
     fetches,
+    ahead_queue,
     peer_pace,
     repeat_credit
 });
@@ -101,6 +105,7 @@ impl DataService {
             budget,
             disk,
             fetches: Arc::default(),
+            ahead_queue: AheadQueue::new(),
             peer_pace: Mutex::default(),
             repeat_credit: AtomicU64::new(0),
             cluster,

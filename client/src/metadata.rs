@@ -12,6 +12,7 @@
 //! | `remote_changes`, `change_feed` | changes of other clients: received with a lease, and passed on to followers |
 //! | `watched_paths`, `lateness` | the directories for which writers wait for this client; its pause if they wait too often |
 
+pub(crate) mod append_note;
 pub(crate) mod cache;
 pub(crate) mod change_batches;
 pub(crate) mod change_feed;

@@ -3,11 +3,14 @@
 //! | module | holds |
 //! |---|---|
 //! | `open`, `file` | from a path to the version that is read; a handle on it |
+//! | `large_file`, `next_shard` | read-ahead for all readers of a large file, and into the next one |
 //! | `cached_object` | short objects in memory, read without a handle |
 //! | `prefetch` | hint lists, and the next files of a directory that is read in order |
 
 pub(crate) mod cached_object;
 pub(crate) mod file;
+mod large_file;
+mod next_shard;
 pub(crate) mod open;
 pub(crate) mod prefetch;
 pub(crate) mod saved_version;
@@ -20,6 +23,7 @@ use crate::data::DataService;
 use crate::metadata::MetadataService;
 use crate::shareable::shareable;
 use file::HashChecks;
+use large_file::LargeFiles;
 use prefetch::Prefetch;
 
 /// The open files of one client, and its prefetching.
@@ -31,6 +35,7 @@ pub(crate) struct ReadService {
     /// Number of the next handle's first stream.
     handles: AtomicU64,
     hash_checks: HashChecks,
+    large_files: LargeFiles,
     pub(crate) prefetch: Arc<Prefetch>,
 }
 
@@ -40,6 +45,7 @@ shareable!(ReadService {
     data,
     handles,
     hash_checks,
+    large_files,
     prefetch
 });
 
@@ -57,6 +63,7 @@ impl ReadService {
             data,
             handles: AtomicU64::new(0),
             hash_checks: HashChecks::new(),
+            large_files: LargeFiles::default(),
             prefetch,
         })
     }

@@ -467,8 +467,10 @@ pub async fn remove_if_unchanged<U: Ufs + ?Sized>(
     version: &FileVersion,
     plain_removal: BoxFuture<'_, Result<(), UfsError>>,
 ) -> Result<(), UfsError> {
-    // Some stores ignore the condition without an error.
-    if ufs.stat(path).await?.version.as_ref() != Some(version) {
+    // Some stores ignore the condition without an error. A description is their cheapest answer.
+    let described = ufs.object_call(path, &ObjectCall::Describe(None)).await;
+    let is_same = matches!(&described, Ok(ObjectAnswer::Info(it)) if it.metadata.version.as_ref() == Some(version));
+    if !is_same && ufs.stat(path).await?.version.as_ref() != Some(version) {
         return Err(ufs.error(
             ErrorKind::Stale,
             UfsOp::Remove,

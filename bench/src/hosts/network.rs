@@ -3,11 +3,13 @@
 use std::fs::File;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CloneFlags, setns, unshare};
 
+use super::slow_link;
 use crate::cluster::run_to_end;
 
 /// The address of the host that has the data.
@@ -36,12 +38,37 @@ impl TwoHosts {
         server.ip(&format!(
             "link add eth0 mtu {mtu} type veth peer name eth0 mtu {mtu} netns {other}"
         ))?;
+        Self::bring_up(server, reader)
+    }
+
+    /// Creates the hosts, with a [link that has a rate and a delay](slow_link) between them.
+    pub(super) fn far_apart() -> Result<Self> {
+        let server = Host::new()?;
+        let reader = Host::new()?;
+        let one = server.enter(slow_link::open_device)?;
+        let other = reader.enter(slow_link::open_device)?;
+        let hosts = Self::bring_up(server, reader)?;
+        slow_link::forward(Arc::clone(&one), Arc::clone(&other));
+        slow_link::forward(other, one);
+        Ok(hosts)
+    }
+
+    fn bring_up(server: Host, reader: Host) -> Result<Self> {
         for (host, address) in [(&server, SERVER), (&reader, READER)] {
             host.ip(&format!("address add {address}/24 dev eth0"))?;
             host.ip("link set eth0 up")?;
             host.ip("link set lo up")?;
         }
         Ok(Self { server, reader })
+    }
+}
+
+impl Drop for TwoHosts {
+    fn drop(&mut self) {
+        // This ends the threads of a slow link. A veth pair is gone after the first call.
+        for host in [&self.server, &self.reader] {
+            let _ = host.ip("link delete eth0");
+        }
     }
 }
 

@@ -56,10 +56,14 @@ impl<'a> WarmNode<'a> {
     /// Mounts the cluster on the reading host, with `flags`.
     pub(super) fn mount(&self, flags: &[&str]) -> Result<MountProcess> {
         let memory = self.memory.to_string();
-        let flags = [&["--memory-limit", &memory], flags].concat();
+        self.mount_with_default_memory(&[&["--memory-limit", &memory], flags].concat())
+    }
+
+    /// Does the same without a limit on memory that follows the size of the data.
+    pub(super) fn mount_with_default_memory(&self, flags: &[&str]) -> Result<MountProcess> {
         self.hosts
             .reader
-            .enter(|| self.cluster.new_writable_mount(&flags))
+            .enter(|| self.cluster.new_writable_mount(flags))
     }
 
     /// Returns the directory of the data on `mount`.

@@ -26,6 +26,9 @@ pub struct Mapping {
 // SAFETY: the mapping is only read, and stays where it is until it is dropped.
 unsafe impl Send for Mapping {}
 
+// SAFETY: as above.
+unsafe impl Sync for Mapping {}
+
 impl Mapping {
     /// Maps the first `len` bytes of `file`. Reads none of them.
     ///

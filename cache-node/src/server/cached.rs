@@ -14,15 +14,15 @@ const FILE_PIECE: u32 = 1 << 20;
 /// A requested range that a tier has.
 pub(super) enum CachedRange {
     Bytes(Hit),
-    File(FileRange),
+    File(FileRange, Tier),
 }
 
 impl CachedRange {
-    /// Returns the tier that has the range.
+    /// Returns the tier for which the read counts.
     pub(super) const fn tier(&self) -> Tier {
         match self {
             Self::Bytes(hit) => hit.tier,
-            Self::File(_) => Tier::Disk,
+            Self::File(_, tier) => *tier,
         }
     }
 }
@@ -36,14 +36,20 @@ impl NodeService {
         reply: &mut Reply,
     ) -> Result<Option<CachedRange>, NetError> {
         let (block, offset, len) = (&request.block, request.offset, request.len);
+        // The first read of a block that was filled ahead is no hit.
+        let counted_for = |tier| self.fills.count_read(block, len).unwrap_or(tier);
+        let bytes = |mut hit: Hit| {
+            hit.tier = counted_for(hit.tier);
+            CachedRange::Bytes(hit)
+        };
         if reply.takes_files()
             && (reply.is_clear() || self.store.locate(block) == Tier::Disk)
             && let Some(range) = self.store.open_range(block, offset, len).await
         {
-            return Ok(Some(CachedRange::File(range)));
+            return Ok(Some(CachedRange::File(range, counted_for(Tier::Disk))));
         }
         if let Some(hit) = self.store.read_memory(block, offset, len) {
-            return Ok(Some(CachedRange::Bytes(hit)));
+            return Ok(Some(bytes(hit)));
         }
         if self.store.locate(block) == Tier::None {
             return Ok(None);
@@ -51,7 +57,7 @@ impl NodeService {
         // Reserved before the read, so that the bytes from disk never exceed the memory for replies.
         reply.reserve(len).await?;
         let hit = self.store.read(block, offset, len).await;
-        Ok(hit.map(CachedRange::Bytes))
+        Ok(hit.map(bytes))
     }
 
     /// Sends a range that a tier has, and counts its bytes.
@@ -71,8 +77,8 @@ impl NodeService {
                 reply.send(tier, data, &checksums).await?;
                 len
             }
-            CachedRange::File(range) => {
-                send_from_file(&range, reply).await?;
+            CachedRange::File(range, _) => {
+                send_from_file(&range, tier, reply).await?;
                 u64::from(range.len)
             }
         };
@@ -83,8 +89,8 @@ impl NodeService {
 }
 
 /// Sends a range from the file of its block.
-async fn send_from_file(range: &FileRange, reply: Reply) -> Result<(), NetError> {
-    let mut body = reply.head_of_file(Tier::Disk, range.len).await?;
+async fn send_from_file(range: &FileRange, tier: Tier, reply: Reply) -> Result<(), NetError> {
+    let mut body = reply.head_of_file(tier, range.len).await?;
     let mut sent = 0;
     while sent < range.len {
         let piece = FILE_PIECE.min(range.len - sent);

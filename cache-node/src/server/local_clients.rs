@@ -14,6 +14,10 @@ impl NodeService {
         if request.damaged {
             return self.recheck_damaged(request).await;
         }
+        // The first read of a block that was filled ahead counts as a miss, like one that starts a fill.
+        if self.fills.is_unread(&request.block) {
+            return None;
+        }
         self.quotas.catalog.touch(request.block.file);
         self.quotas.update(&[request.block], Quota::touch);
         // The file is preferred even if the block is in memory. The client reads its pages from the kernel's page

@@ -775,3 +775,32 @@ async fn a_hanging_disk_fails_no_read() {
     assert!(tokio::time::timeout(PATIENCE, back).await.is_ok());
     node.server.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_block_is_filled_ahead_only_where_it_stays_and_its_first_read_is_no_hit() {
+    for (options, answer) in [
+        (&[][..], Tier::Ufs),
+        (&[("cache_quota", "1GiB")], Tier::None),
+    ] {
+        let world = World::with_options(2, options).await;
+        let node = world.node(1).await;
+        world.join_all(1, &[&node]);
+        let mut probe = world.request(NodeOp::Read, 0);
+        probe.op = NodeOp::Probe;
+        assert_eq!(world.ask(&node, &probe).await.unwrap().0, Tier::None);
+        probe.cached_only = true;
+        assert_eq!(
+            world.ask(&node, &probe).await.unwrap(),
+            (answer, Bytes::new())
+        );
+        let fills_ended = || async {
+            while node.metrics.fills_in_flight.get() > 0 {
+                tokio::task::yield_now().await;
+            }
+        };
+        for counted_as in [Tier::Ufs, Tier::Memory] {
+            tokio::time::timeout(PATIENCE, fills_ended()).await.unwrap();
+            assert_eq!(world.read(&node, 0).await.unwrap(), counted_as);
+        }
+    }
+}

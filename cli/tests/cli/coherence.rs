@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
 use std::process::Command;
 
 use millpond_s3_fixture::S3Op;
@@ -110,7 +111,7 @@ fn only_an_implicit_directory_goes_with_its_last_file() {
         assert!(lake.path("b/data/made").exists());
         succeeds(
             &Command::new("rm")
-                .arg("-rf")
+                .arg("-r")
                 .arg(lake.path("a/data/train"))
                 .output()
                 .unwrap(),
@@ -140,4 +141,46 @@ fn a_move_to_another_mount_keeps_a_source_that_was_written_meanwhile() {
     lake.run(&["fs", "mv", "/data/run", "/archive/again"]);
     assert_eq!(lake.read("/archive/again/result"), b"new");
     assert!(lake.store.object("lake", "run/result").is_none());
+}
+
+#[test]
+fn a_reader_of_the_end_follows_an_append_in_the_cluster_but_no_replacement() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    let rows = "row\n".repeat(1 << 19);
+    for is_append in [true, false] {
+        let written = lake.path(&format!("a/data/{is_append}"));
+        fs::write(&written, &rows).unwrap();
+        let reader = File::open(lake.path(&format!("b/data/{is_append}"))).unwrap();
+        let row_at = |offset: usize| {
+            let mut row = [0; 4];
+            reader
+                .read_exact_at(&mut row, offset as u64)
+                .ok()
+                .map(|()| row)
+        };
+        assert_eq!(row_at(rows.len() - 4), Some(*b"row\n"));
+        let writer = File::options().write(true).open(&written).unwrap();
+        if !is_append {
+            writer.write_all_at(b"new\n", 0).unwrap();
+            writer.sync_all().unwrap();
+        }
+        writer.write_all_at(b"end\n", rows.len() as u64).unwrap();
+        writer.sync_all().unwrap();
+        assert!(text(&lake, &format!("b/data/{is_append}")).ends_with("end\n"));
+        assert_eq!(row_at(rows.len()), is_append.then_some(*b"end\n"));
+        assert!(row_at(0).map_or(!is_append, |row| row == *b"row\n"));
+    }
+}
+
+#[test]
+fn the_first_file_of_an_inner_entry_brings_its_directory_into_the_outer_one() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    lake.store.delete("lake", "train/labels");
+    assert!(!lake.path("b/data/train").exists());
+    fs::write(lake.path("a/train/first"), "new").unwrap();
+    assert_eq!(text(&lake, "b/data/train/first"), "new");
 }

@@ -20,6 +20,7 @@ use crate::control::Control;
 use crate::errno::{errno_of, errno_of_refusal};
 use crate::inode::{InodeBinding, InodeTable, SharedInodes, VersionEnd};
 use crate::kernel_cache::KernelCache;
+use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::FuseMetrics;
 use crate::mounting::options::MountOptions;
 use crate::open_files::{FuseFile, OpenFiles};
@@ -224,8 +225,18 @@ impl MountState {
     }
 
     /// Does the same as [`sum_read`](Self::sum_read), and remembers the end of `file` if `data`
-    /// reaches it.
-    pub(crate) fn note_read(&self, ino: u64, file: &FileHandle, offset: u64, data: &[u8]) {
+    /// reaches it. If the read is for the page cache, lets the client drop its own copy.
+    pub(crate) fn note_read(
+        &self,
+        ino: u64,
+        file: &FileHandle,
+        offset: u64,
+        data: &[u8],
+        kind: ReadKind,
+    ) {
+        if kind == ReadKind::Pages {
+            file.note_kept(offset, data.len() as u32);
+        }
         self.sum_read(ino, offset, data);
         if !data.is_empty() && offset + data.len() as u64 >= file.attr().size {
             let from = file.attr().size.saturating_sub(VersionEnd::MAX_LEN.into());

@@ -7,7 +7,7 @@
 //! | `remove`, `remove_all` | the removal of one entry, and of a directory with everything in it |
 //! | `rename`, `move_file`, `move_tree`, `journal` | renames; those of files and directories in object stores, and notes of them |
 //! | `objects` | tags, versions and removals as S3 has them |
-//! | `markers` | directories that remain when they become empty |
+//! | `markers`, `emptied` | directories that remain when they become empty, and those that go |
 //! | `drafts` | the consequences for files that are being written |
 //! | `attributes` | modes, owners, times, extended attributes |
 //!
@@ -19,6 +19,7 @@
 mod attributes;
 mod copy;
 mod drafts;
+pub(crate) mod emptied;
 pub(crate) mod journal;
 mod make;
 pub(crate) mod markers;

@@ -9,6 +9,7 @@ use millpond_net::control::Routing;
 use millpond_proto::credentials::is_nodes_only;
 use millpond_proto::hedge::HedgeLimit;
 use millpond_proto::metadata::DEFAULT_STALE_IF_ERROR;
+use millpond_proto::overlap::PathAliases;
 use millpond_proto::profile::caches_writes;
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch, StoreKind};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
@@ -40,6 +41,7 @@ pub(crate) struct Snapshot {
     pub(crate) generation: u64,
     /// True if any mount is a formatted volume.
     pub(crate) has_volume: bool,
+    pub(crate) aliases: Arc<PathAliases>,
     stores: Arc<BTreeMap<MountId, Arc<LazyStore>>>,
     metadata: Arc<BTreeMap<MountId, MetadataOptions>>,
 }
@@ -52,6 +54,7 @@ impl Snapshot {
         let has_volume = routing.view.mounts.iter().any(is_volume);
         Self {
             has_volume,
+            aliases: Arc::new(PathAliases::of(&routing.view.mounts)),
             routing,
             generation: 1,
             stores: Arc::new(stores),
@@ -67,6 +70,7 @@ impl Snapshot {
             return Self {
                 generation: self.generation,
                 has_volume: self.has_volume,
+                aliases: Arc::clone(&self.aliases),
                 stores: Arc::clone(&self.stores),
                 metadata: Arc::clone(&self.metadata),
                 routing,
@@ -76,6 +80,7 @@ impl Snapshot {
         Self {
             generation: self.generation + 1,
             has_volume,
+            aliases: Arc::new(PathAliases::of(&routing.view.mounts)),
             stores: Arc::new(stores(mounts, &self.stores)),
             metadata: Arc::new(metadata_options(mounts)),
             routing,

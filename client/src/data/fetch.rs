@@ -3,6 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `in_flight` | the fetches in flight, by which each byte is fetched once |
+//! | `ahead_queue`, `fill_ahead` | the turn of read-ahead on the link; nodes that fill its blocks meanwhile |
 //! | `race` | the race of the sources of one range: owner, next replica, store |
 //! | `race_timing` | the hops at which a race spent its time |
 //! | `bypass` | which of them is asked first |
@@ -11,10 +12,12 @@
 //! | `beginning` | the first bytes of a range, ahead of the others |
 //! | `retained` | versions that their store has lost |
 
+pub(crate) mod ahead_queue;
 mod batch;
 mod beginning;
 mod bypass;
 mod combined;
+mod fill_ahead;
 pub(crate) mod in_flight;
 mod race;
 mod race_timing;
@@ -22,6 +25,7 @@ pub(crate) mod retained;
 mod store_read;
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -30,7 +34,7 @@ use millpond_proto::{BlockId, ErrorKind, FileId, FileVersion, MountId};
 use millpond_ufs::Ufs;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::accounts::ReadAccount;
 use crate::cluster::pace::Pace;
@@ -38,7 +42,7 @@ use crate::data::DataService;
 use crate::data::block_names::BlockNames;
 use crate::data::disk::LocalDisk;
 use crate::data::memory::{Extent, PieceData, StreamId, TierReservation};
-use crate::data::readahead::PAGE;
+use crate::data::readahead::{PAGE, WindowLimits};
 use crate::error::ClientError;
 use crate::metadata::change_of;
 use crate::pieces::Piece;
@@ -191,7 +195,7 @@ impl DataService {
             tickets,
         } = plan;
         for ticket in tickets {
-            self.start(file, *piece, ticket, mode, None);
+            self.start(file, *piece, ticket, mode);
         }
         for flight in flights {
             match timeout_at(deadline, flight.outcome_for_reader()).await {
@@ -247,7 +251,7 @@ impl DataService {
             ahead: true,
         };
         let direct = self.reads_directly();
-        let request_len = self.request_len(file, direct);
+        let request_len = self.window_limits(file).request_len;
         let mut run: Vec<(PieceRange, FetchTicket)> = Vec::new();
         let mut reached = range.start;
         for span in self.layout.plan(file.id, file.size, range.start, len) {
@@ -267,7 +271,7 @@ impl DataService {
                 let range = ticket.range();
                 let part = PieceRange { piece, range };
                 if !direct {
-                    let Some(mut room) = self.memory.reserve(u64::from(part.len())) else {
+                    let Some(room) = self.memory.reserve(u64::from(part.len())) else {
                         return self
                             .start_combined(file, run, mode)
                             .err()
@@ -277,8 +281,7 @@ impl DataService {
                         .metrics
                         .readahead_bytes
                         .inc_by(u64::from(part.len()));
-                    room.prepare(room.bytes());
-                    self.start(file, piece, ticket, mode, Some(room));
+                    self.start_ahead(file, part, ticket, mode, room);
                     continue;
                 }
                 let continues = run.last().is_none_or(|(last, _)| {
@@ -328,28 +331,52 @@ impl DataService {
         Ok(())
     }
 
-    /// Fetches the range of `ticket` in a task of its own. `room` is the memory reserved for data that nobody waits for
-    /// yet.
+    /// Fetches the range of `ticket` for a reader, in a task of its own.
     fn start(
         self: &Arc<Self>,
         file: &Arc<OpenFile>,
         piece: Piece,
         ticket: FetchTicket,
         mode: FetchMode,
-        room: Option<TierReservation>,
     ) {
-        let (service, file) = (Arc::clone(self), Arc::clone(file));
+        let service = Arc::clone(self);
+        let file = Arc::clone(file);
         let range = ticket.range();
         let part = PieceRange { piece, range };
-        let is_ahead = room.is_some();
-        let fetching = async move {
-            fetch_ticket(&service, &file, part, ticket, mode, is_ahead).await;
-            drop(room);
-        };
-        match is_ahead {
-            true => self.cluster.tasks.start(fetching),
-            false => self.cluster.tasks.start_here(fetching),
-        }
+        let fetching =
+            async move { fetch_ticket(&service, &file, part, ticket, mode, false).await };
+        self.cluster.tasks.start_here(fetching);
+    }
+
+    /// Fetches `part` from a node into the reserved `room`, in a task of its own. The pieces of
+    /// streams wait for their turn on the link.
+    fn start_ahead(
+        self: &Arc<Self>,
+        file: &Arc<OpenFile>,
+        part: PieceRange,
+        ticket: FetchTicket,
+        mode: FetchMode,
+        mut room: TierReservation,
+    ) {
+        let service = Arc::clone(self);
+        let file = Arc::clone(file);
+        let place =
+            (mode.holder.is_some() && !mode.isolated).then(|| self.ahead_queue.next_place());
+        self.cluster.tasks.start(async move {
+            let share = match place {
+                Some(place) => tokio::select! {
+                    share = service.wait_for_turn(&file, &part, &ticket, place) => share,
+                    () = ticket.cancelled() => return,
+                },
+                None => None,
+            };
+            room.prepare(room.bytes());
+            let mut fetching = pin!(fetch_ticket(&service, &file, part, ticket, mode, true));
+            if share.is_none() || timeout(MAX_SHARE_TIME, &mut fetching).await.is_err() {
+                drop(share);
+                fetching.await;
+            }
+        });
     }
 
     /// Cancels the read-ahead that only `streams` need.
@@ -376,14 +403,45 @@ impl DataService {
         self.cluster.peers.is_none() || self.cluster.snapshot().has_no_nodes()
     }
 
-    /// Returns how many bytes of `file` to request at a time when reading ahead. `direct` says that the store is asked
-    /// itself.
-    pub(crate) fn request_len(&self, file: &OpenFile, direct: bool) -> u64 {
-        if !direct {
-            return self.layout.piece_len();
+    /// Returns the read-ahead that the speed of the source of `file` calls for.
+    pub(crate) fn window_limits(&self, file: &OpenFile) -> WindowLimits {
+        let most = self.cluster.config.readahead;
+        if !self.reads_directly() {
+            return WindowLimits {
+                request_len: self.layout.piece_len(),
+                window: self.peer_pace.lock().window(most),
+            };
         }
         let pace = file.pace.lock();
-        pace.request_len(pace.window(self.cluster.config.readahead))
+        let window = pace.window(most);
+        WindowLimits {
+            request_len: pace.request_len(window),
+            window,
+        }
+    }
+
+    /// Returns the parts of pieces that have these `bytes` of `file`.
+    pub(crate) fn parts_of(
+        &self,
+        file: &OpenFile,
+        bytes: &Range<u64>,
+    ) -> impl Iterator<Item = PieceRange> + use<> {
+        let spans = self
+            .layout
+            .plan(file.id, file.size, bytes.start, bytes.end - bytes.start);
+        spans.map(|span| PieceRange {
+            piece: span.piece,
+            range: span.from..span.from + span.len,
+        })
+    }
+
+    /// Returns a copy of these `bytes` of `file` if they are at hand. They do not count as read.
+    pub(crate) fn peek(&self, file: &OpenFile, bytes: Range<u64>) -> Option<bytes::Bytes> {
+        let mut copy = Vec::new();
+        for PieceRange { piece, range } in self.parts_of(file, &bytes) {
+            copy.extend_from_slice(&self.memory.peek(&piece.id, range)?.unread());
+        }
+        Some(copy.into())
     }
 
     /// Waits until the fetches that are in flight for `range` have ended.
@@ -395,10 +453,8 @@ impl DataService {
         file: &OpenFile,
         range: Range<u64>,
     ) -> Result<(), ClientError> {
-        let len = range.end - range.start;
-        for span in self.layout.plan(file.id, file.size, range.start, len) {
-            let wanted = span.from..span.from + span.len;
-            for flight in self.fetches.find(&span.piece.id, &wanted) {
+        for part in self.parts_of(file, &range) {
+            for flight in self.fetches.find(&part.piece.id, &part.range) {
                 if let Some(fetched) = flight.outcome().await {
                     fetched?;
                 }
@@ -424,6 +480,10 @@ impl DataService {
         range.start / page * page..range.end.next_multiple_of(page).min(piece.len)
     }
 }
+
+/// Longest time for which a piece counts as on the link. A later one waits for something else, such
+/// as a frozen node, and must not hold up the others.
+const MAX_SHARE_TIME: Duration = Duration::from_millis(250);
 
 /// Pause between two attempts of one read.
 const PAUSE: Duration = Duration::from_millis(20);

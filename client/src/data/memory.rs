@@ -181,6 +181,26 @@ impl LocalMemory {
         self.capacity() / 2 / holders as u64
     }
 
+    /// Does the same as [`join`](Self::join) for the read-ahead of a whole file. It shares the memory
+    /// only with other files, because it fetches for the many streams of its own.
+    pub(crate) fn join_as_file(&self, holder: StreamId) -> u64 {
+        let files = self.tier.lock().join_as_file(holder, Instant::now());
+        self.capacity() / 2 / files as u64
+    }
+
+    /// Ends the claim of any stream to the piece `id`.
+    pub(crate) fn release_piece(&self, id: &PieceId) {
+        self.tier.lock().release_piece(id);
+    }
+
+    /// Evicts `piece` if all of it has come from a node, and was handed out.
+    pub(crate) fn evict_if_read(&self, piece: &Piece) {
+        let gone = self.tier.lock().remove_if(&piece.id, |extents| {
+            matches!(extents, [whole] if whole.len() == piece.len && whole.is_read_copy())
+        });
+        drop(gone);
+    }
+
     /// Returns the number of streams for which data is held.
     #[cfg(test)]
     pub(crate) fn holders(&self) -> usize {

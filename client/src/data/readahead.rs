@@ -11,9 +11,13 @@
 //!
 //! Readahead is earned. A long read arrives as several requests, and looks like a stream until it ends. So a forward
 //! stream is expected to end where those before it have, and gets a wide window only by going further.
+//!
+//! A model is read in many short streams. [`file_plan`] and [`tensor_starts`] look ahead for its whole file.
 
+pub(crate) mod file_plan;
 mod forward;
 mod strided;
+pub(crate) mod tensor_starts;
 
 use std::ops::Range;
 
@@ -41,6 +45,8 @@ pub(crate) struct Streams {
     serial: u64,
     /// The length that the first stream is expected to have; 0 if nothing is known.
     expected: u64,
+    /// The window that a stream from the start of the file has at once.
+    head_start: u64,
     bytes_read: u64,
 }
 
@@ -84,6 +90,7 @@ impl Streams {
             end: u64::MAX,
             serial,
             expected: 0,
+            head_start: 0,
             bytes_read: 0,
         }
     }
@@ -91,6 +98,17 @@ impl Streams {
     /// Records that the reader will probably stop after `bytes`.
     pub(crate) const fn expect(&mut self, bytes: u64) {
         self.expected = bytes;
+    }
+
+    /// Lets a stream from the start of the file begin with a window of `bytes`, which the reader of
+    /// the last file has earned.
+    pub(crate) const fn give_head_start(&mut self, bytes: u64) {
+        self.head_start = bytes;
+    }
+
+    /// Reports whether the reader has said that it stops before the end of a file of `size` bytes.
+    pub(crate) const fn ends_before(&self, size: u64) -> bool {
+        self.end < size
     }
 
     /// Returns the length of all reads so far.
@@ -279,6 +297,9 @@ impl Streams {
         }
         let serial = self.take_serial();
         let mut stream = ForwardStream::new(serial, read.clone(), self.clock, expected);
+        if read.start == 0 {
+            stream.head_start = std::mem::take(&mut self.head_start);
+        }
         let ahead = stream.advance(&read, bounds);
         let noted = ReadAdvice {
             stream: stream.has_readahead().then_some(serial),

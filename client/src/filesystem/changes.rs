@@ -75,6 +75,12 @@ impl FileSystem {
         pending.any(|_| true) && path().is_some_and(|path| pending.is_changed_by_others(&path))
     }
 
+    /// Returns the bytes that other clients are appending to the file `path` right now. The list is
+    /// empty if they change it in another way. Returns `None` if nobody in the cluster is changing it.
+    pub fn pending_appends(&self, path: &str) -> Option<Vec<std::ops::Range<u64>>> {
+        self.services.metadata.cache.pending.appends_by_others(path)
+    }
+
     /// Reports whether this client or another one has changed an entry of the directory `path` since `mark`.
     pub fn has_listing_changed_since(&self, mark: ChangeMark, path: &str) -> bool {
         self.services.metadata.has_listing_changed_since(mark, path)

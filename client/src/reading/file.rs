@@ -27,6 +27,7 @@ use crate::error::ClientError;
 use crate::pieces::{PieceSpan, TRANSFER};
 use crate::read_times::Hop;
 use crate::reading::ReadService;
+use crate::reading::large_file::LargeFile;
 use crate::reading::prefetch::usual_reads::{DirectorySlot, WHOLE_FILE};
 use crate::sources::{Origin, OriginBytes};
 
@@ -36,6 +37,9 @@ const PARALLEL_PIECES: usize = 8;
 /// Longest read that is answered without waiting, in bytes.
 // Copying more would occupy a thread that also serves other readers.
 const LONGEST_TRY: u32 = 2 * TRANSFER as u32;
+
+/// Most bytes that the first read of a file fetches ahead because the last file was read to its end.
+const MAX_HEAD_START: u64 = 8 << 20;
 
 /// Stream numbers that are reserved for each handle.
 // The memory tier tells streams apart by these numbers alone, so no two handles may share any.
@@ -48,6 +52,8 @@ pub struct FileHandle {
     file: Arc<OpenFile>,
     attr: Arc<Attr>,
     streams: Mutex<Streams>,
+    /// The read-ahead that all handles of a large file share.
+    large: Option<Arc<LargeFile>>,
     /// End of the last [`read_into`](Self::read_into) that had to fetch bytes; `u64::MAX` before the first.
     fetched_to: AtomicU64,
     /// The file's directory, if a program has opened the handle. Its next readers will do as this one.
@@ -73,11 +79,12 @@ impl FileHandle {
         let hold = file.version.inode().and_then(hold);
         let serial = service.handles.fetch_add(SERIALS, Ordering::Relaxed);
         Self {
+            large: service.large_files.open(&service, &file, StreamId(serial)),
             check: service.hash_checks.open(&service.data, &file),
             service,
             file,
             attr,
-            streams: Mutex::new(Streams::new(serial)),
+            streams: Mutex::new(Streams::new(serial + 1)),
             fetched_to: AtomicU64::new(u64::MAX),
             directory: None,
             _reader: reader,
@@ -91,6 +98,11 @@ impl FileHandle {
         let usual = self.service.prefetch.usual_reads.get(directory);
         if usual != WHOLE_FILE {
             self.streams.get_mut().expect(usual);
+        } else if self.file.size > TRANSFER {
+            let last = self.service.prefetch.whole_reads.get(directory);
+            self.streams
+                .get_mut()
+                .give_head_start(last.min(MAX_HEAD_START));
         }
         self.directory = Some(directory);
         self
@@ -112,6 +124,17 @@ impl FileHandle {
     /// range.
     pub fn will_read(&self, range: Range<u64>) {
         self.streams.lock().announce(range);
+    }
+
+    /// Says that the caller keeps the `len` bytes that it has read at `offset`, as the kernel's page
+    /// cache does. Pieces of a large file that a node has then leave the memory tier once they are
+    /// read, so that the next ones reuse their buffers: new memory costs more than the copy.
+    pub fn note_kept(&self, offset: u64, len: u32) {
+        if self.large.is_some() {
+            for span in self.plan(offset, len) {
+                self.service.data.memory.evict_if_read(&span.piece);
+            }
+        }
     }
 
     /// Returns the identity of the content that this handle reads.
@@ -356,7 +379,19 @@ impl FileHandle {
     fn advance_stream(&self, offset: u64, len: u32) -> FetchMode {
         let mut streams = self.streams.lock();
         let bounds = |stream| self.bounds(StreamId(stream));
-        let noted = streams.note(offset, u64::from(len), self.file.size, bounds);
+        let mut noted = streams.note(offset, u64::from(len), self.file.size, bounds);
+        if let Some(large) = self
+            .large
+            .as_ref()
+            .filter(|_| !streams.ends_before(self.file.size))
+        {
+            large.note_read(
+                &self.service,
+                &self.file,
+                &self.range(offset, len),
+                &mut noted.ahead,
+            );
+        }
         if streams.seems_to_read_all(self.file.size) {
             self.record_usual_read(WHOLE_FILE);
         }
@@ -387,22 +422,9 @@ impl FileHandle {
     /// Returns the limits for the read-ahead of a stream. They follow from the speed of the source, and from the memory
     /// that all readers share.
     fn bounds(&self, stream: StreamId) -> WindowLimits {
-        let (service, file) = (&*self.service, &*self.file);
-        let most = service.cluster.config.readahead;
-        let (window, request_len) = if service.data.reads_directly() {
-            let pace = file.pace.lock();
-            let window = pace.window(most);
-            (window, pace.request_len(window))
-        } else {
-            (
-                service.data.peer_pace.lock().window(most),
-                service.data.layout.piece_len(),
-            )
-        };
-        WindowLimits {
-            request_len,
-            window: window.min(service.data.memory.join(stream)),
-        }
+        let mut limits = self.service.data.window_limits(&self.file);
+        limits.window = limits.window.min(self.service.data.memory.join(stream));
+        limits
     }
 }
 
@@ -421,6 +443,16 @@ impl Drop for FileHandle {
         let has_read_all =
             read >= self.file.size / 8 * 7 || (read > 0 && self.file.size <= TRANSFER);
         self.record_usual_read(if has_read_all { WHOLE_FILE } else { read });
+        if let Some(directory) = self
+            .directory
+            .filter(|_| read > 0 && self.file.size > TRANSFER)
+        {
+            let whole = if has_read_all { self.file.size } else { 0 };
+            self.service.prefetch.whole_reads.record(directory, whole);
+        }
+        if let Some(large) = &self.large {
+            large.close(&self.service);
+        }
         let streams: Vec<StreamId> = self.streams.get_mut().serials().map(StreamId).collect();
         for stream in &streams {
             self.service.data.memory.release(*stream);

@@ -43,7 +43,7 @@ use list_run::ListRun;
 pub use record::Trace;
 pub(crate) use record::TraceRecorder;
 use siblings::{Advice, SiblingPredictor};
-use usual_reads::{DirectorySlot, UsualReads};
+use usual_reads::{DirectorySlot, UsualReads, WHOLE_FILE};
 
 /// The state of prefetching.
 #[derive(Debug)]
@@ -55,6 +55,8 @@ pub(crate) struct Prefetch {
     /// The same for directories that are listed.
     subdirectories: Mutex<SiblingPredictor>,
     pub(crate) usual_reads: UsualReads,
+    /// The size of the last file, if it was read to its end; otherwise 0.
+    pub(crate) whole_reads: UsualReads,
     /// Records which files are opened, for a later hint list.
     pub(crate) recorder: TraceRecorder,
     /// Limits how many files are looked up or fetched at a time.
@@ -130,7 +132,8 @@ impl Default for Prefetch {
             watch: AtomicU8::new(NONE),
             siblings: Mutex::default(),
             subdirectories: Mutex::default(),
-            usual_reads: UsualReads::default(),
+            usual_reads: UsualReads::new(WHOLE_FILE),
+            whole_reads: UsualReads::new(0),
             recorder: TraceRecorder::default(),
             gate: Arc::new(Semaphore::new(PARALLEL_FILES)),
             sibling_slots: Arc::new(Semaphore::new(4 * MOST_SIBLINGS as usize)),

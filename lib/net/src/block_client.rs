@@ -1,12 +1,13 @@
 //! Requests blocks from cache nodes ("peers"), and transfers blocks to them.
 //!
-//! All requests to a peer share one QUIC connection, or use a pool of TCP connections: see [`Transport`]. A peer on the same host can be
+//! Requests to a peer share a few QUIC connections, or use a pool of TCP connections: see [`Transport`]. A peer on the same host can be
 //! reached through its Unix socket. Every request has a deadline. A peer that fails is paused for a moment, so that a
 //! dead one costs one wait instead of one per request.
 
 mod batch;
 mod breaker;
 mod choice;
+mod flows;
 mod idle;
 mod link;
 mod liveness;
@@ -30,7 +31,7 @@ use millpond_proto::wire::pb;
 use millpond_proto::{BlockId, Epoch, ErrorKind, FileId, Member, NodeId, NodeStats};
 use parking_lot::Mutex;
 use prost::Message;
-use quinn::{ClientConfig, VarInt};
+use quinn::{ClientConfig, Connection, VarInt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
@@ -191,7 +192,7 @@ impl BlockClient {
         let started = Instant::now();
         match state.answer_locally(shared, request, deadline).await {
             Some(local) => Ok(local),
-            None => (shared.ask_network(&state, request, started.elapsed(), deadline)).await,
+            None => (shared.ask_network(&state, request, None, started.elapsed(), deadline)).await,
         }
     }
 
@@ -218,15 +219,23 @@ impl BlockClient {
         }
         let local_wait = started.elapsed();
         let takes_tcp = (state.transport(&shared.config)).is_some_and(|it| it.takes_tcp());
+        let is_spread = !takes_tcp && request.op == NodeOp::Read;
+        let flow = is_spread
+            .then(|| state.choose_flow(shared, request.len))
+            .flatten();
+        let route = flow.as_ref().and_then(|flow| flow.route.as_ref());
+        let connection = route.map(|route| route.connection.clone());
         let (in_task, asked) = (Arc::clone(shared), Arc::clone(&state));
         let fetching = async move {
-            let response = in_task.ask_network(&asked, &request, local_wait, deadline);
+            let response =
+                in_task.ask_network(&asked, &request, connection.as_ref(), local_wait, deadline);
             response.await?.fetch(started).await
         };
         if takes_tcp {
             return fetching.await;
         }
-        let fetched = shared.endpoint.for_node(peer.id).run(fetching).await;
+        let endpoint = route.map_or_else(|| shared.endpoint.for_node(peer.id), |it| &it.endpoint);
+        let fetched = endpoint.run(fetching).await;
         fetched.unwrap_or_else(|| Err(state.lost("the endpoint is closed")))
     }
 
@@ -384,16 +393,20 @@ millpond_proto::debug_fields!(BlockClient as it { peers: it.shared.peers.lock().
 
 impl ClientState {
     /// Sends `request` over the network, and waits for the head of the response. `local_wait` was spent in vain on
-    /// this host before.
+    /// this host before. `flow` is a connection to take in place of the first one.
     // Whatever the socket cannot answer goes over the network, so that callers see no difference.
     async fn ask_network(
         self: &Arc<Self>,
         peer: &Arc<PeerState>,
         request: &NodeRequest,
+        flow: Option<&Connection>,
         local_wait: Duration,
         deadline: Instant,
     ) -> Result<Response, NetError> {
-        let mut result = peer.request(self, request, deadline).await;
+        let mut result = match flow {
+            Some(connection) => peer.request_on(self, request, connection, deadline).await,
+            None => peer.request(self, request, deadline).await,
+        };
         match &mut result {
             Ok(response) => response.local_wait = local_wait,
             Err(error) => self.metrics.request_ended(request.op, error.kind().into()),

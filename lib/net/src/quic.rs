@@ -15,7 +15,7 @@ mod task;
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use millpond_proto::NodeId;
@@ -46,6 +46,10 @@ const MAX_ACK_DELAY: Duration = Duration::from_millis(1);
 
 /// The most endpoints that [`endpoint_count`] suggests.
 const MAX_ENDPOINTS: usize = 16;
+
+/// A busy client has a connection to a peer from each of its endpoints, within these limits.
+const MIN_FLOWS: usize = 4;
+pub(crate) const MAX_FLOWS: usize = 8;
 
 /// The most unread bytes of one stream: two blocks of the default size.
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -82,6 +86,8 @@ pub struct QuicEndpoint {
     listens: bool,
     /// The endpoints that [`spread`](Self::spread) has added.
     others: Vec<Self>,
+    /// Endpoints that are opened when a peer needs more flows than there are others.
+    spare: Arc<[OnceLock<Option<Self>>; MIN_FLOWS]>,
 }
 
 /// Returns the number of endpoints that this host can keep busy. Each uses at most one CPU.
@@ -157,6 +163,16 @@ impl QuicEndpoint {
         self.others.get(number as usize).unwrap_or(self)
     }
 
+    /// Returns the endpoint for the further flow `number` to `node`, and opens it if need be. Each
+    /// flow to a node has another one. Returns `None` if there is none.
+    pub(crate) fn for_flow(&self, node: NodeId, number: usize) -> Option<&Self> {
+        if number <= self.others.len() {
+            return Some(self.for_node(NodeId(node.0.wrapping_add(number as u64))));
+        }
+        let open = || Self::client(self.identity.as_ref()?).ok();
+        self.spare.get(number)?.get_or_init(open).as_ref()
+    }
+
     /// Runs `work` in the endpoint's task, where it reads the packets of its streams without waking a thread. Returns
     /// `None` if that task has ended. Dropping the future ends the work.
     pub(crate) async fn run<T: Send + 'static>(
@@ -198,6 +214,7 @@ impl From<Endpoint> for QuicEndpoint {
             identity: None,
             listens: false,
             others: Vec::new(),
+            spare: Arc::default(),
         }
     }
 }
@@ -314,6 +331,7 @@ fn endpoint(
         identity: Some(Arc::new(identity.clone())),
         listens,
         others: Vec::new(),
+        spare: Arc::default(),
     })
 }
 

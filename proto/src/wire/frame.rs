@@ -87,6 +87,8 @@ pub enum NodeOp {
     /// Reads bytes of a block that the node has cached. Fails with `NotFound` otherwise, without fetching it.
     Peek,
     /// Asks in which tier the node has cached the block, without data. Tier `None` means that it has not.
+    /// With [`NodeRequest::cached_only`] and a source, it asks the node to fill ahead: one that has room fetches the
+    /// block, and answers when the range has arrived. Nodes before 0.6.0 only tell the tier.
     Probe,
     /// Returns the node's counters as data: a protobuf `NodeStats`.
     Stats,

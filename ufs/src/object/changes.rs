@@ -143,6 +143,14 @@ impl ObjectTree {
         let below = format!("{key}/");
         let (found, marker) =
             futures::join!(self.look_up(&key, &below), self.marker_to_keep_parent(path));
+        let replaced = || {
+            self.error(
+                ErrorKind::Stale,
+                UfsOp::Remove,
+                path,
+                "the file was replaced",
+            )
+        };
         match found? {
             (_, true) => {
                 let cause = "it is a directory";
@@ -150,8 +158,7 @@ impl ObjectTree {
             }
             (None, false) => return Err(self.not_found(UfsOp::Remove, path)),
             (Some(object), false) if only.is_some() && object.version.as_ref() != only => {
-                let cause = "the file was replaced";
-                return Err(self.error(ErrorKind::Stale, UfsOp::Remove, path, cause));
+                return Err(replaced());
             }
             (Some(_), false) => {}
         }
@@ -159,6 +166,11 @@ impl ObjectTree {
         // in between.
         if let Some(marker) = marker? {
             self.put_marker(UfsOp::Remove, &marker).await?;
+            // A store that ignores the condition below leaves only this comparison.
+            if only.is_some() && self.object_at(UfsOp::Remove, path).await?.version.as_ref() != only
+            {
+                return Err(replaced());
+            }
         }
         if let Some(version) = only
             && self.writer().delete_if(&key, version).await?

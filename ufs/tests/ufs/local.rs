@@ -393,7 +393,7 @@ async fn a_gateway_removes_what_a_killed_one_has_noted_but_nothing_that_is_in_us
         let note = at(&format!("note.{subject}"));
         std::fs::write(at(subject), "x").unwrap();
         std::fs::write(&note, "coming\0another-host").unwrap();
-        let written = std::time::SystemTime::now() - std::time::Duration::from_hours(24 * days);
+        let written = SystemTime::now() - Duration::from_hours(24 * days);
         std::fs::File::open(note)
             .unwrap()
             .set_modified(written)

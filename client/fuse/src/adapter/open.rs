@@ -100,7 +100,7 @@ fn open_without_handle(mount: &MountState, ino: u64, by: (OpenFlags, u32), reply
 /// Reports whether a new reader of `ino` bypasses the page cache, because earlier descriptors would
 /// find bytes there that are [hidden](crate::inode::UncomparedStart) from them.
 fn must_not_fill_pages(mount: &MountState, ino: u64, flags: OpenFlags) -> bool {
-    let hides_start = mount.inodes.lock().uncompared_start(ino).is_some();
+    let hides_start = mount.inodes.lock().partly_hidden(ino).is_some();
     hides_start && mount.kernel.page_cache.is_direct(flags, || true)
 }
 

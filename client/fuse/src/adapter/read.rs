@@ -25,7 +25,7 @@ pub(super) fn read(
     reply: ReplyData,
 ) {
     if let Some(opened_size) = read_unopened::opened_size(fh) {
-        return read_unopened::read(mount, ino, opened_size, offset, size, reply);
+        return read_unopened::read(mount, ino, opened_size, offset, size, kind, reply);
     }
     let timer = mount.metrics.start(FuseOp::Read);
     let open = match mount.file(fh) {
@@ -42,7 +42,9 @@ pub(super) fn read(
         has_filled.store(true, Ordering::SeqCst);
     }
     if let Some(draft) = open.draft() {
-        if let Err(errno) = version_switch::check_compared(mount, ino.0, offset, open.opened_size) {
+        if let Err(errno) =
+            version_switch::check_compared(mount, ino.0, offset, size, open.opened_size)
+        {
             return timer.fail(reply, errno);
         }
         return read_draft(mount, (open.ino, draft), offset, size, timer, reply);
@@ -54,7 +56,7 @@ pub(super) fn read(
     if let Some(data) = file.try_read(offset, size) {
         mount.metrics.add_read_bytes(data.len());
         timer.finish(FuseOutcome::Hit);
-        mount.note_read(open.ino, &file, offset, &data);
+        mount.note_read(open.ino, &file, offset, &data, kind);
         return reply.data(&data);
     }
     let (task, tid) = (Arc::clone(mount), caller::current());
@@ -64,13 +66,19 @@ pub(super) fn read(
         // the draft is read instead.
         let read = match (read, open.group.draft()) {
             (Err(_), Some(draft))
-                if version_switch::check_compared(&task, open.ino, offset, open.opened_size)
-                    .is_ok() =>
+                if version_switch::check_compared(
+                    &task,
+                    open.ino,
+                    offset,
+                    size,
+                    open.opened_size,
+                )
+                .is_ok() =>
             {
                 let read = Box::pin(draft.read(offset, size)).await;
                 read.inspect(|data| task.sum_read(open.ino, offset, data))
             }
-            (read, _) => read.inspect(|data| task.note_read(open.ino, &file, offset, data)),
+            (read, _) => read.inspect(|data| task.note_read(open.ino, &file, offset, data, kind)),
         };
         match timer.count(read) {
             Ok(data) => {

@@ -15,6 +15,7 @@ use tracing::Instrument;
 use super::version_switch;
 use crate::callers::caller;
 use crate::kernel_cache::invalidation;
+use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyData;
@@ -42,6 +43,7 @@ pub(super) fn read(
     opened_size: u64,
     offset: u64,
     size: u32,
+    kind: ReadKind,
     reply: ReplyData,
 ) {
     let read = UnopenedRead {
@@ -52,6 +54,7 @@ pub(super) fn read(
         opened_size,
         offset,
         size,
+        kind,
         tid: caller::current(),
     };
     let Some(file) = mount.open.handle_cache.get(ino.0) else {
@@ -77,6 +80,7 @@ struct UnopenedRead {
     opened_size: u64,
     offset: u64,
     size: u32,
+    kind: ReadKind,
     /// The calling thread.
     tid: u32,
 }
@@ -131,13 +135,19 @@ impl UnopenedRead {
         // Checked last, because the read itself may have gone over to a later version.
         if file.attr().size > self.opened_size
             && self.opened_size > 0
-            && let Err(errno) =
-                version_switch::check_compared(&self.mount, self.ino, self.offset, self.opened_size)
+            && let Err(errno) = version_switch::check_compared(
+                &self.mount,
+                self.ino,
+                self.offset,
+                self.size,
+                self.opened_size,
+            )
         {
             return self.fail(errno);
         }
         self.mount.metrics.add_read_bytes(data.len());
-        self.mount.note_read(self.ino, file, self.offset, data);
+        self.mount
+            .note_read(self.ino, file, self.offset, data, self.kind);
         let is_at_end = self.offset + u64::from(self.size) >= file.attr().size;
         if is_at_end && !self.mount.kernel.page_cache.may_be_read_again(self.ino) {
             // A program that has read the end of the file is usually done with it.

@@ -1,11 +1,10 @@
 //! Lets programs that have a file open follow it when another client appends to it, as with a log.
 //!
 //! After each append the store has another version of the file, and cannot tell an append from a
-//! replacement. So the end of the old version, and all that was read of it, are compared with the
-//! same places in the new one. If they match, the file switches to the new version, and its readers
-//! find more behind what they have read. Earlier bytes that were not compared are `ESTALE` for them.
-//! The inode keeps its number, by which `tail -F` recognises the file. Otherwise the readers keep
-//! the version that they opened, and the name gets a new inode.
+//! replacement. If the [evidence](old_version) says append, the file switches to the new version,
+//! and its readers find more behind what they have read. The inode keeps its number, by which
+//! `tail -F` recognises the file. Otherwise the readers keep the version that they opened, and the
+//! name gets a new inode.
 
 mod old_version;
 
@@ -50,18 +49,24 @@ pub(super) async fn switch_or_detach(mount: &Arc<MountState>, ino: u64, version:
 }
 
 /// Fails with ESTALE if a descriptor that has opened `opened_size` bytes of `ino` could find those
-/// of another file at `offset`.
+/// of another file among the `len` bytes at `offset`.
 pub(super) fn check_compared(
     mount: &MountState,
     ino: u64,
     offset: u64,
+    len: u32,
     opened_size: u64,
 ) -> Result<(), Errno> {
-    let start = mount.inodes.lock().uncompared_start(ino);
-    if !start.is_some_and(|start| start.is_hidden(offset, opened_size)) {
+    let inodes = mount.inodes.lock();
+    let bytes = offset..offset + u64::from(len);
+    if !inodes
+        .partly_hidden(ino)
+        .is_some_and(|read| read.hides(&bytes, opened_size))
+    {
         return Ok(());
     }
-    let path = mount.inodes.lock().path(ino);
+    let path = inodes.path(ino);
+    drop(inodes);
     tracing::info!(
         path,
         "an open file has grown or was replaced; open it again to read its earlier bytes"
@@ -81,7 +86,10 @@ pub(super) async fn open_continuation(
         let Some(uncompared) = old.compare(mount, path, &later).await? else {
             return Ok(None);
         };
-        mount.inodes.lock().hide_start(ino, uncompared);
+        mount
+            .inodes
+            .lock()
+            .note_compared(ino, uncompared, old.runs());
         Ok(Some(later))
     };
     until_decided(open).await.ok().flatten()
@@ -165,7 +173,10 @@ async fn try_switch(
         // The caller found a version that is older than the one that the inode has switched to.
         return Ok(Some(end));
     }
-    mount.inodes.lock().hide_start(ino, uncompared);
+    mount
+        .inodes
+        .lock()
+        .note_compared(ino, uncompared, old.runs());
     // The kernel fills the last page of the old version with zeros. It has to drop that page before
     // it learns the new size, or it would return the zeros as appended data. Until then the inode
     // shows the old size, while reads return bytes of the new version.

@@ -14,7 +14,7 @@ use super::hashing::InodeHashing;
 const SIZE_STEP: usize = 1024;
 
 /// Bytes that an inode takes in the hash table, in the allocator and for its past opens and reads.
-const INODE_OVERHEAD: usize = 224;
+const INODE_OVERHEAD: usize = 288;
 
 /// Bytes of an inode in the shared records, without its name.
 const RECORD_BYTES: usize = 128;

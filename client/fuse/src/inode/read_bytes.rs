@@ -1,7 +1,7 @@
-//! The bytes that the kernel has got through an inode, as checksums.
+//! The evidence for whether a later version of an open file has only appended to it.
 //!
-//! An inode switches to a later version of its file only if that has the same
-//! bytes at these places. So all that a program reads belongs to one version.
+//! A writer in the cluster announces its appends. For other writers, the bytes that the kernel has
+//! got through the inode are summed, and the later version must have the same.
 
 use std::ops::Range;
 
@@ -42,7 +42,13 @@ impl ReadRun {
     }
 }
 
-/// The beginning of a file that was not compared when the inode switched to a longer version.
+/// Most announced appends that are remembered.
+const MAX_APPENDS: usize = 64;
+
+/// Most bytes that the kernel has read ahead of a program, and asks for again after a switch.
+const MAX_KERNEL_LEAD: u64 = 1 << 20;
+
+/// The beginning of a file that was not compared whole when the inode switched to a longer version.
 /// Descriptors from before must not read it, because it may be that of another file.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct UncomparedStart {
@@ -50,15 +56,6 @@ pub(crate) struct UncomparedStart {
     pub(crate) len: u64,
     /// The size of the longer version. Descriptors from before have opened a smaller one.
     pub(crate) new_size: u64,
-}
-
-impl UncomparedStart {
-    /// Reports whether a descriptor that has opened `opened_size` bytes must not read at `offset`.
-    pub(crate) fn is_hidden(self, offset: u64, opened_size: u64) -> bool {
-        // The kernel reads the last page again for the bytes that follow it.
-        let last_page = opened_size - opened_size % rustix::param::page_size() as u64;
-        opened_size < self.new_size && offset < self.len.min(last_page)
-    }
 }
 
 /// The record of what was read of one version.
@@ -70,6 +67,14 @@ pub(crate) struct ReadBytes {
     /// True if more was read than can be summed. `runs` is empty then.
     has_overflowed: bool,
     uncompared: UncomparedStart,
+    /// The runs that were compared at the last switch. They are not hidden.
+    compared: Vec<Range<u64>>,
+    /// The position up to which bytes were read whose sums were dropped.
+    dropped_to: u64,
+    /// The bytes that writers in the cluster have appended, joined where they follow each other.
+    appends: Vec<Range<u64>>,
+    /// True if a writer in the cluster has changed the file in another way.
+    pub(crate) was_rewritten: bool,
 }
 
 impl ReadBytes {
@@ -79,7 +84,28 @@ impl ReadBytes {
             runs: Vec::with_capacity(1),
             has_overflowed: false,
             uncompared: UncomparedStart::default(),
+            compared: Vec::new(),
+            dropped_to: 0,
+            appends: Vec::new(),
+            was_rewritten: false,
         }
+    }
+
+    /// Reports whether writers in the cluster have appended these `bytes`, and changed nothing else.
+    pub(crate) fn was_appended(&self, bytes: &Range<u64>) -> bool {
+        let holds = |it: &Range<u64>| it.start <= bytes.start && bytes.end <= it.end;
+        !self.was_rewritten && !bytes.is_empty() && self.appends.iter().any(holds)
+    }
+
+    /// Reports whether a descriptor that has opened `opened_size` bytes must not read `bytes`.
+    pub(crate) fn hides(&self, bytes: &Range<u64>, opened_size: u64) -> bool {
+        // The kernel reads the last page again for the bytes that follow it.
+        let last_page = opened_size - opened_size % rustix::param::page_size() as u64;
+        let hidden_len = self.uncompared.len.min(last_page.max(self.dropped_to));
+        let holds = |run: &Range<u64>| run.start <= bytes.start && bytes.end <= run.end;
+        opened_size < self.uncompared.new_size
+            && bytes.start < hidden_len
+            && !self.compared.iter().any(holds)
     }
 
     /// Returns all that was read, sorted; `None` if it is too much.
@@ -161,19 +187,46 @@ impl InodeTable {
         }
     }
 
-    /// Hides `start` from the descriptors that are open on `ino`, which is about to switch.
-    pub(crate) fn hide_start(&mut self, ino: u64, start: UncomparedStart) {
-        if let Some(read) = self.read_bytes_mut(ino).filter(|_| start.len > 0) {
-            let len = start.len.max(read.uncompared.len);
-            read.uncompared = UncomparedStart { len, ..start };
+    /// Records a change of `ino` by a writer in the cluster: these `appends`, or another if there are none.
+    pub(crate) fn note_announced(&mut self, ino: u64, appends: &[Range<u64>]) {
+        let Some(read) = self.read_bytes_mut(ino) else {
+            return;
+        };
+        read.was_rewritten |= appends.is_empty() || read.appends.len() > MAX_APPENDS;
+        for bytes in appends.iter().filter(|_| !read.was_rewritten) {
+            let mut known = read.appends.iter_mut();
+            match known.find(|it| (it.start..=it.end).contains(&bytes.start)) {
+                Some(known) => known.end = known.end.max(bytes.end),
+                None => read.appends.push(bytes.clone()),
+            }
         }
     }
 
-    /// Returns the part of `ino` that is hidden from earlier descriptors.
-    pub(crate) fn uncompared_start(&self, ino: u64) -> Option<UncomparedStart> {
+    /// Records that the runs of `ino` were compared, and hides the rest of `start` from the
+    /// descriptors that are open.
+    pub(crate) fn note_compared(&mut self, ino: u64, start: UncomparedStart, runs: &[ReadRun]) {
+        let Some(read) = self.read_bytes_mut(ino) else {
+            return;
+        };
+        if start.len > 0 {
+            let is_first = read.uncompared.len == 0;
+            let len = start.len.max(read.uncompared.len);
+            read.uncompared = UncomparedStart { len, ..start };
+            // Later runs may have been read by descriptors that were opened since.
+            if is_first || runs.is_empty() {
+                read.compared = runs.iter().map(|run| run.range.clone()).collect();
+            }
+        }
+    }
+
+    /// Returns the record of `ino`, if a part of the file is hidden from earlier descriptors.
+    pub(crate) fn partly_hidden(&self, ino: u64) -> Option<&ReadBytes> {
         let inode = self.inodes.get(&ino)?;
-        let read = inode.read.as_ref().filter(|read| read.uncompared.len > 0)?;
-        (inode.pinned_version() == Some(read.version)).then_some(read.uncompared)
+        let read = inode
+            .read
+            .as_deref()
+            .filter(|read| read.uncompared.len > 0)?;
+        (inode.pinned_version() == Some(read.version)).then_some(read)
     }
 
     /// Lets the record of `ino` go on for the version that it has just switched to.
@@ -183,9 +236,13 @@ impl InodeTable {
             && let Some(read) = inode.read.as_mut().filter(|read| read.version != version)
         {
             read.version = version;
+            if std::mem::take(&mut read.was_rewritten) {
+                read.appends.clear();
+            }
             // Otherwise each line of a long log would cost all lines before it.
-            if read.summed_len() > MAX_CARRIED {
-                read.runs.clear();
+            if read.appends.is_empty() && read.summed_len() > MAX_CARRIED {
+                let end = read.runs.drain(..).map(|run| run.range.end).max();
+                read.dropped_to = end.unwrap_or(0).saturating_sub(MAX_KERNEL_LEAD);
             }
         }
     }

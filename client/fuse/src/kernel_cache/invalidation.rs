@@ -113,22 +113,28 @@ fn find_affected(mount: &Arc<MountState>, change: &PathChange) -> Vec<AffectedPa
         affected[0].needs_new_lookup = true;
         expire_if_removed(mount, ino, change.path.clone());
     }
-    queue_file_names(mount, change, &mut affected);
+    if let Some(appends) = mount.fs.pending_appends(&change.path) {
+        let mut inodes = mount.inodes.lock();
+        let in_use = affected.iter().filter(|path| path.needs_new_lookup);
+        for ino in in_use.filter_map(|path| path.ino) {
+            inodes.note_announced(ino, &appends);
+        }
+    }
+    queue_file_names(mount, change, &affected);
     affected
 }
 
-/// Has the names of the files that `change` has `affected` expire
-/// [in the background](super::expiry_queue). Marks those for which it has to wait instead.
-fn queue_file_names(mount: &Arc<MountState>, change: &PathChange, affected: &mut [AffectedPath]) {
-    // The end of a change is reported too, but no writer waits for that.
-    let is_beginning = mount.fs.is_being_changed(|| Some(change.path.clone()));
+/// Has the names of the unused files that `change` has `affected` expire
+/// [in the background](super::expiry_queue).
+fn queue_file_names(mount: &Arc<MountState>, change: &PathChange, affected: &[AffectedPath]) {
     let mut queue = mount.kernel.expiring.lock();
-    for path in affected {
-        let is_unused_file = path.ino.is_some() && !path.is_dir && !path.needs_new_lookup;
-        let Some(name) = path.entry.as_ref().filter(|_| is_unused_file) else {
-            continue;
-        };
-        path.needs_new_lookup = is_beginning && queue.contains(name);
+    let is_unused_file =
+        |it: &&AffectedPath| it.ino.is_some() && !it.is_dir && !it.needs_new_lookup;
+    for name in affected
+        .iter()
+        .filter(is_unused_file)
+        .flat_map(|it| &it.entry)
+    {
         if queue.push(name.clone(), !change.recursive) {
             let task = Arc::clone(mount);
             mount.spawn_to_end(async move {

@@ -91,11 +91,11 @@ fn appended_bytes_that_stat_has_shown_can_be_read_although_their_version_is_gone
 const TABLE_LEN: usize = 3 << 20;
 
 /// On each kind of mount, opens a table and reads it from `read_from` on. Replaces it by a longer
-/// one that begins with `first_row` in place of zeros, and gives the descriptor to `check`.
+/// one that begins with `first_row` in place of blanks, and gives the descriptor to `check`.
 fn replace_open_table(read_from: usize, first_row: [u8; 3], check: impl Fn(&File)) {
     let s3 = S3Server::start();
     for (read_only, kernel_opens) in KINDS {
-        s3.put("data", "table", vec![0; TABLE_LEN]);
+        s3.put("data", "table", vec![b' '; TABLE_LEN]);
         let rig = Rig::with("s3://data", s3.options(), |mount| {
             mount.read_only = read_only;
             mount.kernel_opens = kernel_opens;
@@ -106,7 +106,7 @@ fn replace_open_table(read_from: usize, first_row: [u8; 3], check: impl Fn(&File
         let table = File::open(rig.path("table")).unwrap();
         let mut rows = vec![0; TABLE_LEN - read_from];
         table.read_exact_at(&mut rows, read_from as u64).unwrap();
-        let longer = [&first_row[..], &vec![0; TABLE_LEN - 3], b"end"].concat();
+        let longer = [&first_row[..], &vec![b' '; TABLE_LEN - 3], b"end"].concat();
         s3.put("data", "table", longer.clone());
         wait_for("the longer table", || {
             fs::metadata(rig.path("table")).unwrap().len() == longer.len() as u64
@@ -133,9 +133,9 @@ fn a_longer_file_with_the_same_end_is_no_append_if_a_row_that_was_read_differs()
 
 #[test]
 fn a_reader_of_a_whole_file_can_go_on_and_back_after_an_append() {
-    replace_open_table(0, [0; 3], |table| {
+    replace_open_table(0, [b' '; 3], |table| {
         assert_eq!(row_at(table, TABLE_LEN), Ok(b"end".to_vec()));
-        assert_eq!(row_at(table, 0), Ok(vec![0; 3]));
+        assert_eq!(row_at(table, 0), Ok(vec![b' '; 3]));
     });
 }
 

@@ -47,6 +47,8 @@ impl ChangeService {
         }
         let cache = &self.metadata.cache;
         let begun = cache.seq();
+        let outer = Box::pin(self.outermost_name(target)).await;
+        let target = outer.as_ref().unwrap_or(target);
         let missing = self.count_missing_parents(target).await;
         let written = write.await?;
         for (level, dir) in parents_of(target).enumerate() {
@@ -60,12 +62,25 @@ impl ChangeService {
         Ok(written)
     }
 
+    /// Returns the name of `target` in a mount that holds its own one, if this client can use such a
+    /// mount. The file has more directories there, and nodes announce them under their other names.
+    async fn outermost_name(&self, target: &Target) -> Option<Target> {
+        let snapshot = self.cluster.snapshot();
+        let mounts = &snapshot.view().mounts;
+        let depth = |it: &PathChange| mounts.resolve(&it.path).map_or(0, |(_, below)| below.len());
+        let outer = snapshot
+            .aliases
+            .of_change(&change_of(&target.path))
+            .max_by_key(depth)?;
+        let outer = self.cluster.find_target(&outer.path).await.ok()??;
+        (outer.below.len() > target.below.len()).then_some(outer)
+    }
+
     /// Remembers that the directory of `target` exists now.
     pub(crate) fn note_parent_exists(&self, target: &Target) {
-        let Some(dir) = parents_of(target)
-            .next()
-            .filter(|_| self.announces_parents(target))
-        else {
+        let is_stored =
+            |dir: &&str| self.announces_parents(target) && self.emptied.get(dir).is_none();
+        let Some(dir) = parents_of(target).next().filter(is_stored) else {
             return;
         };
         let sighting = Sighting {

@@ -1,7 +1,6 @@
 //! Removes files, links and empty directories.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use millpond_proto::{ErrorKind, Refusal, change};
 use millpond_ufs::{Attributes, Metadata, UfsError};
@@ -11,10 +10,6 @@ use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
-
-/// Time for which the kernel of a mount keeps the name of an implicit directory that it has emptied.
-/// Without the name, it would fail the `rmdir` with which `rm -r` goes on.
-const VANISH_DELAY: Duration = Duration::from_millis(500);
 
 impl ChangeService {
     /// Removes the file or link `path`. If it is being written, its open handles stay usable.
@@ -42,8 +37,7 @@ impl ChangeService {
             target.ufs.stat(&target.below)
         });
         let call = async {
-            match self.cluster.has_implicit_directories(target.mount) {
-                // The directory has gone with its last file, which `rm -r` does not expect.
+            match self.emptied.remove(path) {
                 true => ignore_missing(call.await),
                 false => call.await,
             }
@@ -69,7 +63,7 @@ impl ChangeService {
             return;
         }
         if self.cluster.has_implicit_directories(removed.mount) {
-            return Box::pin(self.announce_vanished_parents(removed)).await;
+            return Box::pin(self.announce_emptied_parents(removed)).await;
         }
         match removed.ufs.create_dir(below, &Attributes::default()).await {
             Ok(()) => self.marked.insert(parent),
@@ -80,18 +74,6 @@ impl ChangeService {
                 error = &error as &dyn std::error::Error,
                 "an empty directory may disappear: its marker could not be written"
             ),
-        }
-    }
-
-    /// Announces the directories that have gone with `removed`: to other clients at once, and to
-    /// this client's kernel after [`VANISH_DELAY`].
-    async fn announce_vanished_parents(&self, removed: &Target) {
-        for change in self.announce_parents(removed, true).await {
-            let metadata = Arc::clone(&self.metadata);
-            self.cluster.tasks.start(async move {
-                tokio::time::sleep(VANISH_DELAY).await;
-                metadata.publish(change);
-            });
         }
     }
 }

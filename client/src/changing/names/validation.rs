@@ -45,7 +45,10 @@ impl ChangeService {
             PathState::Present(_) => Err(ClientError::NotADirectory {
                 path: parent.to_owned(),
             }),
-            PathState::Absent => Err(ClientError::not_found(parent)),
+            PathState::Absent => self
+                .emptied
+                .get(parent)
+                .ok_or_else(|| ClientError::not_found(parent)),
         }
     }
 

@@ -1,10 +1,12 @@
-//! Shows drafts in this client's look-ups and listings.
+//! Shows drafts, and directories that were just emptied, in this client's look-ups and listings.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::ErrorKind;
 
 use crate::attr::{Attr, DirEntry};
 use crate::changing::ChangeService;
@@ -29,7 +31,9 @@ impl ChangeService {
         let path = namespace::normalize(path)?;
         match self.draft_answer(path) {
             Some(drafted) => Ok(drafted),
-            None => Ok(self.with_inode_draft(self.metadata.find_for_reader(path).await?.into())),
+            None => {
+                Ok(self.with_own_changes(path, self.metadata.find_for_reader(path).await?.into()))
+            }
         }
     }
 
@@ -37,7 +41,7 @@ impl ChangeService {
     pub(crate) fn look_up_cached(&self, path: &str) -> Option<LookupAnswer> {
         let path = namespace::normalize(path).ok()?;
         let drafted = self.draft_answer(path);
-        drafted.or_else(|| Some(self.with_inode_draft(self.metadata.cached(path)?.into())))
+        drafted.or_else(|| Some(self.with_own_changes(path, self.metadata.cached(path)?.into())))
     }
 
     /// Returns the cached listing of the directory `path`; `None` if there is none, or a file is being written there.
@@ -55,7 +59,13 @@ impl ChangeService {
         match namespace::normalize(path) {
             Ok(path) => {
                 let drafted = self.draft_entries(path);
-                let pages = listing::list(Arc::clone(&self.metadata), path.to_owned());
+                let mut pages = listing::list(Arc::clone(&self.metadata), path.to_owned());
+                if self.emptied.get(path).is_some() {
+                    let is_gone = |error: &ClientError| error.kind() == ErrorKind::NotFound;
+                    pages = pages
+                        .filter(move |page| ready(!page.as_ref().is_err_and(is_gone)))
+                        .boxed();
+                }
                 add_drafts(self.with_inode_drafts(pages), drafted)
             }
             Err(error) => stream::iter([Err(error)]).boxed(),
@@ -74,13 +84,14 @@ impl ChangeService {
         Some(Arc::new(draft.attr()))
     }
 
-    /// Shows the changed draft of the inode that was `found`, if it has one.
-    fn with_inode_draft(&self, found: LookupAnswer) -> LookupAnswer {
-        match found
-            .attr
-            .as_deref()
-            .and_then(|attr| self.drafted_attr(attr))
-        {
+    /// Shows the changed draft of the inode that was `found`, if it has one. If `path` was not
+    /// found, shows the directory that this client has emptied there.
+    fn with_own_changes(&self, path: &str, found: LookupAnswer) -> LookupAnswer {
+        let own = match &found.attr {
+            Some(attr) => self.drafted_attr(attr),
+            None => self.emptied.get(path),
+        };
+        match own {
             None => found,
             attr => LookupAnswer {
                 attr,

@@ -116,7 +116,8 @@ impl DataService {
         {
             let Some(HeldFile { tier, data, .. }) = held.next().flatten() else {
                 room.give_back(file.size);
-                self.start(&file, piece, ticket, mode, Some(room));
+                let range = ticket.range();
+                self.start_ahead(&file, PieceRange { piece, range }, ticket, mode, room);
                 continue;
             };
             let (range, origin) = (0..piece.len, Origin::of_node(tier));

@@ -360,6 +360,15 @@ impl<'a> Race<'a> {
                 };
                 record_speed(self.service, (filling, first, end.took), data.len() as u64);
                 end.peers.report_epoch(head.epoch);
+                let queue = &self.service.ahead_queue;
+                if !matches!(tier, Tier::Memory | Tier::Disk) {
+                    queue.note_cold_block();
+                }
+                if data.len() as u64 == self.service.layout.piece_len() {
+                    let busy = Duration::from_micros(effort.busy_us.into()).saturating_sub(filling);
+                    let rate = self.service.peer_pace.lock().best_rate();
+                    queue.record_piece(end.node, end.took.saturating_sub(filling), busy, rate);
+                }
                 self.service.count_from_node(self.file, data.len() as u64);
                 let answer = TimedAnswer {
                     tier,
@@ -387,6 +396,7 @@ impl<'a> Race<'a> {
                 let is_replaced = self.latest_node != Some(end.node) && !self.running.is_empty();
                 if end.peeked && error.kind() == ErrorKind::NotFound {
                     // The node does not hold the block, which is no failure.
+                    self.service.ahead_queue.note_cold_block();
                     end.peers.record_latency(end.node, end.took);
                     if let Some(bypass) = &self.bypass {
                         bypass.node_answered(end.node, end.took, end.load, None);

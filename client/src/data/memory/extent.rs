@@ -48,6 +48,12 @@ impl Extent {
         self.data.clone()
     }
 
+    /// Reports whether all its bytes were handed out, and a node had them cached.
+    pub(super) fn is_read_copy(&self) -> bool {
+        matches!(self.origin, Origin::NodeMemory | Origin::NodeDisk)
+            && self.fresh.load(Ordering::Relaxed) == 0
+    }
+
     /// Reports whether it covers all of `range`.
     pub(super) fn holds(&self, range: &Range<u32>) -> bool {
         self.start <= range.start && range.end <= self.start + self.len()

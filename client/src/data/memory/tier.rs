@@ -3,7 +3,7 @@
 //! There are two queues. **Held** entries were fetched for a stream that has not read them yet, and are evicted only
 //! when nothing else is left. All others are **kept**. In both queues the least recently used entry is evicted first.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,6 +28,8 @@ pub(super) struct PieceCache {
     pub(super) reserved: u64,
     /// The streams for which entries may be held, and when each was last read.
     holders: HashMap<StreamId, Instant>,
+    /// Those among them that stand for whole files.
+    files: HashSet<StreamId>,
     /// Time of the last search for idle streams.
     swept: Option<Instant>,
     /// Bytes that may still be fetched to complete pieces of which little was read.
@@ -109,6 +111,7 @@ impl PieceCache {
             held: empty,
             reserved: 0,
             holders: HashMap::new(),
+            files: HashSet::new(),
             swept: None,
             credit: FIRST_CREDIT,
         }
@@ -243,6 +246,33 @@ impl PieceCache {
         self.holders.len()
     }
 
+    /// Does the same for the read-ahead of a whole file. Returns the number of such files.
+    pub(super) fn join_as_file(&mut self, holder: StreamId, now: Instant) -> usize {
+        self.join(holder, now);
+        self.files.insert(holder);
+        self.files.len()
+    }
+
+    /// Moves a piece to the queue of kept ones.
+    pub(super) fn release_piece(&mut self, id: &PieceId) {
+        if let Some(&place) = self.places.get(id) {
+            self.entries[place as usize].holder = None;
+            self.touch(place);
+        }
+    }
+
+    /// Removes a piece if its extents pass `test`, and returns them.
+    pub(super) fn remove_if(
+        &mut self,
+        id: &PieceId,
+        test: impl FnOnce(&[Arc<Extent>]) -> bool,
+    ) -> Vec<Arc<Extent>> {
+        match self.places.get(id) {
+            Some(&place) if test(&self.entries[place as usize].extents) => self.remove(place),
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the number of streams for which data is held.
     #[cfg(test)]
     pub(super) fn holders(&self) -> usize {
@@ -254,6 +284,7 @@ impl PieceCache {
         if self.holders.remove(&holder).is_none() {
             return;
         }
+        self.files.remove(&holder);
         let mut place = self.held.oldest;
         while place != NONE {
             let entry = &mut self.entries[place as usize];

@@ -49,6 +49,8 @@ pub(super) struct ForwardStream {
     pub(super) used: u64,
     /// True if the reader has said that it will read on.
     pub(super) is_announced: bool,
+    /// The window that it has without earning it.
+    pub(super) head_start: u64,
     /// Start of the first read.
     start: u64,
     /// End of the contiguous range that was read, from `start` on.
@@ -72,6 +74,7 @@ impl ForwardStream {
             serial,
             used,
             is_announced: false,
+            head_start: 0,
             start: first.start,
             next: first.start,
             early: Vec::new(),
@@ -92,7 +95,7 @@ impl ForwardStream {
     pub(super) const fn has_readahead(&self) -> bool {
         let has_begun = self.reads >= 2 || (self.start == 0 && self.next >= PROMISING);
         let may_be_long = self.len() > self.expected || self.expected > CONVINCING;
-        self.is_announced || (has_begun && may_be_long)
+        self.is_announced || self.head_start > 0 || (has_begun && may_be_long)
     }
 
     /// Reports whether a long stream is about to end as expected. Its last bytes may be the kernel's guess, and lie in a
@@ -157,7 +160,7 @@ impl ForwardStream {
             return None;
         }
         let (size, bounds) = (limits.size, (limits.bounds)(self.serial));
-        let window = bounds.window.min(self.earned_window());
+        let window = bounds.window.min(self.earned_window().max(self.head_start));
         // With a wide window, it would be too much work to consider this at every read.
         self.due = self.next + (window / 64).min(OFTEN);
         let to = aligned(self.next + window, window, size, bounds.request_len);

@@ -1,10 +1,13 @@
 //! The changes that this client and others are making right now. Nothing that they concern is cached.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use millpond_proto::PathChange;
 use parking_lot::RwLock;
+
+use crate::metadata::append_note;
 
 /// The [pending](millpond_proto::lease) changes.
 #[derive(Debug, Default)]
@@ -37,6 +40,16 @@ impl PendingChanges {
     pub(crate) fn is_changed_by_others(&self, path: &str) -> bool {
         let state = self.state.read();
         state.others.iter().any(|change| change.concerns(path))
+    }
+
+    /// Returns the bytes that other clients are appending to `path`; `None` if none is changing it.
+    pub(crate) fn appends_by_others(&self, path: &str) -> Option<Vec<Range<u64>>> {
+        let others = &self.state.read().others;
+        let appends = others.iter().filter_map(|it| append_note::parse(it, path));
+        others
+            .iter()
+            .any(|it| it.concerns(path))
+            .then(|| appends.collect())
     }
 
     /// Reports whether a pending change fulfils `concerned`.

@@ -33,16 +33,15 @@ impl DirectorySlot {
     }
 }
 
-impl Default for UsualReads {
-    fn default() -> Self {
+impl UsualReads {
+    /// Returns a record by which the first reader is expected to read `bytes`.
+    pub(crate) fn new(bytes: u64) -> Self {
         Self {
             directories: Box::new([const { AtomicU64::new(UNKNOWN) }; SLOTS]),
-            anywhere: AtomicU64::new(WHOLE_FILE),
+            anywhere: AtomicU64::new(bytes),
         }
     }
-}
 
-impl UsualReads {
     /// Returns the bytes that the next reader in `slot` is expected to read, or [`WHOLE_FILE`].
     pub(crate) fn get(&self, slot: DirectorySlot) -> u64 {
         match self.directories[slot.0].load(Ordering::Relaxed) {
@@ -68,7 +67,7 @@ mod tests {
 
     #[test]
     fn a_new_directory_is_read_like_the_last_one_and_then_in_its_own_way() {
-        let usual = UsualReads::default();
+        let usual = UsualReads::new(WHOLE_FILE);
         let [videos, shards] = ["/videos/a", "/shards/b"].map(DirectorySlot::of);
         assert_eq!(usual.get(videos), WHOLE_FILE);
         usual.record(videos, 4096);

@@ -1,7 +1,7 @@
 //! The choice between QUIC and TCP for one peer. Pure: time is an argument.
 //!
 //! With packets of 1,500 bytes, QUIC costs two to three times the CPU time of TCP, whose packets the kernel and the
-//! network card make. With jumbo frames the difference is small, and QUIC needs only one connection.
+//! network card make. With jumbo frames the difference is small, and QUIC needs fewer connections.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub enum Transport {
     /// QUIC, except that block data take TCP where packets are small, and all requests where UDP is blocked.
     #[default]
     Auto,
-    /// One QUIC connection per peer for all requests.
+    /// QUIC for all requests: one connection per peer, and several while much is read.
     Quic,
     /// A TCP connection for each request in flight.
     Tcp,

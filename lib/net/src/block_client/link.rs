@@ -20,10 +20,12 @@ use tracing::{debug, info};
 
 use super::breaker::{PeerBreaker, PeerPaused};
 use super::choice::{PathFacts, TransportChoice};
+use super::flows::Flows;
 use super::peer::PeerState;
 use super::{BlockClientConfig, CLOSE_CODE, ClientState, Transport};
 use crate::cpu_shortage::stretch;
 use crate::metrics::BlockClientMetrics;
+use crate::quic::QuicEndpoint;
 use crate::tcp::Encryption;
 use crate::{NetError, quic};
 
@@ -40,6 +42,7 @@ type Dial = SharedFuture<BoxFuture<'static, Dialled>>;
 /// The QUIC connection to a peer, and its circuit breaker.
 pub(super) struct PeerLink {
     connection: Option<Connection>,
+    pub(super) flows: Flows,
     /// The task that closes `connection` when the peer's process has ended.
     port_watch: Option<AbortOnDropHandle<()>>,
     /// The connection attempt in progress, shared by all requests that wait for it.
@@ -92,14 +95,17 @@ impl PeerState {
         Some(self.link.lock().connection.as_ref()?.remote_address())
     }
 
-    /// Returns the number of datagrams that the QUIC connection has received; 0 without one.
+    /// Returns the number of datagrams that the QUIC connections have received.
     pub(super) fn received_datagrams(&self) -> u64 {
-        let connection = self.link.lock().connection.clone();
-        connection.map_or(0, |connection| connection.stats().udp_rx.datagrams)
+        let link = self.link.lock();
+        let all = link.connection.iter().chain(link.flows.connections());
+        all.map(|connection| connection.stats().udp_rx.datagrams)
+            .sum()
     }
 
     /// Closes the connection. Requests on it fail.
     pub(super) fn close(&self, why: &[u8]) {
+        self.link.lock().flows.close(why);
         if let Some(connection) = self.give_up_connection() {
             connection.close(CLOSE_CODE, why);
         }
@@ -239,7 +245,7 @@ impl PeerState {
 
     /// Connects over QUIC. If that is late or fails, also `tries_tcp`, and keeps the connection that is first.
     async fn dial(&self, shared: &ClientState, tries_tcp: bool) -> Dialled {
-        let mut quic = pin!(self.dial_quic(shared));
+        let mut quic = pin!(self.dial_quic(shared, shared.endpoint.for_node(self.node)));
         if !tries_tcp {
             return quic.await.map(Some);
         }
@@ -268,8 +274,12 @@ impl PeerState {
     }
 
     /// Connects over QUIC to the first of the peer's addresses that answers.
-    async fn dial_quic(&self, shared: &ClientState) -> Result<Connection, Arc<str>> {
-        let (name, endpoint) = (&self.node.to_string(), shared.endpoint.for_node(self.node));
+    pub(super) async fn dial_quic(
+        &self,
+        shared: &ClientState,
+        endpoint: &QuicEndpoint,
+    ) -> Result<Connection, Arc<str>> {
+        let name = &self.node.to_string();
         let connect = |addr| async move {
             let closed = endpoint.closed_ports.listen().wait_for(addr);
             let connecting = match shared.identity.load_full() {
@@ -343,12 +353,18 @@ impl PeerState {
     /// Closes the connection to a peer that seems dead, so that all requests on it fail at once, and pauses the peer.
     pub(super) fn abandon(&self, connection: &Connection, why: &str) {
         let mut link = self.link.lock();
-        let present = link.connection.as_ref().map(Connection::stable_id);
         // Many requests may notice the same death; it counts as one failure.
-        if present == Some(connection.stable_id()) {
-            drop(link.take(&self.metrics));
+        let is_this = |it: &Connection| it.stable_id() == connection.stable_id();
+        if link
+            .connection
+            .iter()
+            .chain(link.flows.connections())
+            .any(is_this)
+        {
+            link.flows.close(why.as_bytes());
+            let first = link.take(&self.metrics);
             self.open_breaker(&mut link, why.into());
-            connection.close(CLOSE_CODE, why.as_bytes());
+            first.inspect(|it| it.close(CLOSE_CODE, why.as_bytes()));
         }
     }
 
@@ -381,6 +397,7 @@ impl PeerLink {
     pub(super) fn new(config: &BlockClientConfig) -> Self {
         Self {
             connection: None,
+            flows: Flows::default(),
             port_watch: None,
             dial: None,
             path: None,
@@ -392,7 +409,7 @@ impl PeerLink {
     }
 
     /// Returns the connection if it is still open.
-    fn usable(&mut self, metrics: &BlockClientMetrics) -> Option<Connection> {
+    pub(super) fn usable(&mut self, metrics: &BlockClientMetrics) -> Option<Connection> {
         let open = self.connection.as_ref()?.close_reason().is_none();
         if open {
             return self.connection.clone();
@@ -404,6 +421,7 @@ impl PeerLink {
     /// Removes the connection, so that the next request opens a new one.
     fn take(&mut self, metrics: &BlockClientMetrics) -> Option<Connection> {
         let connection = self.connection.take()?;
+        self.flows = Flows::default();
         (self.port_watch, self.path) = (None, None);
         metrics.connections.dec();
         Some(connection)

@@ -11,6 +11,7 @@ use millpond_proto::wire::local::MAX_OFFER_LEN;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
 use millpond_proto::wire::{batch, status};
 use parking_lot::Mutex;
+use quinn::Connection;
 use tokio::time::Instant;
 
 use super::link::PeerLink;
@@ -23,6 +24,9 @@ use crate::NetError;
 use crate::metrics::BlockClientMetrics;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf};
 use crate::tcp::{Encryption, may_be_clear};
+
+/// The activity that the timeout of a request names.
+const AWAITING: &str = "waiting for an answer of";
 
 /// The connections and the circuit breaker of one peer at one address.
 pub(super) struct PeerState {
@@ -112,13 +116,38 @@ impl PeerState {
         encryption: Encryption,
         deadline: Instant,
     ) -> Result<Response, NetError> {
-        let doing = "waiting for an answer of";
+        let opened = self
+            .open_exchange(shared, request.op, encryption, deadline, AWAITING)
+            .await?;
+        self.exchange(shared, request, opened, deadline).await
+    }
+
+    /// Does the same as [`request`](Self::request) on the given `connection`.
+    pub(super) async fn request_on(
+        self: &Arc<Self>,
+        shared: &Arc<ClientState>,
+        request: &NodeRequest,
+        connection: &Connection,
+        deadline: Instant,
+    ) -> Result<Response, NetError> {
+        let opened = self
+            .open_stream(shared, connection, deadline, AWAITING)
+            .await?;
+        self.exchange(shared, request, opened, deadline).await
+    }
+
+    /// Sends `request` through the `opened` exchange, and reads the head of the response.
+    async fn exchange(
+        self: &Arc<Self>,
+        shared: &Arc<ClientState>,
+        request: &NodeRequest,
+        opened: PeerExchange,
+        deadline: Instant,
+    ) -> Result<Response, NetError> {
         let PeerExchange {
             mut send,
             mut input,
-        } = self
-            .open_exchange(shared, request.op, encryption, deadline, doing)
-            .await?;
+        } = opened;
         let frame = encode_with_deadline(request, deadline)?.into();
         let ResponseInput { recv, liveness, .. } = &mut input;
         let exchange = async {
@@ -130,7 +159,7 @@ impl PeerState {
         liveness.expect_acknowledgement();
         let head = match liveness.watch(exchange, deadline).await {
             Ok(head) => head?,
-            Err(waited) => return Err(self.wait_failed(waited, liveness, doing)),
+            Err(waited) => return Err(self.wait_failed(waited, liveness, AWAITING)),
         };
         drop(send);
         self.check_head(request, &head)?;
@@ -198,6 +227,17 @@ impl PeerState {
         {
             return Ok(exchange);
         }
+        self.open_stream(shared, &connection, deadline, doing).await
+    }
+
+    /// Opens the two directions for one request on a QUIC `connection`.
+    async fn open_stream(
+        &self,
+        shared: &ClientState,
+        connection: &Connection,
+        deadline: Instant,
+        doing: &'static str,
+    ) -> Result<PeerExchange, NetError> {
         // Opening a stream may have to wait for others to end. Nothing is in flight then, so only keep-alives show that
         // the peer lives.
         let mut liveness = PeerLiveness::new(

@@ -319,3 +319,34 @@ async fn idle_connections_are_closed_but_not_those_of_a_waiting_request() {
         client.read(&idle.peer(), 0, 10).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn only_a_busy_client_has_several_connections_and_all_end_together() {
+    let ca = ca();
+    let node = Node::start(&ca, Behaviour::Serve);
+    let config = BlockClientConfig {
+        transport: millpond_net::block_client::Transport::Quic,
+        ..BlockClientConfig::default()
+    };
+    let client = TestClient::with_config(&ca, config);
+    let peer = node.peer();
+    let deadline = deadline_in(60_000);
+    let whole = content(1 << 20);
+    let fetch = |_| async {
+        let fetched = client.inner.fetch(&peer, read(0, 1 << 20), deadline).await;
+        assert!(fetched.unwrap().data.bytes == whole);
+    };
+    for number in 0..4 {
+        fetch(number).await;
+    }
+    assert_eq!(node.metrics.connections.get(), 1);
+    while node.metrics.connections.get() < 4 {
+        futures::future::join_all((0..8).map(fetch)).await;
+    }
+    futures::future::join_all((0..8).map(fetch)).await;
+    client.inner.retain(|_| false);
+    eventually("the end of all connections", || {
+        node.metrics.connections.get() == 0
+    })
+    .await;
+}

@@ -1,4 +1,8 @@
 //! Compares the version that programs have open with a later one.
+//!
+//! The later one counts as an append if its writers have announced that, or if it has all bytes of
+//! the old one. Where only some can be compared, it counts only for a log: for text that no writer
+//! in the cluster has replaced, or by its name. The rest is then `ESTALE` for earlier descriptors.
 
 use fuser::FileAttr;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -72,6 +76,11 @@ impl OldVersion {
         Some(open(file.file_id(), file.attr()))
     }
 
+    /// Returns the runs that are compared.
+    pub(super) fn runs(&self) -> &[ReadRun] {
+        self.read.runs().unwrap_or_default()
+    }
+
     /// Compares this version with `new` at `path`. Returns `None` unless `new` continues it, and
     /// else the part of which that is not known.
     pub(super) async fn compare(
@@ -100,30 +109,35 @@ impl OldVersion {
         if size < old_size || (size == old_size && !is_same_inode) {
             return Ok(None);
         }
+        let is_announced = self.read.was_appended(&(old_size..size));
         let end = match self.end {
             Some(end) if u64::from(end.len()) >= old_size.min(VersionEnd::MIN_COMPARED) => end,
-            None if old_size == 0 => VersionEnd::new(self.version, &[]),
+            _ if old_size == 0 || is_announced => VersionEnd::new(self.version, &[]),
             _ => return Ok(None),
-        };
-        let is_log = || {
-            mount
-                .open
-                .log_names
-                .matches(path.rsplit('/').next().unwrap_or(path))
-        };
-        let runs = match self.read.runs() {
-            Some(runs) => runs.to_vec(),
-            None if is_log() => Vec::new(),
-            None => return Ok(None),
         };
         let from = old_size - u64::from(end.len());
         // With the first appended bytes: whoever follows the file wants them next.
         let last = new.read(from, (size - from).min(MAX_READ) as u32).await?;
-        let is_continued = end.begins(&last) && has_runs(new, runs).await?;
-        Ok(is_continued.then(|| UncomparedStart {
+        if !end.begins(&last) {
+            return Ok(None);
+        }
+        if is_announced {
+            return Ok(Some(UncomparedStart::default()));
+        }
+        let start = UncomparedStart {
             len: self.read.summed_from(from),
             new_size: size,
-        }))
+        };
+        let has_log_name = mount
+            .open
+            .log_names
+            .matches(path.rsplit('/').next().unwrap_or(path));
+        let is_text = !last[..end.len().into()].contains(&0);
+        let may_be_log =
+            has_log_name || (is_text && !self.read.was_rewritten && self.read.runs().is_some());
+        let is_continued =
+            (start.len == 0 || may_be_log) && has_runs(new, self.runs().to_vec()).await?;
+        Ok(is_continued.then_some(start))
     }
 }
 

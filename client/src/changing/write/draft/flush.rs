@@ -3,6 +3,7 @@
 //! An attempt has three steps, and only the second does I/O: [`DraftState::plan_flush`], [`run`],
 //! and [`DraftState::finish_flush`].
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -17,6 +18,7 @@ use crate::changing::write::upload::plan::{Edit, FlushPlan, PatchPlan, Requests}
 use crate::changing::write::upload::run::{Stored, run};
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::append_note;
 use crate::reading::file::FileHandle;
 
 use super::reading::DraftBytes;
@@ -67,6 +69,13 @@ enum Next {
 }
 
 impl DraftState {
+    /// Returns the bytes behind the base version, if they are all that was changed.
+    fn appended_bytes(&self) -> Option<Range<u64>> {
+        let base_size = self.base.as_ref()?.attr().size;
+        let is_append = base_size < self.content.size() && self.content.is_clean(&(0..base_size));
+        is_append.then(|| base_size..self.content.size())
+    }
+
     /// Plans an attempt to store the draft, and in a volume then `edit`. No part may be in flight.
     fn plan_flush(&mut self, abilities: &Abilities, edit: Option<&Edit>) -> FlushPlan {
         let keeps_holes = self.keeps_holes();
@@ -160,6 +169,9 @@ impl Draft {
         let mut changes = entry_changes(&target);
         if self.state().base.is_some() {
             changes.truncate(1);
+        }
+        if let Some(bytes) = self.state().appended_bytes().filter(|_| inode.is_none()) {
+            changes.insert(0, append_note::new(&target.path, &bytes));
         }
         let sending = async {
             let has_edit = edit.is_some();

@@ -1,0 +1,61 @@
+//! Fills blocks for a client that will read them soon, but has no memory or bandwidth for them yet.
+
+use bytes::Bytes;
+use millpond_net::NetError;
+use millpond_net::block_server::Reply;
+use millpond_proto::wire::frame::{NodeRequest, Tier};
+use millpond_store::Policy;
+
+use super::validation::BlockRange;
+use super::{NodeService, RequestRefusal, send_answer};
+use crate::fill::{FillJob, JoinedFill};
+
+impl NodeService {
+    /// Fills the request's block, and answers with its source once the range is here. Answers
+    /// [`Tier::None`] at once if the block might not stay, because the store would be read twice.
+    pub(super) async fn fill_ahead(
+        &self,
+        request: &NodeRequest,
+        mut reply: Reply,
+    ) -> Result<(), NetError> {
+        match self.wait_for_fill(request, &mut reply).await {
+            Ok(tier) => reply.send(tier, Bytes::new(), &[]).await,
+            Err(refusal) => send_answer(reply, Err(refusal)).await,
+        }
+    }
+
+    async fn wait_for_fill(
+        &self,
+        request: &NodeRequest,
+        reply: &mut Reply,
+    ) -> Result<Tier, RequestRefusal> {
+        let range = BlockRange::from_request(request, self.view.load().view().block_size)?;
+        let job = self.fill_job(request, &range).await?;
+        if !self.fills.admit_ahead(&job, self.room_for(&job)) {
+            return Ok(Tier::None);
+        }
+        let JoinedFill::Filling(mut reader) = self.fills.join(job)? else {
+            return Ok(self.store.locate(&request.block));
+        };
+        let tier = reader.next(range.end() - 1, range.end()).await?.tier;
+        reply.effort().started_fill = reader.caused_store_read();
+        Ok(tier)
+    }
+
+    /// Returns the bytes of unread blocks like that of `job` that the tiers are sure to keep for a while.
+    fn room_for(&self, job: &FillJob) -> u64 {
+        let stats = self.store.stats();
+        let (capacity, used, held) = match stats.disk_capacity > stats.memory_capacity {
+            true => (stats.disk_capacity, stats.disk_used, stats.disk_held),
+            false => (stats.memory_capacity, stats.memory_used, stats.memory_held),
+        };
+        let unheld = capacity.saturating_sub(held);
+        match job.policy {
+            _ if job.allowance.is_some() => 0,
+            // Other blocks give way, except for a small part of the tier.
+            Policy::Hold | Policy::Pin => unheld.saturating_sub(capacity / 16) / 2,
+            // S3-FIFO has a tenth of a full tier for blocks that were not read yet.
+            Policy::ScanResistant => (capacity.saturating_sub(used) / 2).max(unheld / 20),
+        }
+    }
+}

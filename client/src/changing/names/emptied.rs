@@ -1,0 +1,66 @@
+//! Directories that go with their last file (`directories=implicit`), as the client sees them that
+//! has emptied them.
+//!
+//! Programs expect such a directory to be there still: `rm -r` removes it next, and others write a
+//! new file into it. So that client finds it a little longer, and while it writes a file there.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond_ufs::Metadata;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::attr::Attr;
+use crate::changing::ChangeService;
+use crate::cluster::target::Target;
+
+/// Time for which an emptied directory stays.
+const STAYS_FOR: Duration = Duration::from_secs(2);
+
+/// The emptied directories by path, with their attributes and the time at which they were emptied.
+#[derive(Debug, Default)]
+pub(crate) struct EmptiedDirectories(Mutex<HashMap<String, (Arc<Attr>, Instant)>>);
+
+impl EmptiedDirectories {
+    /// Returns the attributes of `path` if it stays.
+    pub(crate) fn get(&self, path: &str) -> Option<Arc<Attr>> {
+        Some(Arc::clone(&self.0.lock().get(path)?.0))
+    }
+
+    /// Ends the stay of `path`, and reports whether it had one.
+    pub(super) fn remove(&self, path: &str) -> bool {
+        self.0.lock().remove(path).is_some()
+    }
+}
+
+impl ChangeService {
+    /// Announces the directories that have gone with `removed`: to other clients at once, and to
+    /// this client's kernel at the end of their stay.
+    pub(super) async fn announce_emptied_parents(self: &Arc<Self>, removed: &Target) {
+        let attr = Arc::new(removed.attr(Metadata::directory()));
+        for change in self.announce_parents(removed, true).await {
+            let since = Instant::now();
+            self.emptied
+                .0
+                .lock()
+                .insert(change.path.clone(), (Arc::clone(&attr), since));
+            let service = Arc::clone(self);
+            self.cluster.tasks.start(async move {
+                sleep(STAYS_FOR).await;
+                while service.has_draft_below(&change.path) {
+                    sleep(STAYS_FOR).await;
+                }
+                let mut emptied = service.emptied.0.lock();
+                if emptied
+                    .get(&change.path)
+                    .is_some_and(|(_, at)| *at == since)
+                {
+                    emptied.remove(&change.path);
+                    service.metadata.publish(change);
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Has nodes fetch blocks from the store before this client asks for their bytes.
+//!
+//! Such a request takes neither memory nor a TCP connection, so any number of them can wait for the
+//! store at once. The bytes then cross the link at its own pace.
+
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::ahead_queue::LinkShare;
+use super::in_flight::FetchTicket;
+use super::{OpenFile, PieceRange};
+use crate::data::DataService;
+
+impl DataService {
+    /// Has the blocks with these `bytes` of `file` filled. Reports whether all their owners agreed.
+    pub(crate) async fn fill_blocks(&self, file: &OpenFile, bytes: &Range<u64>) -> bool {
+        let mut parts: Vec<_> = self.parts_of(file, bytes).collect();
+        if let Some(disk) = &self.disk {
+            parts.retain(|part| !disk.holds(file.id, &part.in_file()));
+        }
+        parts.dedup_by_key(|part| part.block());
+        let filled = join_all(parts.iter().map(|part| self.fill_ahead(file, part))).await;
+        !filled.contains(&false)
+    }
+
+    /// Asks the owner of `part` to fill its block. Returns true once the owner has the part, and
+    /// false if it has no room, is of an earlier release, or fails.
+    async fn fill_ahead(&self, file: &OpenFile, part: &PieceRange) -> bool {
+        let block_size = self.layout.block_size();
+        let name = file.block_name(block_size, part.block().index).await;
+        let (Some(peers), Some(owner)) = (&self.cluster.peers, self.cluster.first_owner(&name.id))
+        else {
+            return false;
+        };
+        if peers.is_suspect(owner.id) {
+            return false;
+        }
+        let request = NodeRequest {
+            offset: part.in_block(),
+            len: part.len(),
+            file_size: name.file_size,
+            source: Some(file.source(name.version)),
+            cached_only: true,
+            ..NodeRequest::new(NodeOp::Probe, self.cluster.snapshot().view().epoch, name.id)
+        };
+        let asked = Instant::now();
+        let deadline = asked + self.cluster.inner_deadline();
+        let Ok(answer) = peers.client.fetch(&owner, request, deadline).await else {
+            return false;
+        };
+        let head = answer.head;
+        if head.effort.started_fill {
+            let len = block_size.block_len(part.block().index, file.size);
+            file.account.count_fill(len.into());
+        }
+        if matches!(head.tier, Tier::Ufs | Tier::Peer) {
+            self.ahead_queue.note_cold_block();
+            // Streams have to stay as far ahead as the store is slow.
+            let filling = Duration::from_micros(head.effort.busy_us.into());
+            self.peer_pace.lock().record_answer(
+                asked.elapsed(),
+                filling,
+                Instant::now().into_std(),
+            );
+        }
+        head.tier != Tier::None
+    }
+
+    /// Waits until `part`, which has this `place` in the queue of read-ahead, may be requested from
+    /// its node: when the link has room for it, or a reader waits for it. Returns no share of the
+    /// link if the request will first wait for the store.
+    pub(super) async fn wait_for_turn(
+        self: &Arc<Self>,
+        file: &Arc<OpenFile>,
+        part: &PieceRange,
+        ticket: &FetchTicket,
+        place: u64,
+    ) -> Option<LinkShare> {
+        let queue = &self.ahead_queue;
+        let len = part.len().into();
+        let mut wanted = pin!(ticket.reader_waits());
+        tokio::select! {
+            biased;
+            () = queue.wait_for_cold_block() => {}
+            () = &mut wanted => return Some(queue.take_now(len)),
+            share = queue.take_in_turn(place, len) => return Some(share),
+        }
+        tokio::select! {
+            biased;
+            () = &mut wanted => return None,
+            is_filled = self.start_fill(file, part.clone()) => is_filled.ok()?.then_some(())?,
+        }
+        Some(tokio::select! {
+            () = wanted => queue.take_now(len),
+            share = queue.take_in_turn(place, len) => share,
+        })
+    }
+
+    /// Runs [`fill_ahead`](Self::fill_ahead) in a task, which counts the fill even if nobody waits.
+    fn start_fill(
+        self: &Arc<Self>,
+        file: &Arc<OpenFile>,
+        part: PieceRange,
+    ) -> oneshot::Receiver<bool> {
+        let (done, outcome) = oneshot::channel();
+        let service = Arc::clone(self);
+        let file = Arc::clone(file);
+        self.cluster.tasks.start(async move {
+            let _ = done.send(service.fill_ahead(&file, &part).await);
+        });
+        outcome
+    }
+}

@@ -1,0 +1,249 @@
+//! Looks ahead of a library that visits the start of each tensor before it reads any. Pure.
+//!
+//! Each visit costs a round trip, and their distances follow no pattern. But the library has just
+//! read the table that lists them: the header of a safetensors file, or the directory of a ZIP
+//! archive, which `torch.save` writes. A wrong table costs only some useless read-ahead.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::PAGE;
+
+/// Longest table in bytes: about 15,000 tensors.
+const MAX_TABLE_LEN: u64 = 2 << 20;
+
+/// Starts that lie closer than this many bytes count as one, since one read brings both.
+const MIN_DISTANCE: u64 = 64 << 10;
+
+/// Longest read in bytes that counts as a visit.
+const MAX_VISIT_LEN: u64 = 1 << 20;
+
+/// Most starts that a walk may leave out from one visit to the next.
+const MAX_SKIPPED: usize = 2;
+
+/// Visits in a row, after the first, that make a walk.
+const MIN_STEPS: usize = 2;
+
+/// Starts that are fetched ahead for each step of a walk, and in all.
+const RAMP: usize = 8;
+const MAX_AHEAD: usize = 128;
+
+/// The starts of a file's tensors, and a walk over them.
+#[derive(Debug, Default)]
+pub(crate) struct TensorStarts {
+    /// Sorted.
+    starts: Vec<u64>,
+    /// Index of the start that was visited last.
+    last: usize,
+    steps: usize,
+    /// Index of the first start that was not fetched ahead.
+    ahead: usize,
+    visited_bytes: u64,
+}
+
+impl TensorStarts {
+    /// Parses the table of a file of `size` bytes. `peek` returns bytes of it if they are at hand.
+    pub(crate) fn parse(size: u64, peek: impl Fn(Range<u64>) -> Option<Bytes>) -> Option<Self> {
+        let read = |start: u64, len: u64| {
+            let end = start
+                .checked_add(len)
+                .filter(|end| *end <= size && len <= MAX_TABLE_LEN)?;
+            peek(start..end)
+        };
+        let mut starts = safetensors_starts(read).or_else(|| zip_starts(size, read))?;
+        starts.retain(|start| *start < size);
+        starts.sort_unstable();
+        starts.dedup_by(|next, kept| *next - *kept < MIN_DISTANCE);
+        Some(Self {
+            starts,
+            ..Self::default()
+        })
+    }
+
+    /// Records a read of `bytes`, and returns the ranges to fetch ahead. They may exceed the file.
+    pub(crate) fn note(&mut self, bytes: &Range<u64>) -> Vec<Range<u64>> {
+        let index = self.starts.partition_point(|start| *start < bytes.start);
+        let len = bytes.end - bytes.start;
+        let start = self
+            .starts
+            .get(index)
+            .filter(|it| bytes.contains(it) && len <= MAX_VISIT_LEN);
+        let Some(&start) = start else {
+            self.steps = 0;
+            return Vec::new();
+        };
+        if (self.last + 1..=self.last + 1 + MAX_SKIPPED).contains(&index) {
+            self.steps += 1;
+        } else {
+            self.steps = 0;
+            self.ahead = 0;
+        }
+        self.last = index;
+        if self.steps < MIN_STEPS {
+            return Vec::new();
+        }
+        self.visited_bytes += len;
+        let end = self
+            .starts
+            .len()
+            .min(index + 1 + MAX_AHEAD.min(RAMP * self.steps));
+        let first = self.ahead.clamp(index + 1, end);
+        self.ahead = self.ahead.max(end);
+        // The next visits read as much around their starts as this one, give or take some pages.
+        let around = |next: &u64| {
+            let from = (next - (start - bytes.start)) / PAGE * PAGE;
+            from.saturating_sub(PAGE)..from + len + 4 * PAGE
+        };
+        self.starts[first..end].iter().map(around).collect()
+    }
+
+    /// Returns the bytes that walks have read.
+    pub(crate) const fn visited_bytes(&self) -> u64 {
+        self.visited_bytes
+    }
+}
+
+/// Reads the header of <https://github.com/huggingface/safetensors>: its length, then JSON.
+fn safetensors_starts(read: impl Fn(u64, u64) -> Option<Bytes>) -> Option<Vec<u64>> {
+    #[derive(Deserialize)]
+    struct Entry {
+        data_offsets: Option<(u64, IgnoredAny)>,
+    }
+
+    let len = number(&read(0, 8)?, 0, 8)?;
+    let entries: HashMap<String, Entry> = serde_json::from_slice(&read(8, len)?).ok()?;
+    let start = |entry: Entry| entry.data_offsets?.0.checked_add(8 + len);
+    Some(entries.into_values().filter_map(start).collect())
+}
+
+/// Reads the central directory of a ZIP archive without a comment.
+fn zip_starts(size: u64, read: impl Fn(u64, u64) -> Option<Bytes>) -> Option<Vec<u64>> {
+    // The archive ends with a record of 22 bytes. ZIP64 puts two of 56 and 20 bytes before that.
+    let tail = read(size.checked_sub(98)?, 98)?;
+    let end = tail
+        .get(76..)
+        .filter(|end| end.starts_with(b"PK\x05\x06"))?;
+    let directory = match tail.starts_with(b"PK\x06\x06") {
+        true => read(number(&tail, 48, 8)?, number(&tail, 40, 8)?)?,
+        false => read(number(end, 16, 4)?, number(end, 12, 4)?)?,
+    };
+    let mut starts = Vec::new();
+    let mut entry = &directory[..];
+    while entry.starts_with(b"PK\x01\x02") {
+        let [name_len, extra_len, comment_len] = [28, 30, 32].map(|at| number(entry, at, 2));
+        let extra = 46 + name_len? as usize;
+        // Fields that overflow follow each other in the first extra field: two sizes, then the start.
+        let overflows = |at: &usize| number(entry, *at, 4) == Some(u32::MAX.into());
+        let long_sizes = [20, 24].into_iter().filter(overflows).count();
+        starts.push(match overflows(&42) {
+            true => number(entry, extra + 4 + 8 * long_sizes, 8)?,
+            false => number(entry, 42, 4)?,
+        });
+        entry = entry.get(extra + (extra_len? + comment_len?) as usize..)?;
+    }
+    Some(starts)
+}
+
+/// Returns the little-endian number in the `len` bytes at `at`.
+fn number(bytes: &[u8], at: usize, len: usize) -> Option<u64> {
+    let digits = bytes.get(at..at + len)?.iter().rev();
+    Some(digits.fold(0, |number, digit| number << 8 | u64::from(*digit)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const SIZE: u64 = 8 << 30;
+
+    /// Parses a file of which `bytes` at `offset` are at hand.
+    fn parse(offset: u64, bytes: &[u8]) -> Option<TensorStarts> {
+        TensorStarts::parse(SIZE, |range| {
+            let within = range.start.checked_sub(offset)? as usize..(range.end - offset) as usize;
+            bytes.get(within).map(Bytes::copy_from_slice)
+        })
+    }
+
+    /// Returns the end of a ZIP64 archive with members at 1 MiB and 5 GiB.
+    fn end_of_zip() -> Vec<u8> {
+        let record = |len: usize, fields: &[(usize, &[u8])]| {
+            let mut record = vec![0; len];
+            for (at, field) in fields {
+                record[*at..][..field.len()].copy_from_slice(field);
+            }
+            record
+        };
+        let far = (5_u64 << 30).to_le_bytes();
+        [
+            record(47, &[(0, b"PK\x01\x02"), (28, &[1]), (44, &[16])]),
+            record(
+                58,
+                &[(0, b"PK\x01\x02"), (30, &[12]), (42, &[255; 4]), (50, &far)],
+            ),
+            record(
+                76,
+                &[
+                    (0, b"PK\x06\x06"),
+                    (40, &[105]),
+                    (48, &(SIZE - 203).to_le_bytes()),
+                ],
+            ),
+            record(22, &[(0, b"PK\x05\x06")]),
+        ]
+        .concat()
+    }
+
+    #[test]
+    fn both_formats_tell_their_starts() {
+        let json = br#"{"__metadata__":{"a":"b"},"y":{"data_offsets":[900000,900001]},"x":{"data_offsets":[0,9]}}"#;
+        let header = [&(json.len() as u64).to_le_bytes(), &json[..]].concat();
+        let first = header.len() as u64;
+        assert_eq!(parse(0, &header).unwrap().starts, [first, first + 900_000]);
+        assert_eq!(
+            parse(SIZE - 203, &end_of_zip()).unwrap().starts,
+            [1 << 20, 5 << 30]
+        );
+    }
+
+    #[test]
+    fn only_a_walk_from_start_to_start_is_fetched_ahead() {
+        let starts: Vec<u64> = (1..50).map(|n| n * n * 300_001).collect();
+        let visit = |start: u64| start / PAGE * PAGE - 32 * PAGE..start / PAGE * PAGE + 32 * PAGE;
+        let new = || TensorStarts {
+            starts: starts.clone(),
+            ..TensorStarts::default()
+        };
+        let mut walk = new();
+        let mut fetched: Vec<Range<u64>> = Vec::new();
+        for (step, read) in starts.iter().copied().map(visit).enumerate() {
+            let is_hit = fetched
+                .iter()
+                .any(|it| it.start <= read.start && read.end <= it.end);
+            assert_eq!(is_hit, step > MIN_STEPS, "step {step}");
+            fetched.extend(walk.note(&read));
+        }
+        assert_eq!(fetched.len(), starts.len() - 1 - MIN_STEPS);
+        let mut picking = new();
+        assert!(
+            [30, 7, 19, 40]
+                .iter()
+                .all(|n| picking.note(&visit(starts[*n])).is_empty())
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn a_damaged_directory_gives_no_start_outside_of_the_file(at in 0_usize..203, byte: u8) {
+            let mut end = end_of_zip();
+            end[at] = byte;
+            let starts = parse(SIZE - 203, &end).unwrap_or_default().starts;
+            prop_assert!(starts.iter().all(|start| *start < SIZE));
+        }
+    }
+}
