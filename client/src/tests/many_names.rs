@@ -151,6 +151,7 @@ async fn renaming_a_directory_costs_the_same_for_each_of_its_files() {
         assert_eq!(listed_names(&fs, "/e").await.len(), files);
         costs.push(server.counters().requests);
     }
-    // A look-up, two HEADs and a copy, which keep the headers, and a removal.
-    assert!(costs[1] - costs[0] <= 270 * 5, "{costs:?}");
+    // A look-up, two HEADs and a copy, which keep the headers. Then a removal, and before it a HEAD
+    // of the version, because some stores ignore the condition of a removal.
+    assert!(costs[1] - costs[0] <= 270 * 6, "{costs:?}");
 }

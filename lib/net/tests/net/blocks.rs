@@ -328,12 +328,14 @@ async fn only_a_busy_client_has_several_connections_and_all_end_together() {
         transport: millpond_net::block_client::Transport::Quic,
         ..BlockClientConfig::default()
     };
-    let client = TestClient::with_config(&ca, config);
+    // Only an endpoint that knows its identity can open further ones.
+    let endpoint = quic::QuicEndpoint::client(&ca.issue(PeerRole::Client).unwrap()).unwrap();
+    let client = BlockClient::new(endpoint, config, Arc::default());
     let peer = node.peer();
     let deadline = deadline_in(60_000);
     let whole = content(1 << 20);
     let fetch = |_| async {
-        let fetched = client.inner.fetch(&peer, read(0, 1 << 20), deadline).await;
+        let fetched = client.fetch(&peer, read(0, 1 << 20), deadline).await;
         assert!(fetched.unwrap().data.bytes == whole);
     };
     for number in 0..4 {
@@ -344,7 +346,7 @@ async fn only_a_busy_client_has_several_connections_and_all_end_together() {
         futures::future::join_all((0..8).map(fetch)).await;
     }
     futures::future::join_all((0..8).map(fetch)).await;
-    client.inner.retain(|_| false);
+    client.retain(|_| false);
     eventually("the end of all connections", || {
         node.metrics.connections.get() == 0
     })
