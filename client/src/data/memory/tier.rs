@@ -28,7 +28,7 @@ pub(super) struct PieceCache {
     pub(super) reserved: u64,
     /// The streams for which entries may be held, and when each was last read.
     holders: HashMap<StreamId, Instant>,
-    /// Those among them that stand for whole files.
+    /// The holders that read ahead for a whole file.
     files: HashSet<StreamId>,
     /// Time of the last search for idle streams.
     swept: Option<Instant>,
