@@ -70,6 +70,7 @@ pub use data::memory::TierReservation;
 pub use errno::{kind_errno, refusal_errno};
 pub use error::ClientError;
 pub use filesystem::{ClientStats, FileSystem, MemoryUse};
+pub use metadata::append_note::AppendNote;
 pub use metadata::cache::Directory;
 pub use metadata::change_feed::{ChangeMark, Changes};
 pub use metadata::listing::ListingPage;

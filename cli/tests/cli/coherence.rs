@@ -15,12 +15,13 @@ use super::support::process::isolated_millpond;
 const LONG_TTL: &str = "metadata_ttl=1h";
 
 /// Adds the folder `dir` of the bucket to the mount table, as `/DIR`.
-fn add_folder(lake: &Lake, dir: &str) {
+fn add_folder(lake: &Lake, dir: &str, option: &str) {
     let options = lake.store.options().into_iter();
     let mut args = vec![
         format!("/{dir}"),
         format!("s3://lake/{dir}"),
         format!("--option={LONG_TTL}"),
+        format!("--option={option}"),
     ];
     args.extend(options.map(|(key, value)| format!("--option={key}={value}")));
     let args = ["mounts", "add"]
@@ -34,7 +35,7 @@ fn two_hosts(option: &str) -> Option<Lake> {
     let mut lake = can_mount().then(|| Lake::start(1, 1, &[LONG_TTL, option]))?;
     lake.store.put("lake", "run/config", "old");
     lake.store.put("lake", "train/labels", "old");
-    add_folder(&lake, "train");
+    add_folder(&lake, "train", option);
     for host in ["a", "b"] {
         lake.mount_path(host, "/", isolated_millpond(), &[]);
     }
@@ -125,7 +126,7 @@ fn a_move_to_another_mount_keeps_a_source_that_was_written_meanwhile() {
     let lake = Lake::start(1, 1, &[LONG_TTL]);
     lake.store.put("lake", "run/config", "old");
     lake.store.put("lake", "archive/first", "");
-    add_folder(&lake, "archive");
+    add_folder(&lake, "archive", "directories=markers");
     let refusal = std::thread::scope(|scope| {
         let uploads = lake.store.faults().hold(Some(S3Op::Write));
         let moving = scope.spawn(|| lake.refused(&["fs", "mv", "/data/run", "/archive/run"]));
@@ -183,4 +184,51 @@ fn the_first_file_of_an_inner_entry_brings_its_directory_into_the_outer_one() {
     assert!(!lake.path("b/data/train").exists());
     fs::write(lake.path("a/train/first"), "new").unwrap();
     assert_eq!(text(&lake, "b/data/train/first"), "new");
+}
+
+#[test]
+fn an_append_to_the_file_of_another_program_does_not_vouch_for_it() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    fs::write(lake.path("a/data/table"), b"old\0".repeat(1 << 19)).unwrap();
+    let reader = File::open(lake.path("b/data/table")).unwrap();
+    let mut row = [0; 4];
+    reader.read_exact_at(&mut row, 0).unwrap();
+    lake.store.put("lake", "table", b"new\0".repeat(1 << 19));
+    lake.run(&["fs", "refresh", "/data/table"]);
+    let mut writer = File::options()
+        .append(true)
+        .open(lake.path("a/data/table"))
+        .unwrap();
+    writer.write_all(b"end\0").unwrap();
+    writer.sync_all().unwrap();
+    assert!(text(&lake, "b/data/table").ends_with("new\0end\0"));
+    assert!(reader.read_exact_at(&mut row, 1 << 20).is_err() || row == *b"old\0");
+}
+
+#[test]
+fn a_log_that_is_renamed_over_an_open_one_is_no_append() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    let lines = "old\n".repeat(1 << 19);
+    let end = lines.len() as u64;
+    fs::write(lake.path("a/data/job.log"), &lines).unwrap();
+    let reader = File::open(lake.path("b/data/job.log")).unwrap();
+    reader.read_exact_at(&mut [0; 4], end - 4).unwrap();
+    fs::write(lake.path("a/data/next"), format!("new\n{lines}")).unwrap();
+    fs::rename(lake.path("a/data/next"), lake.path("a/data/job.log")).unwrap();
+    assert!(text(&lake, "b/data/job.log").starts_with("new"));
+    assert!(reader.read_exact_at(&mut [0; 4], end).is_err());
+}
+
+#[test]
+fn the_last_file_of_an_inner_entry_takes_its_implicit_directory_out_of_the_outer_one() {
+    let Some(lake) = two_hosts("directories=implicit") else {
+        return;
+    };
+    assert!(lake.path("b/data/train").exists());
+    fs::remove_file(lake.path("a/train/labels")).unwrap();
+    assert!(!lake.path("b/data/train").exists());
 }

@@ -77,7 +77,7 @@ impl FileSystem {
 
     /// Returns the bytes that other clients are appending to the file `path` right now. The list is
     /// empty if they change it in another way. Returns `None` if nobody in the cluster is changing it.
-    pub fn pending_appends(&self, path: &str) -> Option<Vec<std::ops::Range<u64>>> {
+    pub fn pending_appends(&self, path: &str) -> Option<Vec<crate::AppendNote>> {
         self.services.metadata.cache.pending.appends_by_others(path)
     }
 

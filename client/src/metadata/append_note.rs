@@ -5,26 +5,41 @@
 
 use std::ops::Range;
 
-use millpond_proto::PathChange;
+use millpond_proto::{FileId, PathChange};
 use millpond_ufs::name::UNFINISHED;
 
 use super::change_of;
 
-/// Returns the note that `bytes` are appended to the file `path`. It has to be announced before the
-/// change of the file itself.
-pub(crate) fn new(path: &str, bytes: &Range<u64>) -> PathChange {
-    change_of(&format!(
-        "{path}/{UNFINISHED}append/{}-{}",
-        bytes.start, bytes.end
-    ))
+/// An append to a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppendNote {
+    /// The version that it continues.
+    pub base: FileId,
+    /// The place of the new bytes.
+    pub bytes: Range<u64>,
 }
 
-/// Returns the appended bytes if `change` is a note for the file `path`.
-pub(crate) fn parse(change: &PathChange, path: &str) -> Option<Range<u64>> {
-    let below = change.path.strip_prefix(path)?.strip_prefix('/')?;
-    let (start, end) = below
-        .strip_prefix(UNFINISHED)?
-        .strip_prefix("append/")?
-        .split_once('-')?;
-    Some(start.parse().ok()?..end.parse().ok()?)
+impl AppendNote {
+    /// Returns the note for the file `path`. It has to be announced before the change of the file itself.
+    pub(crate) fn to_change(&self, path: &str) -> PathChange {
+        let Range { start, end } = self.bytes;
+        change_of(&format!(
+            "{path}/{UNFINISHED}append/{}-{start}-{end}",
+            self.base
+        ))
+    }
+
+    /// Returns the note that `change` is, if it is one for the file `path`.
+    pub(crate) fn parse(change: &PathChange, path: &str) -> Option<Self> {
+        let below = change.path.strip_prefix(path)?.strip_prefix('/')?;
+        let mut fields = below
+            .strip_prefix(UNFINISHED)?
+            .strip_prefix("append/")?
+            .split('-');
+        Some(Self {
+            base: fields.next()?.parse().ok()?,
+            bytes: fields.next()?.parse().ok()?..fields.next()?.parse().ok()?,
+        })
+    }
 }

@@ -139,8 +139,18 @@ async fn stored_attributes(
         version_switch::switch_or_detach(mount, ino, version).await;
     }
     let bound = mount.inodes.lock().bound_version(ino);
-    if bound.is_some_and(|(version, _)| attr.file_id != Some(version)) {
-        return Err(Errno::ESTALE);
+    if let Some((_, shown)) = bound.filter(|(version, _)| attr.file_id != Some(*version)) {
+        // The inode may have switched to a still later append.
+        let is_later = shown.size > attr.size
+            && mount
+                .inodes
+                .lock()
+                .read_bytes(ino)
+                .is_some_and(|it| it.was_appended(shown.size))
+            && mount.inodes.lock().current_path(ino).is_some();
+        return is_later
+            .then_some((shown, Duration::ZERO))
+            .ok_or(Errno::ESTALE);
     }
     Ok((entry::kernel_attr(mount, ino, &attr)?, found.valid))
 }

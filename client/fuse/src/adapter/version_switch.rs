@@ -116,8 +116,8 @@ async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) {
         return;
     }
     match switched {
-        Ok(Some(end)) => {
-            inodes.carry_read_bytes(ino);
+        Ok(Some((end, size))) => {
+            inodes.carry_read_bytes(ino, size);
             return inodes.note_end(ino, end);
         }
         Ok(None) => {}
@@ -151,12 +151,12 @@ fn is_undecided<T>(compared: &Result<T, ClientError>) -> bool {
 }
 
 /// Switches `ino` to the version that `path` holds now, if that continues the old one. Returns the
-/// end of the new version, or `None` if the inode keeps the old one.
+/// end and size of the new version, or `None` if the inode keeps the old one.
 async fn try_switch(
     mount: &Arc<MountState>,
     ino: u64,
     path: &str,
-) -> Result<Option<VersionEnd>, ClientError> {
+) -> Result<Option<(VersionEnd, u64)>, ClientError> {
     // The kernel reads this file from the disk tier itself, and cannot be given another one.
     if mount.kernel.passthrough.is_passed_through(ino) {
         return Ok(None);
@@ -169,9 +169,10 @@ async fn try_switch(
         return Ok(None);
     };
     let end = read_end(&new).await?;
+    let size = new.attr().size;
     if new.file_id() == old.version {
         // The caller found a version that is older than the one that the inode has switched to.
-        return Ok(Some(end));
+        return Ok(Some((end, size)));
     }
     mount
         .inodes
@@ -212,7 +213,7 @@ async fn try_switch(
         draft.move_base(Some(old.version), new).await;
     }
     drop_old_pages(mount, ino).await;
-    Ok(Some(end))
+    Ok(Some((end, size)))
 }
 
 /// Finishes a switch of `ino` that an earlier process may have left half done. `end` is the end of

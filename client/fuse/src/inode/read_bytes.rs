@@ -3,8 +3,10 @@
 //! A writer in the cluster announces its appends. For other writers, the bytes that the kernel has
 //! got through the inode are summed, and the later version must have the same.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
+use millpond_client::AppendNote;
 use millpond_proto::FileId;
 use millpond_proto::checksum::crc32c_append;
 
@@ -62,6 +64,8 @@ pub(crate) struct UncomparedStart {
 #[derive(Debug, Clone)]
 pub(crate) struct ReadBytes {
     version: FileId,
+    /// The size of that version, if the inode has switched to it; otherwise 0.
+    size: u64,
     /// Sorted by their starts. They may overlap.
     runs: Vec<ReadRun>,
     /// True if more was read than can be summed. `runs` is empty then.
@@ -71,8 +75,8 @@ pub(crate) struct ReadBytes {
     compared: Vec<Range<u64>>,
     /// The position up to which bytes were read whose sums were dropped.
     dropped_to: u64,
-    /// The bytes that writers in the cluster have appended, joined where they follow each other.
-    appends: Vec<Range<u64>>,
+    /// The latest sizes that writers in the cluster have given this version by appends.
+    appends: BTreeSet<u64>,
     /// True if a writer in the cluster has changed the file in another way.
     pub(crate) was_rewritten: bool,
 }
@@ -82,19 +86,19 @@ impl ReadBytes {
         Self {
             version,
             runs: Vec::with_capacity(1),
+            size: 0,
             has_overflowed: false,
             uncompared: UncomparedStart::default(),
             compared: Vec::new(),
             dropped_to: 0,
-            appends: Vec::new(),
+            appends: BTreeSet::new(),
             was_rewritten: false,
         }
     }
 
-    /// Reports whether writers in the cluster have appended these `bytes`, and changed nothing else.
-    pub(crate) fn was_appended(&self, bytes: &Range<u64>) -> bool {
-        let holds = |it: &Range<u64>| it.start <= bytes.start && bytes.end <= it.end;
-        !self.was_rewritten && !bytes.is_empty() && self.appends.iter().any(holds)
+    /// Reports whether writers in the cluster have appended up to `size`, and changed nothing else.
+    pub(crate) fn was_appended(&self, size: u64) -> bool {
+        !self.was_rewritten && self.appends.contains(&size)
     }
 
     /// Reports whether a descriptor that has opened `opened_size` bytes must not read `bytes`.
@@ -188,16 +192,21 @@ impl InodeTable {
     }
 
     /// Records a change of `ino` by a writer in the cluster: these `appends`, or another if there are none.
-    pub(crate) fn note_announced(&mut self, ino: u64, appends: &[Range<u64>]) {
+    pub(crate) fn note_announced(&mut self, ino: u64, mut appends: Vec<AppendNote>) {
         let Some(read) = self.read_bytes_mut(ino) else {
             return;
         };
-        read.was_rewritten |= appends.is_empty() || read.appends.len() > MAX_APPENDS;
-        for bytes in appends.iter().filter(|_| !read.was_rewritten) {
-            let mut known = read.appends.iter_mut();
-            match known.find(|it| (it.start..=it.end).contains(&bytes.start)) {
-                Some(known) => known.end = known.end.max(bytes.end),
-                None => read.appends.push(bytes.clone()),
+        read.was_rewritten |= appends.is_empty();
+        appends.sort_by_key(|note| note.bytes.start);
+        for note in appends {
+            // The version that an append makes is not known beforehand, so the next is matched by its size.
+            if note.base == read.version
+                || (note.bytes.start > read.size && read.appends.contains(&note.bytes.start))
+            {
+                read.appends.insert(note.bytes.end);
+            }
+            if read.appends.len() > MAX_APPENDS {
+                read.appends.pop_first();
             }
         }
     }
@@ -230,12 +239,13 @@ impl InodeTable {
     }
 
     /// Lets the record of `ino` go on for the version that it has just switched to.
-    pub(crate) fn carry_read_bytes(&mut self, ino: u64) {
+    pub(crate) fn carry_read_bytes(&mut self, ino: u64, size: u64) {
         if let Some(inode) = self.inodes.get_mut_unnoted(ino)
             && let Some(version) = inode.pinned_version()
             && let Some(read) = inode.read.as_mut().filter(|read| read.version != version)
         {
             read.version = version;
+            read.size = size;
             if std::mem::take(&mut read.was_rewritten) {
                 read.appends.clear();
             }

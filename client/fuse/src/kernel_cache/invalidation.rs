@@ -117,7 +117,7 @@ fn find_affected(mount: &Arc<MountState>, change: &PathChange) -> Vec<AffectedPa
         let mut inodes = mount.inodes.lock();
         let in_use = affected.iter().filter(|path| path.needs_new_lookup);
         for ino in in_use.filter_map(|path| path.ino) {
-            inodes.note_announced(ino, &appends);
+            inodes.note_announced(ino, appends.clone());
         }
     }
     queue_file_names(mount, change, &affected);
@@ -135,10 +135,10 @@ fn queue_file_names(mount: &Arc<MountState>, change: &PathChange, affected: &[Af
         .filter(is_unused_file)
         .flat_map(|it| &it.entry)
     {
-        if queue.push(name.clone(), !change.recursive) {
+        if let Some(lane) = queue.push(name.clone(), !change.recursive) {
             let task = Arc::clone(mount);
             mount.spawn_to_end(async move {
-                let next_batch = || task.kernel.expiring.lock().next_batch();
+                let next_batch = || task.kernel.expiring.lock().next_batch(lane);
                 while let Some(names) = next_batch() {
                     let _ = expire_names(&task, names).await;
                 }
@@ -212,6 +212,12 @@ pub(crate) fn expire_if_changing(
 ) -> Option<impl Future<Output = ()> + use<>> {
     let is_changing = (mount.fs).is_being_changed(|| mount.inodes.lock().current_path(ino));
     let expired = is_changing.then(|| expire_name(mount, ino))??;
+    // The change was announced before there was an open version to compare it with.
+    let path = mount.inodes.lock().current_path(ino);
+    let appends = path.and_then(|path| mount.fs.pending_appends(&path));
+    if let Some(appends) = appends.filter(|it| !it.is_empty()) {
+        mount.inodes.lock().note_announced(ino, appends);
+    }
     Some(async move { drop(timeout(NAME_PATIENCE, expired).await) })
 }
 

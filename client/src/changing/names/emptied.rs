@@ -4,7 +4,7 @@
 //! Programs expect such a directory to be there still: `rm -r` removes it next, and others write a
 //! new file into it. So that client finds it a little longer, and while it writes a file there.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const STAYS_FOR: Duration = Duration::from_secs(2);
 
 /// The emptied directories by path, with their attributes and the time at which they were emptied.
 #[derive(Debug, Default)]
-pub(crate) struct EmptiedDirectories(Mutex<HashMap<String, (Arc<Attr>, Instant)>>);
+pub(crate) struct EmptiedDirectories(Mutex<BTreeMap<String, (Arc<Attr>, Instant)>>);
 
 impl EmptiedDirectories {
     /// Returns the attributes of `path` if it stays.
@@ -29,9 +29,15 @@ impl EmptiedDirectories {
         Some(Arc::clone(&self.0.lock().get(path)?.0))
     }
 
-    /// Ends the stay of `path`, and reports whether it had one.
+    /// Ends the stay of `path` and of the directories below it. Reports whether `path` had one.
     pub(super) fn remove(&self, path: &str) -> bool {
-        self.0.lock().remove(path).is_some()
+        let mut emptied = self.0.lock();
+        // `0` is the character after `/`.
+        let below = emptied.range(format!("{path}/")..format!("{path}0"));
+        for below in below.map(|(below, _)| below.clone()).collect::<Vec<_>>() {
+            emptied.remove(&below);
+        }
+        emptied.remove(path).is_some()
     }
 }
 

@@ -33,6 +33,10 @@ impl ChangeService {
         let seq = self.metadata.cache.seq();
         self.make_change("making the directory", &target, &changes, call)
             .await?;
+        if millpond_proto::change::parent(path).is_some_and(|dir| self.emptied.get(dir).is_some()) {
+            // For other clients, the directories above it have come back.
+            Box::pin(self.announce_parents(&target, false)).await;
+        }
         self.marked.insert(path);
         self.metadata.cache_empty_directory(&target, at, seq);
         self.new_attr(&target).await

@@ -64,7 +64,7 @@ impl ChangeService {
 
     /// Returns the name of `target` in a mount that holds its own one, if this client can use such a
     /// mount. The file has more directories there, and nodes announce them under their other names.
-    async fn outermost_name(&self, target: &Target) -> Option<Target> {
+    pub(super) async fn outermost_name(&self, target: &Target) -> Option<Target> {
         let snapshot = self.cluster.snapshot();
         let mounts = &snapshot.view().mounts;
         let depth = |it: &PathChange| mounts.resolve(&it.path).map_or(0, |(_, below)| below.len());

@@ -52,6 +52,13 @@ impl ChangeService {
     /// Gives the parent of `removed`, an entry that is gone, a marker object if it is empty. Without one the directory
     /// would disappear from its object store. With `directories=implicit` it does, which is announced.
     pub(super) async fn keep_empty_parent(self: &Arc<Self>, removed: &Target) {
+        let is_implicit = !removed.abilities.atomic_rename
+            && self.cluster.has_implicit_directories(removed.mount);
+        if is_implicit && let Some(outer) = Box::pin(self.outermost_name(removed)).await {
+            for change in Box::pin(self.announce_parents(&outer, true)).await {
+                self.metadata.publish(change);
+            }
+        }
         // This costs the requests of one `mkdir` for each removal in a directory without a known marker.
         let (Some(parent), Some((below, _))) = (
             change::parent(&removed.path),
@@ -62,7 +69,7 @@ impl ChangeService {
         if removed.abilities.atomic_rename || self.marked.contains(parent) {
             return;
         }
-        if self.cluster.has_implicit_directories(removed.mount) {
+        if is_implicit {
             return Box::pin(self.announce_emptied_parents(removed)).await;
         }
         match removed.ufs.create_dir(below, &Attributes::default()).await {

@@ -53,6 +53,13 @@ impl ChangeService {
                 RenameMode::Replace | RenameMode::Exchange => Ok(()),
             };
         }
+        if self.emptied.remove(from) {
+            // Only this client still finds the directory, so the store has nothing to rename yet.
+            match Box::pin(self.mkdir(from, &millpond_ufs::Attributes::default())).await {
+                Err(error) if error.refusal() != Some(Refusal::Exists) => return Err(error),
+                _ => {}
+            }
+        }
         let held = self.lock_for_rename(from, to, mode).await?;
         let is_logged = self.cluster.writes_back(source.mount);
         match source.abilities.atomic_rename {

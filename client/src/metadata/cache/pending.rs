@@ -1,13 +1,12 @@
 //! The changes that this client and others are making right now. Nothing that they concern is cached.
 
 use std::collections::{HashMap, HashSet};
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use millpond_proto::PathChange;
 use parking_lot::RwLock;
 
-use crate::metadata::append_note;
+use crate::metadata::append_note::AppendNote;
 
 /// The [pending](millpond_proto::lease) changes.
 #[derive(Debug, Default)]
@@ -43,9 +42,9 @@ impl PendingChanges {
     }
 
     /// Returns the bytes that other clients are appending to `path`; `None` if none is changing it.
-    pub(crate) fn appends_by_others(&self, path: &str) -> Option<Vec<Range<u64>>> {
+    pub(crate) fn appends_by_others(&self, path: &str) -> Option<Vec<AppendNote>> {
         let others = &self.state.read().others;
-        let appends = others.iter().filter_map(|it| append_note::parse(it, path));
+        let appends = others.iter().filter_map(|it| AppendNote::parse(it, path));
         others
             .iter()
             .any(|it| it.concerns(path))

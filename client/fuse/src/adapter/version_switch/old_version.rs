@@ -1,8 +1,8 @@
 //! Compares the version that programs have open with a later one.
 //!
 //! The later one counts as an append if its writers have announced that, or if it has all bytes of
-//! the old one. Where only some can be compared, it counts only for a log: for text that no writer
-//! in the cluster has replaced, or by its name. The rest is then `ESTALE` for earlier descriptors.
+//! the old one. Where only some can be compared, it counts only for a log that no writer in the
+//! cluster has replaced. The rest is then `ESTALE` for earlier descriptors.
 
 use fuser::FileAttr;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -20,6 +20,7 @@ const PARALLEL_RUNS: usize = 8;
 
 /// The version that is open on an inode, or that it is bound to.
 pub(super) struct OldVersion {
+    ino: u64,
     pub(super) version: FileId,
     /// Its attributes, as the kernel knows them.
     pub(super) attr: FileAttr,
@@ -40,6 +41,7 @@ impl OldVersion {
         };
         let read = mount.inodes.lock().read_bytes(ino)?;
         let new = |version, attr, local_inode| Self {
+            ino,
             version,
             attr,
             local_inode,
@@ -109,7 +111,10 @@ impl OldVersion {
         if size < old_size || (size == old_size && !is_same_inode) {
             return Ok(None);
         }
-        let is_announced = self.read.was_appended(&(old_size..size));
+        // Changes may have been announced while `new` was opened.
+        let latest = mount.inodes.lock().read_bytes(self.ino);
+        let announced = latest.as_ref().unwrap_or(&self.read);
+        let is_announced = size > old_size && announced.was_appended(size);
         let end = match self.end {
             Some(end) if u64::from(end.len()) >= old_size.min(VersionEnd::MIN_COMPARED) => end,
             _ if old_size == 0 || is_announced => VersionEnd::new(self.version, &[]),
@@ -134,7 +139,7 @@ impl OldVersion {
             .matches(path.rsplit('/').next().unwrap_or(path));
         let is_text = !last[..end.len().into()].contains(&0);
         let may_be_log =
-            has_log_name || (is_text && !self.read.was_rewritten && self.read.runs().is_some());
+            !announced.was_rewritten && (has_log_name || (is_text && self.read.runs().is_some()));
         let is_continued =
             (start.len == 0 || may_be_log) && has_runs(new, self.runs().to_vec()).await?;
         Ok(is_continued.then_some(start))

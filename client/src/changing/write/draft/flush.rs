@@ -3,7 +3,6 @@
 //! An attempt has three steps, and only the second does I/O: [`DraftState::plan_flush`], [`run`],
 //! and [`DraftState::finish_flush`].
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -18,7 +17,8 @@ use crate::changing::write::upload::plan::{Edit, FlushPlan, PatchPlan, Requests}
 use crate::changing::write::upload::run::{Stored, run};
 use crate::cluster::target::Target;
 use crate::error::ClientError;
-use crate::metadata::append_note;
+use crate::metadata::append_note::AppendNote;
+use crate::metadata::change_of;
 use crate::reading::file::FileHandle;
 
 use super::reading::DraftBytes;
@@ -69,11 +69,15 @@ enum Next {
 }
 
 impl DraftState {
-    /// Returns the bytes behind the base version, if they are all that was changed.
-    fn appended_bytes(&self) -> Option<Range<u64>> {
-        let base_size = self.base.as_ref()?.attr().size;
-        let is_append = base_size < self.content.size() && self.content.is_clean(&(0..base_size));
-        is_append.then(|| base_size..self.content.size())
+    /// Returns the note for the readers of an object, if only bytes behind its base version were changed.
+    fn append_note(&self) -> Option<AppendNote> {
+        let base = self.base.as_ref().filter(|_| self.base_inode().is_none())?;
+        let bytes = base.attr().size..self.content.size();
+        let is_append = !bytes.is_empty() && self.content.is_clean(&(0..bytes.start));
+        is_append.then(|| AppendNote {
+            base: base.file_id(),
+            bytes,
+        })
     }
 
     /// Plans an attempt to store the draft, and in a volume then `edit`. No part may be in flight.
@@ -170,8 +174,8 @@ impl Draft {
         if self.state().base.is_some() {
             changes.truncate(1);
         }
-        if let Some(bytes) = self.state().appended_bytes().filter(|_| inode.is_none()) {
-            changes.insert(0, append_note::new(&target.path, &bytes));
+        if let Some(note) = self.state().append_note() {
+            changes.insert(0, note.to_change(&target.path));
         }
         let sending = async {
             let has_edit = edit.is_some();
@@ -256,6 +260,12 @@ impl Draft {
                     }
                     if !self.is_changed() {
                         return Ok(None);
+                    }
+                    // The append now continues another version.
+                    let note = self.state().append_note();
+                    if let Some(note) = note {
+                        let changes = [note.to_change(&target.path), change_of(&target.path)];
+                        Box::pin(self.service.metadata.announce(&changes)).await;
                     }
                     (failed, merges) = (FailedUploads::default(), merges + 1);
                 }
