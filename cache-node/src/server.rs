@@ -172,7 +172,8 @@ impl BlockService for NodeService {
 }
 
 impl NodeService {
-    /// Answers a read. Fills the block if no tier has it.
+    /// Answers a read. Fills the block if no tier has it, unless other reads wait behind this one
+    /// on its connection, which the caller says by `cached_only`.
     async fn read(&self, request: NodeRequest, mut reply: Reply) -> Result<(), NetError> {
         let range = match BlockRange::from_request(&request, self.view.load().view().block_size) {
             Ok(range) => range,
@@ -190,6 +191,9 @@ impl NodeService {
                         self.quotas.record_use(mount, block, range.block_len());
                     }
                     return self.send_hit(&request, cached, reply).await;
+                }
+                Ok(None) if request.cached_only => {
+                    return reply.fail(ErrorKind::NotFound, "not held here").await;
                 }
                 Ok(None) => {}
                 Err(_) => return self.refuse(reply, RequestRefusal::out_of_memory()).await,

@@ -7,6 +7,7 @@
 mod batch;
 mod breaker;
 mod choice;
+mod depth;
 mod flows;
 mod idle;
 mod link;
@@ -14,6 +15,7 @@ mod liveness;
 mod local;
 mod manage;
 mod peer;
+mod pipeline;
 mod presence;
 mod put;
 mod reachability;
@@ -219,6 +221,12 @@ impl BlockClient {
         }
         let local_wait = started.elapsed();
         let takes_tcp = (state.transport(&shared.config)).is_some_and(|it| it.takes_tcp());
+        if takes_tcp
+            && state.is_worth_pipelining(&request)
+            && let Some(fetched) = state.fetch_pipelined(shared, &request, deadline).await
+        {
+            return fetched;
+        }
         let is_spread = !takes_tcp && request.op == NodeOp::Read;
         let flow = is_spread
             .then(|| state.choose_flow(shared, request.len))
@@ -236,6 +244,9 @@ impl BlockClient {
         }
         let endpoint = route.map_or_else(|| shared.endpoint.for_node(peer.id), |it| &it.endpoint);
         let fetched = endpoint.run(fetching).await;
+        if let (Some(flow), Some(Ok(fetched))) = (&flow, &fetched) {
+            flow.record(fetched, started.elapsed());
+        }
         fetched.unwrap_or_else(|| Err(state.lost("the endpoint is closed")))
     }
 

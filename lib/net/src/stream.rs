@@ -200,12 +200,13 @@ impl ReceiveHalf {
     /// Waits until the caller of a complete request has closed the TCP connection. Over QUIC this never ends, because
     /// [`SendHalf::outcome`] reports it.
     pub(crate) async fn caller_gone(&mut self) {
-        match self {
-            Self::Quic(_) => std::future::pending().await,
-            Self::Tcp(receiving) => {
-                let _ = receiving.fill().await;
-            }
+        // Bytes that arrive are the next request of a pipeline.
+        if let Self::Tcp(receiving) = self
+            && receiving.fill().await.is_err()
+        {
+            return;
         }
+        std::future::pending().await
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A connection carries one request at a time. So no request waits behind the bytes of another, and an abandoned
 //! response costs only its own connection. Both ends know from the frames how many bytes belong to a request.
+//! Only reads of cached blocks from a far node are pipelined: they queue on one connection.
 //!
 //! Both ends show their certificates in a TLS handshake. Then the connection stays encrypted, or both leave TLS, if the
 //! client asks for that and the node permits it.
@@ -36,6 +37,11 @@ use crate::tls::{self, TlsIdentity};
 
 pub(crate) use connection::{TcpConnection, TcpReceiveHalf, TcpSendHalf};
 pub(crate) use handshake::{accept, connect};
+
+/// The protocols that are [`UNVERIFIED_ALPN`] and [`CLEAR_ALPN`] with pipelining. Nodes that do not
+/// know them would take an early request for the end of the connection.
+pub(crate) const PIPELINED_ALPN: &[u8] = b"millpond/1-pipelined";
+const PIPELINED_CLEAR_ALPN: &[u8] = b"millpond/1-pipelined-clear";
 
 /// Number of ports that are tried until one is free for both QUIC and TCP.
 const PORT_TRIES: u32 = 20;
@@ -85,8 +91,8 @@ impl TcpMode {
     /// Returns the mode that the selected application `protocol` stands for.
     fn of(protocol: Option<&[u8]>) -> Self {
         match protocol {
-            Some(CLEAR_ALPN) => Self::Clear,
-            Some(UNVERIFIED_ALPN) => Self::Unverified,
+            Some(CLEAR_ALPN | PIPELINED_CLEAR_ALPN) => Self::Clear,
+            Some(UNVERIFIED_ALPN | PIPELINED_ALPN) => Self::Unverified,
             _ => Self::Verified,
         }
     }
@@ -201,9 +207,13 @@ fn server_settings(
 ) -> Result<rustls::ServerConfig, NetError> {
     let mut config = tls::tcp_server_config(identity)?;
     // In the first place, because the server's order decides among those that a client offers.
-    config.alpn_protocols.insert(0, UNVERIFIED_ALPN.to_vec());
+    config
+        .alpn_protocols
+        .splice(..0, [PIPELINED_ALPN, UNVERIFIED_ALPN].map(Vec::from));
     if encryption == Encryption::Off {
-        config.alpn_protocols.insert(0, CLEAR_ALPN.to_vec());
+        config
+            .alpn_protocols
+            .splice(..0, [PIPELINED_CLEAR_ALPN, CLEAR_ALPN].map(Vec::from));
     }
     Ok(config)
 }
@@ -212,7 +222,9 @@ fn server_settings(
 pub(crate) fn ask_for_clear(config: &rustls::ClientConfig) -> rustls::ClientConfig {
     let mut config = config.clone();
     // Beside the usual protocol, which a node selects that demands encryption, or is older.
-    config.alpn_protocols.insert(0, CLEAR_ALPN.to_vec());
+    config
+        .alpn_protocols
+        .splice(..0, [PIPELINED_CLEAR_ALPN, CLEAR_ALPN].map(Vec::from));
     config
 }
 

@@ -278,7 +278,8 @@ pub fn client_config(identity: &TlsIdentity) -> Result<QuicClientConfig, NetErro
 /// Like [`client_config`].
 pub fn tcp_client_config(identity: &TlsIdentity) -> Result<rustls::ClientConfig, NetError> {
     let mut tls = client_config_for(identity, ALPN)?;
-    tls.alpn_protocols.push(UNVERIFIED_ALPN.to_vec());
+    tls.alpn_protocols
+        .extend([UNVERIFIED_ALPN, crate::tcp::PIPELINED_ALPN].map(Vec::from));
     tls.enable_secret_extraction = true;
     Ok(tls)
 }

@@ -16,6 +16,7 @@ mod net {
     mod killed;
     mod limits;
     mod local;
+    mod pipeline;
     mod support;
     mod tcp;
 }

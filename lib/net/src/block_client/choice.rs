@@ -26,7 +26,7 @@ pub enum Transport {
     Auto,
     /// QUIC for all requests: one connection per peer, and several while much is read.
     Quic,
-    /// A TCP connection for each request in flight.
+    /// TCP for all requests.
     Tcp,
 }
 

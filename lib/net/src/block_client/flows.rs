@@ -6,18 +6,19 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use millpond_proto::wire::frame::Tier;
 use quinn::Connection;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
+use super::depth::{PIECE, PieceTime, RoundTrip};
 use super::idle::MAX_IDLE;
 use super::peer::PeerState;
+use super::response::FetchedData;
 use super::{CLOSE_CODE, ClientState};
 use crate::quic::{MAX_FLOWS, QuicEndpoint};
-
-/// Bytes in flight on each flow from which on another one is opened.
-const BUSY_BYTES: u64 = 1 << 20;
 
 /// The flows to one peer. Number 0 is its first connection, which is not kept here.
 #[derive(Debug, Default)]
@@ -26,9 +27,16 @@ pub(super) struct Flows([Flow; MAX_FLOWS]);
 #[derive(Debug, Default)]
 struct Flow {
     route: Option<FlowRoute>,
-    in_flight: Arc<AtomicU64>,
+    load: Arc<FlowLoad>,
     /// The time of its last use or attempt to connect; `None` if that is long ago.
     used: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct FlowLoad {
+    /// Bytes that were requested and have not arrived.
+    in_flight: AtomicU64,
+    piece_time: PieceTime,
 }
 
 /// A further connection, and the endpoint in whose task it runs.
@@ -43,7 +51,7 @@ pub(super) struct FlowRoute {
 pub(super) struct FlowUse {
     /// `None` for the first connection.
     pub(super) route: Option<FlowRoute>,
-    in_flight: Arc<AtomicU64>,
+    load: Arc<FlowLoad>,
     len: u64,
 }
 
@@ -68,25 +76,36 @@ impl Flows {
                 .take_if(|used| used.elapsed() > MAX_IDLE)
                 .is_some()
             {
-                flow.route = None;
+                *flow = Flow::default();
             }
         }
     }
 
-    /// Puts a request for `len` bytes on the flow that has least to do. If even that is busy, also
-    /// returns the number of a flow that the caller has to connect.
-    fn choose(&mut self, len: u64) -> (FlowUse, Option<usize>) {
+    /// Puts a request for `len` bytes on the fastest flow that has room. If all are busy, takes the
+    /// one with least to do, and also returns the number of a flow that the caller has to connect.
+    fn choose(&mut self, len: u64, round_trip: &RoundTrip) -> (FlowUse, Option<usize>) {
         let is_open = |number: &usize| {
             let route = self.0[*number].route.as_ref();
             *number == 0 || route.is_some_and(|it| it.connection.close_reason().is_none())
         };
-        let load = |number: &usize| self.0[*number].in_flight.load(Ordering::Relaxed);
-        let best = (0..MAX_FLOWS).filter(is_open).min_by_key(load).unwrap_or(0);
+        let rank = |number: usize| {
+            let load = &self.0[number].load;
+            let in_flight = load.in_flight.load(Ordering::Relaxed);
+            match in_flight < u64::from(round_trip.depth(&load.piece_time) * PIECE) {
+                true => (false, load.piece_time.micros().into(), number),
+                false => (true, in_flight, number),
+            }
+        };
+        let (is_busy, _, best) = (0..MAX_FLOWS)
+            .filter(is_open)
+            .map(rank)
+            .min()
+            .unwrap_or_default();
         let flow = &mut self.0[best];
-        let is_busy = flow.in_flight.fetch_add(len, Ordering::Relaxed) >= BUSY_BYTES;
+        flow.load.in_flight.fetch_add(len, Ordering::Relaxed);
         let taken = FlowUse {
             route: flow.route.clone(),
-            in_flight: Arc::clone(&flow.in_flight),
+            load: Arc::clone(&flow.load),
             len,
         };
         let new = (1..MAX_FLOWS).find(|number| is_busy && self.0[*number].used.is_none());
@@ -97,9 +116,18 @@ impl Flows {
     }
 }
 
+impl FlowUse {
+    /// Records that the request `took` so long, unless it has waited for the store.
+    pub(super) fn record(&self, fetched: &FetchedData, took: Duration) {
+        if matches!(fetched.head.tier, Tier::Memory | Tier::Disk) {
+            self.load.piece_time.record(fetched, took);
+        }
+    }
+}
+
 impl Drop for FlowUse {
     fn drop(&mut self) {
-        self.in_flight.fetch_sub(self.len, Ordering::Relaxed);
+        self.load.in_flight.fetch_sub(self.len, Ordering::Relaxed);
     }
 }
 
@@ -112,7 +140,7 @@ impl PeerState {
     ) -> Option<FlowUse> {
         let mut link = self.link.lock();
         let first = link.usable(&self.metrics)?.stable_id();
-        let (taken, new) = link.flows.choose(len.into());
+        let (taken, new) = link.flows.choose(len.into(), &self.round_trip);
         drop(link);
         if let Some(number) = new {
             let peer = Arc::clone(self);

@@ -32,6 +32,7 @@ pub(super) fn start_closer(client: &Arc<ClientState>) -> JoinSet<()> {
             for peer in peers {
                 peer.pool.close_idle();
                 peer.clear_pool.close_idle();
+                peer.pipelines.close_idle();
                 peer.link.lock().flows.drop_idle();
                 // Beside the table of peers and this loop, each request in flight has a reference.
                 let (is_asked, answered) = (Arc::strong_count(&peer) > 2, peer.presence.answered());

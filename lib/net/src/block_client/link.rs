@@ -131,6 +131,7 @@ impl PeerState {
         self.socket.close();
         self.pool.close();
         self.clear_pool.close();
+        self.pipelines.close();
         let mut link = self.link.lock();
         link.retired = true;
         link.take(&self.metrics)

@@ -14,8 +14,10 @@ use parking_lot::Mutex;
 use quinn::Connection;
 use tokio::time::Instant;
 
+use super::depth::RoundTrip;
 use super::link::PeerLink;
 use super::liveness::{PeerLiveness, WaitFailure};
+use super::pipeline::Pipelines;
 use super::presence::PeerPresence;
 use super::response::{EncryptedRepetition, IncomingData, Response, ResponseBody};
 use super::tcp::{TcpLease, TcpPool};
@@ -23,7 +25,7 @@ use super::{BlockClient, BlockClientConfig, ClientState, PeerAddr, local};
 use crate::NetError;
 use crate::metrics::BlockClientMetrics;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf};
-use crate::tcp::{Encryption, may_be_clear};
+use crate::tcp::{Encryption, TcpReceiveHalf, may_be_clear};
 
 /// The activity that the timeout of a request names.
 const AWAITING: &str = "waiting for an answer of";
@@ -41,6 +43,8 @@ pub(super) struct PeerState {
     pub(super) pool: Arc<TcpPool>,
     /// The TCP connections on which the client has asked for data without encryption. The peer may have refused that.
     pub(super) clear_pool: Arc<TcpPool>,
+    pub(super) pipelines: Pipelines,
+    pub(super) round_trip: RoundTrip,
     /// The time at which a batch last failed.
     pub(super) batch_failed: Mutex<Option<Instant>>,
 }
@@ -60,6 +64,17 @@ pub(super) struct ResponseInput {
     /// The TCP connection of the request. The fields are dropped in this order, so it returns to the pool after `recv`
     /// has let go of it.
     _lease: Option<TcpLease>,
+}
+
+impl ResponseInput {
+    /// Returns the input of a request on a TCP connection that belongs to no pool.
+    pub(super) const fn pipelined(recv: TcpReceiveHalf) -> Self {
+        Self {
+            recv: ReceiveHalf::Tcp(recv),
+            liveness: PeerLiveness::Kernel,
+            _lease: None,
+        }
+    }
 }
 
 impl PeerExchange {
@@ -92,6 +107,8 @@ impl PeerState {
             socket: local::NodeSocket::new(),
             pool: Arc::new(TcpPool::new()),
             clear_pool: Arc::new(TcpPool::new()),
+            pipelines: Pipelines::default(),
+            round_trip: RoundTrip::default(),
             batch_failed: Mutex::new(None),
         }
     }
@@ -156,12 +173,14 @@ impl PeerState {
             send.finish().await.map_err(|e| self.lost(e))?;
             self.read_head(recv).await
         };
+        let sent_at = Instant::now();
         liveness.expect_acknowledgement();
         let head = match liveness.watch(exchange, deadline).await {
             Ok(head) => head?,
             Err(waited) => return Err(self.wait_failed(waited, liveness, AWAITING)),
         };
         drop(send);
+        self.record_head(request.op, &head, sent_at.elapsed());
         self.check_head(request, &head)?;
         if let Err(kind) = head.outcome {
             // The text is for people. If it does not arrive, the caller still needs the kind of the refusal.

@@ -84,6 +84,18 @@ impl TcpPool {
         }
     }
 
+    /// Takes an idle connection out of the pool for good, if the peer allows pipelining on it.
+    pub(super) fn take_for_pipeline(&self) -> Option<(TcpConnection, OwnedSemaphorePermit)> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
+        let connection = self.take()?;
+        // Other requests wait for permits, which a pipeline keeps while it is idle too.
+        if connection.may_pipeline && self.permits.available_permits() >= MAX_CONNECTIONS / 2 {
+            return Some((connection, permit));
+        }
+        self.add(connection);
+        None
+    }
+
     /// Takes an idle connection that the peer has not closed, the most recently used first.
     fn take(&self) -> Option<TcpConnection> {
         loop {
@@ -198,7 +210,7 @@ impl PeerState {
         lease.into_exchange()
     }
 
-    const fn pool_for(&self, encryption: Encryption) -> &Arc<TcpPool> {
+    pub(super) const fn pool_for(&self, encryption: Encryption) -> &Arc<TcpPool> {
         match encryption {
             Encryption::On => &self.pool,
             Encryption::Off => &self.clear_pool,

@@ -25,7 +25,7 @@ const READ_BUFFER: usize = 4 << 10;
 // So few that their checksums are computed while they are in the CPU's cache.
 const MAX_READ: usize = 256 << 10;
 
-/// A TCP connection after its TLS handshake. One request uses it at a time.
+/// A TCP connection after its TLS handshake. Each direction has one request at a time.
 #[derive(Debug)]
 pub(crate) struct TcpConnection {
     reading: Arc<Mutex<BufferedReader>>,
@@ -33,6 +33,8 @@ pub(crate) struct TcpConnection {
     /// Set when a request did not read or write all its bytes. The next request could not find its beginning then.
     broken: Arc<AtomicBool>,
     mode: TcpMode,
+    /// True if a client may send a request before it has read the last answer.
+    pub(crate) may_pipeline: bool,
 }
 
 #[derive(Debug)]
@@ -51,6 +53,7 @@ impl TcpConnection {
             writing: Arc::new(Mutex::new(writer)),
             broken: Arc::default(),
             mode,
+            may_pipeline: false,
         }
     }
 
@@ -86,6 +89,24 @@ impl TcpConnection {
             mode: self.mode,
         };
         Some((sending, self.idle_input()?))
+    }
+
+    /// Sends the whole `frame` of a request, while answers to earlier ones may be arriving.
+    pub(crate) async fn send_pipelined(&self, frame: &[u8]) -> io::Result<()> {
+        self.writing
+            .lock()
+            .await
+            .send(&mut BytesMut::new(), frame, false)
+            .await
+    }
+
+    /// Returns the receiving direction for the next answer; `None` if the last one was not read to
+    /// its end, or the keys have been used enough.
+    pub(crate) fn next_input(&self) -> Option<TcpReceiveHalf> {
+        let input = self.idle_input()?;
+        let is_usable =
+            !self.broken.load(Ordering::Acquire) && input.half.socket.records() < RETIRE_AFTER;
+        is_usable.then_some(input)
     }
 
     /// Returns the receiving direction alone; `None` while a request has it.

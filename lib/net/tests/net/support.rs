@@ -65,6 +65,8 @@ pub(crate) async fn eventually(what: &str, mut met: impl FnMut() -> bool) {
 pub(crate) enum Behaviour {
     /// Answers with the right bytes.
     Serve,
+    /// Does the same, except for a read at offset 0, which waits for a store that never answers.
+    LackFirstRange,
     /// Answers with one wrong checksum.
     WrongChecksum,
     /// Refuses with `Stale`.
@@ -164,7 +166,11 @@ impl Service {
             Behaviour::Serve if request.op == NodeOp::Probe => {
                 reply.send(Tier::Disk, Bytes::new(), &[]).await
             }
-            Behaviour::Serve => {
+            Behaviour::LackFirstRange if request.offset == 0 => match request.cached_only {
+                true => reply.fail(ErrorKind::NotFound, "not held here").await,
+                false => std::future::pending().await,
+            },
+            Behaviour::Serve | Behaviour::LackFirstRange => {
                 let mut body = reply.head(Tier::Memory, request.len).await?;
                 // In uneven chunks, as they arrive during a fill.
                 let mut rest = data;

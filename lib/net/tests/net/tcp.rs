@@ -20,7 +20,7 @@ use super::support::{
 };
 
 /// Returns a client that uses TCP.
-fn over_tcp(ca: &millpond_net::ca::ClusterCa) -> TestClient {
+pub(crate) fn over_tcp(ca: &millpond_net::ca::ClusterCa) -> TestClient {
     let config = BlockClientConfig {
         transport: Transport::Tcp,
         backoff: Duration::from_millis(75),
@@ -30,7 +30,7 @@ fn over_tcp(ca: &millpond_net::ca::ClusterCa) -> TestClient {
 }
 
 /// Returns the number of connections that the client has opened.
-fn connects(client: &TestClient) -> u64 {
+pub(crate) fn connects(client: &TestClient) -> u64 {
     let ok = OutcomeLabels {
         outcome: CallOutcome::Ok,
     };
