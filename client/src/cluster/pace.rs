@@ -146,11 +146,6 @@ impl Pace {
         }
     }
 
-    /// Returns the highest recent rate of all requests together, in bytes per second.
-    pub(crate) fn best_rate(&self) -> f64 {
-        self.rate.best()
-    }
-
     /// Returns how many bytes to have in flight or fetched ahead, at most `most`.
     pub(crate) fn window(&self, most: u64) -> u64 {
         let (rate, least) = match self.rate.count < ENOUGH {

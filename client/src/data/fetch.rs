@@ -3,7 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `in_flight` | the fetches in flight, by which each byte is fetched once |
-//! | `ahead_queue`, `fill_ahead` | the turn of read-ahead on the link; nodes that fill its blocks meanwhile |
+//! | `ahead_queue`, `link_limit`, `fill_ahead` | the turn of read-ahead on the link; how much fills it; nodes that fill its blocks meanwhile |
 //! | `race` | the race of the sources of one range: owner, next replica, store |
 //! | `race_timing` | the hops at which a race spent its time |
 //! | `bypass` | which of them is asked first |
@@ -19,13 +19,14 @@ mod bypass;
 mod combined;
 mod fill_ahead;
 pub(crate) mod in_flight;
+mod link_limit;
 mod race;
 mod race_timing;
 pub(crate) mod retained;
 mod store_read;
 
 use std::ops::Range;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -49,6 +50,7 @@ use crate::pieces::Piece;
 use crate::read_times::Hop;
 use crate::retry::StoreRetries;
 use crate::sources::Origin;
+use ahead_queue::LinkShare;
 use combined::CombinedFetch;
 use in_flight::{FetchPlan, FetchPurpose, FetchTicket};
 use retained::RetainedVersion;
@@ -97,6 +99,13 @@ pub(crate) struct FetchMode {
     pub(crate) isolated: bool,
     /// The stream for which the data is to stay in memory.
     pub(crate) holder: Option<StreamId>,
+}
+
+impl FetchMode {
+    /// Reports whether the range belongs to a stream that reads all bytes.
+    pub(crate) const fn is_streaming(self) -> bool {
+        self.holder.is_some() && !self.isolated
+    }
 }
 
 /// A part of a piece.
@@ -170,33 +179,9 @@ impl DataService {
         deadline: Instant,
     ) -> Result<PieceData, ClientError> {
         let PieceRange { piece, range } = part;
-        let fetch_range = self.fetch_range(file, part);
-        let whole =
-            fetch_range.end - fetch_range.start == piece.len && u64::from(piece.len) == file.size;
-        // If the whole file is fetched, its only block has no other bytes. So a node may fill it in any case.
-        let mode = FetchMode {
-            isolated: mode.isolated && !whole,
-            ..mode
-        };
-        let by = FetchPurpose {
-            holder: mode.holder,
-            ahead: false,
-        };
-        let plan = self.fetches.plan(piece.id, by, || {
-            if mode.isolated {
-                self.memory.find_gaps(piece, fetch_range)
-            } else {
-                self.memory.find_exact_gaps(&piece.id, fetch_range)
-            }
-        });
         let FetchPlan {
-            mut here,
-            flights,
-            tickets,
-        } = plan;
-        for ticket in tickets {
-            self.start(file, *piece, ticket, mode);
-        }
+            mut here, flights, ..
+        } = self.start_fetches(file, part, mode);
         for flight in flights {
             match timeout_at(deadline, flight.outcome_for_reader()).await {
                 Ok(Some(fetched)) => here.push(fetched?),
@@ -212,6 +197,39 @@ impl DataService {
         // The data was evicted already, or never entered the tier.
         PieceData::pick(range.clone(), &here)
             .ok_or_else(|| self.cluster.timeout_error("reading", &file.path))
+    }
+
+    /// Starts the fetches that a reader of `part` needs. Returns all that cover it.
+    pub(crate) fn start_fetches(
+        self: &Arc<Self>,
+        file: &Arc<OpenFile>,
+        part: &PieceRange,
+        mode: FetchMode,
+    ) -> FetchPlan {
+        let piece = &part.piece;
+        let fetch_range = self.fetch_range(file, part);
+        let whole =
+            fetch_range.end - fetch_range.start == piece.len && u64::from(piece.len) == file.size;
+        // If the whole file is fetched, its only block has no other bytes. So a node may fill it in any case.
+        let mode = FetchMode {
+            isolated: mode.isolated && !whole,
+            ..mode
+        };
+        let by = FetchPurpose {
+            holder: mode.holder,
+            ahead: false,
+        };
+        let mut plan = self.fetches.plan(piece.id, by, || {
+            if mode.isolated {
+                self.memory.find_gaps(piece, fetch_range)
+            } else {
+                self.memory.find_exact_gaps(&piece.id, fetch_range)
+            }
+        });
+        for ticket in plan.tickets.drain(..) {
+            self.start(file, *piece, ticket, mode);
+        }
+        plan
     }
 
     /// Returns a whole piece of `file`, as [`read_part`](Self::read_part) does.
@@ -343,8 +361,16 @@ impl DataService {
         let file = Arc::clone(file);
         let range = ticket.range();
         let part = PieceRange { piece, range };
-        let fetching =
-            async move { fetch_ticket(&service, &file, part, ticket, mode, false).await };
+        let is_on_link =
+            mode.is_streaming() && !self.reads_directly() && !self.ahead_queue.is_cold();
+        let share = is_on_link.then(|| self.ahead_queue.take_now(part.len().into()));
+        let fetching = async move {
+            hold_share(
+                share,
+                pin!(fetch_ticket(&service, &file, part, ticket, mode, false)),
+            )
+            .await;
+        };
         self.cluster.tasks.start_here(fetching);
     }
 
@@ -360,22 +386,28 @@ impl DataService {
     ) {
         let service = Arc::clone(self);
         let file = Arc::clone(file);
-        let place =
-            (mode.holder.is_some() && !mode.isolated).then(|| self.ahead_queue.next_place());
+        let queue = &self.ahead_queue;
+        let begins_block = mode.is_streaming() && part.in_block() == 0;
+        let owner = begins_block
+            .then(|| self.cluster.first_owner(&part.block()))
+            .flatten();
+        let turn = mode
+            .is_streaming()
+            .then(|| queue.enqueue(queue.next_place(owner.map(|it| it.id)), part.len().into()));
         self.cluster.tasks.start(async move {
-            let share = match place {
-                Some(place) => tokio::select! {
-                    share = service.wait_for_turn(&file, &part, &ticket, place) => share,
+            let share = match turn {
+                Some(turn) => tokio::select! {
+                    share = service.wait_for_turn(&file, &part, &ticket, turn) => share,
                     () = ticket.cancelled() => return,
                 },
                 None => None,
             };
             room.prepare(room.bytes());
-            let mut fetching = pin!(fetch_ticket(&service, &file, part, ticket, mode, true));
-            if share.is_none() || timeout(MAX_SHARE_TIME, &mut fetching).await.is_err() {
-                drop(share);
-                fetching.await;
-            }
+            hold_share(
+                share,
+                pin!(fetch_ticket(&service, &file, part, ticket, mode, true)),
+            )
+            .await;
         });
     }
 
@@ -497,6 +529,14 @@ const SMALL_FILE: u64 = 256 << 10;
 
 /// Smallest range that the disk tier stores.
 const DISK_PAGE: u32 = 64 << 10;
+
+/// Runs `fetching`, and keeps `share` meanwhile, but no longer than [`MAX_SHARE_TIME`].
+async fn hold_share(share: Option<LinkShare>, mut fetching: Pin<&mut impl Future<Output = ()>>) {
+    if share.is_none() || timeout(MAX_SHARE_TIME, &mut fetching).await.is_err() {
+        drop(share);
+        fetching.await;
+    }
+}
 
 /// Fetches `part`, the range of `ticket`, and finishes the ticket. Ends early if the fetch is cancelled.
 async fn fetch_ticket(

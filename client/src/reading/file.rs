@@ -22,7 +22,7 @@ use crate::attr::Attr;
 use crate::data::disk::{Backing, DiskReader};
 use crate::data::fetch::{FetchMode, OpenFile, PieceRange};
 use crate::data::memory::{PieceData, StreamId};
-use crate::data::readahead::{Streams, WindowLimits};
+use crate::data::readahead::{PAGE, Streams, WindowLimits};
 use crate::error::ClientError;
 use crate::pieces::{PieceSpan, TRANSFER};
 use crate::read_times::Hop;
@@ -191,7 +191,7 @@ impl FileHandle {
         };
         self.service.cluster.count_read(&self.file.account, counted);
         self.service.note_read(&self.file, offset);
-        self.advance_stream(offset, len);
+        self.advance_stream(offset, len, |_| {});
         Some(data)
     }
 
@@ -230,7 +230,7 @@ impl FileHandle {
         }
         self.refuse_if_wrong()?;
         self.service.note_read(&self.file, offset);
-        let mode = self.advance_stream(offset, len);
+        let mode = self.advance_stream(offset, len, |mode| self.request_first(offset, len, mode));
         let data = self.read_in_mode(offset, len, mode).await?;
         self.check_bytes(offset, &data).await?;
         Ok(data)
@@ -248,7 +248,8 @@ impl FileHandle {
             };
             self.refuse_if_wrong()?;
             self.service.note_read(&self.file, offset);
-            let mode = self.advance_stream(offset, len);
+            let mode =
+                self.advance_stream(offset, len, |mode| self.request_first(offset, len, mode));
             let beginning = self.service.data.beginning(&self.file, part(first), mode);
             let data = tokio::select! {
                 biased;
@@ -376,7 +377,13 @@ impl FileHandle {
     }
 
     /// Records a read, and starts to fetch ahead of its stream. Returns how the read itself is to be fetched.
-    fn advance_stream(&self, offset: u64, len: u32) -> FetchMode {
+    /// If read-ahead begins right behind the read, `before_read_ahead` is called first.
+    fn advance_stream(
+        &self,
+        offset: u64,
+        len: u32,
+        before_read_ahead: impl FnOnce(FetchMode),
+    ) -> FetchMode {
         let mut streams = self.streams.lock();
         let bounds = |stream| self.bounds(StreamId(stream));
         let mut noted = streams.note(offset, u64::from(len), self.file.size, bounds);
@@ -408,6 +415,10 @@ impl FileHandle {
             isolated: noted.sparse,
             holder: Some(StreamId(stream)),
         };
+        let read_end = (offset + u64::from(len)).next_multiple_of(PAGE);
+        if noted.ahead.first().is_some_and(|it| it.start == read_end) {
+            before_read_ahead(mode);
+        }
         for range in noted.ahead {
             let end = range.end;
             let reached = self.service.data.fetch_ahead(&self.file, range, mode);
@@ -417,6 +428,17 @@ impl FileHandle {
             }
         }
         mode
+    }
+
+    /// Requests the first piece of a read now, because a far node answers in the order of the requests.
+    fn request_first(&self, offset: u64, len: u32, mode: FetchMode) {
+        let data = &self.service.data;
+        if !data.reads_directly()
+            && data.disk.is_none()
+            && let Some(first) = self.plan(offset, len).next()
+        {
+            data.start_fetches(&self.file, &part(first), mode);
+        }
     }
 
     /// Returns the limits for the read-ahead of a stream. They follow from the speed of the source, and from the memory

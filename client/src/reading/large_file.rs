@@ -143,6 +143,7 @@ impl LargeFile {
             state.table_searches += 1;
             state.tensors = TensorStarts::parse(file.size, |range| service.data.peek(file, range));
         }
+        let mut has_more_credit = noted.ends_piece;
         if let Some(tensors) = &mut state.tensors {
             let mode = FetchMode {
                 isolated: true,
@@ -155,6 +156,11 @@ impl LargeFile {
                 state.plan.expect_jumps();
             }
             state.plan.grant(tensors.visited_bytes());
+            if tensors.is_walking() {
+                state.plan.forget_positions();
+            } else if let Some(tensor) = tensors.tensor_at(bytes.start, file.size) {
+                has_more_credit |= state.plan.note_tensor(&tensor, tensors.are_all_mapped());
+            }
         }
         if noted.ends_piece {
             state.is_filling_paused = false;
@@ -167,7 +173,7 @@ impl LargeFile {
                     .grant(service.prefetch.whole_reads.get(directory) / 2),
             }
         }
-        if noted.ends_piece || noted.is_jump {
+        if has_more_credit || noted.is_jump {
             self.advance(service, file, state);
         }
     }
@@ -221,7 +227,14 @@ impl LargeFile {
             isolated: false,
             holder: Some(self.holder),
         };
-        while state.fetching < limits.window.min(MAX_FETCHING)
+        // A store's measured rate is low as long as little was asked of it.
+        let is_starting = data.reads_directly() && state.plan.earned_bytes() < MAX_FETCHING;
+        let window = if is_starting {
+            service.cluster.config.readahead
+        } else {
+            limits.window
+        };
+        while state.fetching < window.min(MAX_FETCHING)
             && let Some(bytes) = state
                 .plan
                 .next_for_memory(memory, limits.request_len.min(memory / 16))

@@ -13,16 +13,17 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use super::link_limit::{LinkLimit, PieceSample};
 use crate::pieces::TRANSFER;
 
 /// Fewest pieces in flight. Hosts with more CPUs get one for each two of them.
-const MIN_PIECES: u64 = 4;
+const MIN_PIECES: u64 = 3;
 
-/// Multiple of the bandwidth-delay product that is in flight, so that the rate can grow.
-const GAIN: f64 = 1.5;
+/// Time without read-ahead from a node after which its connections have been closed.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 
-/// Time after which the shortest time of a node is measured anew.
-const SHORTEST_TIME_LIFE: Duration = Duration::from_secs(60);
+/// The first place of requests to nodes that are in use. All others come before it.
+const FIRST_USUAL_PLACE: u64 = 1 << 63;
 
 /// Time after a block that its node lacked, for which others are expected to be missing too.
 const COLD_FOR: Duration = Duration::from_secs(1);
@@ -44,11 +45,13 @@ struct QueueState {
     limit: u64,
     /// The lengths of the waiting requests, by their places.
     waiting: BTreeMap<u64, (u64, oneshot::Sender<LinkShare>)>,
-    /// The shortest time in which a piece has come from each node, and when that was.
-    shortest: HashMap<NodeId, (Duration, Instant)>,
-    /// The average time that a piece would take if it were alone on the link.
-    unloaded_time: Duration,
+    link: LinkLimit,
+    /// The time of the last block that was read ahead from each node.
+    last_used: HashMap<NodeId, Instant>,
     cold_until: Option<Instant>,
+    /// True while a request has its share, but its task has not woken yet. The next one waits for
+    /// that, because tasks that are woken together run in any order.
+    is_waking: bool,
 }
 
 /// Bytes that count as in flight until this is dropped.
@@ -56,6 +59,25 @@ struct QueueState {
 pub(super) struct LinkShare {
     queue: Arc<AheadQueue>,
     len: u64,
+    /// True until the task that waits for it has woken.
+    is_waking: bool,
+}
+
+/// A request in the queue. Dropping it withdraws the request.
+#[derive(Debug)]
+pub(super) struct Turn {
+    pub(super) place: u64,
+    share: oneshot::Receiver<LinkShare>,
+}
+
+impl Turn {
+    /// Waits until the request's bytes fit, and nobody waits at an earlier place.
+    pub(super) async fn wait(self) -> Option<LinkShare> {
+        let mut share = self.share.await.ok()?;
+        share.is_waking = false;
+        share.queue.admit(0, true);
+        Some(share)
+    }
 }
 
 impl AheadQueue {
@@ -69,58 +91,69 @@ impl AheadQueue {
         })
     }
 
-    /// Returns a place behind all that were given out.
-    pub(super) fn next_place(&self) -> u64 {
+    /// Returns a place behind all that were given out. Only the first block of an idle `owner` gets
+    /// one in front: a new connection takes ten round trips to get going, so all start together.
+    pub(super) fn next_place(&self, owner: Option<NodeId>) -> u64 {
+        let is_idle = owner.is_some_and(|owner| {
+            let used = self.state.lock().last_used.insert(owner, Instant::now());
+            used.is_none_or(|at| at.elapsed() > IDLE_AFTER)
+        });
         self.next_place.fetch_add(1, Ordering::Relaxed)
+            + if is_idle { 0 } else { FIRST_USUAL_PLACE }
     }
 
     /// Counts `len` bytes as in flight, whatever the limit.
     pub(super) fn take_now(self: &Arc<Self>, len: u64) -> LinkShare {
         self.state.lock().in_flight += len;
         let queue = Arc::clone(self);
-        LinkShare { queue, len }
+        LinkShare {
+            queue,
+            len,
+            is_waking: false,
+        }
     }
 
-    /// Waits until `len` bytes fit, and nobody waits at an earlier `place`.
-    ///
-    /// # Cancel safety
-    /// Safe. The place may be used again.
-    pub(super) async fn take_in_turn(self: &Arc<Self>, place: u64, len: u64) -> LinkShare {
+    /// Puts a request for `len` bytes at `place`, which a withdrawn one may have had.
+    pub(super) fn enqueue(self: &Arc<Self>, place: u64, len: u64) -> Turn {
         let (sender, share) = oneshot::channel();
         self.state.lock().waiting.insert(place, (len, sender));
-        self.admit(0);
-        share.await.unwrap_or_else(|_| self.take_now(len))
+        self.admit(0, false);
+        Turn { place, share }
     }
 
-    /// Takes `freed` bytes off those in flight, and lets the first requests go that fit.
-    fn admit(self: &Arc<Self>, freed: u64) {
+    /// Takes `freed` bytes off those in flight, and lets the first request go if it fits.
+    fn admit(self: &Arc<Self>, freed: u64, has_woken: bool) {
         let state = &mut *self.state.lock();
         state.in_flight -= freed;
-        while let Some(first) = state.waiting.first_entry()
+        state.is_waking &= !has_woken;
+        while !state.is_waking
+            && let Some(first) = state.waiting.first_entry()
             && state.in_flight + first.get().0 <= state.limit.max(self.min_limit)
         {
             let (len, sender) = first.remove();
             let queue = Arc::clone(self);
-            match sender.send(LinkShare { queue, len }) {
-                Ok(()) => state.in_flight += len,
+            match sender.send(LinkShare {
+                queue,
+                len,
+                is_waking: true,
+            }) {
+                Ok(()) => {
+                    state.in_flight += len;
+                    state.is_waking = true;
+                }
                 Err(mut unused) => unused.len = 0,
             }
         }
     }
 
-    /// Adapts the limit to a whole piece that `took` so long, of which `node` was `busy` with its
-    /// disk. `rate` is the best recent one of all nodes, in bytes per second.
-    pub(super) fn record_piece(&self, node: NodeId, took: Duration, busy: Duration, rate: f64) {
+    /// Adapts the limit to the arrival of a whole piece.
+    pub(super) fn record_piece(&self, sample: PieceSample) {
         let state = &mut *self.state.lock();
-        let now = Instant::now();
-        let sample = (took.saturating_sub(busy), now);
-        let shortest = state.shortest.entry(node).or_insert(sample);
-        if sample.0 < shortest.0 || now > shortest.1 + SHORTEST_TIME_LIFE {
-            *shortest = sample;
+        let limit = state.link.record(sample, state.in_flight, Instant::now());
+        // While nothing waits, the readers set the pace and not the link.
+        if !state.waiting.is_empty() {
+            state.limit = limit;
         }
-        // Time behind other answers does not count: with it, a high limit would justify itself.
-        state.unloaded_time = (state.unloaded_time * 7 + shortest.0 + busy) / 8;
-        state.limit = (GAIN * rate * state.unloaded_time.as_secs_f64()) as u64;
     }
 
     /// Records that a node had to fetch a block.
@@ -150,7 +183,7 @@ impl Drop for LinkShare {
     fn drop(&mut self) {
         // An unused share is dropped with the queue locked.
         if self.len > 0 {
-            self.queue.admit(self.len);
+            self.queue.admit(self.len, self.is_waking);
         }
     }
 }
@@ -166,9 +199,9 @@ mod tests {
         let queue = AheadQueue::new();
         let _others = queue.take_now(queue.min_limit - TRANSFER);
         let running = queue.take_now(TRANSFER);
-        let mut later = queue.take_in_turn(3, TRANSFER).boxed();
-        let mut sooner = queue.take_in_turn(2, TRANSFER).boxed();
-        assert!(queue.take_in_turn(1, TRANSFER).now_or_never().is_none());
+        let mut later = queue.enqueue(3, TRANSFER).wait().boxed();
+        let mut sooner = queue.enqueue(2, TRANSFER).wait().boxed();
+        assert!(queue.enqueue(1, TRANSFER).wait().now_or_never().is_none());
         assert!(poll!(&mut later).is_pending() && poll!(&mut sooner).is_pending());
         drop(running);
         assert!(poll!(&mut later).is_pending());
@@ -177,22 +210,10 @@ mod tests {
     }
 
     #[test]
-    fn distance_and_slow_disks_raise_the_limit_but_queueing_does_not() {
-        let limit_mb = |first_ms, later_ms, busy_ms| {
-            let queue = AheadQueue::new();
-            for took in [first_ms].into_iter().chain([later_ms; 100]) {
-                let [took, busy] = [took, busy_ms].map(Duration::from_millis);
-                queue.record_piece(NodeId(1), took, busy, 1e9);
-            }
-            (queue.state.lock().limit as f64 / GAIN / 1e6).round() as u64
-        };
-        assert_eq!(
-            [
-                limit_mb(2, 50, 0),
-                limit_mb(50, 50, 0),
-                limit_mb(22, 50, 20)
-            ],
-            [2, 50, 22]
-        );
+    fn only_the_first_block_of_a_node_overtakes_others() {
+        let queue = AheadQueue::new();
+        let places =
+            [Some(1), None, Some(2), Some(1)].map(|owner| queue.next_place(owner.map(NodeId)));
+        assert!([0, 2, 1, 3].map(|index| places[index]).is_sorted());
     }
 }

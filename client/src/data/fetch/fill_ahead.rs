@@ -13,7 +13,7 @@ use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::ahead_queue::LinkShare;
+use super::ahead_queue::{LinkShare, Turn};
 use super::in_flight::FetchTicket;
 use super::{OpenFile, PieceRange};
 use crate::data::DataService;
@@ -73,7 +73,7 @@ impl DataService {
         head.tier != Tier::None
     }
 
-    /// Waits until `part`, which has this `place` in the queue of read-ahead, may be requested from
+    /// Waits until `part`, which has this `turn` in the queue of read-ahead, may be requested from
     /// its node: when the link has room for it, or a reader waits for it. Returns no share of the
     /// link if the request will first wait for the store.
     pub(super) async fn wait_for_turn(
@@ -81,16 +81,17 @@ impl DataService {
         file: &Arc<OpenFile>,
         part: &PieceRange,
         ticket: &FetchTicket,
-        place: u64,
+        turn: Turn,
     ) -> Option<LinkShare> {
         let queue = &self.ahead_queue;
         let len = part.len().into();
+        let place = turn.place;
         let mut wanted = pin!(ticket.reader_waits());
         tokio::select! {
             biased;
             () = queue.wait_for_cold_block() => {}
             () = &mut wanted => return Some(queue.take_now(len)),
-            share = queue.take_in_turn(place, len) => return Some(share),
+            share = turn.wait() => return share,
         }
         tokio::select! {
             biased;
@@ -99,7 +100,7 @@ impl DataService {
         }
         Some(tokio::select! {
             () = wanted => queue.take_now(len),
-            share = queue.take_in_turn(place, len) => share,
+            share = queue.enqueue(place, len).wait() => share?,
         })
     }
 

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::bypass::BypassDecision;
 use super::in_flight::FetchTicket;
+use super::link_limit::PieceSample;
 use super::race_timing::RaceTiming;
 use super::{FetchMode, OpenFile, PieceRange, store_read};
 use crate::cluster::bypass::FirstSource;
@@ -366,8 +367,13 @@ impl<'a> Race<'a> {
                 }
                 if data.len() as u64 == self.service.layout.piece_len() {
                     let busy = Duration::from_micros(effort.busy_us.into()).saturating_sub(filling);
-                    let rate = self.service.peer_pace.lock().best_rate();
-                    queue.record_piece(end.node, end.took.saturating_sub(filling), busy, rate);
+                    let round_trip = end.peers.client.round_trip(end.node);
+                    queue.record_piece(PieceSample {
+                        node: end.node,
+                        took: end.took.saturating_sub(filling),
+                        busy,
+                        round_trip,
+                    });
                 }
                 self.service.count_from_node(self.file, data.len() as u64);
                 let answer = TimedAnswer {

@@ -4,9 +4,13 @@
 //! too short to earn a window, but together they read the whole file. So the file earns **credit**:
 //! for each piece that was read in a long run, one may be fetched that nobody has read yet. A reader
 //! that stops anywhere has then cost at most twice its bytes, and scattered reads earn nothing.
+//! The exception is a reader that has taken an eighth of the file [from all over it](spread): it is
+//! expected to read the rest.
 //!
 //! The credit goes to the pieces nearest to the readers. As many as fit come into memory, and nodes
 //! fill those beyond. Positions and amounts count pieces of [`TRANSFER`] bytes.
+
+mod spread;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -15,6 +19,7 @@ use hashlink::LinkedHashMap;
 use rangemap::RangeSet;
 
 use crate::pieces::TRANSFER;
+use spread::Spread;
 
 /// Bytes for which a piece has one bit that says whether they were read.
 const CELL: u64 = TRANSFER / u16::BITS as u64;
@@ -22,6 +27,15 @@ const CELL: u64 = TRANSFER / u16::BITS as u64;
 /// Credit counts once long runs have covered one part in this many of the file, or [`SURE_START`].
 const START_DIVISOR: u64 = 64;
 const SURE_START: u64 = 128;
+
+/// Bytes at the start of a tensor that show that it is being copied. A mere visit reads fewer.
+const COPY_EVIDENCE: u64 = 256 << 10;
+
+/// Most pieces of the first tensors of a mapped model that count as read when their copy begins.
+const FIRST_ADVANCE: u64 = 64;
+
+/// Readers in random order get the whole file once they have read one part in this many.
+const SHUFFLED_DIVISOR: u64 = 8;
 
 /// Most credit: 8 GiB.
 const MAX_CREDIT: u64 = 8 << 10;
@@ -65,6 +79,16 @@ pub(crate) struct FilePlan {
     earned: u64,
     /// Credit from other evidence than long runs in this file.
     granted: u64,
+    /// The unread pieces of the tensor that is being copied, as far as they count as read already.
+    advance: u64,
+    /// The first piece of any long run or copied tensor. Pieces before it are fetched last.
+    first_used: Option<u64>,
+    /// The pieces that `advance` stands for. They are fetched first.
+    tensor: Range<u64>,
+    /// The pieces behind the last jump, if its reader is expected to go on. Nodes fill them even
+    /// a little beyond the credit, since its stream would have them filled a moment later.
+    after_jump: Range<u64>,
+    spread: Spread,
     /// The value of `earned` up to which there is no credit.
     threshold: u64,
     /// Number of pieces on which credit was spent, and that were not read since.
@@ -125,6 +149,31 @@ impl FilePlan {
         self.window = u64::MAX;
     }
 
+    /// Records that the last read lies in `tensor`. If that is being copied from its start, its rest
+    /// counts as read already: up to the pieces read so far, or more if the model `is_mapped` whole.
+    /// Returns true if that has raised the credit.
+    pub(crate) fn note_tensor(&mut self, tensor: &Range<u64>, is_mapped: bool) -> bool {
+        let mut first_cells = tensor.start / CELL..=(tensor.start + COPY_EVIDENCE) / CELL;
+        let pieces = tensor.start / TRANSFER..tensor.end / TRANSFER;
+        if tensor.end - tensor.start < TRANSFER || !first_cells.all(|cell| self.has_cell(cell)) {
+            return false;
+        }
+        self.note_use(pieces.start);
+        let unread: u64 = self.read.gaps(&pieces).map(|gap| gap.end - gap.start).sum();
+        let limit = self.earned.max(if is_mapped { FIRST_ADVANCE } else { 0 });
+        self.tensor = pieces.start..tensor.end.div_ceil(TRANSFER).min(pieces.start + 2 * limit);
+        std::mem::replace(&mut self.advance, unread.min(limit)) < self.advance
+    }
+
+    fn note_use(&mut self, piece: u64) {
+        self.first_used = Some(self.first_used.map_or(piece, |first| first.min(piece)));
+    }
+
+    /// Forgets the positions of the readers, because they have only visited them.
+    pub(crate) fn forget_positions(&mut self) {
+        self.cursors.clear();
+    }
+
     /// Returns the bytes that were read in long runs.
     pub(crate) const fn earned_bytes(&self) -> u64 {
         self.earned * TRANSFER
@@ -144,6 +193,10 @@ impl FilePlan {
         let is_jump = self.move_cursor(bytes);
         if is_jump && self.credit() > 0 && !self.fetched.contains(&(bytes.start / TRANSFER)) {
             self.window = self.window.saturating_add(self.window.max(WINDOW_STEP));
+        }
+        if is_jump && 2 * self.earned >= self.jumps {
+            let piece = bytes.start / TRANSFER;
+            self.after_jump = piece..piece + (2 * self.earned / self.jumps).min(NEAR);
         }
         // A cell counts with its last byte, and the end of the file completes its piece.
         let end = match bytes.end == self.size {
@@ -174,8 +227,7 @@ impl FilePlan {
 
     /// Reports whether pieces are to be fetched into memory, beside those of the streams.
     pub(crate) fn wants_memory(&self) -> bool {
-        // Guesses that fail may go on only at a small share of what is read.
-        self.window > 0 && self.credit() > 0 && self.wasted <= self.useful + self.earned / 16
+        self.window > 0 && self.credit() > 0
     }
 
     /// Returns the next bytes to fetch into memory: one aligned request of up to `request_len`. The
@@ -184,7 +236,10 @@ impl FilePlan {
         let (distance, pieces) = self.nearest_gap(&self.fetched, request_len)?;
         let held = self.held.len() as u64 + (pieces.end - pieces.start);
         let fits = held <= usable(self.window.min(memory / TRANSFER), distance);
-        (fits && self.can_afford(&pieces, distance)).then(|| self.bytes_of(&pieces))
+        // Guesses that fail may go on only at a small share of what is read.
+        let is_worth_it =
+            overlap(&pieces, &self.tensor) || self.wasted <= self.useful + self.earned / 16;
+        (fits && is_worth_it && self.can_afford(&pieces, distance)).then(|| self.bytes_of(&pieces))
     }
 
     /// Records that `bytes` are on their way into memory.
@@ -206,7 +261,10 @@ impl FilePlan {
     /// Returns the next bytes that a node is to fill, within one block, and spends credit on them.
     pub(crate) fn take_for_nodes(&mut self, block_len: u64) -> Option<Range<u64>> {
         let (distance, pieces) = self.nearest_gap(&self.requested, block_len)?;
-        self.can_afford(&pieces, distance).then(|| {
+        let is_due = self.credit() > 0
+            && self.spent <= self.credit() + NEAR
+            && overlap(&pieces, &self.after_jump);
+        (is_due || self.can_afford(&pieces, distance)).then(|| {
             self.spend(&pieces);
             self.bytes_of(&pieces)
         })
@@ -220,13 +278,24 @@ impl FilePlan {
         }
     }
 
-    /// Gives up the oldest held piece if twice `memory` bytes were read while it was not. Returns its bytes.
+    /// Gives up a held piece, and returns its bytes: the oldest if twice `memory` bytes were read
+    /// while it was not, or else the farthest if the tensor that is being copied needs its room.
     pub(crate) fn take_overdue(&mut self, memory: u64) -> Option<Range<u64>> {
-        let (&piece, held) = self.held.front()?;
-        if self.earned - held.earned <= 2 * memory / TRANSFER {
+        let (&oldest, held) = self.held.front()?;
+        let lacking = self
+            .fetched
+            .gaps(&self.tensor)
+            .map(|gap| gap.end - gap.start)
+            .sum::<u64>();
+        let piece = if self.earned - held.earned > 2 * memory / TRANSFER {
+            oldest
+        } else if lacking > 0 && self.held.len() as u64 + lacking > memory / TRANSFER {
+            let others = self.held.keys().filter(|it| !self.tensor.contains(it));
+            *others.max_by_key(|it| it.abs_diff(self.tensor.start))?
+        } else {
             return None;
-        }
-        self.held.pop_front();
+        };
+        self.held.remove(&piece);
         self.wasted += 1;
         self.fetched.remove(piece..piece + 1);
         Some(self.bytes_of(&(piece..piece + 1)))
@@ -243,13 +312,17 @@ impl FilePlan {
 
     /// Returns the most pieces on which credit may be spent.
     fn credit(&self) -> u64 {
+        if self.spread.is_shuffled() && self.earned >= self.pieces() / SHUFFLED_DIVISOR {
+            return MAX_CREDIT;
+        }
         let threshold = if self.granted > self.threshold {
             0
         } else {
             self.threshold
         };
-        match self.earned > threshold {
-            true => (self.earned + self.granted).min(MAX_CREDIT),
+        match self.earned + self.advance > threshold {
+            // Each piece of the advance pays for itself, and earns another.
+            true => (self.earned + self.granted + 2 * self.advance).min(MAX_CREDIT),
             false => 0,
         }
     }
@@ -279,11 +352,18 @@ impl FilePlan {
                 .start
                 .checked_sub(1)
                 .filter(|it| !covered.contains(it));
+            let distance_back = |it| match self.first_used.is_some_and(|first| it < first) {
+                true => self.pieces() + piece - it,
+                false => NEAR + 2 * (piece - it),
+            };
             after
                 .into_iter()
-                .chain(before.map(|it| (NEAR + 2 * (piece - it), it)))
+                .chain(before.map(|it| (distance_back(it), it)))
         });
-        let (distance, nearest) = candidates.min()?;
+        let is_next = |piece: &u64| self.tensor.contains(piece) || self.after_jump.contains(piece);
+        let (distance, nearest) =
+            candidates.min_by_key(|(distance, piece)| (!is_next(piece), *distance))?;
+        let distance = if is_next(&nearest) { 0 } else { distance };
         let count = 1 << (request_len / TRANSFER).max(1).ilog2();
         let first = nearest - nearest % count;
         let request = first..self.pieces().min(first + count);
@@ -332,6 +412,10 @@ impl FilePlan {
         let runs = [run_at(piece.wrapping_sub(1)), run_at(piece + 1)];
         self.earned +=
             u64::from(runs != [0, 0]) + runs.iter().filter(|len| **len == 1).count() as u64;
+        if runs != [0, 0] {
+            self.note_use(piece - runs[0]);
+            self.spread.note(piece, self.pieces());
+        }
         for set in [&mut self.read, &mut self.fetched, &mut self.requested] {
             set.insert(piece..piece + 1);
         }
@@ -357,6 +441,10 @@ impl FilePlan {
     fn bytes_of(&self, pieces: &Range<u64>) -> Range<u64> {
         pieces.start * TRANSFER..self.size.min(pieces.end * TRANSFER)
     }
+}
+
+fn overlap(a: &Range<u64>, b: &Range<u64>) -> bool {
+    a.start.max(b.start) < a.end.min(b.end)
 }
 
 const fn is_half(cells: u16) -> bool {

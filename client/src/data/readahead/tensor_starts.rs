@@ -28,8 +28,8 @@ const MAX_SKIPPED: usize = 2;
 /// Visits in a row, after the first, that make a walk.
 const MIN_STEPS: usize = 2;
 
-/// Starts that are fetched ahead for each step of a walk, and in all.
-const RAMP: usize = 8;
+/// Factor by which each step of a walk raises the starts that are fetched ahead, and their limit.
+const RAMP: usize = 4;
 const MAX_AHEAD: usize = 128;
 
 /// The starts of a file's tensors, and a walk over them.
@@ -40,9 +40,12 @@ pub(crate) struct TensorStarts {
     /// Index of the start that was visited last.
     last: usize,
     steps: usize,
+    has_reads: bool,
     /// Index of the first start that was not fetched ahead.
     ahead: usize,
     visited_bytes: u64,
+    /// True once a walk has led over most of the starts.
+    are_all_mapped: bool,
 }
 
 impl TensorStarts {
@@ -66,6 +69,7 @@ impl TensorStarts {
 
     /// Records a read of `bytes`, and returns the ranges to fetch ahead. They may exceed the file.
     pub(crate) fn note(&mut self, bytes: &Range<u64>) -> Vec<Range<u64>> {
+        let is_first_read = !std::mem::replace(&mut self.has_reads, true);
         let index = self.starts.partition_point(|start| *start < bytes.start);
         let len = bytes.end - bytes.start;
         let start = self
@@ -77,7 +81,8 @@ impl TensorStarts {
             return Vec::new();
         };
         if (self.last + 1..=self.last + 1 + MAX_SKIPPED).contains(&index) {
-            self.steps += 1;
+            // Straight from the table to the first tensors, a library hardly goes for another reason.
+            self.steps += if is_first_read { MIN_STEPS } else { 1 };
         } else {
             self.steps = 0;
             self.ahead = 0;
@@ -87,10 +92,11 @@ impl TensorStarts {
             return Vec::new();
         }
         self.visited_bytes += len;
+        self.are_all_mapped |= self.steps > self.starts.len() / 2;
         let end = self
             .starts
             .len()
-            .min(index + 1 + MAX_AHEAD.min(RAMP * self.steps));
+            .min(index + 1 + MAX_AHEAD.min(RAMP.saturating_pow(self.steps as u32)));
         let first = self.ahead.clamp(index + 1, end);
         self.ahead = self.ahead.max(end);
         // The next visits read as much around their starts as this one, give or take some pages.
@@ -99,6 +105,24 @@ impl TensorStarts {
             from.saturating_sub(PAGE)..from + len + 4 * PAGE
         };
         self.starts[first..end].iter().map(around).collect()
+    }
+
+    /// Returns the bytes of the tensor at `offset`, in a file of `size` bytes.
+    pub(crate) fn tensor_at(&self, offset: u64, size: u64) -> Option<Range<u64>> {
+        let (before, after) = self
+            .starts
+            .split_at(self.starts.partition_point(|it| *it <= offset));
+        Some(*before.last()?..after.first().copied().unwrap_or(size))
+    }
+
+    /// Reports whether the last read was a step of a walk.
+    pub(crate) const fn is_walking(&self) -> bool {
+        self.steps >= MIN_STEPS
+    }
+
+    /// Reports whether a library has mapped the whole model.
+    pub(crate) const fn are_all_mapped(&self) -> bool {
+        self.are_all_mapped
     }
 
     /// Returns the bytes that walks have read.

@@ -128,7 +128,7 @@ impl FileHandle {
     /// Fills `out`, which lies within the file, through the memory tier.
     async fn fetch_into(&self, offset: u64, mut out: &mut [u8]) -> Result<(), ClientError> {
         let (cluster, len, started) = (&self.service.cluster, out.len() as u32, Instant::now());
-        let mode = self.advance_stream(offset, len);
+        let mode = self.advance_stream(offset, len, |_| {});
         let (spans, deadline) = (self.plan(offset, len), started + cluster.config.deadline);
         let mut counted = OriginBytes::default();
         let gathered = self.gather(spans, &mut out, mode, deadline, &mut counted);

@@ -18,6 +18,8 @@ struct Reader {
     from_store: RangeSet<u64>,
     read: u64,
     missed: u64,
+    /// True if the plan has ever seen random order. A new pass makes it forget that.
+    was_shuffled: bool,
 }
 
 impl Reader {
@@ -29,6 +31,7 @@ impl Reader {
             from_store: RangeSet::new(),
             read: 0,
             missed: 0,
+            was_shuffled: false,
         }
     }
 
@@ -49,6 +52,7 @@ impl Reader {
         };
         self.from_store.insert(offset..offset + READ);
         self.plan.note(&(offset..offset + READ));
+        self.was_shuffled |= self.plan.spread.is_shuffled();
         while let Some(overdue) = self.plan.take_overdue(self.memory) {
             self.in_memory.remove(overdue);
         }
@@ -104,15 +108,50 @@ fn one_stream_takes_no_memory_beside_its_own_window_and_a_second_pass_begins_ane
     assert_eq!(reader.plan.unread_parts(&rest), std::slice::from_ref(&rest));
 }
 
+#[test]
+fn only_a_reader_in_random_order_all_over_the_file_gets_all_of_it() {
+    let store_mib = |starts: [u64; 9]| {
+        let mut reader = Reader::new(512 * MIB, 128 * MIB);
+        starts
+            .iter()
+            .for_each(|start| reader.copy(start * MIB, 8 * MIB, 1));
+        reader.store_bytes() / MIB
+    };
+    let mut starts = [240, 48, 432, 144, 336, 0, 192, 384, 96];
+    assert_eq!(store_mib(starts), 512);
+    assert!(
+        store_mib(starts.map(|start| start / 3)) <= 2 * 72 + 2 * NEAR,
+        "one stage"
+    );
+    starts.sort_unstable();
+    assert!(store_mib(starts) <= 2 * 72 + 2 * NEAR, "one column");
+}
+
+#[test]
+fn a_mapped_tensor_is_fetched_whole_when_its_copy_begins_but_not_for_rows() {
+    let tensor = 100 * MIB..132 * MIB;
+    for (start, is_mapped, is_fetched) in
+        [(100, true, true), (110, true, false), (100, false, false)]
+    {
+        let mut reader = Reader::new(512 * MIB, 128 * MIB);
+        reader.plan.expect_jumps();
+        reader.copy(start * MIB, 2 * READ, 1);
+        reader.plan.note_tensor(&tensor, is_mapped);
+        reader.read(start * MIB + 2 * READ);
+        assert_eq!(reader.in_memory.gaps(&tensor).next().is_none(), is_fetched);
+        assert!(reader.store_bytes() <= 65 * MIB);
+    }
+}
+
 proptest! {
     #[test]
-    fn any_reader_costs_at_most_twice_its_bytes(
+    fn any_other_reader_costs_at_most_twice_its_bytes_and_a_few_blocks(
         runs in proptest::collection::vec((0_u64..1900, 1_u64..100, any::<bool>()), 1..20),
     ) {
         let mut reader = Reader::new(2000 * READ + 17, 32 * MIB);
         for (start, reads, is_closed) in runs {
             reader.copy(start * READ, reads * READ, 1);
-            prop_assert!(reader.store_bytes() <= 2 * reader.read);
+            prop_assert!(reader.store_bytes() <= 2 * reader.read + 2 * NEAR * MIB || reader.was_shuffled);
             if is_closed {
                 reader.plan.close();
             }
