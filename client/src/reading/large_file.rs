@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::ReadService;
-use super::next_shard::next_shard;
+use super::next_shard::{ShardCredit, next_shard};
 use super::prefetch::usual_reads::{DirectorySlot, WHOLE_FILE};
 use crate::data::fetch::{FetchMode, OpenFile};
 use crate::data::memory::StreamId;
@@ -39,9 +39,13 @@ const MAX_FILLING_PER_NODE: u64 = 64 << 20;
 /// The last jump at which the table of a file's tensors is looked for.
 const MAX_TABLE_SEARCHES: u32 = 8;
 
-/// The large files that were opened lately, the latest last.
+/// The large files of one client.
 #[derive(Debug, Default)]
-pub(super) struct LargeFiles(Mutex<LinkedHashMap<FileId, Arc<LargeFile>>>);
+pub(super) struct LargeFiles {
+    /// The files that were opened lately, the latest last.
+    recent: Mutex<LinkedHashMap<FileId, Arc<LargeFile>>>,
+    shard_credit: Mutex<ShardCredit>,
+}
 
 /// The read-ahead of one version of a file.
 #[derive(Debug)]
@@ -90,7 +94,7 @@ impl LargeFiles {
         if file.size <= MIN_SIZE || service.cluster.config.readahead == 0 {
             return None;
         }
-        let mut files = self.0.lock();
+        let mut files = self.recent.lock();
         let is_recent = |known: &Arc<LargeFile>| {
             known
                 .state
@@ -165,13 +169,14 @@ impl LargeFile {
         if noted.ends_piece {
             state.is_filling_paused = false;
             // The shards of a model are open together, so one must not wait for the close of another.
-            let directory = DirectorySlot::of(&file.path);
-            match state.plan.earned_bytes() >= file.size / 8 * 7 {
-                true => service.prefetch.whole_reads.record(directory, file.size),
-                false => state
-                    .plan
-                    .grant(service.prefetch.whole_reads.get(directory) / 2),
-            }
+            let is_read = state.plan.earned_bytes() >= file.size / 8 * 7;
+            state.plan.grant(
+                service
+                    .large_files
+                    .shard_credit
+                    .lock()
+                    .note(&file.path, is_read.then_some(file.size)),
+            );
         }
         if has_more_credit || noted.is_jump {
             self.advance(service, file, state);

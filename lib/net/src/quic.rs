@@ -281,8 +281,12 @@ fn transport() -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(PACKETS_PER_ACK))
         .max_ack_delay(Some(MAX_ACK_DELAY));
+    // Ten large packets, as with TCP. The default is ten small ones, and takes three more round trips to grow.
+    let mut cubic = quinn::congestion::CubicConfig::default();
+    cubic.initial_window(10 * u64::from(MAX_DATAGRAM));
     let mut transport = TransportConfig::default();
     transport
+        .congestion_controller_factory(Arc::new(cubic))
         .ack_frequency_config(Some(acks))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))

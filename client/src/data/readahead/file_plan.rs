@@ -4,8 +4,7 @@
 //! too short to earn a window, but together they read the whole file. So the file earns **credit**:
 //! for each piece that was read in a long run, one may be fetched that nobody has read yet. A reader
 //! that stops anywhere has then cost at most twice its bytes, and scattered reads earn nothing.
-//! The exception is a reader that has taken an eighth of the file [from all over it](spread): it is
-//! expected to read the rest.
+//! Readers that take their parts [from all over the file](spread) earn three quarters more.
 //!
 //! The credit goes to the pieces nearest to the readers. As many as fit come into memory, and nodes
 //! fill those beyond. Positions and amounts count pieces of [`TRANSFER`] bytes.
@@ -34,7 +33,7 @@ const COPY_EVIDENCE: u64 = 256 << 10;
 /// Most pieces of the first tensors of a mapped model that count as read when their copy begins.
 const FIRST_ADVANCE: u64 = 64;
 
-/// Readers in random order get the whole file once they have read one part in this many.
+/// Readers in random order earn more once they have read one part in this many.
 const SHUFFLED_DIVISOR: u64 = 8;
 
 /// Most credit: 8 GiB.
@@ -312,9 +311,9 @@ impl FilePlan {
 
     /// Returns the most pieces on which credit may be spent.
     fn credit(&self) -> u64 {
-        if self.spread.is_shuffled() && self.earned >= self.pieces() / SHUFFLED_DIVISOR {
-            return MAX_CREDIT;
-        }
+        let is_shuffled =
+            self.spread.is_shuffled() && self.earned >= self.pieces() / SHUFFLED_DIVISOR;
+        let bonus = if is_shuffled { self.earned * 3 / 4 } else { 0 };
         let threshold = if self.granted > self.threshold {
             0
         } else {
@@ -322,7 +321,7 @@ impl FilePlan {
         };
         match self.earned + self.advance > threshold {
             // Each piece of the advance pays for itself, and earns another.
-            true => (self.earned + self.granted + 2 * self.advance).min(MAX_CREDIT),
+            true => (self.earned + bonus + self.granted + 2 * self.advance).min(MAX_CREDIT),
             false => 0,
         }
     }

@@ -92,6 +92,8 @@ impl Flows {
             let load = &self.0[number].load;
             let in_flight = load.in_flight.load(Ordering::Relaxed);
             match in_flight < u64::from(round_trip.depth(&load.piece_time) * PIECE) {
+                // A flow that has carried nothing still has a small congestion window.
+                true if load.piece_time.micros() == 0 => (false, u64::MAX, number),
                 true => (false, load.piece_time.micros().into(), number),
                 false => (true, in_flight, number),
             }

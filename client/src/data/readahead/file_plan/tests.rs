@@ -109,7 +109,7 @@ fn one_stream_takes_no_memory_beside_its_own_window_and_a_second_pass_begins_ane
 }
 
 #[test]
-fn only_a_reader_in_random_order_all_over_the_file_gets_all_of_it() {
+fn only_a_reader_in_random_order_all_over_the_file_earns_more() {
     let store_mib = |starts: [u64; 9]| {
         let mut reader = Reader::new(512 * MIB, 128 * MIB);
         starts
@@ -118,7 +118,7 @@ fn only_a_reader_in_random_order_all_over_the_file_gets_all_of_it() {
         reader.store_bytes() / MIB
     };
     let mut starts = [240, 48, 432, 144, 336, 0, 192, 384, 96];
-    assert_eq!(store_mib(starts), 512);
+    assert!((2 * 72 + 2 * NEAR + 1..3 * 72).contains(&store_mib(starts)));
     assert!(
         store_mib(starts.map(|start| start / 3)) <= 2 * 72 + 2 * NEAR,
         "one stage"
@@ -145,13 +145,14 @@ fn a_mapped_tensor_is_fetched_whole_when_its_copy_begins_but_not_for_rows() {
 
 proptest! {
     #[test]
-    fn any_other_reader_costs_at_most_twice_its_bytes_and_a_few_blocks(
+    fn any_reader_costs_a_small_multiple_of_its_bytes(
         runs in proptest::collection::vec((0_u64..1900, 1_u64..100, any::<bool>()), 1..20),
     ) {
         let mut reader = Reader::new(2000 * READ + 17, 32 * MIB);
         for (start, reads, is_closed) in runs {
             reader.copy(start * READ, reads * READ, 1);
-            prop_assert!(reader.store_bytes() <= 2 * reader.read + 2 * NEAR * MIB || reader.was_shuffled);
+            let factor = if reader.was_shuffled { 3 } else { 2 };
+            prop_assert!(reader.store_bytes() <= factor * reader.read + 2 * NEAR * MIB);
             if is_closed {
                 reader.plan.close();
             }
