@@ -21,7 +21,7 @@ mod verified;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, info_span, warn};
 
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::{BlockId, ErrorKind};
@@ -262,7 +263,7 @@ impl Drop for FillGuard {
 
 /// Runs one fill, records its outcome in metrics and logs, and tells its callers.
 async fn run_fill(guard: FillGuard, job: FillJob) {
-    let started = Instant::now();
+    let started = clock::now();
     let inner = Arc::clone(&guard.inner);
     let block = job.block;
     // `biased`, so that a fill whose task starts only after the shutdown sends no request.
@@ -271,7 +272,7 @@ async fn run_fill(guard: FillGuard, job: FillJob) {
         () = inner.stop.cancelled() => Err(FillError::ShuttingDown { block }),
         outcome = fill_block(&inner, &guard.fill, &job) => outcome,
     };
-    let elapsed = started.elapsed();
+    let elapsed = started.age();
     let elapsed_ms = elapsed.as_millis() as u64;
     match &outcome {
         Ok(tier) => {
@@ -307,7 +308,7 @@ async fn fill_block(
             why,
         });
     };
-    let deadline = Instant::now() + limits.peek;
+    let deadline = clock::now() + limits.peek;
     let from_peer =
         source::read_from_peers(job, inner.peers.as_ref(), deadline, &inner.metrics).await;
     // Its former owner may have handed it over meanwhile.

@@ -12,11 +12,13 @@ mod listings;
 mod lookups;
 mod names;
 mod pending;
+mod standing;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millpond_names::{NameLimits, NameState};
+use millpond_net::clock::{self, BootTime};
 use millpond_proto::change::parent;
 use millpond_proto::lease::{RENEWAL, WatchedPaths};
 use millpond_proto::wire::query::{LeaseAnswer, WatchAnswer, WatchPosition};
@@ -43,6 +45,7 @@ pub(crate) use self::lookups::LookUpRules;
 use self::lookups::StoreAnswer;
 use self::names::NodeNames;
 use self::pending::PendingChanges;
+use self::standing::Standing;
 
 /// A path in the namespace with its store.
 #[derive(Debug, Clone)]
@@ -96,6 +99,7 @@ pub struct NodeMetadata {
     leases: Leases,
     pending: parking_lot::RwLock<PendingChanges>,
     absences: parking_lot::Mutex<Absences>,
+    pub(crate) standing: Standing,
     metrics: Arc<NodeMetrics>,
 }
 
@@ -131,6 +135,7 @@ impl NodeMetadata {
             leases: Leases::default(),
             pending: parking_lot::RwLock::default(),
             absences: parking_lot::Mutex::default(),
+            standing: Standing::default(),
             metrics,
         })
     }
@@ -151,6 +156,7 @@ impl NodeMetadata {
         self.forget_call(changes, origin, publish);
         if publish {
             self.wake_clients(changes, origin).wait().await;
+            self.standing.outwait_earlier_leases().await;
         }
     }
 
@@ -171,12 +177,13 @@ impl NodeMetadata {
             let first = all.len();
             for (number, change) in call {
                 let mut pending = self.pending.write();
-                pending.begin(origin, *number, change, Instant::now());
+                pending.begin(origin, *number, change, clock::now());
                 all.push(change.clone());
             }
             self.forget_call(&all[first..], origin, true);
         }
         self.wake_clients(&all, origin).wait().await;
+        self.standing.outwait_earlier_leases().await;
     }
 
     /// Ends the pending changes of the call `number` of the client `origin`.
@@ -200,9 +207,17 @@ impl NodeMetadata {
         self.metrics
             .name_bytes
             .set(self.names.lock().bytes() as i64);
-        let expired = self.pending.read().expired(Instant::now());
+        let expired = self.pending.read().expired(clock::now());
         for (origin, number) in expired {
             self.end_changes(origin, number);
+        }
+    }
+
+    /// Waits until each change that is pending now has ended, or its writer has begun it again.
+    pub(crate) async fn wait_for_pending(&self) {
+        let since = clock::now();
+        while self.pending.read().has_begun_by(since) {
+            tokio::time::sleep(RENEWAL / 10).await;
         }
     }
 
@@ -213,7 +228,7 @@ impl NodeMetadata {
 
     /// Records that this node runs and can be reached. After an absence, the node and its clients forget everything.
     pub(crate) fn record_presence(&self) {
-        if self.absences.lock().record_presence(Instant::now()) {
+        if self.absences.lock().record_presence(BootTime::now()) {
             tracing::info!("this node stood still or was cut off, so it forgets its metadata");
             self.forget(&PathChange::everything(), 0, true);
         }
@@ -221,7 +236,7 @@ impl NodeMetadata {
 
     /// Reports whether writers may be going on without this node, so that it must not answer for metadata.
     pub(crate) fn may_miss_changes(&self) -> bool {
-        self.absences.lock().may_miss_changes(Instant::now())
+        self.absences.lock().may_miss_changes(BootTime::now())
     }
 
     /// Does the same as [`watch`](Self::watch), and grants `holder` a lease.

@@ -14,6 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
+use millpond_net::clock::{self, Age as _};
 use millpond_net::metrics::CallOutcome;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::{ErrorKind, NodeStats};
@@ -25,7 +26,7 @@ millpond_proto::metrics! {
     /// The metrics of one node.
     pub struct NodeMetrics {
         /// The start of the node.
-        started: Instant => Instant::now(),
+        started: Instant => clock::now(),
         /// Block requests by tier and outcome
         block_reads: Family<ReadLabels, Counter> = "block_reads",
         /// Fills by source and outcome
@@ -181,7 +182,7 @@ impl NodeMetrics {
             peer_bytes: self.peer_bytes.get(),
             corrupt: stored.corrupt,
             errors: self.failed_count(),
-            uptime_ms: self.started.elapsed().as_millis() as u64,
+            uptime_ms: self.started.age().as_millis() as u64,
             disks_full: disks.iter().filter(|disk| disk.is_full).count() as u64,
             memory_also_on_disk: store.memory_also_on_disk(),
             disks_not_read: bypassed(|disk| disk.reads),

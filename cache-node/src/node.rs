@@ -1,13 +1,15 @@
 //! Runs a node: creates its parts, connects them, and shuts them down in order.
 
+mod admission;
 mod disk_dirs;
 mod presence;
+#[doc(hidden)]
+pub mod serving;
 mod startup;
 mod write_back;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures::future::BoxFuture;
 use tokio::sync::watch;
@@ -16,16 +18,15 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
 
 use millpond_net::block_client::{BlockClient, BlockClientConfig, Transport};
-use millpond_net::block_server::{BlockServer, ExtraListeners, LocalSocket, ServerLimits};
-use millpond_net::control::{ControlClient, Routing, StoreTrial};
+use millpond_net::block_server::{ExtraListeners, LocalSocket, ServerLimits};
+use millpond_net::control::{ControlClient, StoreTrial};
 use millpond_net::metrics::{BlockClientMetrics, BlockServerMetrics, Component};
 use millpond_net::quic;
 use millpond_net::tcp::{Encryption, TcpIdentity};
 use millpond_net::tls::TlsIdentity;
 use millpond_process::{AdminServer, Readiness, shared_registry};
-use millpond_proto::{ClusterView, MetadataOptions, NodeId, NodeStats, PathChange};
+use millpond_proto::{MetadataOptions, NodeId, NodeStats};
 use millpond_stack::Role;
-use millpond_ufs::remote::CallServer;
 use millpond_ufs::trial::try_out_opened;
 use millpond_ufs::{UfsContext, UfsMetrics};
 
@@ -33,23 +34,19 @@ use crate::agent::{AgentHost, TrialReporter};
 use crate::config::NodeConfig;
 use crate::drain::{Departure, Drain};
 use crate::error::NodeError;
-use crate::fill::{FillLimits, Fills};
 use crate::hand_over::HandOver;
-use crate::jobs::{JobWorker, ListStore};
-use crate::memory::{MemoryPlan, share_memory};
-use crate::metadata::NodeMetadata;
+use crate::jobs::JobWorker;
+use crate::memory::MemoryPlan;
 use crate::metrics::StoreCollector;
-use crate::peers::PeerBlocks;
-use crate::pins::Pins;
 use crate::quotas::QuotaKeeper;
-use crate::reconcile::{Reconciler, Suspects};
-use crate::renames::{BlockMover, Renames};
+use crate::reconcile::Reconciler;
+use crate::renames::BlockMover;
 use crate::retention::RetentionKeeper;
-use crate::server::{Heat, NodeService, PeekMisses, StallWatch};
+use crate::server::NodeService;
 use crate::ufs_table::UfsTable;
-use crate::usage::{self, NodeUsage};
-use crate::view::{CurrentView, answers_requests};
+use crate::usage;
 
+use self::serving::{NodeParts, ServingNode};
 use self::startup::{InitialView, LocalResources};
 
 /// The addresses of a node that serves.
@@ -90,6 +87,7 @@ pub fn run(
             metrics,
         } = parts;
         let tcp_identity = tcp.identity();
+        let is_restart = agent.data_dir().member().is_some();
 
         let Some(InitialView {
             grant,
@@ -118,10 +116,6 @@ pub fn run(
             startup::open_store(&plan, disks, key.clone(), config.scrub_rate, cluster).await?;
         let quotas = startup::load_catalog(config.data_dir.clone()).await?;
 
-        let view = Arc::new(CurrentView::new(
-            Arc::clone(&routing.view),
-            Arc::clone(&routing.ring),
-        ));
         let (peer_metrics, server_metrics, ufs_metrics) = {
             let mut registry = registry.lock();
             registry.register_collector(Box::new(StoreCollector(store.clone())));
@@ -152,65 +146,41 @@ pub fn run(
         let others = millpond_write_back::Cluster::new(&watch, peers.clone());
         ufs.write_back = Some(write_back::open(&config, key, member, others).await?);
 
-        let fills = Fills::new(
-            store.clone(),
-            Arc::new(
-                PeerBlocks::new(peers.clone(), Arc::clone(&view))
-                    .with_search(member, config.cross_zone_fills),
-            ),
-            FillLimits::for_memory(plan.fills),
-            Arc::clone(&metrics),
-        );
-        let metadata = NodeMetadata::sharing(&plan, store.clone(), Arc::clone(&metrics));
-        let service = Arc::new(NodeService {
-            me: member,
-            view,
-            store: store.clone(),
-            fills: fills.clone(),
-            ufs: Arc::new(ufs),
-            metadata: Arc::clone(&metadata),
-            metrics,
-            peek_misses: PeekMisses::default(),
-            heat: Heat::default(),
-            quotas,
-            pins: Pins::default(),
-            suspects: Suspects::default(),
-            renames: Renames::default(),
-            lists: ListStore::new(&config.data_dir),
-            usage: NodeUsage::default(),
-            stalls: StallWatch::default(),
-            stores: CallServer::default(),
-        });
         let limits = ServerLimits {
             in_flight_bytes: plan.replies,
             connections: config.max_connections as usize,
             ..ServerLimits::default()
         };
-        let server = BlockServer::start_with(
-            endpoint.clone(),
-            ExtraListeners {
+        let watch = Arc::new(watch);
+        let node = ServingNode::start(NodeParts {
+            me: member,
+            is_restart,
+            endpoint: endpoint.clone(),
+            listeners: ExtraListeners {
                 socket: local_socket(config.local_users.clone(), member),
                 tcp: Some(tcp),
             },
-            Arc::clone(&service),
             limits,
+            peers: peers.clone(),
+            first_view: routing,
+            views: Arc::clone(&watch),
+            store: store.clone(),
+            quotas,
+            ufs,
+            plan,
+            data_dir: config.data_dir.clone(),
+            cross_zone_fills: config.cross_zone_fills,
+            metrics,
             server_metrics,
-        );
+        });
+        let service = Arc::clone(&node.service);
         let listen = agent.listen();
         info!(node = %member, %listen, epoch = %service.view.load().epoch(), "serving blocks");
 
         let tasks = TaskTracker::new();
-        let applier = ViewApplier {
-            service: Arc::clone(&service),
-            peers: peers.clone(),
-        };
         // Ends the node. Cancelled later than `stop` if blocks have to be handed over first.
         let end = CancellationToken::new();
-        tasks.spawn(applier.run(watch.subscribe(), end.child_token()));
-
         start_cache_tasks(&service, &peers, agent.control(), &config, &tasks, &end);
-        let sharing = share_memory(store.clone(), Arc::clone(&metadata), plan.tier);
-        tasks.spawn(end.child_token().run_until_cancelled_owned(sharing));
 
         let host = NodeHost {
             service,
@@ -244,25 +214,17 @@ pub fn run(
             }
         });
         tasks.close();
-        let outcome = tokio::select! {
-            outcome = agent.stay_joined(grant.as_ref(), &host, &end) => outcome,
-            never = presence::report(&host.service, &watch, &peers) => match never {},
-        };
+        let outcome = agent.stay_joined(grant.as_ref(), &host, &end).await;
 
         readiness.set_not_ready("shutting down");
         end.cancel();
         info!("shutting down: leaving the cluster");
         // Leaving comes first: other nodes then own this one's blocks, and clients turn to them.
         agent.leave().await;
-        info!("shutting down: ending requests in flight");
-        // Clients that watch for changes would otherwise delay the server's shutdown until their requests time out.
-        metadata.close();
-        server.shutdown().await;
-        info!("shutting down: ending fills");
-        fills.shutdown().await;
+        node.shutdown().await;
         debug!("shutting down: closing connections");
         tasks.wait().await;
-        watch.shutdown().await;
+        watch.stop().await;
         peers.shutdown().await;
         info!("shutting down: closing the block cache");
         // Requests and fills use the store, so it is closed after both have ended.
@@ -342,74 +304,6 @@ fn local_socket(users: Option<Vec<u32>>, node: NodeId) -> Option<LocalSocket> {
 async fn shutdown_admin(admin: Option<AdminServer>) {
     if let Some(admin) = admin {
         admin.shutdown().await;
-    }
-}
-
-/// Applies each new cluster view to the parts of the node.
-struct ViewApplier {
-    service: Arc<NodeService>,
-    peers: BlockClient,
-}
-
-impl ViewApplier {
-    /// Applies the current view and each later one until `stop` is cancelled.
-    fn run(
-        self,
-        mut views: watch::Receiver<Option<Arc<Routing>>>,
-        stop: CancellationToken,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            loop {
-                let routing = views.borrow_and_update().as_ref().map(Arc::clone);
-                if let Some(routing) = routing {
-                    self.apply(&routing);
-                }
-                match stop.run_until_cancelled(views.changed()).await {
-                    Some(Ok(())) => {}
-                    Some(Err(_)) | None => return,
-                }
-            }
-        })
-    }
-
-    /// Makes `routing` the view in use. Closes the stores and connections that it no longer needs, and forgets the
-    /// metadata below the mounts that differ; all of it if the node enters service.
-    fn apply(&self, routing: &Routing) {
-        let service = &*self.service;
-        let view = Arc::clone(&routing.view);
-        let epoch = i64::try_from(view.epoch.0).unwrap_or(i64::MAX);
-        service.metrics.epoch.set(epoch);
-        service.ufs.retain(&view.mounts);
-        self.peers.retain(|node| answers_requests(&view, node));
-        let before = service.view.load();
-        // Writers tell only the nodes that are in service.
-        let serves =
-            |view: &ClusterView| view.member(service.me).is_some_and(|me| me.state.serves());
-        let enters_service = serves(&view) && !serves(before.view());
-        let ring = Arc::clone(&routing.ring);
-        if service
-            .view
-            .advance(Arc::clone(&view), ring, Instant::now())
-        {
-            let mounts = view.mounts.iter().len();
-            debug!(
-                version = view.version,
-                epoch = view.epoch.0,
-                mounts,
-                "view in use"
-            );
-            // Only after the new view is in use: requests that follow the old one would fill the caches again.
-            let differing = before.view().mounts.differing_paths(&view.mounts);
-            for path in differing
-                .map(|path| path.as_str())
-                .chain(enters_service.then_some("/"))
-            {
-                let (path, recursive) = (path.to_owned(), true);
-                service
-                    .metadata
-                    .forget(&PathChange { path, recursive }, 0, false);
-            }
-        }
     }
 }
 

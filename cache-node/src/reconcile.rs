@@ -15,10 +15,11 @@ mod suspects;
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
 use millpond_net::block_client::BlockClient;
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::FileId;
 use millpond_proto::clock::unix_ms;
 use millpond_proto::wire::manage::BlockChange;
@@ -81,9 +82,9 @@ impl Reconciler {
     async fn follow_changes(&self) {
         loop {
             self.service.suspects.wait_for_paths().await;
-            let began = Instant::now();
+            let began = clock::now();
             self.check_changed().await;
-            sleep((4 * began.elapsed()).clamp(ROUND_PAUSES.0, ROUND_PAUSES.1)).await;
+            sleep((4 * began.age()).clamp(ROUND_PAUSES.0, ROUND_PAUSES.1)).await;
         }
     }
 

@@ -15,7 +15,7 @@ mod stores;
 mod validation;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -24,6 +24,8 @@ use tracing::{Instrument, debug, debug_span};
 
 use millpond_net::NetError;
 use millpond_net::block_server::{BlockService, DataOffer, Reply, SharedBlock};
+use millpond_net::clock;
+use millpond_net::roster::RosterQuestion;
 use millpond_net::tls::PeerIdentity;
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::error::error_chain;
@@ -120,7 +122,7 @@ impl BlockService for NodeService {
             request.op,
             NodeOp::Read | NodeOp::Peek | NodeOp::Probe | NodeOp::Stat | NodeOp::List
         ) {
-            let stalled = self.stalls.before_request(Instant::now());
+            let stalled = self.stalls.before_request(clock::now());
             reply.effort().stalled_us = u32::try_from(stalled.as_micros()).unwrap_or(u32::MAX);
         }
         let span = debug_span!("request", op = ?request.op, block = %request.block, %caller);
@@ -132,7 +134,12 @@ impl BlockService for NodeService {
                 NodeOp::Read => self.read(request, reply).await,
                 NodeOp::Peek => self.peek(request, reply).await,
                 NodeOp::Probe => self.probe(&request, reply).await,
-                NodeOp::Stats => self.stats(reply).await,
+                NodeOp::Stats => match RosterQuestion::of(&request) {
+                    Some(question) => {
+                        Box::pin(self.answer_roster(question, request.epoch, reply)).await
+                    }
+                    None => self.stats(reply).await,
+                },
                 NodeOp::Stat | NodeOp::List | NodeOp::Forget | NodeOp::Watch => {
                     Box::pin(self.answer_path_query(caller, request, reply)).await
                 }
@@ -239,7 +246,7 @@ impl NodeService {
         if placement.ring().owner(&request.block) != Some(self.me) {
             return None;
         }
-        let now = Instant::now();
+        let now = clock::now();
         let (block, len) = (request.block, request.len);
         Some(self.heat.record_read(block, len, range.block_len(), now))
     }
@@ -361,7 +368,7 @@ impl NodeService {
     ) -> Result<FillJob, RequestRefusal> {
         let BlockOrigin { mount, ufs, source } = self.verified_origin(request).await?;
         let placement = self.view.load();
-        let holders = placement.holders(&request.block, self.me, Instant::now());
+        let holders = placement.holders(&request.block, self.me, clock::now());
         let former = self.former_blocks(&*ufs, source, request.file_size, request.block);
         Ok(FillJob {
             block: request.block,

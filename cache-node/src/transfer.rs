@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use millpond_net::block_client::{BlockClient, PeerAddr, VerifiedData};
+use millpond_net::clock;
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Retention, Tier};
 use millpond_proto::{BlockId, ErrorKind, NodeId};
 use millpond_store::{Block, Policy};
@@ -68,7 +69,7 @@ pub(crate) async fn blocks_by_priority(service: &Arc<NodeService>) -> Vec<BlockI
     let (stored, service) = (service.store.list().await, Arc::clone(service));
     let sorted = spawn_blocking(move || {
         let mut unlisted: HashSet<BlockId> = stored.iter().copied().collect();
-        let hottest = service.heat.hottest(std::time::Instant::now());
+        let hottest = service.heat.hottest(clock::now());
         // The most read blocks are in both lists. Each keeps only its first place.
         let mut all = Vec::from_iter(
             hottest

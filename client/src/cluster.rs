@@ -12,6 +12,7 @@
 //! | `locks` | file locks that hold for all clients |
 //! | `usage_reports` | reports of usage to the coordinators |
 
+pub(crate) mod audience;
 pub(crate) mod bypass;
 pub(crate) mod caveats;
 pub(crate) mod connect;
@@ -131,7 +132,7 @@ impl ClusterService {
     pub(crate) fn advance(&self, routing: Arc<Routing>) {
         let before = self.snapshot();
         if let Some(peers) = &self.peers {
-            peers.retain(&routing.view);
+            peers.retain(before.view(), &routing.view);
         }
         self.snapshot.store(Arc::new(before.next(routing)));
         if let Some(peers) = &self.peers {

@@ -46,7 +46,6 @@ use change_feed::ChangeFeed;
 use listing::{ListingObserver, Listings};
 use lookup::{LookupKey, LookupOutcome};
 use name_search::GroupKey;
-use node_notices::SilentNodes;
 use remote_changes::Lease;
 
 /// Metadata of one client: its cache, and its questions and changes in flight.
@@ -64,7 +63,6 @@ pub(crate) struct MetadataService {
     pub(crate) feed: ChangeFeed,
     /// Changes that wait to be reported to the nodes.
     batches: ChangeBatches,
-    silent_nodes: SilentNodes,
     old_nodes: owner::OldNodes,
     /// The budget for questions to stores in place of overloaded nodes.
     hedges: parking_lot::Mutex<HedgeBudget>,
@@ -83,7 +81,6 @@ shareable!(MetadataService {
     groups,
     feed,
     batches,
-    silent_nodes,
     old_nodes,
     hedges,
     outages,
@@ -108,7 +105,6 @@ impl MetadataService {
             groups: SharedCalls::new(),
             feed: ChangeFeed::new(),
             batches: ChangeBatches::default(),
-            silent_nodes: SilentNodes::default(),
             old_nodes: owner::OldNodes::default(),
             hedges: Default::default(),
             outages: outage::Outages::default(),

@@ -10,6 +10,7 @@ use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::time::timeout;
 use tracing::debug;
 
+use millpond_net::clock;
 use millpond_proto::{BlockId, ErrorKind, NodeId};
 use millpond_store::Block;
 
@@ -71,7 +72,7 @@ pub(super) async fn read_from_peers(
             return Some(block);
         }
     }
-    let left = deadline.saturating_duration_since(Instant::now());
+    let left = deadline.saturating_duration_since(clock::now());
     read(peers.find(job.block, &job.holders, left).await?, job.block).await
 }
 

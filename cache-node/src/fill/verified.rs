@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::FileId;
 use millpond_proto::wire::manage::Verification;
 use parking_lot::Mutex;
@@ -30,7 +31,7 @@ impl VerifiedFiles {
         let results = files.entry(file).or_default();
         results.is_intact = is_intact;
         if !is_intact {
-            results.last_wrong = Some(Instant::now());
+            results.last_wrong = Some(clock::now());
         }
     }
 
@@ -46,7 +47,7 @@ impl VerifiedFiles {
         let results = self.0.lock().get(&file).copied().unwrap_or_default();
         Verification {
             is_intact: results.is_intact,
-            wrong_ago: results.last_wrong.map(|at| at.elapsed()),
+            wrong_ago: results.last_wrong.map(|at| at.age()),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use millpond_client::WalkedFiles;
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::parent;
 use millpond_proto::wire::manage::{CacheCall, split_for_calls};
 use millpond_proto::{MountPath, PathChange};
@@ -28,7 +29,7 @@ impl<'a> ListedPaths<'a> {
     /// Begins the listing of a job with the paths `trees`.
     pub(super) fn new(trees: &'a [MountPath]) -> Self {
         Self {
-            began: Instant::now(),
+            began: clock::now(),
             trees,
             other_dirs: BTreeSet::new(),
         }
@@ -58,7 +59,7 @@ impl<'a> ListedPaths<'a> {
         for paths in parts {
             let call = CacheCall::BeginLoad {
                 paths,
-                age_ms: self.began.elapsed().as_millis() as u64,
+                age_ms: self.began.age().as_millis() as u64,
             };
             let tell = |node| nodes.call_once::<()>(node, &call, CHECK_TIMEOUT);
             nodes.ask_all(tell).await;

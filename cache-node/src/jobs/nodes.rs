@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::{JoinAll, join_all};
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, PeerAddr};
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::wire::manage::CacheCall;
 use millpond_proto::{ErrorKind, NodeId};
 use parking_lot::Mutex;
@@ -74,8 +75,8 @@ impl JobNodes {
                 .failing_since
                 .lock()
                 .entry(node)
-                .or_insert_with(Instant::now);
-            if since.elapsed() > NODE_PATIENCE {
+                .or_insert_with(clock::now);
+            if since.age() > NODE_PATIENCE {
                 return Err(error);
             }
             tokio::time::sleep(PAUSE).await;

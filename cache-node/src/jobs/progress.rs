@@ -3,6 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::job::{JobFailure, JobPhase, JobProgress, MAX_SHOWN_FAILURES};
 use parking_lot::Mutex;
 
@@ -39,7 +40,7 @@ impl ProgressCounter {
             earlier,
             failed: HashSet::new(),
             samples: VecDeque::new(),
-            started: Instant::now(),
+            started: clock::now(),
         }))
     }
 
@@ -124,7 +125,7 @@ impl ProgressCounter {
             .done_bytes
             .saturating_sub(counts.earlier.done_bytes);
         JobProgress {
-            bytes_per_second: rate(own_bytes, counts.started.elapsed()),
+            bytes_per_second: rate(own_bytes, counts.started.age()),
             ..counts.now.clone()
         }
     }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use millpond_client::FileSystem;
 use millpond_net::block_client::BlockClient;
+use millpond_net::clock::{self, Age as _};
 use millpond_net::control::ControlClient;
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::error::error_chain;
@@ -99,11 +100,11 @@ impl JobWorker {
 
     /// Exchanges reports and work. Never returns.
     async fn work(&mut self) {
-        let mut busy = Instant::now();
+        let mut busy = clock::now();
         loop {
             if !self.tasks.is_empty() {
-                busy = Instant::now();
-            } else if busy.elapsed() > CLIENT_IDLE {
+                busy = clock::now();
+            } else if busy.age() > CLIENT_IDLE {
                 self.client.close().await;
             }
             let report = self.report();
@@ -140,7 +141,7 @@ impl JobWorker {
             job.outcome.clone().unwrap_or_else(|| JobReport {
                 id: *id,
                 attempt: job.attempt,
-                progress: job.progress.snapshot(Instant::now()),
+                progress: job.progress.snapshot(clock::now()),
                 ended: false,
                 failed_list: None,
             })
@@ -299,17 +300,17 @@ impl JobWorker {
                     .then_some(())
             };
             view.wait_for(VIEW_PATIENCE, is_current).await;
-            let started = Instant::now();
+            let started = clock::now();
             let files = loop {
                 match client.open().await {
                     Ok(files) => break files,
                     // The coordinators may be electing a leader.
-                    Err(_) if started.elapsed() < CLIENT_PATIENCE => sleep(FAILURE_PAUSE).await,
+                    Err(_) if started.age() < CLIENT_PATIENCE => sleep(FAILURE_PAUSE).await,
                     Err(error) => return Err(format!("the node cannot list files: {error:#}")),
                 }
             };
-            let (wanted, since) = (view.load().view().version, Instant::now());
-            while files.view().version < wanted && since.elapsed() < VIEW_PATIENCE {
+            let (wanted, since) = (view.load().view().version, clock::now());
+            while files.view().version < wanted && since.age() < VIEW_PATIENCE {
                 sleep(Duration::from_millis(10)).await;
             }
             Ok(files)

@@ -1,19 +1,18 @@
 //! Notices when this node may have missed changes, because it stood still or was cut off. Pure: time is an argument.
 
-use std::time::Instant;
-
+use millpond_net::clock::BootTime;
 use millpond_proto::lease::{LONGEST_ABSENCE, QUARANTINE};
 
 /// The latest times at which this node was present in the cluster, and came back to it.
 #[derive(Debug, Default)]
 pub(super) struct Absences {
-    last_present: Option<Instant>,
-    last_return: Option<Instant>,
+    last_present: Option<BootTime>,
+    last_return: Option<BootTime>,
 }
 
 impl Absences {
     /// Records that the node runs and can be reached. Returns true if it comes back from an absence.
-    pub(super) fn record_presence(&mut self, now: Instant) -> bool {
+    pub(super) fn record_presence(&mut self, now: BootTime) -> bool {
         let returns = self.is_absent(now);
         self.last_present = Some(now);
         if returns {
@@ -23,11 +22,11 @@ impl Absences {
     }
 
     /// Reports whether writers may be going on without this node.
-    pub(super) fn may_miss_changes(&self, now: Instant) -> bool {
+    pub(super) fn may_miss_changes(&self, now: BootTime) -> bool {
         self.is_absent(now) || self.last_return.is_some_and(|at| now < at + QUARANTINE)
     }
 
-    fn is_absent(&self, now: Instant) -> bool {
+    fn is_absent(&self, now: BootTime) -> bool {
         self.last_present
             .is_some_and(|at| now > at + LONGEST_ABSENCE)
     }
@@ -41,7 +40,7 @@ mod tests {
 
     #[test]
     fn a_node_distrusts_itself_during_a_long_absence_and_for_a_while_after_it() {
-        let (mut absences, start) = (Absences::default(), Instant::now());
+        let (mut absences, start) = (Absences::default(), BootTime::now());
         assert!(!absences.record_presence(start));
         let short = start + LONGEST_ABSENCE;
         assert!(!absences.may_miss_changes(short) && !absences.record_presence(short));

@@ -7,6 +7,7 @@ use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::checksum::crc32c;
 use millpond_proto::path::join;
 use millpond_proto::wire::query::PathInMount;
@@ -65,7 +66,7 @@ impl ListingDigests {
 
     /// Lists a directory in its store, and keeps the digest if the listing is read to its end.
     pub(super) fn list(self: &Arc<Self>, at: &ResolvedPath) -> EntryStream {
-        let (digests, at, listed_at) = (Arc::clone(self), at.clone(), Instant::now());
+        let (digests, at, listed_at) = (Arc::clone(self), at.clone(), clock::now());
         let (mut pages, mut hashes) = (at.ufs.list(&at.below), Some(Vec::new()));
         stream::poll_fn(move |context| {
             let page = ready!(pages.poll_next_unpin(context));
@@ -93,9 +94,10 @@ impl ListingDigests {
             mount: at.mount,
             below: at.below.clone(),
         };
-        let same = self.latest.get(&dir).filter(|last| {
-            *last.entries == *entries && last.announced_at.elapsed() < ANNOUNCE_AGAIN
-        });
+        let same = self
+            .latest
+            .get(&dir)
+            .filter(|last| *last.entries == *entries && last.announced_at.age() < ANNOUNCE_AGAIN);
         let announced_at = same.as_ref().map_or(listed_at, |same| same.announced_at);
         self.latest.insert(
             dir.clone(),
@@ -114,7 +116,7 @@ impl ListingDigests {
     /// Returns the sorted hashes of the entries of `dir`, if it was listed within `max_age`.
     pub(crate) fn get(&self, dir: &PathInMount, max_age: Duration) -> Option<Arc<[EntryHash]>> {
         let digest = self.latest.get(dir)?;
-        (digest.listed_at.elapsed() <= max_age).then_some(digest.entries)
+        (digest.listed_at.age() <= max_age).then_some(digest.entries)
     }
 
     /// Returns the directories whose listings may have changed since the last call.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::{FutureExt as _, StreamExt as _};
 use millpond_names::{Demand, ListingId, NameState, NamesPage, PageContent, age_in_ms};
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::split;
 use millpond_proto::wire::query::{ListAnswer, MaxAge};
 use millpond_proto::{ErrorKind, PathChange};
@@ -67,7 +68,7 @@ impl NodeMetadata {
         let id = listing.map_or_else(|| self.open_listing(&at, oldest), Ok)?;
         {
             let mut names = self.names.lock();
-            names.hold(id, Instant::now() + IDLE_LIMIT);
+            names.hold(id, clock::now() + IDLE_LIMIT);
             if oldest.absence_ms > 0 {
                 names.set_requested(id);
             }
@@ -91,7 +92,7 @@ impl NodeMetadata {
         let entries = page.iter().flat_map(NamesPage::entries);
         Ok(ListAnswer {
             listing: id,
-            age_ms: age_in_ms(asked_at, Instant::now()),
+            age_ms: age_in_ms(asked_at, clock::now()),
             end: count.is_some_and(|count| number + 1 >= count),
             entries: entries.map(|it| (it.name, it.metadata.into())).collect(),
         })
@@ -114,7 +115,7 @@ impl NodeMetadata {
         let unfinished = unfinished.filter(|it| it.is_intact && running.contains_key(&it.id));
         let mut known = names.whole_listing(&at.path).into_iter().chain(unfinished);
         let usable = known.find(|listing| {
-            oldest.allows(true, listing.asked_at.elapsed())
+            oldest.allows(true, listing.asked_at.age())
                 && refused_at.is_none_or(|refused_at| refused_at < listing.asked_at)
         });
         drop(known);
@@ -138,7 +139,7 @@ impl NodeMetadata {
         let known_pages = listings.iter().find(|it| it.is_complete).map(|it| it.pages);
         let demand = *names.demand(&dir.path)?;
         drop(names);
-        let earned = demand.earned_pages(known_pages, lifetime, Instant::now());
+        let earned = demand.earned_pages(known_pages, lifetime, clock::now());
         // A listing that was given up is only repeated for twice its length.
         let is_worth_it = || listings.iter().all(|it| earned / 2 >= it.pages);
         let id = match listings.iter().find(|it| running.contains_key(&it.id)) {
@@ -163,7 +164,7 @@ impl NodeMetadata {
             let (&oldest, _) = idle.min_by_key(|(_, it)| it.began).ok_or(PageError::Busy)?;
             running.remove(&oldest);
         }
-        let (id, began) = (rand::random(), Instant::now());
+        let (id, began) = (rand::random(), clock::now());
         self.names.lock().begin_listing(id, &at.path, began, began);
         self.names.lock().hold(id, began + IDLE_LIMIT);
         // Later changes find the listing in the cache.
@@ -211,7 +212,7 @@ impl NodeMetadata {
         loop {
             // After a short page the end is likely, and it saves the client a request to know that
             // at once. A request that this begins is awaited, since it holds a slot of the store.
-            let asked_at = Instant::now();
+            let asked_at = clock::now();
             let next = was_short.then(|| source.next().now_or_never()).flatten();
             let (next, asked_at) = match next {
                 Some(next) => (next, asked_at),
@@ -222,7 +223,7 @@ impl NodeMetadata {
                         return Ok(());
                     }
                     self.metrics.metadata_requests.inc();
-                    let asked_at = if was_short { asked_at } else { Instant::now() };
+                    let asked_at = if was_short { asked_at } else { clock::now() };
                     (source.next().await, asked_at)
                 }
             };

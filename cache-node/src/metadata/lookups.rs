@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use millpond_names::{
     Answer, LONG_LIFETIME, LookUpAnswer, Miss, NameState, PageContent, Search, lacks_version,
 };
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::parent;
 use millpond_proto::wire::query::MaxAge;
 use millpond_proto::{ErrorKind, PathChange};
@@ -56,9 +57,8 @@ impl NodeMetadata {
     /// Returns the last state of `path` that the store has told, and the time of that.
     pub(crate) async fn last_known(&self, path: &str) -> Option<(NameState, Instant)> {
         let names = &self.names;
-        let known = names.with_pages(|cache, loaded| {
-            cache.last_known(path, loaded, Instant::now(), Clone::clone)
-        });
+        let known = names
+            .with_pages(|cache, loaded| cache.last_known(path, loaded, clock::now(), Clone::clone));
         known.await
     }
 
@@ -107,7 +107,7 @@ impl NodeMetadata {
     /// Returns the cached state of `path`, if `rules` accept it.
     async fn cached(&self, path: &str, rules: LookUpRules) -> Option<LookUpAnswer> {
         let search = self.names.with_pages(|cache, loaded| {
-            let now = Instant::now();
+            let now = clock::now();
             let is_young = |is_present, at: Instant| rules.oldest.allows(is_present, now - at);
             if let Some(Answer {
                 value, asked_at, ..
@@ -159,7 +159,7 @@ impl NodeMetadata {
         }
         let (listing, pages) = self.list_for_look_ups(&at.directory()?, lifetime)?;
         // Many pages take longer than a look-up, and are worth the wait only if they last.
-        if listing.began.elapsed() > MAX_AWAITED_AGE || (lifetime < LONG_LIFETIME && pages > 1) {
+        if listing.began.age() > MAX_AWAITED_AGE || (lifetime < LONG_LIFETIME && pages > 1) {
             return None;
         }
         let search = async {
@@ -180,7 +180,7 @@ impl NodeMetadata {
     async fn ask_store(&self, at: &ResolvedPath, rules: LookUpRules) -> StoreAnswer {
         let seq = self.changes.seq();
         let known = self.last_known(&at.path).await.map(|(known, _)| known);
-        let (listed, asked_at) = (known.as_ref().and_then(NameState::metadata), Instant::now());
+        let (listed, asked_at) = (known.as_ref().and_then(NameState::metadata), clock::now());
         self.metrics.metadata_requests.inc();
         let mut found = millpond_names::look_up(&*at.ufs, &at.below, listed).await;
         found.iter_mut().flatten().for_each(drop_local_times);
@@ -206,7 +206,7 @@ impl NodeMetadata {
                     let is_file = listed.is_some_and(|listed| listed.version.is_some());
                     let miss = if is_file { Miss::Head } else { Miss::List };
                     let lifetime = Duration::from_millis(rules.oldest.presence_ms);
-                    demand.count(miss, lifetime, Instant::now());
+                    demand.count(miss, lifetime, clock::now());
                 }
             }
         }
@@ -216,7 +216,7 @@ impl NodeMetadata {
 
     /// Records that the store has refused to list `dir`, or has not found it.
     pub(super) fn doubt_directory(&self, dir: &str) {
-        let answer = Answer::new(NameState::Doubtful, Instant::now());
+        let answer = Answer::new(NameState::Doubtful, clock::now());
         self.names.lock().put(dir, answer, STATE_LEN, false);
     }
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use millpond_names::{ListingId, NameCache, NameLimits, NameState, NamesPage, PageId};
+use millpond_net::clock;
 use millpond_proto::{BlockId, FileId, FileVersion};
 use millpond_store::{Block, BlockStore};
 use parking_lot::{Mutex, MutexGuard};
@@ -72,7 +73,7 @@ impl NodeNames {
     /// Removes the outdated listings that nobody reads. Returns the removal of blocks whose pages are
     /// gone, if there are any.
     pub(super) fn sweep(&self) -> Option<impl Future<Output = ()> + use<>> {
-        let unneeded = self.lock().sweep(Instant::now());
+        let unneeded = self.lock().sweep(clock::now());
         let blocks = self.blocks.clone().filter(|_| !unneeded.is_empty())?;
         let unneeded: Vec<_> = unneeded.into_iter().map(block_of).collect();
         Some(async move { drop(blocks.remove_all(&unneeded).await) })

@@ -46,6 +46,11 @@ impl PendingChanges {
             .collect()
     }
 
+    /// Reports whether a call is pending that was last begun at `time` or before.
+    pub(super) fn has_begun_by(&self, time: Instant) -> bool {
+        self.0.values().any(|call| call.expires <= time + PENDING)
+    }
+
     /// Returns all pending changes.
     pub(super) fn all(&self) -> impl Iterator<Item = &PathChange> {
         self.0.values().flat_map(|call| &call.changes)

@@ -10,6 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_net::control::ViewWatch;
+use millpond_net::roster::{Roster, RosterQuestion};
+use millpond_proto::Epoch;
 
 use crate::server::NodeService;
 
@@ -45,11 +47,21 @@ async fn has_company(service: &NodeService, peers: &BlockClient) -> bool {
         .serving()
         .filter(|member| member.id != service.me);
     let witnesses = others.choose_multiple(&mut rand::rng(), WITNESSES);
+    let epoch = placement.epoch();
     let deadline = Instant::now() + WITNESS_PATIENCE;
     let answers: FuturesUnordered<_> = witnesses
         .into_iter()
         .map(PeerAddr::from)
-        .map(|peer| async move { peers.stats(&peer, deadline).await.is_ok() })
+        .map(|peer| async move {
+            let answer = RosterQuestion::Present
+                .ask(peers, &peer, epoch, deadline)
+                .await;
+            // The coordinators may have declared this node dead, and then no writer tells it anything.
+            let is_dropped = |(theirs, roster): (Epoch, Roster)| {
+                theirs > epoch && roster.iter().all(|((id, _), _)| *id != service.me)
+            };
+            answer.is_ok_and(|answer| !answer.is_some_and(is_dropped))
+        })
         .collect();
     answers.is_empty() || answers.any(std::future::ready).await
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::PathChange;
 use millpond_proto::path::join;
 use millpond_proto::wire::manage::{CacheCall, split_for_calls};
@@ -43,7 +44,7 @@ impl Reconciler {
         loop {
             let (dirs, began) = (
                 std::mem::take(&mut *self.service.suspects.listed.lock()),
-                Instant::now(),
+                clock::now(),
             );
             let mut unlisted = Vec::new();
             for dir in dirs {
@@ -51,7 +52,7 @@ impl Reconciler {
                     unlisted.extend(self.compare(&dir, Some(&digest)).0);
                 }
             }
-            let pause = (9 * began.elapsed()).clamp(LISTING_PAUSE, 60 * LISTING_PAUSE);
+            let pause = (9 * began.age()).clamp(LISTING_PAUSE, 60 * LISTING_PAUSE);
             self.check(unlisted).await;
             sleep(pause).await;
         }
@@ -100,7 +101,7 @@ impl Reconciler {
             let some = dirs.split_off(dirs.len().saturating_sub(PARALLEL_DIRS));
             let checks = some.into_iter().map(|dir| async move {
                 let digest = self
-                    .digest_of(&dir, (since.elapsed() + CLOCK_MARGIN).as_millis() as u64)
+                    .digest_of(&dir, (since.age() + CLOCK_MARGIN).as_millis() as u64)
                     .await;
                 let (unlisted, subdirs) = self.compare(&dir, digest.as_deref());
                 self.check(unlisted).await;

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
+use millpond_net::clock;
 use millpond_proto::wire::query::PathInMount;
 use millpond_proto::{FileId, Mount, MountId, PathChange};
 use millpond_store::Policy;
@@ -58,7 +59,7 @@ impl Suspects {
                 mount,
                 below: below.to_owned(),
             },
-            Instant::now() + delay,
+            clock::now() + delay,
         );
         self.paths
             .lock()
@@ -106,7 +107,7 @@ impl NodeService {
         self.store.begin_load();
         self.quotas.begin_load();
         let (done, is_done) = oneshot::channel();
-        let listed_since = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
+        let listed_since = clock::now().checked_sub(age).unwrap_or_else(clock::now);
         // Both fail only while the node shuts down.
         let _ = self
             .suspects
@@ -156,7 +157,7 @@ impl NodeService {
 
     /// Takes the paths that can be checked now.
     pub(super) fn take_due_suspects(&self) -> Vec<(PathInMount, Depth)> {
-        let (mut paths, now) = (self.suspects.paths.lock(), Instant::now());
+        let (mut paths, now) = (self.suspects.paths.lock(), clock::now());
         let due =
             paths.extract_if(|(at, _), due| *due <= now && !self.is_changing(at.mount, &at.below));
         due.map(|(path, _)| path).collect()

@@ -10,11 +10,14 @@ use tokio_util::sync::CancellationToken;
 use millpond_names::{LookUpAnswer, NameState};
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
+use millpond_net::roster::{self, RosterQuestion};
 use millpond_net::tls::PeerIdentity;
+use millpond_proto::checksum::page_checksums;
 use millpond_proto::error::error_chain;
+use millpond_proto::lease::WRITER_PATIENCE;
 use millpond_proto::wire::frame::NodeRequest;
 use millpond_proto::wire::query::{PathInMount, PathQuery, StatAnswer, encode};
-use millpond_proto::{ErrorKind, PathChange};
+use millpond_proto::{Epoch, ErrorKind, PathChange};
 
 use super::access::check_path_access;
 use super::{NodeService, RequestRefusal, send_answer};
@@ -47,6 +50,30 @@ impl NodeService {
         send_answer(reply, answer.map(Bytes::from)).await
     }
 
+    /// Answers which nodes are in service. `epoch` is that of the caller.
+    pub(super) async fn answer_roster(
+        &self,
+        question: RosterQuestion,
+        epoch: Epoch,
+        reply: Reply,
+    ) -> Result<(), NetError> {
+        if question == RosterQuestion::Settled {
+            self.view
+                .wait_for(WRITER_PATIENCE, |it| (it.epoch() >= epoch).then_some(()))
+                .await;
+            self.metadata.wait_for_pending().await;
+        }
+        match encode_answer(&roster::of_view(self.view.load().view())) {
+            Ok(data) => {
+                let checksums = page_checksums(&data);
+                reply
+                    .send(roster::ANSWER_TIER, data.into(), &checksums)
+                    .await
+            }
+            Err(refusal) => send_answer(reply, Err(refusal)).await,
+        }
+    }
+
     /// Carries out `query` and returns its encoded answer. A query for changes waits for them until shortly before
     /// `deadline`. `gone` is cancelled when the caller's connection ends.
     async fn run_query(
@@ -64,6 +91,10 @@ impl NodeService {
                 | PathQuery::List { .. }
                 | PathQuery::Lease { .. }
         );
+        if needs_all_changes && !self.metadata.standing.is_admitted().await {
+            let message = "this node is not in service, or has only just entered it";
+            return Err(RequestRefusal::new(ErrorKind::Busy, message));
+        }
         if needs_all_changes && self.metadata.may_miss_changes() {
             let message = "this node stood still or is cut off, and may have missed changes";
             return Err(RequestRefusal::new(ErrorKind::Busy, message));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use millpond_net::clock;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -62,7 +63,7 @@ impl StallWatch {
     pub(crate) async fn watch(&self) {
         loop {
             self.requested.notified().await;
-            while self.tick(Instant::now()) {
+            while self.tick(clock::now()) {
                 tokio::time::sleep(TICK).await;
             }
         }

@@ -33,8 +33,8 @@ mod rename;
 pub(crate) mod validation;
 
 use std::sync::Arc;
-use std::time::Instant;
 
+use millpond_net::clock;
 use millpond_proto::PathChange;
 use millpond_ufs::UfsError;
 pub(crate) use remove_all::HiddenData;
@@ -56,7 +56,7 @@ impl ChangeService {
         changes: &[PathChange],
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
-        let (seq, begun) = (self.metadata.cache.seq(), Instant::now());
+        let (seq, begun) = (self.metadata.cache.seq(), clock::now());
         let done = self
             .make_timed_change(action, target, changes, call)
             .await?;

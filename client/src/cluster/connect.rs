@@ -139,6 +139,18 @@ pub(crate) async fn start(
     watch: ViewWatch,
     registry: &Mutex<Registry>,
 ) -> Result<Arc<ClusterService>, ClientError> {
+    // Receiving takes more CPU time than sending, so one endpoint would limit even a small host.
+    let endpoint = quic::QuicEndpoint::client(identity)?.spread(quic::endpoint_count().max(2))?;
+    start_on(config, endpoint, watch, registry).await
+}
+
+/// Does the same as [`start`] on the given `endpoint`.
+pub(crate) async fn start_on(
+    config: ClientConfig,
+    endpoint: quic::QuicEndpoint,
+    watch: ViewWatch,
+    registry: &Mutex<Registry>,
+) -> Result<Arc<ClusterService>, ClientError> {
     let first = watch.wait_for_view(Duration::ZERO).await?;
     let (metrics, peer_metrics, ufs_metrics) = {
         let mut registry = registry.lock();
@@ -156,8 +168,6 @@ pub(crate) async fn start(
         encryption: config.encryption,
         ..BlockClientConfig::default()
     };
-    // Receiving takes more CPU time than sending, so one endpoint would limit even a small host.
-    let endpoint = quic::QuicEndpoint::client(identity)?.spread(quic::endpoint_count().max(2))?;
     let client = BlockClient::new(endpoint, settings, Arc::new(peer_metrics));
     let views = watch.subscribe();
     let service = ClusterService::new(

@@ -2,7 +2,6 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | `clock` | a clock that runs on while the process is stopped |
 //! | `lease` | the lease of locks that a formatted volume keeps |
 //! | `lock_client` | sends calls to the coordinators, in order and each once |
 //! | `session` | the lease of the locks, and callers that wait for a lock |
@@ -11,7 +10,6 @@
 //! - A lock is valid as long as the client's lease. Both end here before another client can get the lock.
 //! - Every call ends: with an answer, or with the lease.
 
-mod clock;
 mod lease;
 mod lock_client;
 mod session;

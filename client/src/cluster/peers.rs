@@ -3,15 +3,18 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millpond_net::block_client::{BlockClient, LONGEST_STALL, PeerAddr};
+use millpond_net::clock;
 use millpond_net::control::{ControlClient, ViewWatch};
+use millpond_net::roster;
 use millpond_net::{NetError, cpu_shortage};
 use millpond_proto::wire::frame::{NodeEffort, NodeRequest, Tier};
 use millpond_proto::{ClusterView, Epoch, NodeId};
 use parking_lot::Mutex;
 
+use crate::cluster::audience::Audience;
 use crate::cluster::bypass::BypassPolicy;
 use crate::cluster::replicas::HotFiles;
 use crate::cluster::silence::{NodeSilence, StallOutlook};
@@ -60,6 +63,8 @@ pub(crate) enum ProbeAnswer {
 
 /// The client's connections to the cache nodes.
 pub(crate) struct Peers {
+    /// The nodes that are told of changes.
+    pub(crate) audience: Mutex<Audience>,
     pub(crate) client: BlockClient,
     pub(crate) write_back: Arc<millpond_write_back::Cluster>,
     watch: ViewWatch,
@@ -78,7 +83,16 @@ pub(crate) struct Peers {
 impl Peers {
     /// Returns the connections of a client that follows the views of `watch`.
     pub(crate) fn new(client: BlockClient, watch: ViewWatch) -> Self {
+        let mut audience = Audience::default();
+        if let Some(routing) = watch.current() {
+            audience.follow_view(
+                routing.view.epoch,
+                roster::of_view(&routing.view),
+                clock::now(),
+            );
+        }
         Self {
+            audience: Mutex::new(audience),
             write_back: millpond_write_back::Cluster::new(&watch, client.clone()),
             client,
             watch,
@@ -115,7 +129,7 @@ impl Peers {
     /// Records that `node` responds, so that it is no longer suspected to be frozen.
     pub(crate) fn record_response(&self, node: NodeId) {
         if let Some(silence) = self.silent.lock().get_mut(&node) {
-            silence.record_response(Instant::now());
+            silence.record_response(clock::now());
         }
     }
 
@@ -136,20 +150,20 @@ impl Peers {
 
     /// Records that `node` did not respond, so that it is suspected to be frozen.
     pub(crate) fn suspect(&self, node: NodeId) {
-        (self.silent.lock().entry(node).or_default()).suspect(Instant::now());
+        (self.silent.lock().entry(node).or_default()).suspect(clock::now());
     }
 
     /// Records that the process of `node` exists but sends nothing, and returns what to expect of it.
     pub(crate) fn record_stall(&self, node: NodeId) -> StallOutlook {
         let is_shared = self.is_short_of_cpu();
-        (self.silent.lock().entry(node).or_default()).record_stall(Instant::now(), is_shared)
+        (self.silent.lock().entry(node).or_default()).record_stall(clock::now(), is_shared)
     }
 
     /// Records the account that `node` has given of a request, which tells if it is short of CPU time.
     pub(crate) fn record_effort(&self, node: NodeId, effort: NodeEffort) {
         if (NOTABLE_STALL..LONGEST_STALL).contains(&Duration::from_micros(effort.stalled_us.into()))
         {
-            (self.silent.lock().entry(node).or_default()).record_recovery(Instant::now());
+            (self.silent.lock().entry(node).or_default()).record_recovery(clock::now());
         }
     }
 
@@ -162,14 +176,14 @@ impl Peers {
 
     /// Records that `node` has refused a question about a path as busy. Reports whether it is worth asking again.
     pub(crate) fn record_refusal(&self, node: NodeId) -> bool {
-        let passes = (self.silent.lock().entry(node).or_default()).record_refusal(Instant::now());
+        let passes = (self.silent.lock().entry(node).or_default()).record_refusal(clock::now());
         passes || self.is_short_of_cpu()
     }
 
     /// Reports whether `node`, which responds, is late because it has too much to do: it delivers other data, or it or
     /// this process is short of CPU time. The store is then asked in its place only within the budget.
     pub(crate) fn is_overloaded(&self, node: NodeId) -> bool {
-        let has_recovered = |it: &NodeSilence| it.has_recovered(Instant::now());
+        let has_recovered = |it: &NodeSilence| it.has_recovered(clock::now());
         self.client.is_delivering(node)
             || self.is_short_of_cpu()
             || self.silent.lock().get(&node).is_some_and(has_recovered)
@@ -177,7 +191,7 @@ impl Peers {
 
     /// Reports whether this process or any node is short of CPU time.
     pub(crate) fn is_any_starved(&self) -> bool {
-        let has_recovered = |it: &NodeSilence| it.has_recovered(Instant::now());
+        let has_recovered = |it: &NodeSilence| it.has_recovered(clock::now());
         self.is_short_of_cpu() || self.silent.lock().values().any(has_recovered)
     }
 
@@ -236,7 +250,7 @@ impl Peers {
         let silent = self.silent.lock();
         silent
             .get(&node)
-            .is_some_and(|it| it.is_suspect(Instant::now()))
+            .is_some_and(|it| it.is_suspect(clock::now()))
     }
 
     /// Returns the times after which a late `peer` is first pinged, and probed. Both are twice as long as it usually
@@ -268,8 +282,14 @@ impl Peers {
     }
 
     /// Forgets nodes that are not in service in `view`, and mounts that it lacks.
-    pub(crate) fn retain(&self, view: &ClusterView) {
-        let serves = |id| view.member(id).is_some_and(|member| member.state.serves());
+    pub(crate) fn retain(&self, before: &ClusterView, view: &ClusterView) {
+        self.audience
+            .lock()
+            .follow_view(view.epoch, roster::of_view(view), clock::now());
+        let serves = |id| {
+            view.member(id).is_some_and(|member| member.state.serves())
+                && !roster::was_restarted(id, before, view)
+        };
         self.client.retain(serves);
         self.recent.lock().retain(|id, _| serves(*id));
         self.silent.lock().retain(|id, _| serves(*id));

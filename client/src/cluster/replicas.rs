@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use millpond_net::block_client::PeerAddr;
+use millpond_net::clock;
 use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::{BlockId, FileId};
 use parking_lot::Mutex;
@@ -99,7 +100,7 @@ impl Peers {
         let hot = match isolated {
             // An isolated read of a few bytes is not worth another copy of the block on a further node.
             true => 1,
-            false => self.hot.owners(&block.file, Instant::now()),
+            false => self.hot.owners(&block.file, clock::now()),
         };
         let mut peers = snapshot.owners(block, if zoned { MAX_OWNERS } else { hot.max(OWNERS) });
         let near = |peer: &PeerAddr| {

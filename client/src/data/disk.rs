@@ -37,9 +37,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millpond_disk::{CacheLimit, DirKind, DirLock, DiskError, Health};
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::{ClusterId, FileId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -184,7 +185,7 @@ impl Inner {
         tasks: Tasks,
     ) -> Result<Self, DiskError> {
         let lock = layout.claim(cluster.as_ref())?;
-        let started = Instant::now();
+        let started = clock::now();
         let found = scan::scan(&layout)?;
         let inner = Self {
             layout,
@@ -216,7 +217,7 @@ impl Inner {
             dir = %inner.layout.dir().path().display(),
             files = inner.index.lock().len(),
             bytes = inner.used.load(Ordering::Relaxed),
-            elapsed_ms = started.elapsed().as_millis() as u64,
+            elapsed_ms = started.age().as_millis() as u64,
             "cache directory scanned"
         );
         Ok(inner)

@@ -11,9 +11,9 @@ mod tier;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
 use bytes::Bytes;
+use millpond_net::clock;
 use parking_lot::Mutex;
 
 use crate::pieces::{Piece, PieceId};
@@ -176,7 +176,7 @@ impl LocalMemory {
     /// Registers a read of the stream `holder`, whose data is held from now on. Returns how many bytes may be held for
     /// it.
     pub(crate) fn join(&self, holder: StreamId) -> u64 {
-        let holders = self.tier.lock().join(holder, Instant::now());
+        let holders = self.tier.lock().join(holder, clock::now());
         // The piece that is being read is held besides the data ahead of it.
         self.capacity() / 2 / holders as u64
     }
@@ -184,7 +184,7 @@ impl LocalMemory {
     /// Does the same as [`join`](Self::join) for the read-ahead of a whole file. It shares the memory
     /// only with other files, because it fetches for the many streams of its own.
     pub(crate) fn join_as_file(&self, holder: StreamId) -> u64 {
-        let files = self.tier.lock().join_as_file(holder, Instant::now());
+        let files = self.tier.lock().join_as_file(holder, clock::now());
         self.capacity() / 2 / files as u64
     }
 

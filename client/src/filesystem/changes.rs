@@ -1,7 +1,5 @@
 //! Makes changes of files known, here and at other clients.
 
-use std::time::Instant;
-
 use futures::future::BoxFuture;
 use millpond_proto::PathChange;
 
@@ -89,6 +87,6 @@ impl FileSystem {
     /// Reports whether a node tells this client of other clients' changes at present. While none does, a client of a
     /// cluster caches no metadata.
     pub fn hears_changes(&self) -> bool {
-        self.services.metadata.lease.holds(Instant::now())
+        self.services.metadata.lease.holds()
     }
 }

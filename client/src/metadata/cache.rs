@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use millpond_names::{
     Answer, CreateBursts, ListingId, NameCache, NameGroup, NameLimits, NameState, Search,
 };
+use millpond_net::clock;
 use millpond_proto::change::{self, ChangeLog, PathChange};
 use millpond_proto::{ClusterView, FileVersion, MetadataMode, MetadataTrust};
 use millpond_ufs::NamePage;
@@ -331,7 +332,7 @@ impl MetadataCache {
         if !page.is_complete {
             return;
         }
-        let now = Instant::now();
+        let now = clock::now();
         let valid = asked.at..asked.at + asked.trust.absence();
         let group = NameGroup::new(start, page.names, asked.generation, valid, now);
         self.bursts.add_group(dir, group, now, |group| {
@@ -437,7 +438,7 @@ type NamesGuard<'a> = MappedMutexGuard<'a, NameCache<CachedState>>;
 
 fn last_known_in(names: &mut NameCache<CachedState>, path: &str) -> Option<(NameState, Instant)> {
     // A client spills no pages, so the search asks for none.
-    let known = names.last_known(path, &[], Instant::now(), CachedState::to_name_state);
+    let known = names.last_known(path, &[], clock::now(), CachedState::to_name_state);
     known.ok()?
 }
 

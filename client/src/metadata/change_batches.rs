@@ -54,11 +54,11 @@ struct Beginning {
     confirmed: oneshot::Sender<Option<Confirmation>>,
 }
 
-/// Says that all nodes of a view keep a change pending.
+/// Says that all nodes keep a change pending.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Confirmation {
-    /// The version of the view.
-    pub(crate) view: u64,
+    /// The [arrivals](MetadataService::node_arrivals) of nodes that it covers.
+    pub(crate) arrivals: u64,
     /// The time at which the nodes were asked.
     pub(crate) asked: Instant,
 }
@@ -168,14 +168,14 @@ impl MetadataService {
                     .iter()
                     .map(|change| (call.number, change.clone()))
             });
-            let view = service
+            let arrivals = service
                 .update_pending_at_nodes(begun.collect(), ended)
                 .await;
             for call in batch {
                 // The caller may have stopped waiting.
                 let _ = call
                     .confirmed
-                    .send(view.map(|view| Confirmation { view, asked }));
+                    .send(arrivals.map(|arrivals| Confirmation { arrivals, asked }));
             }
             {
                 let mut state = service.batches.0.lock();

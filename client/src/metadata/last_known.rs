@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, join_all, ready, try_join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use millpond_names::{LookUpAnswer, NameState, instant_before, lacks_version};
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::query::{PathInMount, PathQuery};
 use millpond_proto::{MetadataMode, MetadataTrust, MountId, change};
@@ -78,7 +79,7 @@ impl MetadataService {
             .await;
         let seq = self.cache.seq();
         if let Ok(Some(answer)) = timeout(NODE_TIMEOUT, last_known(grace)).await
-            && self.may_cache(Instant::now())
+            && self.may_cache()
             && !self.cache.is_listing_outdated(path, seq)
         {
             self.cluster.metrics.stale_answers.inc();
@@ -127,7 +128,7 @@ impl MetadataService {
         };
         let (service, path) = (Arc::clone(self), path.to_owned());
         self.cluster.tasks.start(async move {
-            let deadline = Instant::now() + NODE_TIMEOUT;
+            let deadline = clock::now() + NODE_TIMEOUT;
             if let Ok(LookUpAnswer {
                 known: Some((known, _)),
                 ..
@@ -150,7 +151,7 @@ impl MetadataService {
 
     /// Returns the state of `path` if it has expired at most `grace` ago.
     async fn last_known_state(&self, path: &str, grace: Duration) -> Option<CachedAnswer> {
-        let began = Instant::now();
+        let began = clock::now();
         let (state, at) = self.last_heard(path).await??;
         let earliest = earliest_time(at, began);
         let target = self.cluster.find_target(path).await.ok()??;
@@ -167,7 +168,7 @@ impl MetadataService {
             PathState::Present(_) => span.min(MAX_VALIDITY),
             PathState::Absent => Duration::ZERO,
         };
-        let left = remaining(at, span + grace, Instant::now());
+        let left = remaining(at, span + grace, clock::now());
         let holds = !left.is_zero()
             && self
                 .is_still_directory(change::parent(path)?, earliest)
@@ -199,13 +200,13 @@ impl MetadataService {
                 pages.boxed()
             }
         };
-        let began = Instant::now();
+        let began = clock::now();
         let first = pages.try_next().await.ok()?;
         let at = match &first {
             Some(first) => first.asked_at(),
             None => self.cache.whole_listing(path, &snapshot)?.asked_at,
         };
-        let is_young = !remaining(at, trust.presence() + grace, Instant::now()).is_zero();
+        let is_young = !remaining(at, trust.presence() + grace, clock::now()).is_zero();
         let holds = is_young
             && self
                 .is_still_directory(path, earliest_time(at, began))
@@ -245,9 +246,9 @@ impl MetadataService {
         let (mount, below) = snapshot.view().mounts.resolve(path)?;
         let question = self.directory_owner_query(&snapshot, mount.id, below);
         let ask = |peer, at: PathInMount| async move {
-            let (query, deadline) = (PathQuery::LastKnown(at), Instant::now() + NODE_TIMEOUT);
+            let (query, deadline) = (PathQuery::LastKnown(at), clock::now() + NODE_TIMEOUT);
             let answer: LookUpAnswer = self.ask_node(peer, NodeOp::Stat, query, deadline).await?;
-            let timed = |(state, age_ms)| (state, instant_before(age_ms, Instant::now()));
+            let timed = |(state, age_ms)| (state, instant_before(age_ms, clock::now()));
             Ok::<_, ClientError>(answer.known.map(timed))
         };
         let mut asked = Vec::new();
@@ -269,6 +270,6 @@ impl MetadataService {
 /// Returns the earliest that the time `at` can be, which a node has told since `began`. Nodes tell
 /// ages in milliseconds, so their times seem later by that and by the way of their answers.
 fn earliest_time(at: Instant, began: Instant) -> Instant {
-    let error = began.elapsed() + Duration::from_millis(1);
+    let error = began.age() + Duration::from_millis(1);
     at.checked_sub(error).unwrap_or(at)
 }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use millpond_names::NamesPage;
+use millpond_net::clock;
 use millpond_proto::path::join;
 use millpond_proto::{MetadataMode, MetadataTrust};
 use millpond_ufs::EntryKind;
@@ -72,7 +73,7 @@ impl ListingPage {
     pub(crate) fn uncached(entries: impl Iterator<Item = DirEntry>) -> Self {
         Self {
             entries: entries.collect(),
-            asked_at: Instant::now(),
+            asked_at: clock::now(),
             trust: MetadataTrust {
                 mode: MetadataMode::Strict,
                 ttl: Duration::ZERO,
@@ -227,7 +228,7 @@ async fn mount_entries(
     path: &str,
     names: &[String],
 ) -> Option<ListingPage> {
-    let asked_at = Instant::now();
+    let asked_at = clock::now();
     let entry = |name: &String| {
         let (service, name) = (Arc::clone(service), name.clone());
         let child = join(path, &name);

@@ -1,9 +1,10 @@
 //! Looks up the attributes of paths, in the cache or at the store. Concurrent look-ups of one path share a question.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millpond_names::NameState;
+use millpond_net::clock;
 use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, change};
 use tokio::time::{sleep, timeout, timeout_at};
 
@@ -68,8 +69,8 @@ impl MetadataService {
 
     /// Does the same as [`cached`](Self::cached), also for a directory that is not watched.
     fn cached_state(&self, path: &str) -> Option<CachedAnswer> {
-        let now = Instant::now();
-        if !self.may_cache(now) {
+        let now = clock::now();
+        if !self.may_cache() {
             return None;
         }
         let believed = self.cache.get(path, &self.cluster.snapshot(), now)?;
@@ -90,10 +91,10 @@ impl MetadataService {
     pub(crate) fn cached_listing(&self, path: &str) -> Option<WholeListing> {
         let (listing, now) = (
             self.cache.whole_listing(path, &self.cluster.snapshot())?,
-            Instant::now(),
+            clock::now(),
         );
         let is_valid = !remaining(listing.asked_at, listing.trust.presence(), now).is_zero();
-        (is_valid && self.may_cache(now)).then_some(listing)
+        (is_valid && self.may_cache()).then_some(listing)
     }
 
     /// Returns the same listing decoded for a program that lists the directory, unless it is too large for that.
@@ -147,7 +148,7 @@ impl MetadataService {
         let asking = timeout_at(deadline, self.ask_and_cache(path, false));
         let late = |_| self.cluster.timeout_error("looking up", path);
         let (known, asked) = asking.await.map_err(late)??;
-        let left = remaining(asked.at, known.validity(asked.trust), Instant::now());
+        let left = remaining(asked.at, known.validity(asked.trust), clock::now());
         // An older absence comes from a node's listing, which has cost the store nothing.
         if matches!(known, PathState::Absent) && !left.is_zero() {
             self.note_absence(path);
@@ -167,21 +168,21 @@ impl MetadataService {
         mount: Option<MountId>,
     ) -> LookupContext {
         self.cache.follow_mounts(snapshot);
-        let (seq, at) = (self.cache.seq(), Instant::now());
+        let (seq, at) = (self.cache.seq(), clock::now());
         LookupContext {
             generation: snapshot.generation,
             seq,
             at,
-            trust: self.trust_at(snapshot, mount, at),
+            trust: self.trust_now(snapshot, mount),
         }
     }
 
-    /// Returns how long answers of the store behind `mount` are believed at `now`: not at all if this client may miss
+    /// Returns how long answers of the store behind `mount` are believed now: not at all if this client may miss
     /// changes.
-    fn trust_at(&self, snapshot: &Snapshot, mount: Option<MountId>, now: Instant) -> MetadataTrust {
+    fn trust_now(&self, snapshot: &Snapshot, mount: Option<MountId>) -> MetadataTrust {
         let default = self.cache.default_trust();
         let trust = mount.map_or(default, |mount| snapshot.trust(mount, default));
-        match self.may_cache(now) {
+        match self.may_cache() {
             true => trust,
             false => MetadataTrust {
                 mode: MetadataMode::Strict,
@@ -213,7 +214,7 @@ impl MetadataService {
             .mounts
             .resolve(path)
             .map(|(mount, _)| mount.id);
-        self.trust_at(&snapshot, mount, Instant::now())
+        self.trust_now(&snapshot, mount)
     }
 
     /// Returns the cached answer about `path` together with the context in which the store was asked.
@@ -321,7 +322,7 @@ impl MetadataService {
                 .cache
                 .last_known(path, snapshot)
                 .map(|(known, _)| known);
-            let (known, at) = (known.as_ref().and_then(NameState::metadata), Instant::now());
+            let (known, at) = (known.as_ref().and_then(NameState::metadata), clock::now());
             let found = millpond_names::look_up(&*ufs, &below, known).await;
             match &found {
                 Ok(found) => self.correct_owner(snapshot, path, found.clone().into()),

@@ -2,9 +2,9 @@
 //! names that begin alike.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use millpond_names::LARGEST_GROUP;
+use millpond_net::clock;
 use millpond_proto::ErrorKind;
 use millpond_proto::change::split;
 use tokio::time::timeout;
@@ -25,12 +25,12 @@ impl MetadataService {
         let (dir, name) = split(path)?;
         let generation = self.cluster.snapshot().generation;
         let bursts = &self.cache.bursts;
-        let start = bursts.group_to_list(dir, name, generation, Instant::now())?;
+        let start = bursts.group_to_list(dir, name, generation, clock::now())?;
         // A look-up of the path follows within the same deadline.
         let patience = self.cluster.config.deadline / 20;
         let listing = self.list_group(dir, name, start);
         if timeout(patience, listing).await.is_err() {
-            bursts.pause(dir, Instant::now());
+            bursts.pause(dir, clock::now());
         }
         self.cached(path)
     }
@@ -40,7 +40,7 @@ impl MetadataService {
         if let Some((dir, _)) = split(path)
             && !self.present_trust(path).absence().is_zero()
         {
-            self.cache.bursts.count_absence(dir, Instant::now());
+            self.cache.bursts.count_absence(dir, clock::now());
         }
     }
 
@@ -55,7 +55,7 @@ impl MetadataService {
             return;
         }
         let bursts = &self.cache.bursts;
-        let Some(start) = bursts.count_new_file(dir, name, Instant::now()) else {
+        let Some(start) = bursts.count_new_file(dir, name, clock::now()) else {
             return;
         };
         // The task goes on without its future.
@@ -80,7 +80,7 @@ impl MetadataService {
             let (service, dir, name) = (Arc::clone(self), dir.to_owned(), name.to_owned());
             async move {
                 if !service.ask_for_group(&dir, &name, &start).await {
-                    service.cache.bursts.pause(&dir, Instant::now());
+                    service.cache.bursts.pause(&dir, clock::now());
                 }
             }
         })

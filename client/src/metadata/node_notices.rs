@@ -3,23 +3,26 @@
 //! A node that is silent holds up changes once, until its [leases](millpond_proto::lease) have ended. It is told later
 //! what it has missed.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
 use millpond_net::block_client::PeerAddr;
-use millpond_proto::change::{is_below, parent};
+use millpond_net::clock;
+use millpond_net::roster::{NodeProcess, RosterQuestion};
 use millpond_proto::lease::{WRITER_PATIENCE, WRITER_RETRY};
 use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::manage::{CacheCall, Rename, split_for_calls};
 use millpond_proto::wire::query::PathQuery;
 use millpond_proto::{ErrorKind, MountId, NodeId, PathChange};
-use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use crate::cluster::audience::NoticeStep;
+use crate::cluster::peers::Peers;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
+use crate::metadata::lateness::count_stalls;
 
 /// Longest time that a reader that found its file changed waits for the nodes to confirm that.
 const HINT_WITHIN: Duration = Duration::from_secs(1);
@@ -33,15 +36,9 @@ pub struct Refreshed {
     pub silent: Vec<NodeId>,
 }
 
-/// A node and its incarnation. A restarted node has missed nothing, since it has nothing cached.
-type NodeProcess = (NodeId, u64);
-
-/// The nodes that this client does not wait for, each with a change that covers all that it has missed.
-#[derive(Debug, Default)]
-pub(crate) struct SilentNodes(Mutex<HashMap<NodeProcess, PathChange>>);
-
 impl MetadataService {
-    /// Begins and ends pending changes at all nodes. Returns the version of the view if all of its nodes have confirmed that.
+    /// Begins and ends pending changes at all nodes. Returns the [arrivals](Self::node_arrivals) that this covers, if all
+    /// have confirmed it.
     pub(crate) async fn update_pending_at_nodes(
         self: &Arc<Self>,
         begun: Vec<(u64, PathChange)>,
@@ -51,39 +48,63 @@ impl MetadataService {
         if begun.is_empty() && ended.is_empty() {
             return None;
         }
-        let snapshot = self.cluster.snapshot();
         let changes: Vec<_> = begun.iter().map(|(_, change)| change.clone()).collect();
         let query = PathQuery::Pending {
             begun,
             ended,
             origin: self.origin,
         };
-        let nodes = snapshot
-            .view()
-            .serving()
-            .map(|node| (node.id, node.incarnation));
-        let answers = join_all(nodes.map(|node| self.tell_node(node, &query, &changes))).await;
-        (!answers.contains(&false)).then_some(snapshot.view().version)
+        let (answers, arrivals) = self.tell_all(&query, &changes).await;
+        answers.silent.is_empty().then_some(arrivals)
+    }
+
+    /// Returns a number that grows whenever a node begins to be told of changes.
+    pub(super) fn node_arrivals(&self) -> u64 {
+        self.cluster
+            .peers
+            .as_ref()
+            .map_or(0, |peers| peers.audience.lock().arrivals())
     }
 
     /// Makes all nodes and their clients forget what `changes` concern, which the store has already.
     pub(crate) async fn forget_at_nodes(self: &Arc<Self>, changes: &[PathChange]) -> Refreshed {
-        let mut refreshed = Refreshed::default();
-        let snapshot = self.cluster.snapshot();
-        let serving = snapshot.view().serving();
-        let mut nodes: Vec<NodeProcess> = serving.map(|node| (node.id, node.incarnation)).collect();
         // First all nodes forget, then all tell their clients: a client asks again at once, and may ask any node.
-        for publish in [false, true] {
-            let query = self.forget_query(changes, publish);
+        self.tell_all(&self.forget_query(changes, false), changes)
+            .await;
+        self.tell_all(&self.forget_query(changes, true), changes)
+            .await
+            .0
+    }
+
+    /// Sends the `query` about `changes` to all nodes, also to those that become known meanwhile.
+    /// Returns their answers, and the [arrivals](Self::node_arrivals) that these cover.
+    async fn tell_all(
+        self: &Arc<Self>,
+        query: &PathQuery,
+        changes: &[PathChange],
+    ) -> (Refreshed, u64) {
+        let mut answers = Refreshed::default();
+        let Some(peers) = &self.cluster.peers else {
+            return (answers, 0);
+        };
+        let mut asked = HashSet::new();
+        loop {
+            let arrivals = self.node_arrivals();
+            let mut nodes = peers.audience.lock().processes(clock::now());
+            nodes.retain(|node| asked.insert(*node));
             let notices = nodes
                 .iter()
-                .map(|node| self.tell_node(*node, &query, changes));
-            let mut answers = join_all(notices).await.into_iter();
-            let silent = nodes.extract_if(.., |_| answers.next() != Some(true));
-            refreshed.silent.extend(silent.map(|(id, _)| id));
+                .map(|node| self.tell_node(peers, *node, query, changes));
+            for (has_confirmed, (id, _)) in join_all(notices).await.into_iter().zip(nodes) {
+                match has_confirmed {
+                    true => answers.told.push(id),
+                    false => answers.silent.push(id),
+                }
+            }
+            if self.node_arrivals() == arrivals {
+                return (answers, arrivals);
+            }
         }
-        refreshed.told = nodes.into_iter().map(|(id, _)| id).collect();
-        refreshed
     }
 
     /// Makes the owners of a file forget it, and tell their clients, since a reader found it changed.
@@ -102,7 +123,7 @@ impl MetadataService {
             .flat_map(|question| question.peers);
         let owners: HashMap<_, _> = owners.map(|peer| (peer.id, peer)).collect();
         let query = self.forget_query(std::slice::from_ref(change), true);
-        let deadline = Instant::now() + HINT_WITHIN;
+        let deadline = clock::now() + HINT_WITHIN;
         join_all(
             owners
                 .values()
@@ -120,18 +141,15 @@ impl MetadataService {
     ) {
         let snapshot = self.cluster.snapshot();
         let answering = snapshot.view().serving().filter(|node| {
-            !self
-                .silent_nodes
-                .0
-                .lock()
-                .contains_key(&(node.id, node.incarnation))
+            let peers = self.cluster.peers.as_ref();
+            peers.is_some_and(|it| !it.audience.lock().is_silent((node.id, node.incarnation)))
         });
         let peers: Vec<_> = answering
             .filter_map(|node| snapshot.peer(node.id))
             .collect();
         for renames in split_for_calls(renames) {
             let query = PathQuery::Manage(CacheCall::Renamed { mount, renames });
-            let deadline = Instant::now() + HINT_WITHIN;
+            let deadline = clock::now() + HINT_WITHIN;
             join_all(
                 peers
                     .iter()
@@ -145,22 +163,28 @@ impl MetadataService {
     /// confirmed them.
     async fn tell_node(
         self: &Arc<Self>,
+        peers: &Peers,
         node: NodeProcess,
         query: &PathQuery,
         changes: &[PathChange],
     ) -> bool {
-        let deadline = Instant::now() + WRITER_PATIENCE;
+        let began = clock::now();
+        // A node is not silent for the time in which this process stood still.
+        let mut stalled = Duration::ZERO;
         loop {
-            let is_silent = self.silent_nodes.0.lock().contains_key(&node);
-            if is_silent || Instant::now() >= deadline {
-                self.record_missed(node, changes);
-                return false;
-            }
-            // The clients of a node give up their leases when they see it leave.
-            let Some(peer) = self.address_in_service(node) else {
-                return false;
+            let step = peers
+                .audience
+                .lock()
+                .next_step(node, began + stalled, clock::now());
+            let (peer, deadline) = match step {
+                NoticeStep::Send(peer, deadline) => (peer, deadline),
+                NoticeStep::Miss => {
+                    self.record_missed(peers, node, changes);
+                    return false;
+                }
+                NoticeStep::Skip => return false,
             };
-            match self.send_notice(&peer, query, deadline).await {
+            match count_stalls(self.send_notice(&peer, query, deadline), &mut stalled).await {
                 Ok(()) => return true,
                 // The node is of an earlier release, or this client may not name the path.
                 Err(error)
@@ -172,29 +196,19 @@ impl MetadataService {
                     return false;
                 }
                 Err(_) => {
-                    self.pause_before_retry(
-                        node,
-                        deadline.saturating_duration_since(Instant::now()),
-                    )
-                    .await
+                    self.pause_before_retry(node, deadline.saturating_duration_since(clock::now()))
+                        .await
                 }
             }
         }
     }
 
     /// Records that `node` has missed `changes`. If these are the first, starts a task that tells it when it is back.
-    fn record_missed(self: &Arc<Self>, node: NodeProcess, changes: &[PathChange]) {
-        if changes.is_empty() {
-            return;
-        }
-        let mut silent = self.silent_nodes.0.lock();
-        let earlier = silent.remove(&node);
-        if earlier.is_none() {
+    fn record_missed(self: &Arc<Self>, peers: &Peers, node: NodeProcess, changes: &[PathChange]) {
+        if peers.audience.lock().record_missed(node, changes) {
             tracing::warn!(node = %node.0, "a node does not confirm changes; writers go on without it until it answers");
             self.cluster.tasks.start(self.tell_when_back(node));
         }
-        let missed = earlier.into_iter().chain(changes.iter().cloned());
-        silent.extend(missed.reduce(covering).map(|missed| (node, missed)));
     }
 
     /// Waits until the silent `node` answers or leaves. If it answers, announces again what it has missed: to all nodes,
@@ -203,9 +217,11 @@ impl MetadataService {
         // The task must not keep the client alive.
         let service = Arc::downgrade(self);
         Box::pin(async move {
-            while let Some(service) = service.upgrade() {
-                let peer = service.address_in_service(node);
-                let deadline = Instant::now() + WRITER_PATIENCE;
+            while let Some(service) = service.upgrade()
+                && let Some(peers) = &service.cluster.peers
+            {
+                let peer = peers.audience.lock().address(node, clock::now());
+                let deadline = clock::now() + WRITER_PATIENCE;
                 if let Some(peer) = &peer
                     && service
                         .send_notice(peer, &service.forget_query(&[], false), deadline)
@@ -215,7 +231,7 @@ impl MetadataService {
                     service.pause_before_retry(node, WRITER_RETRY).await;
                     continue;
                 }
-                let missed = service.silent_nodes.0.lock().remove(&node);
+                let missed = peers.audience.lock().take_missed(node);
                 if let (Some(missed), Some(_)) = (missed, peer) {
                     service.forget_at_nodes(std::slice::from_ref(&missed)).await;
                     service.publish(missed);
@@ -233,15 +249,6 @@ impl MetadataService {
         }
     }
 
-    /// Returns the address of `node`, unless it has left service or was restarted.
-    fn address_in_service(&self, (id, incarnation): NodeProcess) -> Option<PeerAddr> {
-        let snapshot = self.cluster.snapshot();
-        let member = snapshot.view().member(id)?;
-        snapshot
-            .peer(id)
-            .filter(|_| member.state.serves() && member.incarnation == incarnation)
-    }
-
     /// Returns the request to forget what `changes` concern. With `publish`, a node's clients forget it too.
     fn forget_query(&self, changes: &[PathChange], publish: bool) -> PathQuery {
         PathQuery::Forget {
@@ -251,49 +258,29 @@ impl MetadataService {
         }
     }
 
-    /// Sends `query` to `peer`, once.
+    /// Sends `query` to `peer`, once. If that has a later view, also learns the nodes in it.
     async fn send_notice(
         &self,
         peer: &PeerAddr,
         query: &PathQuery,
         deadline: Instant,
     ) -> Result<(), ClientError> {
-        let told = self
-            .ask_node(peer, NodeOp::Forget, query.clone(), deadline)
-            .await;
-        told.inspect_err(|error| {
+        let telling = async {
+            let ((), epoch) = self
+                .ask_node_with_epoch(peer, NodeOp::Forget, query.clone(), deadline)
+                .await?;
+            let is_behind = |peers: &&Peers| peers.audience.lock().is_behind(epoch);
+            if let Some(peers) = self.cluster.peers.as_ref().filter(is_behind) {
+                let asking =
+                    RosterQuestion::Present.ask(&peers.client, peer, epoch, deadline.into());
+                if let Some((epoch, roster)) = Box::pin(asking).await? {
+                    peers.audience.lock().add(epoch, roster);
+                }
+            }
+            Ok(())
+        };
+        telling.await.inspect_err(|error: &ClientError| {
             tracing::debug!(node = %peer.id, error = error as &dyn std::error::Error, "a node did not confirm a change");
         })
-    }
-}
-
-/// Returns the smallest change that concerns all that `a` and `b` concern.
-fn covering(a: PathChange, b: PathChange) -> PathChange {
-    let mut path = &*a.path;
-    while path != b.path && !is_below(&b.path, path) {
-        path = parent(path).unwrap_or(&b.path);
-    }
-    PathChange {
-        path: path.to_owned(),
-        recursive: a.recursive || b.recursive || a.path != b.path,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn missed_changes_are_covered_by_their_common_directory() {
-        let change = |path: &str, recursive| PathChange {
-            path: path.to_owned(),
-            recursive,
-        };
-        let cover = |a, b| covering(change(a, false), change(b, false));
-        assert_eq!(cover("/a/f", "/a/f"), change("/a/f", false));
-        assert_eq!(cover("/a/f", "/a/fg"), change("/a", true));
-        assert_eq!(cover("/a", "/a/b/c"), change("/a", true));
-        assert_eq!(cover("/a/b/c", "/a"), change("/a", true));
-        assert_eq!(cover("/a/f", "/b/f"), PathChange::everything());
     }
 }

@@ -2,7 +2,7 @@
 //! version, and only if a client wants them.
 
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use millpond_net::block_client::VerifiedData;
@@ -56,7 +56,7 @@ impl MetadataService {
         let fetch = Box::pin(fetch);
         // Headers can change while the stamp stays.
         Ok(
-            match self.may_cache(Instant::now())
+            match self.may_cache()
                 && self.is_watched(parent(path).unwrap_or(path), false)
                 && !self.is_pending(path)
             {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::MountId;
 use millpond_proto::wire::query::MaxAge;
 use parking_lot::Mutex;
@@ -57,7 +58,7 @@ impl MetadataService {
         let snapshot = self.cluster.snapshot();
         let outages = snapshot.view().mounts.iter().filter_map(|mount| {
             Some(StoreOutage {
-                seconds: self.down_since(mount.id)?.elapsed().as_secs(),
+                seconds: self.down_since(mount.id)?.age().as_secs(),
                 path: mount.path.to_string(),
                 stale_if_error_seconds: snapshot.stale_if_error(mount.id).as_secs(),
             })
@@ -73,7 +74,7 @@ impl MetadataService {
     /// Returns when the store of `mount` is down. Meant to run beside a call to that store.
     pub(super) async fn wait_for_outage(self: &Arc<Self>, mount: MountId) {
         loop {
-            let since = Instant::now();
+            let since = clock::now();
             sleep(SLOW_CALL.min(self.cluster.config.deadline / 4)).await;
             // Overload makes all calls slow. Probes would add to it, and the verdict is not due yet.
             if (self.cluster.peers.as_ref()).is_some_and(|peers| peers.is_any_starved()) {
@@ -151,7 +152,7 @@ impl MetadataService {
             self.cluster.metrics.unreachable_stores.dec();
             tracing::info!(
                 store,
-                seconds = since.elapsed().as_secs(),
+                seconds = since.age().as_secs(),
                 "the store answers again"
             );
         }

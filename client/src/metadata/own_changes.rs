@@ -62,9 +62,10 @@ impl MetadataService {
                 renewed = renewal => confirmed = renewed,
             }
         };
-        let view = self.cluster.snapshot().view().version;
-        let has_held = confirmed
-            .is_some_and(|it| it.view == view && it.asked.elapsed() + WRITER_PATIENCE < PENDING);
+        let arrivals = self.node_arrivals();
+        let has_held = confirmed.is_some_and(|it| {
+            it.arrivals == arrivals && it.asked.elapsed() + WRITER_PATIENCE < PENDING
+        });
         if !has_held {
             Box::pin(self.forget_at_nodes(changes)).await;
         }

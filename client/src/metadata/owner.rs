@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use millpond_names::{LONG_LIFETIME, LookUpAnswer, NameState, instant_before};
 use millpond_net::block_client::PeerAddr;
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::StoreKind;
 use millpond_proto::backoff::jittered;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
@@ -130,12 +131,12 @@ impl MetadataService {
                 wants_page: asked.trust.presence() >= LONG_LIFETIME
                     && self.cache.has_room_for_page(),
             };
-            let deadline = Instant::now() + self.cluster.config.deadline;
+            let deadline = clock::now() + self.cluster.config.deadline;
             match self.ask_node(peer, NodeOp::Stat, query, deadline).await {
                 Ok(LookUpAnswer { known, page, .. }) => {
                     let (state, age_ms) =
                         known.filter(|(state, _)| *state != NameState::Doubtful)?;
-                    let at = instant_before(age_ms, Instant::now());
+                    let at = instant_before(age_ms, clock::now());
                     if let (Some(page), Some(dir)) = (page, change::parent(path)) {
                         self.cache.add_shared_page(dir, page, asked);
                     }
@@ -163,12 +164,12 @@ impl MetadataService {
             at: question.at.clone(),
             oldest: question.oldest,
         };
-        let deadline = Instant::now() + self.cluster.config.deadline;
+        let deadline = clock::now() + self.cluster.config.deadline;
         let received = self
             .ask_node::<StatAnswer>(peer, NodeOp::Stat, query, deadline)
             .await;
         let answer = received.ok()?;
-        let at = instant_before(answer.age_ms, Instant::now());
+        let at = instant_before(answer.age_ms, clock::now());
         Some((answer.found.map(Metadata::from), at))
     }
 
@@ -188,14 +189,14 @@ impl MetadataService {
                 listing,
                 page,
             };
-            let deadline = Instant::now() + service.cluster.config.deadline;
+            let deadline = clock::now() + service.cluster.config.deadline;
             let asking =
                 Box::pin(service.ask_node::<ListAnswer>(peer, NodeOp::List, query, deadline));
             let answer = service.unless_late(&question, PAGE_WAIT, asking).await;
             let late = || Err(service.cluster.timeout_error("listing", &question.at.below));
             match answer.unwrap_or_else(late) {
                 Ok(answer) => {
-                    let asked_at = instant_before(answer.age_ms, Instant::now());
+                    let asked_at = instant_before(answer.age_ms, clock::now());
                     let entry = |(name, attr)| UfsEntry {
                         name,
                         metadata: Metadata::from(attr),
@@ -225,6 +226,17 @@ impl MetadataService {
         query: PathQuery,
         deadline: Instant,
     ) -> Result<T, ClientError> {
+        Ok(self.ask_node_with_epoch(peer, op, query, deadline).await?.0)
+    }
+
+    /// Does the same as [`ask_node`](Self::ask_node), and also returns the node's epoch.
+    pub(super) async fn ask_node_with_epoch<T: DeserializeOwned>(
+        &self,
+        peer: &PeerAddr,
+        op: NodeOp,
+        query: PathQuery,
+        deadline: Instant,
+    ) -> Result<(T, millpond_proto::Epoch), ClientError> {
         let Some(peers) = &self.cluster.peers else {
             return Err(ClientError::NoSuchNode { node: peer.id });
         };
@@ -235,14 +247,14 @@ impl MetadataService {
         };
         let is_about_path = matches!(op, NodeOp::Stat | NodeOp::List);
         let answer = async {
-            let started = Instant::now();
+            let started = clock::now();
             let response = loop {
                 match peers.client.request(peer, &request, deadline.into()).await {
                     Err(error)
                         if is_about_path
                             && error.kind() == ErrorKind::Busy
                             && peers.record_refusal(peer.id)
-                            && Instant::now() + BUSY_PAUSE < deadline => {}
+                            && clock::now() + BUSY_PAUSE < deadline => {}
                     response => break response?,
                 }
                 tokio::time::sleep(jittered(BUSY_PAUSE, rand::random())).await;
@@ -251,16 +263,17 @@ impl MetadataService {
             peers.record_response(peer.id);
             if is_about_path {
                 let effort = response.head.effort;
-                (self.cluster.hops).add_metadata(peer.id, started.elapsed(), effort);
+                (self.cluster.hops).add_metadata(peer.id, started.age(), effort);
                 peers.record_answer(peer.id);
                 peers.record_effort(peer.id, effort);
                 self.count_answer();
             }
-            response.read_data().await
+            let epoch = response.head.epoch;
+            response.read_data().await.map(|data| (data, epoch))
         };
         let error = match answer.await {
-            Ok(data) => match query::decode(&data.bytes) {
-                Ok(answer) => return Ok(answer),
+            Ok((data, epoch)) => match query::decode(&data.bytes) {
+                Ok(answer) => return Ok((answer, epoch)),
                 Err(_) => ClientError::Answer { node: peer.id },
             },
             Err(error) => ClientError::from(error),

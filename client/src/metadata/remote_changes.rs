@@ -4,9 +4,10 @@
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millpond_net::block_client::PeerAddr;
+use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::lease::LEASE;
 use millpond_proto::wire::frame::NodeOp;
@@ -34,8 +35,7 @@ const FIRST_LEASE_PATIENCE: Duration = Duration::from_millis(500);
 /// The time until which this client is sure to be told of every change.
 #[derive(Debug)]
 pub(crate) struct Lease {
-    start: Instant,
-    /// The end of the lease, in microseconds after `start`; 0 without one.
+    /// The end of the lease, in microseconds of [`BootTime`]; 0 without one.
     end_us: AtomicU64,
     /// Cancelled when nobody waits for the first lease any more.
     settled: CancellationToken,
@@ -45,38 +45,35 @@ impl Lease {
     /// Returns the state of a client that has not asked for a lease yet.
     pub(crate) fn new() -> Self {
         Self {
-            start: Instant::now(),
             end_us: AtomicU64::new(0),
             settled: CancellationToken::new(),
         }
     }
 
-    /// Reports whether the lease holds at `now`.
-    pub(crate) fn holds(&self, now: Instant) -> bool {
-        self.micros(now) < self.end_us.load(Ordering::Acquire)
+    /// Reports whether the lease holds now.
+    pub(crate) fn holds(&self) -> bool {
+        (BootTime::now().0.as_micros() as u64) < self.end_us.load(Ordering::Acquire)
     }
 
     /// Lets the lease hold until `end`; `None` ends it.
-    fn set_end(&self, end: Option<Instant>) {
-        self.end_us
-            .store(end.map_or(0, |end| self.micros(end)), Ordering::Release);
+    fn set_end(&self, end: Option<BootTime>) {
+        self.end_us.store(
+            end.map_or(0, |end| end.0.as_micros() as u64),
+            Ordering::Release,
+        );
         self.settled.cancel();
-    }
-
-    fn micros(&self, at: Instant) -> u64 {
-        at.saturating_duration_since(self.start).as_micros() as u64
     }
 }
 
 impl MetadataService {
-    /// Reports whether cached metadata may be used at `now`: without a cluster, or under a lease.
-    pub(crate) fn may_cache(&self, now: Instant) -> bool {
-        self.cluster.peers.is_none() || self.lease.holds(now)
+    /// Reports whether cached metadata may be used: without a cluster, or under a lease.
+    pub(crate) fn may_cache(&self) -> bool {
+        self.cluster.peers.is_none() || self.lease.holds()
     }
 
     /// Waits a moment for the first lease, if the client has just started.
     pub(crate) async fn wait_for_first_lease(&self) {
-        if !self.may_cache(Instant::now()) {
+        if !self.may_cache() {
             let _ = timeout(FIRST_LEASE_PATIENCE, self.lease.settled.cancelled()).await;
             self.lease.settled.cancel();
         }
@@ -106,7 +103,7 @@ pub(crate) async fn follow(service: Weak<MetadataService>) {
             |was_awaited| was_awaited || held.as_ref().is_none_or(|it| it.was_awaited);
         if own_delay > LATE_AFTER
             && was_awaited.is_some_and(may_be_awaited)
-            && lateness.record(Instant::now())
+            && lateness.record(clock::now())
         {
             held = None;
             suspend(service).await;
@@ -166,7 +163,7 @@ struct HeldLease {
     node: PeerAddr,
     /// The position in the node's log up to which the changes are applied.
     seen: WatchPosition,
-    end: Instant,
+    end: BootTime,
     /// True if writers wait for this client to confirm some of the latest changes.
     was_awaited: bool,
 }
@@ -203,25 +200,26 @@ async fn renew(
     held: Option<HeldLease>,
     own_delay: &mut Duration,
 ) -> Option<HeldLease> {
-    let deadline = held
+    let held_end = held
         .as_ref()
-        .map_or_else(|| Instant::now() + LEASE, |held| held.end);
-    let began = Instant::now();
+        .map_or_else(|| BootTime::now() + LEASE, |held| held.end);
+    let deadline = clock::now() + held_end.remaining();
+    let began = clock::now();
     let confirmed = timeout_at(deadline.into(), service.feed.wait_for_followers()).await;
-    *own_delay += began.elapsed();
+    *own_delay += began.age();
     confirmed.ok()?;
     let seen = held.map(|held| held.seen);
     let query = PathQuery::Lease {
         seen,
         origin: service.origin,
     };
-    let end = Instant::now() + LEASE;
+    let end = BootTime::now() + LEASE;
     let asking = service.ask_node::<LeaseAnswer>(&node, NodeOp::Watch, query, deadline);
     let news = count_stalls(asking, own_delay).await;
     let news = news.inspect_err(|error| {
         tracing::debug!(node = %node.id, error = error as &dyn std::error::Error, "this node grants no lease");
     });
-    let LeaseAnswer { news, pending } = news.ok().filter(|_| Instant::now() < deadline)?;
+    let LeaseAnswer { news, pending } = news.ok().filter(|_| BootTime::now() < held_end)?;
     let pending: HashSet<_> = pending.into_iter().collect();
     let cache = &service.cache;
     cache

@@ -3,9 +3,10 @@
 //!
 //! Nothing of a directory is cached before the node has confirmed that it is watched.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millpond_net::block_client::PeerAddr;
+use millpond_net::clock;
 use millpond_proto::lease::WatchedPaths;
 use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::query::PathQuery;
@@ -68,7 +69,7 @@ impl MetadataService {
 
     /// Has `dir` watched, if this client holds a lease and its node answers soon.
     pub(crate) async fn watch(&self, dir: &str, is_tree: bool) {
-        if self.is_watched(dir, is_tree) || !self.may_cache(Instant::now()) {
+        if self.is_watched(dir, is_tree) || !self.may_cache() {
             return;
         }
         self.watching.state.lock().wanted.add(dir, is_tree);
@@ -115,7 +116,7 @@ impl MetadataService {
             version,
             paths: paths.clone(),
         };
-        let deadline = Instant::now() + WATCH_TIMEOUT;
+        let deadline = clock::now() + WATCH_TIMEOUT;
         match self
             .ask_node::<u64>(&node, NodeOp::Watch, query, deadline)
             .await

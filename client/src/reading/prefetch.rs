@@ -27,8 +27,9 @@ pub(crate) mod usual_reads;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::MetadataMode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -238,7 +239,7 @@ impl ReadService {
             (
                 siblings.was_entered(dir),
                 siblings.opened(dir, name, limit),
-                siblings.count_shuffled(dir, name, Instant::now()),
+                siblings.count_shuffled(dir, name, clock::now()),
             )
         };
         if let Some(round) = round {
@@ -282,7 +283,7 @@ impl ReadService {
         let age = self
             .metadata
             .cached_listing(path)
-            .map(|it| it.asked_at.elapsed());
+            .map(|it| it.asked_at.age());
         let left = age.map_or(Duration::ZERO, |age| trust.ttl.saturating_sub(age));
         if trust.mode != MetadataMode::Ttl || round > trust.ttl || left > round * 3 {
             return;

@@ -6,32 +6,20 @@ mod refusals;
 mod watching;
 
 use std::net::SocketAddr;
-use std::time::Instant;
 
 use futures::TryStreamExt as _;
-use millpond_cache_node::fill::{FillLimits, Fills};
-use millpond_cache_node::metadata::NodeMetadata;
-use millpond_cache_node::metrics::NodeMetrics;
-use millpond_cache_node::peers::PeerBlocks;
-use millpond_cache_node::server::{Heat, NodeService, PeekMisses};
-use millpond_cache_node::ufs_table::UfsTable;
-use millpond_cache_node::view::CurrentView;
-use millpond_net::block_client::{BlockClient, BlockClientConfig};
-use millpond_net::block_server::{BlockServer, ServerLimits};
+use millpond_cache_node::node::serving::ServingNode;
 use millpond_net::ca::ClusterCa;
-use millpond_net::metrics::{BlockClientMetrics, BlockServerMetrics};
 use millpond_net::quic;
 use millpond_net::tls::PeerRole;
 use millpond_proto::{
     BlockId, ClusterId, ClusterView, Epoch, Member, Mount, MountId, MountPath, MountTable, NodeId,
-    Ring,
 };
 use millpond_s3_fixture::S3Fixture;
-use millpond_store::{BlockStore, StoreConfig};
-use millpond_ufs::UfsContext;
-use millpond_ufs::remote::CallServer;
+use millpond_store::BlockStore;
 
 use super::node::{BLOCK, fixed_view, member};
+use super::real_node::{ViewFeed, start_node};
 use super::*;
 use crate::cluster::connect;
 
@@ -49,9 +37,8 @@ struct TestCluster {
 struct RealNode {
     id: NodeId,
     addr: SocketAddr,
-    view: Arc<CurrentView>,
     store: BlockStore,
-    server: Option<BlockServer>,
+    server: Option<ServingNode>,
 }
 
 impl TestCluster {
@@ -70,15 +57,26 @@ impl TestCluster {
         };
         mounts.add(mount).unwrap();
         let ca = ClusterCa::create(&CLUSTER).unwrap();
+        let listen = |id| {
+            let identity = ca.issue(PeerRole::Node(id)).unwrap();
+            let endpoint = quic::server_endpoint(([127, 0, 0, 1], 0).into(), &identity).unwrap();
+            (member(id, endpoint.local_addr().unwrap()), endpoint)
+        };
+        let (members, endpoints): (Vec<_>, Vec<_>) = (1..=count).map(NodeId).map(listen).unzip();
+        let feed = ViewFeed::fixed(view_of(members.clone(), &mounts, 1));
         let mut nodes = Vec::new();
-        for id in 1..=count {
-            nodes.push(RealNode::start(NodeId(id), &ca, &mounts).await);
+        for (me, endpoint) in members.iter().zip(endpoints) {
+            let addr = endpoint.local_addr().unwrap();
+            let node = start_node(me, endpoint, &feed).await;
+            nodes.push(RealNode {
+                id: me.id,
+                addr,
+                store: node.service.store.clone(),
+                server: Some(node),
+            });
         }
-        let members = nodes.iter().map(|n| member(n.id, n.addr)).collect();
-        let view = Arc::new(view_of(members, &mounts, 2));
-        for node in &nodes {
-            let ring = Arc::new(Ring::new(view.epoch, &view.members));
-            assert!(node.view.advance(Arc::clone(&view), ring, Instant::now()));
+        for node in nodes.iter().flat_map(|node| &node.server) {
+            node.wait_for_admission().await;
         }
         Self {
             server,
@@ -113,66 +111,6 @@ impl TestCluster {
             clients.push(self.client_with(patient).await);
         }
         clients
-    }
-}
-
-impl RealNode {
-    async fn start(id: NodeId, ca: &ClusterCa, mounts: &MountTable) -> Self {
-        let identity = ca.issue(PeerRole::Node(id)).unwrap();
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let endpoint = quic::server_endpoint(any, &identity).unwrap();
-        let addr = endpoint.local_addr().unwrap();
-        let view = view_of(Vec::new(), mounts, 1);
-        let ring = Arc::new(Ring::new(view.epoch, &view.members));
-        let view = Arc::new(CurrentView::new(Arc::new(view), ring));
-        let store = BlockStore::open(StoreConfig::new(8 << 20, None, None))
-            .await
-            .unwrap();
-        let metrics = NodeMetrics::new(&mut Registry::default());
-        let peers = BlockClient::new(
-            endpoint.clone(),
-            BlockClientConfig::default(),
-            Arc::new(BlockClientMetrics::default()),
-        );
-        let fills = Fills::new(
-            store.clone(),
-            Arc::new(PeerBlocks::new(peers, Arc::clone(&view))),
-            FillLimits::for_memory(8 << 20),
-            Arc::clone(&metrics),
-        );
-        let service = NodeService {
-            me: id,
-            view: Arc::clone(&view),
-            store: store.clone(),
-            fills,
-            ufs: Arc::new(UfsTable::new(UfsContext::detached())),
-            metadata: NodeMetadata::new(4 << 20, Arc::clone(&metrics)),
-            peek_misses: PeekMisses::default(),
-            heat: Heat::default(),
-            quotas: Arc::default(),
-            pins: Default::default(),
-            suspects: Default::default(),
-            renames: Default::default(),
-            // No test here stores a list.
-            lists: millpond_cache_node::jobs::ListStore::new("/nonexistent".as_ref()),
-            usage: Default::default(),
-            stalls: Default::default(),
-            stores: CallServer::default(),
-            metrics,
-        };
-        let limits = ServerLimits {
-            drain_timeout: Duration::from_millis(10),
-            ..ServerLimits::default()
-        };
-        let server_metrics = Arc::new(BlockServerMetrics::new(&mut Registry::default()));
-        let server = BlockServer::start(endpoint, Arc::new(service), limits, server_metrics);
-        Self {
-            id,
-            addr,
-            view,
-            store,
-            server: Some(server),
-        }
     }
 }
 

@@ -205,6 +205,15 @@ impl ServerAddress {
         Ok(connection)
     }
 
+    /// Reports whether one of the addresses accepts a TCP connection.
+    pub(crate) async fn is_port_open(&self) -> bool {
+        let simulated = crate::simulated_host::current().map(|host| host.reaches_port(&self.name));
+        match simulated {
+            Some(is_open) => is_open,
+            None => self.connect_tcp().await.is_ok(),
+        }
+    }
+
     /// Opens a TCP connection to one of the addresses.
     pub(crate) async fn connect_tcp(&self) -> io::Result<TcpStream> {
         self.connect(TcpStream::connect).await

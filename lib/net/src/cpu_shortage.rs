@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::simulated_host;
+
 /// Factor by which waits grow during a shortage.
 pub const STRETCH: u32 = 4;
 
@@ -58,6 +60,9 @@ impl ThreadTimes {
 /// Looks at how this thread has fared since its last call. Call it whenever a request is late, so
 /// that a shortage is known when the peer is judged. May read a file of `/proc`.
 pub fn observe() {
+    if simulated_host::current().is_some() {
+        return;
+    }
     let (now, previous) = (Instant::now(), PREVIOUS.get());
     if previous.is_none_or(|previous| now >= previous.at + WINDOW)
         && let Some(times) = ThreadTimes::read(now)
@@ -72,7 +77,8 @@ pub fn observe() {
 /// Reports whether this process has lately been short of CPU time. Also calls [`observe`].
 pub fn is_short() -> bool {
     observe();
-    LAST_SEEN.lock().is_some_and(|seen| seen.elapsed() < MEMORY)
+    simulated_host::current().is_none()
+        && LAST_SEEN.lock().is_some_and(|seen| seen.elapsed() < MEMORY)
 }
 
 /// Returns `wait`, or a multiple of it while this process [is short](is_short) of CPU time.

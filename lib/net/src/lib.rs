@@ -21,6 +21,8 @@ mod assembly;
 pub mod block_client;
 pub mod block_server;
 pub mod ca;
+#[doc(hidden)]
+pub mod clock;
 pub mod control;
 pub mod cpu_shortage;
 mod error;
@@ -28,6 +30,10 @@ mod file;
 mod local;
 pub mod metrics;
 pub mod quic;
+#[doc(hidden)]
+pub mod roster;
+#[doc(hidden)]
+pub mod simulated_host;
 mod stream;
 pub mod tcp;
 pub mod tls;

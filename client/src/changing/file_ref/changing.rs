@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use millpond_net::clock;
 use millpond_proto::{Lock, PathChange, Refusal, SpecialFile};
 use millpond_ufs::inodes::LockOutcome;
 use millpond_ufs::{AttributeChange, Attributes, Condition, RenameMode, UfsError};
@@ -40,7 +41,7 @@ impl FileRef {
     ) -> BoxFuture<'a, Result<Arc<Attr>, ClientError>> {
         Box::pin(async move {
             let metadata = &self.service.metadata;
-            let (seq, begun) = (metadata.cache.seq(), Instant::now());
+            let (seq, begun) = (metadata.cache.seq(), clock::now());
             let dir = self.locate("make a file in").await?;
             let new = dir.child(name)?;
             let (ufs, at) = (&new.target.ufs, &new.address);
@@ -85,7 +86,7 @@ impl FileRef {
             if let Some(draft) = file.draft() {
                 draft.flush().await?;
             }
-            let (seq, begun) = (self.service.metadata.cache.seq(), Instant::now());
+            let (seq, begun) = (self.service.metadata.cache.seq(), clock::now());
             let (dir, old) = (self.locate("link").await?, file.locate("link").await?);
             let new = dir.child(name)?;
             check_same_mount("link", &old, &new)?;
@@ -243,7 +244,7 @@ impl FileRef {
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
         let (metadata, target) = (&self.service.metadata, &changed[0].target);
-        let (seq, begun) = (metadata.cache.seq(), Instant::now());
+        let (seq, begun) = (metadata.cache.seq(), clock::now());
         let done = self
             .service
             .make_timed_change(action, target, changes, call)

@@ -4,11 +4,12 @@
 //! come from the database.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use millpond_net::clock;
 use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, MetadataMode};
 use millpond_ufs::inodes::split_inode_path;
@@ -37,7 +38,7 @@ impl FileRef {
             }
             let (place, valid) = (self.place().await?, self.validity());
             let (volume, age) = (place.volume()?, (valid / 10).min(MAX_ROW_AGE));
-            let since = Instant::now().checked_sub(age).filter(|_| !age.is_zero());
+            let since = clock::now().checked_sub(age).filter(|_| !age.is_zero());
             let found = match since.and_then(|since| volume.seen_since(&place.address, since)) {
                 Some(recent) => recent,
                 None => self.ask(place.target.ufs.stat(&place.address)).await?,
@@ -126,7 +127,7 @@ impl FileRef {
             if may_have_mounts || dir.cached().await?.is_some() {
                 return Ok::<_, ClientError>(service.pages(&dir.path));
             }
-            let (place, asked_at, valid) = (dir.place().await?, Instant::now(), dir.validity());
+            let (place, asked_at, valid) = (dir.place().await?, clock::now(), dir.validity());
             let (listed, target) = (place.target.ufs.list(&place.address), place.target);
             let page = move |entries: Vec<UfsEntry>| {
                 let entry =

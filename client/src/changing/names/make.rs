@@ -1,8 +1,8 @@
 //! Creates directories, links and special files.
 
 use std::sync::Arc;
-use std::time::Instant;
 
+use millpond_net::clock;
 use millpond_proto::{Refusal, SpecialFile};
 use millpond_ufs::{Attributes, Condition, RenameMode};
 
@@ -29,7 +29,7 @@ impl ChangeService {
         let call = target.ufs.create_dir(&target.below, &attributes);
         self.metadata.watch(path, false).await;
         // The time is taken before the directory exists, since from then on other clients may create files in it.
-        let (changes, at) = (entry_changes(&target), Instant::now());
+        let (changes, at) = (entry_changes(&target), clock::now());
         let seq = self.metadata.cache.seq();
         self.make_change("making the directory", &target, &changes, call)
             .await?;

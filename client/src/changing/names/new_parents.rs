@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::parent;
 use millpond_proto::{ErrorKind, PathChange};
 use parking_lot::Mutex;
@@ -84,7 +85,7 @@ impl ChangeService {
             return;
         };
         let sighting = Sighting {
-            at: Instant::now(),
+            at: clock::now(),
             seq: self.metadata.cache.seq(),
         };
         let mut filled = self.filled.0.lock();
@@ -104,7 +105,7 @@ impl ChangeService {
         for (level, dir) in parents_of(target).enumerate() {
             let sighting = self.filled.0.lock().get(dir).copied();
             if let Some(Sighting { at, seq }) = sighting
-                && at.elapsed() < FILLED_FOR
+                && at.age() < FILLED_FOR
                 && !self
                     .metadata
                     .cache

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use millpond_net::clock::BootTime;
 use parking_lot::Mutex;
-
-use super::clock::BootTime;
 
 /// The time until which locks are valid. Once it has passed, the lease is over for good.
 ///

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use millpond_net::clock::BootTime;
 use millpond_net::control::ControlClient;
 use millpond_proto::{ErrorKind, LockAnswer, LockCall};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::clock::BootTime;
 use super::session::LockSession;
 use super::{LockError, PendingCall};
 use crate::tasks::Tasks;

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_net::NetError;
+use millpond_net::clock::BootTime;
 use millpond_net::control::ControlClient;
 use millpond_proto::ErrorKind;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-
-use super::clock::BootTime;
 
 /// Number of times that a lease is renewed while it lasts.
 const RENEWALS: u32 = 4;

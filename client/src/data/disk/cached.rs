@@ -11,6 +11,7 @@ use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use millpond_disk::read_up_to;
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::FileId;
 use millpond_proto::checksum::crc32c;
 use parking_lot::Mutex;
@@ -328,7 +329,7 @@ impl CachedFile {
 
     /// Reports whether the file was synced within the last `span`.
     pub(super) fn synced_within(&self, span: std::time::Duration) -> bool {
-        self.synced_at.lock().is_some_and(|at| at.elapsed() < span)
+        self.synced_at.lock().is_some_and(|at| at.age() < span)
     }
 
     /// Syncs the file to the disk.
@@ -344,7 +345,7 @@ impl CachedFile {
         self.data.sync_data()?;
         self.map.sync_data()?;
         self.synced.fetch_max(written, Ordering::AcqRel);
-        *self.synced_at.lock() = Some(Instant::now());
+        *self.synced_at.lock() = Some(clock::now());
         Ok(())
     }
 

@@ -8,9 +8,10 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use millpond_net::clock;
 use millpond_proto::FileId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -173,7 +174,7 @@ impl LocalDisk {
         if self.holds(file.id, &pages::bytes(&pages, file.size)) || self.inner.is_closed() {
             return None;
         }
-        if !self.inner.health.lock().admits(Instant::now()) {
+        if !self.inner.health.lock().admits(clock::now()) {
             self.inner.metrics.count_offer(WriteOutcome::Failed);
             return None;
         }
@@ -242,7 +243,7 @@ impl LocalDisk {
     /// Writes pages, and removes the version of the file that they replace. Returns the outcome for the metrics.
     fn write_pages(&self, write: &PageWrite) -> WriteOutcome {
         let inner = &self.inner;
-        if inner.is_closed() || !inner.health.lock().admits(Instant::now()) {
+        if inner.is_closed() || !inner.health.lock().admits(clock::now()) {
             return WriteOutcome::Failed;
         }
         let file = match inner.load_or_create(write.file.id, write.file.size) {
@@ -318,7 +319,7 @@ impl Inner {
     /// Counts a failed write. The disk is then not used for a while.
     fn record_failure(&self, id: FileId, error: &io::Error) -> WriteOutcome {
         self.metrics.count_failure(DiskFailure::Write);
-        if self.health.lock().failed(Instant::now()) {
+        if self.health.lock().failed(clock::now()) {
             let dir = self.layout.dir().path().display();
             tracing::warn!(%dir, %error, "cannot write to the cache directory, pausing");
         }

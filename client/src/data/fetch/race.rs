@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use millpond_net::NetError;
 use millpond_net::block_client::{FetchedData, PeerAddr};
+use millpond_net::clock;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::{ErrorKind, NodeId};
 use tokio::time::{Instant, sleep_until};
@@ -345,7 +346,7 @@ impl<'a> Race<'a> {
                 let (tier, effort) = (head.tier, head.effort);
                 end.peers.record_latency(end.node, end.took);
                 end.peers.record_effort(end.node, effort);
-                let now = std::time::Instant::now();
+                let now = clock::now();
                 end.peers.hot.record(self.name.id.file, head.owners, now);
                 if let Some(bypass) = &self.bypass {
                     bypass.node_answered(end.node, end.took, end.load, Some(tier != Tier::Ufs));
@@ -480,7 +481,7 @@ fn record_speed(
     (filling, first, took): (Duration, Duration, Duration),
     bytes: u64,
 ) {
-    let (mut pace, now) = (service.peer_pace.lock(), std::time::Instant::now());
+    let (mut pace, now) = (service.peer_pace.lock(), clock::now());
     pace.record_answer(first, filling, now);
     pace.record_transfer(bytes, took.saturating_sub(first));
     pace.record_arrival(bytes, now);

@@ -14,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use millpond_net::clock;
 use millpond_proto::ErrorKind;
 use millpond_ufs::{UfsError, ufs::ByteStream};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -169,7 +170,7 @@ impl StoreRead<'_> {
         }
         self.left -= len;
         self.service.cluster.metrics.ufs_read_bytes.inc_by(len);
-        let now = std::time::Instant::now();
+        let now = clock::now();
         self.file.pace.lock().record_arrival(len, now);
         Ok(Some(bytes))
     }

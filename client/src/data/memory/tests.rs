@@ -1,5 +1,7 @@
 //! The memory tier, in examples and against a map of its bytes.
 
+use std::time::Instant;
+
 use millpond_proto::{BlockId, FileId};
 use proptest::prelude::*;
 

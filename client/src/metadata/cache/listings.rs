@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use millpond_names::{ListingId, NameCache, NamesPage, PageContent, PageId, SharedPage};
+use millpond_net::clock;
 use millpond_proto::path::join;
 use millpond_proto::{MetadataTrust, MountId};
 use millpond_ufs::{Ufs, UfsEntry};
@@ -74,7 +75,7 @@ impl MetadataCache {
     pub(crate) fn begin_listing(&self, path: &str, asked: LookupContext) -> Option<ListingId> {
         let id = rand::random();
         self.add_listing(path, asked, |names| {
-            names.begin_listing(id, path, asked.at, Instant::now());
+            names.begin_listing(id, path, asked.at, clock::now());
             id
         })
     }
@@ -82,7 +83,7 @@ impl MetadataCache {
     /// Caches a page of the directory `path` that a node has sent.
     pub(crate) fn add_shared_page(&self, path: &str, page: SharedPage, asked: LookupContext) {
         self.add_listing(path, asked, |names| {
-            names.add_shared_page(path, page, Instant::now())
+            names.add_shared_page(path, page, clock::now())
         });
     }
 
@@ -139,7 +140,7 @@ impl MetadataCache {
 
     /// Reports whether a page fits that no program has asked for.
     pub(crate) fn has_room_for_page(&self) -> bool {
-        self.names.lock().cache.has_room_for_page(Instant::now())
+        self.names.lock().cache.has_room_for_page(clock::now())
     }
 
     /// Gives the listed `entries` of `dir` the attributes that they lack and a look-up has found for the same version.

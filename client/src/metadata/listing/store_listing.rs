@@ -7,6 +7,7 @@ use std::time::Instant;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use millpond_names::NamesPage;
+use millpond_net::clock;
 use millpond_proto::{ErrorKind, MountId};
 use millpond_ufs::Ufs;
 use millpond_ufs::ufs::EntryStream;
@@ -249,7 +250,7 @@ async fn open_stream(
 /// Pairs each page of a store with the time at which it was requested.
 fn timed_pages(pages: EntryStream) -> BoxStream<'static, Result<TimedPage, ClientError>> {
     stream::unfold(pages, |mut pages| async {
-        let asked_at = Instant::now();
+        let asked_at = clock::now();
         let page = pages.next().await?;
         let page = page.map(|entries| (entries, asked_at)).map_err(Into::into);
         Some((page, pages))

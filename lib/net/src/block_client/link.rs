@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant as StdInstant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
@@ -27,7 +27,7 @@ use crate::cpu_shortage::stretch;
 use crate::metrics::BlockClientMetrics;
 use crate::quic::QuicEndpoint;
 use crate::tcp::Encryption;
-use crate::{NetError, quic};
+use crate::{NetError, clock, quic};
 
 /// Time for which QUIC is tried alone.
 // Shorter than the time after which readers doubt a node, and longer than a handshake across a continent.
@@ -61,7 +61,7 @@ pub(super) struct PeerLink {
 impl PeerState {
     /// Reports whether a request would fail at once, because the peer is paused after a failure.
     pub(super) fn is_down(&self) -> bool {
-        self.link.lock().breaker.pause(StdInstant::now()).is_some()
+        self.link.lock().breaker.pause(clock::now()).is_some()
     }
 
     /// Describes the peer's last failure; `None` if it has answered since.
@@ -87,7 +87,7 @@ impl PeerState {
 
     /// Ends the pause after a failure.
     pub(super) fn end_pause(&self) {
-        self.link.lock().breaker.end_pause(StdInstant::now());
+        self.link.lock().breaker.end_pause(clock::now());
     }
 
     /// Returns the address at the other end of the QUIC connection, if there is one.
@@ -146,7 +146,7 @@ impl PeerState {
         let wants_clear = config.encryption == Encryption::Off;
         let datagram_len = link.connection.as_ref().map_or(0, datagram_len);
         match &link.path {
-            Some(path) => Some(path.choose(datagram_len, wants_clear, StdInstant::now())),
+            Some(path) => Some(path.choose(datagram_len, wants_clear, clock::now())),
             None => link.idle_choice.clone(),
         }
     }
@@ -154,7 +154,7 @@ impl PeerState {
     /// Fails if the peer is paused. Otherwise a connection may be attempted.
     pub(super) fn admit(&self) -> Result<(), NetError> {
         let mut link = self.link.lock();
-        let admitted = link.breaker.admit(StdInstant::now());
+        let admitted = link.breaker.admit(clock::now());
         admitted.map_err(|rejected| self.paused(&link, rejected))
     }
 
@@ -186,7 +186,7 @@ impl PeerState {
             if let Some(connection) = link.usable(&self.metrics) {
                 return Ok(Some(connection));
             }
-            let (now, is_dialling) = (StdInstant::now(), link.dial.is_some());
+            let (now, is_dialling) = (clock::now(), link.dial.is_some());
             if let Some(path) = link.path.as_mut().filter(|path| path.is_udp_blocked()) {
                 if !is_dialling && path.take_retry(now) {
                     link.dial = Some(self.start_dial(shared, true));
@@ -301,7 +301,7 @@ impl PeerState {
     fn dial_ended(self: &Arc<Self>, shared: &ClientState, dialled: &Dialled) {
         let mut link = self.link.lock();
         link.dial = None;
-        let now = StdInstant::now();
+        let now = clock::now();
         match dialled {
             // The requests that wait for this attempt still use the connection, but a retired peer gets no further ones.
             Ok(Some(connection)) if !link.retired => {
@@ -372,7 +372,7 @@ impl PeerState {
     /// Records a failure in the circuit breaker, which pauses the peer. Logs the first failure in a row.
     fn open_breaker(&self, link: &mut PeerLink, why: Arc<str>) {
         let first = link.breaker.failures() == 0;
-        link.breaker.fail(StdInstant::now(), rand::random());
+        link.breaker.fail(clock::now(), rand::random());
         self.metrics.breaker_opens.inc();
         // The next attempt starts afresh, with QUIC.
         (link.path, link.idle_choice) = (None, None);

@@ -24,6 +24,7 @@ use super::tcp::{TcpLease, TcpPool};
 use super::{BlockClient, BlockClientConfig, ClientState, PeerAddr, local};
 use crate::NetError;
 use crate::metrics::BlockClientMetrics;
+use crate::roster::RosterQuestion;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf};
 use crate::tcp::{Encryption, TcpReceiveHalf, may_be_clear};
 
@@ -306,6 +307,9 @@ impl PeerState {
             NodeOp::Read | NodeOp::Peek => head.data_len == request.len,
             NodeOp::Probe | NodeOp::Put => head.data_len == 0,
             NodeOp::Batch => head.data_len <= batch::MAX_ANSWER_LEN,
+            NodeOp::Stats if RosterQuestion::of(request).is_some() => {
+                head.data_len <= MAX_ANSWER_LEN
+            }
             NodeOp::Stats => head.data_len <= MAX_STATS_LEN,
             NodeOp::Local => head.data_len <= MAX_OFFER_LEN,
             NodeOp::Stat

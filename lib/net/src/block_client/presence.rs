@@ -106,7 +106,7 @@ impl PeerPresence {
                 *sent = if is_due { Some(now) } else { *sent };
                 is_due
             };
-            if is_due && let Ok(Ok(_)) = timeout(KNOCK_LIFE, self.address.connect_tcp()).await {
+            if is_due && timeout(KNOCK_LIFE, self.address.is_port_open()).await == Ok(true) {
                 self.knocks.lock().accepted = Some(Instant::now());
             }
             sleep_until(now + KNOCK_INTERVAL).await;

@@ -8,6 +8,7 @@ use millpond_proto::reachability::UnreachableNode;
 use millpond_proto::usage::{Reporter, Usage, UsageKey, UsageReport};
 
 use super::ControlClient;
+use crate::clock::{self, Age as _};
 
 /// Pause between two reports until the leader names another one.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -49,7 +50,7 @@ pub struct UsageReporter {
 impl UsageReporter {
     /// Returns the state of a process that has just started.
     pub fn new(reporter: Reporter) -> Self {
-        let now = Instant::now();
+        let now = clock::now();
         Self {
             reporter,
             session: rand::random(),
@@ -117,7 +118,7 @@ impl UsageReporter {
             (growth != Usage::default()).then(|| (key.clone(), growth))
         });
         let growth: Vec<_> = grown.collect();
-        let period = std::mem::replace(&mut self.covered, Instant::now()).elapsed();
+        let period = std::mem::replace(&mut self.covered, clock::now()).age();
         self.skipped += 1;
         let is_idle = growth.is_empty() && self.unreachable.is_empty();
         if is_idle && (self.ledger.is_none() || self.skipped < IDLE_PAUSES) {

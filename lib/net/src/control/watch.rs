@@ -118,6 +118,26 @@ impl ViewWatch {
         })
     }
 
+    /// Returns a watch for tests. It calls no coordinator, and takes from these channels its views
+    /// and whether one is connected.
+    #[doc(hidden)]
+    pub fn from_channels(
+        client: ControlClient,
+        routing: watch::Receiver<Option<Arc<Routing>>>,
+        live: watch::Receiver<bool>,
+    ) -> Self {
+        let tasks = TaskTracker::new();
+        tasks.close();
+        Self {
+            client,
+            routing,
+            live,
+            wake: Arc::default(),
+            stop: CancellationToken::new(),
+            tasks,
+        }
+    }
+
     /// Returns the client for calls to the same coordinators.
     pub const fn control(&self) -> &ControlClient {
         &self.client

@@ -11,6 +11,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use millpond_net::clock;
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::fs::OFlags;
@@ -87,7 +88,7 @@ impl DiskSpeed {
 impl DirectWrites {
     /// Reports whether `len` bytes are better written directly.
     pub(crate) fn suit(&self, len: usize) -> bool {
-        len >= SHORTEST && !self.0.lock().is_paused(Instant::now())
+        len >= SHORTEST && !self.0.lock().is_paused(clock::now())
     }
 
     /// Writes the whole pages of `data`, which belongs at `offset` of the file at `path`, if that is
@@ -98,11 +99,11 @@ impl DirectWrites {
         let Some(file) = self.suit(len).then(|| open(path)).flatten() else {
             return 0..0;
         };
-        let began = Instant::now();
+        let began = clock::now();
         if write_pages(&file, offset + start as u64, &data[start..start + len]).is_err() {
             return 0..0;
         }
-        self.0.lock().record(len, began..Instant::now());
+        self.0.lock().record(len, began..clock::now());
         start..start + len
     }
 }

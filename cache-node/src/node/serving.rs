@@ -1,0 +1,215 @@
+//! Assembles a node that answers requests and follows the views. The program and tests both start
+//! theirs here. Only Millpond's own packages may use this.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use millpond_net::block_client::BlockClient;
+use millpond_net::block_server::{BlockServer, ExtraListeners, ServerLimits};
+use millpond_net::clock;
+use millpond_net::control::{Routing, ViewWatch};
+use millpond_net::metrics::BlockServerMetrics;
+use millpond_net::quic::QuicEndpoint;
+use millpond_net::roster::was_restarted;
+use millpond_proto::{NodeId, PathChange};
+use millpond_store::BlockStore;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::{debug, info};
+
+use super::{admission, presence};
+use crate::fill::{FillLimits, Fills};
+use crate::jobs::ListStore;
+use crate::memory::{MemoryPlan, share_memory};
+use crate::metadata::NodeMetadata;
+use crate::metrics::NodeMetrics;
+use crate::peers::PeerBlocks;
+use crate::quotas::Quotas;
+use crate::server::NodeService;
+use crate::ufs_table::UfsTable;
+use crate::view::{CurrentView, answers_requests};
+
+/// The open resources and the settings of a node.
+#[derive(Debug)]
+pub struct NodeParts {
+    pub me: NodeId,
+    /// True if an earlier process of this node may have granted leases that still hold.
+    pub is_restart: bool,
+    pub endpoint: QuicEndpoint,
+    pub listeners: ExtraListeners,
+    pub limits: ServerLimits,
+    /// The client for requests to other nodes.
+    pub peers: BlockClient,
+    pub first_view: Arc<Routing>,
+    pub views: Arc<ViewWatch>,
+    pub store: BlockStore,
+    pub quotas: Arc<Quotas>,
+    pub ufs: UfsTable,
+    pub plan: MemoryPlan,
+    pub data_dir: PathBuf,
+    pub cross_zone_fills: bool,
+    pub metrics: Arc<NodeMetrics>,
+    pub server_metrics: Arc<BlockServerMetrics>,
+}
+
+/// A running node, without the tasks that need a coordinator or keep its blocks in order.
+#[derive(Debug)]
+pub struct ServingNode {
+    pub service: Arc<NodeService>,
+    server: BlockServer,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl ServingNode {
+    /// Starts to serve. Needs a tokio runtime.
+    pub fn start(parts: NodeParts) -> Self {
+        let NodeParts {
+            me,
+            peers,
+            store,
+            plan,
+            metrics,
+            views,
+            ..
+        } = parts;
+        let Routing { view, ring } = Routing::clone(&parts.first_view);
+        let view = Arc::new(CurrentView::new(view, ring));
+        let at_peers = PeerBlocks::new(peers.clone(), Arc::clone(&view))
+            .with_search(me, parts.cross_zone_fills);
+        let metadata = NodeMetadata::sharing(&plan, store.clone(), Arc::clone(&metrics));
+        metadata.standing.begin(parts.is_restart);
+        let service = Arc::new(NodeService {
+            me,
+            view,
+            store: store.clone(),
+            fills: Fills::new(
+                store.clone(),
+                Arc::new(at_peers),
+                FillLimits::for_memory(plan.fills),
+                Arc::clone(&metrics),
+            ),
+            ufs: Arc::new(parts.ufs),
+            metadata: Arc::clone(&metadata),
+            metrics,
+            quotas: parts.quotas,
+            lists: ListStore::new(&parts.data_dir),
+            peek_misses: Default::default(),
+            heat: Default::default(),
+            pins: Default::default(),
+            suspects: Default::default(),
+            renames: Default::default(),
+            usage: Default::default(),
+            stalls: Default::default(),
+            stores: Default::default(),
+        });
+        let node = Self {
+            server: BlockServer::start_with(
+                parts.endpoint,
+                parts.listeners,
+                Arc::clone(&service),
+                parts.limits,
+                parts.server_metrics,
+            ),
+            service: Arc::clone(&service),
+            tasks: TaskTracker::new(),
+            stop: CancellationToken::new(),
+        };
+        let applier = ViewApplier {
+            service: Arc::clone(&service),
+            peers: peers.clone(),
+        };
+        node.spawn(applier.run(views.subscribe(), node.stop.child_token()));
+        node.spawn(share_memory(store, metadata, plan.tier));
+        node.spawn(admission::follow(Arc::clone(&service), peers.clone()));
+        node.spawn(async move { presence::report(&service, &views, &peers).await });
+        node
+    }
+
+    /// Waits until the node answers for metadata.
+    pub async fn wait_for_admission(&self) {
+        while !self.service.metadata.standing.is_admitted().await {}
+    }
+
+    fn spawn(&self, task: impl Future<Output: Send> + Send + 'static) {
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    /// Ends all requests, fills and tasks. The block store and the client for other nodes stay open.
+    pub fn shutdown(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            info!("shutting down: ending requests in flight");
+            self.stop.cancel();
+            // Clients that watch for changes would otherwise delay the server's shutdown until their requests time out.
+            self.service.metadata.close();
+            self.server.shutdown().await;
+            info!("shutting down: ending fills");
+            self.service.fills.shutdown().await;
+            self.tasks.close();
+            self.tasks.wait().await;
+        })
+    }
+}
+
+/// Applies each new cluster view to the parts of the node.
+struct ViewApplier {
+    service: Arc<NodeService>,
+    peers: BlockClient,
+}
+
+impl ViewApplier {
+    /// Applies the current view and each later one until `stop` is cancelled.
+    fn run(
+        self,
+        mut views: watch::Receiver<Option<Arc<Routing>>>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                let routing = views.borrow_and_update().as_ref().map(Arc::clone);
+                if let Some(routing) = routing {
+                    self.apply(&routing);
+                }
+                match stop.run_until_cancelled(views.changed()).await {
+                    Some(Ok(())) => {}
+                    Some(Err(_)) | None => return,
+                }
+            }
+        })
+    }
+
+    /// Makes `routing` the view in use. Closes the stores and connections that it no longer needs, and forgets the
+    /// metadata below the mounts that differ.
+    fn apply(&self, routing: &Routing) {
+        let service = &*self.service;
+        let view = Arc::clone(&routing.view);
+        let epoch = i64::try_from(view.epoch.0).unwrap_or(i64::MAX);
+        service.metrics.epoch.set(epoch);
+        service.ufs.retain(&view.mounts);
+        let before = service.view.load();
+        self.peers.retain(|node| {
+            answers_requests(&view, node) && !was_restarted(node, before.view(), &view)
+        });
+        let ring = Arc::clone(&routing.ring);
+        if service.view.advance(Arc::clone(&view), ring, clock::now()) {
+            let mounts = view.mounts.iter().len();
+            debug!(
+                version = view.version,
+                epoch = view.epoch.0,
+                mounts,
+                "view in use"
+            );
+            // Only after the new view is in use: requests that follow the old one would fill the caches again.
+            let differing = before.view().mounts.differing_paths(&view.mounts);
+            for path in differing {
+                let (path, recursive) = (path.to_string(), true);
+                service
+                    .metadata
+                    .forget(&PathChange { path, recursive }, 0, false);
+            }
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The writer's side of the [lease protocol](millpond_proto::lease): which nodes it tells of a
+//! change, and how long it waits for each. Pure: time is an argument.
+//!
+//! | a node that | is told |
+//! |---|---|
+//! | is in service, by the view or by the word of a node with a later one | always |
+//! | has left service | until its leases have ended |
+//! | has been silent for [`WRITER_PATIENCE`] | when it answers again, of all that it has missed |
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use millpond_net::block_client::PeerAddr;
+use millpond_net::roster::{NodeProcess, Roster};
+use millpond_proto::change::{is_below, parent};
+use millpond_proto::lease::{
+    LEASE, LONGEST_ABSENCE, NODE_PATIENCE, PENDING, RENEWAL, WRITER_PATIENCE,
+};
+use millpond_proto::{Epoch, NodeId, PathChange};
+
+/// Time for which a node is still told after it has left service. It grants leases until it has
+/// that view itself, which may be half a second later.
+const LEAVING_TIME: Duration = NODE_PATIENCE.saturating_add(Duration::from_millis(500));
+
+// Each party waits longer than the one before it needs to notice that it is on its own.
+const _: () = {
+    assert!(2 * RENEWAL.as_millis() < LEASE.as_millis());
+    assert!(LEASE.as_millis() < NODE_PATIENCE.as_millis());
+    assert!(LEAVING_TIME.as_millis() < WRITER_PATIENCE.as_millis());
+    assert!(LONGEST_ABSENCE.as_millis() < WRITER_PATIENCE.as_millis());
+    assert!(3 * WRITER_PATIENCE.as_millis() < PENDING.as_millis());
+};
+
+/// The nodes that may cache metadata, or whose clients may.
+#[derive(Debug, Default)]
+pub(crate) struct Audience {
+    nodes: HashMap<NodeId, Listener>,
+    /// The latest epoch whose nodes are all known.
+    epoch: Option<Epoch>,
+    /// Number of processes that were ever added.
+    arrivals: u64,
+}
+
+#[derive(Debug)]
+struct Listener {
+    incarnation: u64,
+    addr: String,
+    /// The time at which its last leases end, if it has left service.
+    leaves: Option<Instant>,
+    /// A change that covers all that it has missed, if it is silent.
+    missed: Option<PathChange>,
+}
+
+/// The next step in telling one node.
+#[derive(Debug)]
+pub(crate) enum NoticeStep {
+    /// Send the notice, and wait until this time at most.
+    Send(PeerAddr, Instant),
+    /// Go on without the node, which is silent.
+    Miss,
+    /// Go on, since its process has been replaced or holds no leases.
+    Skip,
+}
+
+impl Audience {
+    /// Takes the `roster` of a view. Nodes that it lacks begin to leave.
+    pub(crate) fn follow_view(&mut self, epoch: Epoch, roster: Roster, now: Instant) {
+        self.nodes
+            .retain(|_, node| *node.leaves.get_or_insert(now + LEAVING_TIME) > now);
+        self.add(epoch, roster);
+    }
+
+    /// Adds the nodes that are in service in `epoch`.
+    pub(crate) fn add(&mut self, epoch: Epoch, roster: Roster) {
+        self.epoch = Some(epoch);
+        for ((id, incarnation), addr) in roster {
+            match self.nodes.get_mut(&id) {
+                Some(known) if known.incarnation == incarnation && known.addr == addr => {
+                    known.leaves = None
+                }
+                // A new process has nothing cached, and itself waits for the leases of the last.
+                _ => {
+                    self.nodes.insert(
+                        id,
+                        Listener {
+                            incarnation,
+                            addr,
+                            leaves: None,
+                            missed: None,
+                        },
+                    );
+                    self.arrivals += 1;
+                }
+            }
+        }
+    }
+
+    /// Reports whether nodes may be in service in `epoch` that are not known here.
+    pub(crate) fn is_behind(&self, epoch: Epoch) -> bool {
+        self.epoch < Some(epoch)
+    }
+
+    /// Returns a number that grows whenever a process is added.
+    pub(crate) const fn arrivals(&self) -> u64 {
+        self.arrivals
+    }
+
+    /// Returns the processes that a change at `now` concerns, sorted.
+    pub(crate) fn processes(&self, now: Instant) -> Vec<NodeProcess> {
+        let present = self.nodes.iter().filter(|(_, node)| node.is_present(now));
+        let mut processes: Vec<_> = present.map(|(id, node)| (*id, node.incarnation)).collect();
+        processes.sort_unstable();
+        processes
+    }
+
+    /// Returns the address of `process`, unless it has left or was replaced.
+    pub(crate) fn address(&self, process: NodeProcess, now: Instant) -> Option<PeerAddr> {
+        let node = self.get(process).filter(|node| node.is_present(now))?;
+        Some(PeerAddr {
+            id: process.0,
+            addr: node.addr.clone(),
+        })
+    }
+
+    /// Returns the next step for `process`, which has owed its answer `since` then.
+    pub(crate) fn next_step(
+        &self,
+        process: NodeProcess,
+        since: Instant,
+        now: Instant,
+    ) -> NoticeStep {
+        let (Some(node), Some(peer)) = (self.get(process), self.address(process, now)) else {
+            return NoticeStep::Skip;
+        };
+        let deadline = since + WRITER_PATIENCE;
+        match node.missed.is_some() || now >= deadline {
+            true => NoticeStep::Miss,
+            false => NoticeStep::Send(peer, node.leaves.map_or(deadline, |at| at.min(deadline))),
+        }
+    }
+
+    pub(crate) fn is_silent(&self, process: NodeProcess) -> bool {
+        self.get(process).is_some_and(|node| node.missed.is_some())
+    }
+
+    /// Records that `process` has missed `changes`. Returns true if that has made it silent.
+    pub(crate) fn record_missed(&mut self, process: NodeProcess, changes: &[PathChange]) -> bool {
+        let Some(node) = self.get_mut(process) else {
+            return false;
+        };
+        let was_silent = node.missed.is_some();
+        node.missed = node
+            .missed
+            .take()
+            .into_iter()
+            .chain(changes.iter().cloned())
+            .reduce(covering);
+        !was_silent && node.missed.is_some()
+    }
+
+    /// Ends the silence of `process`, and returns what it has missed.
+    pub(crate) fn take_missed(&mut self, process: NodeProcess) -> Option<PathChange> {
+        self.get_mut(process)?.missed.take()
+    }
+
+    fn get(&self, (id, incarnation): NodeProcess) -> Option<&Listener> {
+        self.nodes
+            .get(&id)
+            .filter(|node| node.incarnation == incarnation)
+    }
+
+    fn get_mut(&mut self, (id, incarnation): NodeProcess) -> Option<&mut Listener> {
+        self.nodes
+            .get_mut(&id)
+            .filter(|node| node.incarnation == incarnation)
+    }
+}
+
+impl Listener {
+    fn is_present(&self, now: Instant) -> bool {
+        self.leaves.is_none_or(|at| now < at)
+    }
+}
+
+/// Returns the smallest change that concerns all that `a` and `b` concern.
+fn covering(a: PathChange, b: PathChange) -> PathChange {
+    let mut path = &*a.path;
+    while path != b.path && !is_below(&b.path, path) {
+        path = parent(path).unwrap_or(&b.path);
+    }
+    PathChange {
+        path: path.to_owned(),
+        recursive: a.recursive || b.recursive || a.path != b.path,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missed_changes_are_covered_by_their_common_directory() {
+        let change = |path: &str, recursive| PathChange {
+            path: path.to_owned(),
+            recursive,
+        };
+        let cover = |a, b| covering(change(a, false), change(b, false));
+        assert_eq!(cover("/a/f", "/a/f"), change("/a/f", false));
+        assert_eq!(cover("/a/f", "/a/fg"), change("/a", true));
+        assert_eq!(cover("/a", "/a/b/c"), change("/a", true));
+        assert_eq!(cover("/a/b/c", "/a"), change("/a", true));
+        assert_eq!(cover("/a/f", "/b/f"), PathChange::everything());
+    }
+
+    #[test]
+    fn a_leaving_node_is_told_while_its_leases_hold_but_a_dead_one_costs_one_wait() {
+        let [drained, dead] = [1, 2].map(|id| (NodeId(id), 1));
+        let mut audience = Audience::default();
+        let now = Instant::now();
+        audience.add(
+            Epoch(1),
+            [drained, dead].map(|it| (it, String::new())).into(),
+        );
+        assert!(audience.record_missed(dead, &[PathChange::everything()]));
+        audience.follow_view(Epoch(2), Vec::new(), now);
+        assert!(matches!(
+            audience.next_step(drained, now, now + LEASE),
+            NoticeStep::Send(..)
+        ));
+        assert!(matches!(
+            audience.next_step(dead, now, now),
+            NoticeStep::Miss
+        ));
+        assert_eq!(audience.processes(now + LEAVING_TIME), []);
+    }
+}

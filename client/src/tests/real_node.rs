@@ -1,0 +1,94 @@
+//! Real nodes in this process, whose views come from the test.
+
+use millpond_cache_node::memory::MemoryPlan;
+use millpond_cache_node::metrics::NodeMetrics;
+use millpond_cache_node::node::serving::{NodeParts, ServingNode};
+use millpond_cache_node::ufs_table::UfsTable;
+use millpond_net::block_client::{BlockClient, BlockClientConfig, Transport};
+use millpond_net::block_server::{ExtraListeners, ServerLimits};
+use millpond_net::control::{ControlClient, Routing, ViewWatch};
+use millpond_net::metrics::BlockServerMetrics;
+use millpond_proto::{ClusterView, Member};
+use millpond_store::{BlockStore, StoreConfig};
+use millpond_ufs::UfsContext;
+use tokio::sync::watch;
+
+use super::*;
+
+/// The coordinators, as one host sees them.
+#[derive(Clone)]
+pub(super) struct ViewFeed {
+    routing: watch::Sender<Option<Arc<Routing>>>,
+    pub(super) is_live: watch::Sender<bool>,
+}
+
+impl ViewFeed {
+    pub(super) fn new(first: Arc<Routing>) -> Self {
+        Self {
+            routing: watch::Sender::new(Some(first)),
+            is_live: watch::Sender::new(true),
+        }
+    }
+
+    pub(super) fn fixed(view: ClusterView) -> Self {
+        Self::new(Arc::new(Routing::first(view)))
+    }
+
+    pub(super) fn send(&self, routing: Arc<Routing>) {
+        self.routing.send_replace(Some(routing));
+    }
+
+    pub(super) fn watch(&self) -> ViewWatch {
+        let never_called = ControlClient::new(vec!["127.0.0.1:1".to_owned()]).unwrap();
+        ViewWatch::from_channels(
+            never_called,
+            self.routing.subscribe(),
+            self.is_live.subscribe(),
+        )
+    }
+}
+
+/// Starts the node `me` with a small memory tier.
+pub(super) async fn start_node(
+    me: &Member,
+    endpoint: quinn::Endpoint,
+    feed: &ViewFeed,
+) -> ServingNode {
+    let plan = MemoryPlan {
+        tier: 8 * MIB,
+        fills: 8 * MIB,
+        writes: 0,
+        replies: 0,
+        metadata: 4 * MIB,
+    };
+    let over_quic = BlockClientConfig {
+        transport: Transport::Quic,
+        local: false,
+        ..BlockClientConfig::default()
+    };
+    let views = Arc::new(feed.watch());
+    ServingNode::start(NodeParts {
+        me: me.id,
+        is_restart: me.incarnation > 1,
+        peers: BlockClient::new(endpoint.clone(), over_quic, Arc::default()),
+        endpoint: endpoint.into(),
+        listeners: ExtraListeners::default(),
+        limits: ServerLimits {
+            drain_timeout: Duration::from_millis(10),
+            ..ServerLimits::default()
+        },
+        first_view: views.current().unwrap(),
+        views,
+        store: BlockStore::open(StoreConfig::new(plan.tier, None, None))
+            .await
+            .unwrap(),
+        quotas: Arc::default(),
+        ufs: UfsTable::new(UfsContext::detached()),
+        plan,
+        // No test here stores a list.
+        data_dir: "/nonexistent".into(),
+        cross_zone_fills: true,
+        metrics: NodeMetrics::new(&mut Registry::default()),
+        server_metrics: Arc::new(BlockServerMetrics::new(&mut Registry::default())),
+    })
+}

@@ -1,0 +1,101 @@
+//! One host: a runtime with a paused clock, and without a driver for real sockets.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond_net::control::Routing;
+use millpond_net::simulated_host::{self, SimulatedHost as _};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::{Instant, advance, sleep_until};
+
+use super::network::Socket;
+use crate::tests::real_node::ViewFeed;
+
+/// Time for which each host runs in turn.
+pub(super) const STEP: Duration = Duration::from_millis(5);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HostState {
+    Running,
+    /// Its process is stopped, and finds afterwards that its timers are overdue.
+    Frozen,
+    /// Its timers stand still too, as when a machine is suspended.
+    Asleep,
+}
+
+pub(super) struct Host {
+    pub(super) socket: Socket,
+    pub(super) views: ViewFeed,
+    /// The next view, and the time at which it arrives.
+    pub(super) next_view: Option<(Duration, Arc<Routing>)>,
+    pub(super) state: HostState,
+    runtime: Runtime,
+    /// The time that the runtime's clock should show.
+    clock: Instant,
+}
+
+impl Host {
+    pub(super) fn new(socket: Socket, first_view: Arc<Routing>) -> Self {
+        let runtime = Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .unwrap();
+        Self {
+            socket,
+            views: ViewFeed::new(first_view),
+            next_view: None,
+            state: HostState::Running,
+            clock: runtime.block_on(async { Instant::now() }),
+            runtime,
+        }
+    }
+
+    /// Runs `work` on this host, while all others stand still.
+    pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        simulated_host::enter(Some(Rc::new(self.socket.clone())));
+        let output = self.runtime.block_on(work);
+        simulated_host::enter(None);
+        output
+    }
+
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> tokio::task::JoinHandle<T> {
+        self.runtime.spawn(task)
+    }
+
+    /// Lets one [`STEP`] pass.
+    pub(super) fn step(&mut self) {
+        if self.state != HostState::Asleep {
+            self.clock += STEP;
+        }
+        if self.state != HostState::Running {
+            return;
+        }
+        let is_live = *self.views.is_live.borrow();
+        if let Some((_, view)) = self
+            .next_view
+            .take_if(|(at, _)| is_live && *at <= self.socket.uptime())
+        {
+            self.views.send(view);
+        }
+        self.socket.wake_reader();
+        self.block_on(async {
+            let missed = (self.clock - STEP).saturating_duration_since(Instant::now());
+            if !missed.is_zero() {
+                advance(missed).await;
+            }
+            sleep_until(self.clock).await;
+        });
+    }
+}
+
+/// Kills the host: it says goodbye to nobody.
+impl Drop for Host {
+    fn drop(&mut self) {
+        self.socket.network.lock().ports.remove(&self.socket.addr);
+    }
+}
