@@ -19,7 +19,7 @@ use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::FileSystem;
-use cluster::{CLIENTS, SimulatedCluster};
+use cluster::{CLIENTS, HostId, SimulatedCluster};
 use faults::{Fault, READER};
 use workload::keys;
 
@@ -158,4 +158,43 @@ fn a_node_that_was_cut_off_forgets_what_no_writer_will_tell_it() {
         look_at_all(&mut cluster);
         assert_eq!(cluster.history.lock().violations(), [""; 0]);
     }
+}
+
+/// For each node, has the reader cache a file, and lets `fault` strike the node. A writer that hears
+/// of that before all others then replaces the file. The reader must not keep the old one.
+fn write_right_after(fault: impl Fn(&mut SimulatedCluster, HostId)) {
+    let mut cluster = SimulatedCluster::start(4);
+    // The reader's lease is from one of them, and stays there until that one is struck.
+    for node in 1..=3 {
+        time_write(&mut cluster);
+        cluster.run_ms(500);
+        let reader = cluster.programs[2].clone();
+        cluster.time_call(READER, async move { reader.look_up("a/x").await.unwrap() });
+        fault(&mut cluster, node);
+        let now = cluster.now();
+        for (id, host) in &mut cluster.hosts {
+            if let Some((at, _)) = &mut host.next_view {
+                *at = now + Duration::from_millis(if *id == CLIENTS[0] { 0 } else { 400 });
+            }
+        }
+        cluster.run_ms(10);
+        assert!(time_write(&mut cluster) < WRITER_PATIENCE);
+        cluster.hosts[&READER].block_on(async { cluster.programs[2].check_cache() });
+        cluster.set_state(node, MemberState::Active);
+        cluster.run_ms(3000);
+    }
+    assert_eq!(cluster.history.lock().violations(), [""; 0]);
+}
+
+#[test]
+fn the_clients_of_a_leaving_node_hear_of_a_change() {
+    write_right_after(|cluster, node| cluster.set_state(node, MemberState::Draining));
+}
+
+#[test]
+fn a_change_outlasts_the_leases_of_a_restarted_node() {
+    write_right_after(|cluster, node| {
+        cluster.hosts.remove(&node);
+        cluster.start_node(node);
+    });
 }
