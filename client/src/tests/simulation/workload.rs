@@ -56,6 +56,8 @@ impl Program {
         self.history.lock().writes += 1;
         let size = self.history.lock().writes;
         let writer = self.fs.create(path, Attributes::default(), false).await?;
+        // Another host may have been faster with a longer file.
+        writer.truncate(0).await?;
         writer.write(0, pattern(size, size).into()).await?;
         writer.close().await.map(drop)
     }
