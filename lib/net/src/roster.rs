@@ -24,9 +24,9 @@ pub type Roster = Vec<(NodeProcess, String)>;
 /// The moment at which a node answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RosterQuestion {
-    /// At once.
+    /// The node answers at once.
     Present = 1,
-    /// When it has the request's epoch, and no change is pending whose writer has not heard of that.
+    /// The node answers once it has the request's epoch, and the writers of all pending changes know it.
     Settled = 2,
 }
 
