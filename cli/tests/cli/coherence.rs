@@ -1,8 +1,9 @@
 //! A change is seen under every name that it affects, on mounts that otherwise cache for good.
 
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::process::Command;
 
 use millpond_s3_fixture::S3Op;
@@ -78,6 +79,47 @@ fn a_name_that_was_read_can_become_a_directory_and_a_file_again() {
     fs::remove_dir_all(&name).unwrap();
     fs::write(&name, "new").unwrap();
     assert_eq!(text(&lake, "b/data/run/config"), "new");
+}
+
+#[test]
+fn a_file_that_is_opened_while_another_host_takes_its_name_stays_only_for_its_reader() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    type Change = fn(&Path) -> io::Result<()>;
+    let changes: [(Change, Option<u64>); 4] = [
+        (|dir| fs::remove_file(dir.join("f")), None),
+        (|dir| fs::rename(dir.join("f"), dir.join("moved")), None),
+        (|dir| fs::rename(dir.join("next"), dir.join("f")), Some(1)),
+        (|dir| fs::rename(dir, dir.with_extension("moved")), None),
+    ];
+    for (round, (change, size)) in changes.into_iter().enumerate() {
+        let dir = lake.path(&format!("a/data/{round}"));
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join("f"), "old").unwrap();
+        fs::write(dir.join("next"), "x").unwrap();
+        let name = lake.path(&format!("b/data/{round}/f"));
+        let size_by_name = || fs::metadata(&name).ok().map(|it| it.len());
+        assert_eq!(size_by_name(), Some(3));
+        let reader = std::thread::scope(|scope| {
+            let writes = lake.store.faults().hold(Some(S3Op::Write));
+            scope.spawn(|| change(&dir).unwrap());
+            wait_for("the change", || writes.waiting() > 0);
+            let reader = File::open(&name).unwrap();
+            assert_eq!(io::read_to_string(&reader).unwrap(), "old");
+            reader
+        });
+        assert_eq!(size_by_name(), size, "round {round}");
+        assert_eq!(reader.metadata().unwrap().len(), 3, "round {round}");
+        let mut bytes = [0; 3];
+        match reader.read_exact_at(&mut bytes, 0) {
+            Ok(()) => assert_eq!(&bytes, b"old"),
+            Err(error) => assert!(
+                matches!(error.raw_os_error(), Some(libc::ESTALE | libc::ENOENT)),
+                "{error}"
+            ),
+        }
+    }
 }
 
 #[test]

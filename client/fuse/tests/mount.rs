@@ -22,6 +22,7 @@ mod mount {
     mod listing;
     mod metadata;
     mod model;
+    mod overtaken;
     mod page_cache;
     mod passthrough;
     mod posix;

@@ -8,6 +8,7 @@ use tracing::Instrument;
 
 use super::{entry, store_outage, version_switch, volume};
 use crate::callers::caller;
+use crate::kernel_cache::invalidation;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::MountState;
 use crate::reply::ReplyAttr;
@@ -178,6 +179,10 @@ pub(super) async fn refreshed_attributes(
         && let Ok(attr) = entry::kernel_attr(mount, ino, &attr)
     {
         return (attr, found.valid);
+    }
+    if mount.inodes.lock().current_path(ino).is_none() {
+        // The kernel's name still leads to this inode, which later changes of the path do not find.
+        invalidation::expire_name(mount, ino);
     }
     let (now, _) = open_attributes(mount, ino);
     (now.unwrap_or(known), found.valid)

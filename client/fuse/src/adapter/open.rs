@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::{Errno, FileAttr, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
-use millpond_client::{Draft, FileHandle, Writer};
+use millpond_client::{ClientError, Draft, FileHandle, Writer};
 use tracing::Instrument;
 
 use super::attempt::Attempt;
@@ -42,6 +42,7 @@ pub(super) fn open(
     }
     let timer = mount.metrics.start(FuseOp::Open);
     let (task, Attempt(number)) = (Arc::clone(mount), Attempt::opening(mount));
+    let began = mount.fs.change_mark();
     let request = async move {
         let opened = match (volume::file_of(&task, ino.0), writes) {
             (Some(file), _) => Box::pin(volume::open(&task, (ino.0, &file), writes, pid)).await,
@@ -52,7 +53,7 @@ pub(super) fn open(
             Ok(mut opened) => {
                 note_opener(&task, &mut opened, (flags, pid));
                 timer.finish(FuseOutcome::Miss);
-                let Some(expired) = invalidation::expire_if_changing(&task, ino.0) else {
+                let Some(expired) = invalidation::expire_if_changing(&task, ino.0, began) else {
                     return reply_opened(&task, opened, (flags, pid), number, reply);
                 };
                 // The handle is counted, so it must reach the kernel even if the caller is killed.
@@ -191,6 +192,26 @@ fn reply_opened(
     }
 }
 
+/// Runs `open`, which looks `path` up, and once more if a change of the path has overtaken it. That
+/// change has found the file unused, so its writer has not waited for the name to expire, and `stat`
+/// would show the opened version again.
+async fn open_latest<T, F>(
+    mount: &MountState,
+    path: &str,
+    open: impl Fn() -> F,
+) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let mark = mount.fs.change_mark();
+    let opened = open().await?;
+    if !mount.fs.has_changed_since(mark, || Some(path.to_owned())) {
+        return Ok(opened);
+    }
+    drop(opened);
+    open().await
+}
+
 /// Opens the stored version of the file, or its draft.
 async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseFile, Errno> {
     let (path, written) = {
@@ -206,7 +227,8 @@ async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseF
         return open_draft(mount, ino, draft, None);
     }
     let failed = |error| log_failure("open", &error);
-    let mut file = mount.fs.open(&path).await.map_err(failed)?;
+    let opened = open_latest(mount, &path, || mount.fs.open(&path)).await;
+    let mut file = opened.map_err(failed)?;
     for _ in 0..version_switch::ATTEMPTS {
         if !mount.inodes.lock().has_other_version(ino.0, file.file_id()) {
             break;
@@ -289,7 +311,7 @@ pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result
         return Ok(Writer::reopen(&draft));
     }
     let path = path.ok_or(Errno::ESTALE)?;
-    let opened = mount.fs.open_for_writing(&path, false).await;
+    let opened = open_latest(mount, &path, || mount.fs.open_for_writing(&path, false)).await;
     opened.map_err(|error| log_failure("open", &error))
 }
 

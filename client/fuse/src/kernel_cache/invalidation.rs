@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fuser::{INodeNo, Notifier};
-use millpond_client::{Changes, Directory};
+use millpond_client::{ChangeMark, Changes, Directory};
 use millpond_proto::PathChange;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -203,14 +203,18 @@ pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) -> Option<JoinHandl
     Some(expire_names(mount, vec![(entry?, true)]))
 }
 
-/// Expires the name of the file `ino`, which was just opened, if a client is changing it. The kernel
-/// gets the attributes of the open version from now on, and would show them for the name, too.
-/// Returns the wait for that.
+/// Expires the name of the file `ino`, which was just opened, if a client is changing it or has done
+/// so since the open `began`. The kernel gets the attributes of the open version from now on, and
+/// would show them for the name, too. Returns the wait for that.
 pub(crate) fn expire_if_changing(
     mount: &Arc<MountState>,
     ino: u64,
+    began: ChangeMark,
 ) -> Option<impl Future<Output = ()> + use<>> {
-    let is_changing = (mount.fs).is_being_changed(|| mount.inodes.lock().current_path(ino));
+    // In this order, because the end of a change is published before it stops being pending. A later
+    // change finds the file in use.
+    let path = || mount.inodes.lock().current_path(ino);
+    let is_changing = mount.fs.is_being_changed(path) || mount.fs.has_changed_since(began, path);
     let expired = is_changing.then(|| expire_name(mount, ino))??;
     // The change was announced before there was an open version to compare it with.
     let path = mount.inodes.lock().current_path(ino);
