@@ -5,10 +5,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead as _, Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use millpond_fuse::control::Stats;
-use millpond_s3_fixture::{FailurePoint, S3Fixture};
+use millpond_s3_fixture::{FailurePoint, S3Fixture, S3Op};
 use nix::sys::signal::{Signal, kill};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -336,6 +337,45 @@ fn files_of_every_kind_stay_open() {
         0o604
     );
     drop(readers);
+    mount.assert_nothing_staged();
+}
+
+#[test]
+fn a_handle_that_is_released_while_a_request_still_has_it_stays_closed() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let s3 = runtime.block_on(S3Fixture::start());
+    s3.create_bucket("lake");
+    let options = s3.options().into_iter();
+    let flags: Vec<String> = options
+        .map(|(key, value)| format!("--option={key}={value}"))
+        .collect();
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let mount = SupervisedMount::start(&fixture, "s3://lake", &flags);
+    let path = fixture.dir().join("f");
+    let content = pattern(1, 2 << 20);
+    let mut file = File::create_new(&path).unwrap();
+    file.write_all(&content).unwrap();
+
+    // The `fsync` of a killed program is answered at once, and keeps its handle until it is done.
+    let uploads = s3.faults().hold(Some(S3Op::Write));
+    let mut sync = Command::new("sync").arg(&path).spawn().unwrap();
+    wait_for("the upload", || uploads.waiting() > 0);
+    sync.kill().unwrap();
+    sync.wait().unwrap();
+    wait_for("the release", || {
+        let stats = fs::read(fixture.dir().join(".millpond/stats")).unwrap();
+        serde_json::from_slice::<Stats>(&stats).unwrap().open_files == 1
+    });
+    mount.kill_process();
+    uploads.release();
+
+    close(file);
+    assert!(Store::get(&s3, "f").unwrap() == content);
+    // A file that is removed while it is open is kept in the staging directory.
+    fs::remove_file(&path).unwrap();
     mount.assert_nothing_staged();
 }
 

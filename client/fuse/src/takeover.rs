@@ -21,6 +21,7 @@
 //!
 //! # Invariants
 //! - Everything that a reply tells the kernel is saved before the reply is sent.
+//! - The record of a handle is removed before its release is answered. The kernel sends no second.
 //! - A handle that cannot be continued fails with EIO. It never reads or writes other bytes.
 
 mod gate;

@@ -139,7 +139,11 @@ pub(super) fn remove_handle(mount: &MountState, fh: u64) {
         // while the kernel still reads the old file.
         mount.kernel.passthrough.count_release(ino);
         mount.inodes.lock().release(ino);
-        drop(open);
+        // A request that has been answered may still hold the handle. Its record must not outlast the
+        // release: the next process would keep the file open, with its staged bytes, for ever.
+        if let Err(held) = Arc::try_unwrap(open) {
+            held.stop_saving();
+        }
         let count = mount.open.files.len();
         mount.metrics.exported.open_files.set(count as i64);
     }

@@ -41,9 +41,9 @@ struct Opening {
     registration: Option<u32>,
 }
 
-/// The record of an open file, if the mount saves its state.
+/// The record of an open file, if the mount saves its state and the handle is not released.
 #[derive(Debug, Default)]
-pub(crate) struct HandleRecord(Option<(Opening, Mutex<Record>)>);
+pub(crate) struct HandleRecord(Mutex<Option<(Opening, Record)>>);
 
 /// Adds `open` to the open files of `mount`, saves it, and returns its number. `request` has opened
 /// it; `registration` is the kernel's number of the file that it is passed through to.
@@ -60,7 +60,7 @@ pub(crate) fn add_file(
             request: request.original(),
             registration,
         };
-        open.record = HandleRecord(Some((opening, Mutex::new(saved.records.empty_record()))));
+        open.record = HandleRecord(Mutex::new(Some((opening, saved.records.empty_record()))));
         open.save();
     }
     mount.open.files.insert_at(fh, open);
@@ -72,10 +72,9 @@ pub(crate) fn add_file(
 impl FuseFile {
     /// Saves the handle, if it has a record.
     pub(crate) fn save(&self) {
-        let Some((opening, record)) = &self.record.0 else {
+        let Some((opening, record)) = &mut *self.record.0.lock() else {
             return;
         };
-        let mut record = record.lock();
         let saved = SavedFile {
             opening: *opening,
             ino: self.ino,
@@ -85,6 +84,11 @@ impl FuseFile {
             processes: self.writer_processes.processes(),
         };
         record.save(RecordKind::FileHandle, &saved);
+    }
+
+    /// Removes the record of the handle for good.
+    pub(crate) fn stop_saving(&self) {
+        *self.record.0.lock() = None;
     }
 }
 
@@ -145,7 +149,7 @@ impl SavedState {
             group,
             // Only a new open can prove again that the kernel has no older pages.
             pages_unconfirmed: AtomicBool::new(false),
-            record: HandleRecord(Some((opening, Mutex::new(record)))),
+            record: HandleRecord(Mutex::new(Some((opening, record)))),
         };
         mount.open.files.insert_at(opening.fh, open);
         self.opened_by.lock().insert(opening.request, opening.fh);
