@@ -22,6 +22,7 @@ use std::sync::{Arc, OnceLock};
 use millpond_disk::{is_full, make_private_dir, wait_for_room};
 use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::changing::notes::NoteDirectory;
@@ -240,6 +241,12 @@ impl Staging {
             }
             None => std::env::temp_dir(),
         };
+        // No note tells of this file, so a name would stay if the process died before removing it.
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        if let Ok(file) = rustix::fs::open(&dir, flags, Mode::RUSR | Mode::WUSR) {
+            return Ok(file.into());
+        }
+        // Some file systems, such as NFS, have no files without names.
         let number = self.files.fetch_add(1, Ordering::Relaxed);
         let name = format!(
             "millpond-{}-{number}-{:08x}",
@@ -419,6 +426,26 @@ mod tests {
         assert!(b.set(100));
         drop(b);
         assert_eq!(staging.disk.used(), 0);
+    }
+
+    #[test]
+    fn an_unnamed_file_never_has_a_name_that_a_kill_could_leave() {
+        let dir = tempfile::tempdir().unwrap();
+        if rustix::fs::open(dir.path(), OFlags::TMPFILE | OFlags::RDWR, Mode::RUSR).is_err() {
+            return millpond_s3_fixture::skip("the file system has no O_TMPFILE");
+        }
+        let memory = WriteBudget {
+            drafts: 1 << 20,
+            sending: 1 << 20,
+        };
+        let tier = LocalMemory::new(4 << 20);
+        let staging = Staging::new(Some(dir.path().to_owned()), 100, 0, memory, &tier);
+        // Each name that comes or goes sets the time of its directory.
+        let long_ago = std::time::SystemTime::UNIX_EPOCH;
+        let opened = File::open(dir.path()).unwrap();
+        opened.set_modified(long_ago).unwrap();
+        let _file = staging.create_unnamed().unwrap();
+        assert_eq!(opened.metadata().unwrap().modified().unwrap(), long_ago);
     }
 
     #[tokio::test]
