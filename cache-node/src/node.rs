@@ -284,8 +284,6 @@ fn start_cache_tasks(
         control.clone(),
         end.child_token(),
     ));
-    let (service, end) = (Arc::clone(service), end.clone());
-    tasks.spawn(async move { end.run_until_cancelled(service.stalls.watch()).await });
 }
 
 /// Binds the Unix socket for clients on this host. Returns `None` if `users` is `None` or binding fails. These clients

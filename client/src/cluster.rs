@@ -12,7 +12,6 @@
 //! | `locks` | file locks that hold for all clients |
 //! | `usage_reports` | reports of usage to the coordinators |
 
-pub(crate) mod audience;
 pub(crate) mod bypass;
 pub(crate) mod caveats;
 pub(crate) mod connect;

@@ -14,6 +14,7 @@
 //! | `pieces`, `flights`, `tasks`, `retry` | pieces of files, single-flight, background tasks, pauses between attempts |
 //! | `shareable` | `Send` and `Sync` for the services, proved once |
 //! | `records` | state in shared memory, which outlives this process |
+//! | `coherence` | the lease protocol as state machines: what may be cached, and who is told of a change |
 //! | `cluster` | the current view, the nodes, and the stores behind the mounts |
 //! | `metadata` | what is at each path, and who is told when that changes |
 //! | `data` | the bytes of files: the local tiers, and the race of the sources |
@@ -32,6 +33,7 @@ mod accounts;
 mod attr;
 mod changing;
 mod cluster;
+mod coherence;
 mod config;
 mod data;
 mod errno;

@@ -10,7 +10,7 @@
 //! | `name_search` | look-ups of new names, many of which one request answers |
 //! | `own_changes`, `change_batches`, `node_notices` | changes of this client: forgotten here, and reported to the nodes in batches |
 //! | `remote_changes`, `change_feed` | changes of other clients: received with a lease, and passed on to followers |
-//! | `watched_paths`, `lateness` | the directories for which writers wait for this client; its pause if they wait too often |
+//! | `watched_paths`, `stalls` | the directories for which writers wait for this client; the time that it loses itself |
 
 pub(crate) mod append_note;
 pub(crate) mod cache;
@@ -19,7 +19,6 @@ pub(crate) mod change_feed;
 pub(crate) mod key_answers;
 mod last_known;
 mod late_owner;
-mod lateness;
 pub(crate) mod listing;
 pub(crate) mod lookup;
 pub(crate) mod name_search;
@@ -29,15 +28,19 @@ pub(crate) mod outage;
 pub(crate) mod own_changes;
 pub(crate) mod owner;
 pub(crate) mod remote_changes;
+mod stalls;
 mod watched_paths;
 
 use std::sync::Arc;
 
 use millpond_proto::MetadataTrust;
 use millpond_proto::change::PathChange;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::cluster::ClusterService;
 use crate::cluster::hedge_budget::HedgeBudget;
+use crate::coherence::Coherence;
 use crate::flights::SharedCalls;
 use crate::shareable::shareable;
 use cache::MetadataCache;
@@ -46,12 +49,12 @@ use change_feed::ChangeFeed;
 use listing::{ListingObserver, Listings};
 use lookup::{LookupKey, LookupOutcome};
 use name_search::GroupKey;
-use remote_changes::Lease;
 
 /// Metadata of one client: its cache, and its questions and changes in flight.
 #[derive(Debug)]
 pub(crate) struct MetadataService {
     cluster: Arc<ClusterService>,
+    pub(crate) coherence: Arc<Coherence>,
     pub(crate) cache: MetadataCache,
     /// Look-ups in flight.
     lookups: Arc<SharedCalls<LookupKey, LookupOutcome>>,
@@ -67,14 +70,19 @@ pub(crate) struct MetadataService {
     /// The budget for questions to stores in place of overloaded nodes.
     hedges: parking_lot::Mutex<HedgeBudget>,
     outages: outage::Outages,
-    pub(crate) lease: Lease,
-    watching: watched_paths::Watching,
+    /// Cancelled when nobody waits for the first lease any more.
+    first_lease: CancellationToken,
+    /// Held while the node is told of watched paths, so that callers share the next message.
+    watch_turn: tokio::sync::Mutex<()>,
+    /// Signals that a node answers again which this client's changes have passed over.
+    node_returns: watch::Sender<()>,
     /// Identifies this client's own changes at the nodes, which do not report them back.
     origin: u64,
 }
 
 shareable!(MetadataService {
     cluster,
+    coherence,
     cache,
     lookups,
     listings,
@@ -84,8 +92,9 @@ shareable!(MetadataService {
     old_nodes,
     hedges,
     outages,
-    lease,
-    watching,
+    first_lease,
+    watch_turn,
+    node_returns,
     origin
 });
 
@@ -98,8 +107,15 @@ impl MetadataService {
             mode: config.metadata_mode,
             ttl: config.metadata_ttl,
         };
+        let coherence = Arc::new(Coherence::new(cluster.peers.is_some()));
         Arc::new(Self {
-            cache: MetadataCache::new(config.metadata_memory, trust, &cluster.snapshot()),
+            cache: MetadataCache::new(
+                config.metadata_memory,
+                trust,
+                &cluster.snapshot(),
+                Arc::clone(&coherence),
+            ),
+            coherence,
             lookups: SharedCalls::new(),
             listings: Listings::new(observer),
             groups: SharedCalls::new(),
@@ -108,8 +124,9 @@ impl MetadataService {
             old_nodes: owner::OldNodes::default(),
             hedges: Default::default(),
             outages: outage::Outages::default(),
-            lease: Lease::new(),
-            watching: watched_paths::Watching::default(),
+            first_lease: CancellationToken::new(),
+            watch_turn: tokio::sync::Mutex::default(),
+            node_returns: watch::Sender::new(()),
             origin: rand::random(),
             cluster,
         })

@@ -4,7 +4,7 @@ mod upload;
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{Bound, Range};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::SystemTime;
 
 use async_trait::async_trait;
@@ -32,6 +32,19 @@ use crate::write::{Abilities, Condition, Upload};
 pub struct MemoryStore {
     name: String,
     objects: RwLock<MemoryObjects>,
+    gate: OnceLock<Arc<dyn RequestGate>>,
+}
+
+/// Lets a simulation see, delay and fail the requests of a [`MemoryStore`], apart from those for
+/// tags and uploads in parts. Only Millpond's own tests may use it.
+#[doc(hidden)]
+#[async_trait]
+pub trait RequestGate: std::fmt::Debug + Send + Sync {
+    /// Runs before the store acts on a request that reads `len` bytes. An error refuses it.
+    async fn before(&self, op: UfsOp, len: u64) -> Result<(), ErrorKind>;
+
+    /// Runs when the store has acted. An error takes the place of its answer.
+    async fn after(&self, op: UfsOp) -> Result<(), ErrorKind>;
 }
 
 /// The objects and uploads of one store.
@@ -60,6 +73,7 @@ impl MemoryStore {
             Arc::new(Self {
                 name: name.to_owned(),
                 objects: RwLock::default(),
+                gate: OnceLock::new(),
             })
         });
         Arc::clone(store)
@@ -92,6 +106,31 @@ impl MemoryStore {
     /// Deletes all objects.
     pub fn clear(&self) {
         self.objects.write().by_key.clear();
+    }
+
+    /// Passes all later requests through `gate`, unless the store has one already.
+    #[doc(hidden)]
+    pub fn set_gate(&self, gate: Arc<dyn RequestGate>) {
+        self.gate.get_or_init(|| gate);
+    }
+
+    /// Runs `act` as a request for `key` that reads `len` bytes.
+    async fn request<T>(
+        &self,
+        op: UfsOp,
+        key: &str,
+        len: u64,
+        act: impl FnOnce() -> Result<T, UfsError>,
+    ) -> Result<T, UfsError> {
+        let Some(gate) = self.gate.get() else {
+            return act();
+        };
+        let uri = || format!("memory:///{}/{key}", self.name);
+        let failure = |kind| UfsError::new(kind, op, uri(), "a simulated failure");
+        gate.before(op, len).await.map_err(failure)?;
+        let answer = act();
+        gate.after(op).await.map_err(failure)?;
+        answer
     }
 
     fn object(&self, key: &str) -> Option<MemoryObject> {
@@ -235,24 +274,31 @@ impl ObjectBackend for Arc<MemoryStore> {
         token: Option<String>,
         max: usize,
     ) -> Result<RawPage, UfsError> {
-        Ok(self.page_after(prefix, token.as_deref(), max))
+        let act = || Ok(self.page_after(prefix, token.as_deref(), max));
+        self.request(UfsOp::List, prefix, 0, act).await
     }
 
     async fn flat_page(&self, prefix: &str, _: Option<String>) -> Result<RawPage, UfsError> {
-        let all = self.objects.read();
-        let below = all
-            .by_key
-            .range(prefix.to_owned()..)
-            .take_while(|(key, _)| key.starts_with(prefix));
-        Ok(RawPage {
-            objects: below.map(|(key, object)| object.meta(key)).collect(),
-            ..RawPage::default()
-        })
+        let act = || {
+            let all = self.objects.read();
+            let below = all
+                .by_key
+                .range(prefix.to_owned()..)
+                .take_while(|(key, _)| key.starts_with(prefix));
+            Ok(RawPage {
+                objects: below.map(|(key, object)| object.meta(key)).collect(),
+                ..RawPage::default()
+            })
+        };
+        self.request(UfsOp::List, prefix, 0, act).await
     }
 
     async fn head(&self, key: &str) -> Result<HeadResult, UfsError> {
-        let object = self.object(key).map(|object| object.meta(key));
-        Ok(object.map_or(HeadResult::Nothing, HeadResult::Object))
+        let act = || {
+            let object = self.object(key).map(|object| object.meta(key));
+            Ok(object.map_or(HeadResult::Nothing, HeadResult::Object))
+        };
+        self.request(UfsOp::Stat, key, 0, act).await
     }
 
     async fn get(
@@ -261,19 +307,24 @@ impl ObjectBackend for Arc<MemoryStore> {
         version: &FileVersion,
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError> {
-        let error = |kind, cause: &str| UfsError::new(kind, UfsOp::Read, self.uri_of(key), cause);
-        let object = self
-            .object(key)
-            .ok_or_else(|| error(ErrorKind::NotFound, "there is no such object"))?;
-        if *version != object.version() {
-            return Err(error(ErrorKind::Stale, "the object was replaced"));
-        }
-        let Some(data) = object.slice(&range) else {
-            let len = object.data.len();
-            let cause = format!("bytes {range:?} are not within its {len} bytes");
-            return Err(error(ErrorKind::Invalid, &cause));
+        let act = || {
+            let error =
+                |kind, cause: &str| UfsError::new(kind, UfsOp::Read, self.uri_of(key), cause);
+            let object = self
+                .object(key)
+                .ok_or_else(|| error(ErrorKind::NotFound, "there is no such object"))?;
+            if *version != object.version() {
+                return Err(error(ErrorKind::Stale, "the object was replaced"));
+            }
+            let Some(data) = object.slice(&range) else {
+                let len = object.data.len();
+                let cause = format!("bytes {range:?} are not within its {len} bytes");
+                return Err(error(ErrorKind::Invalid, &cause));
+            };
+            Ok(futures::stream::iter([Ok(data)]).boxed())
         };
-        Ok(futures::stream::iter([Ok(data)]).boxed())
+        let len = range.end.saturating_sub(range.start);
+        self.request(UfsOp::Read, key, len, act).await
     }
 
     fn writer(&self) -> &dyn ObjectWriter {
@@ -292,8 +343,11 @@ impl ObjectWriter for Arc<MemoryStore> {
     }
 
     async fn describe(&self, key: &str) -> Result<Option<(ObjectMeta, ExtraHeaders)>, UfsError> {
-        let object = self.object(key);
-        Ok(object.map(|object| (object.meta(key), object.extra)))
+        let act = || {
+            let object = self.object(key);
+            Ok(object.map(|object| (object.meta(key), object.extra)))
+        };
+        self.request(UfsOp::Stat, key, 0, act).await
     }
 
     async fn put_object(
@@ -304,21 +358,31 @@ impl ObjectWriter for Arc<MemoryStore> {
         extra: &ExtraHeaders,
         condition: &Condition,
     ) -> Result<ObjectMeta, UfsError> {
-        let mut objects = self.objects.write();
-        objects.check(op, key, &self.uri_of(key), condition)?;
-        Ok(objects.insert(key, data, extra.clone()).meta(key))
+        let act = || {
+            let mut objects = self.objects.write();
+            objects.check(op, key, &self.uri_of(key), condition)?;
+            Ok(objects.insert(key, data, extra.clone()).meta(key))
+        };
+        self.request(op, key, 0, act).await
     }
 
-    async fn delete(&self, _: UfsOp, key: &str) -> Result<(), UfsError> {
-        MemoryStore::delete(self, key);
-        Ok(())
+    async fn delete(&self, op: UfsOp, key: &str) -> Result<(), UfsError> {
+        let act = || {
+            MemoryStore::delete(self, key);
+            Ok(())
+        };
+        self.request(op, key, 0, act).await
     }
 
     async fn delete_if(&self, key: &str, version: &FileVersion) -> Result<bool, UfsError> {
-        let (mut objects, condition) = (self.objects.write(), Condition::Version(version.clone()));
-        objects.check(UfsOp::Remove, key, &self.uri_of(key), &condition)?;
-        objects.by_key.remove(key);
-        Ok(true)
+        let act = || {
+            let (mut objects, condition) =
+                (self.objects.write(), Condition::Version(version.clone()));
+            objects.check(UfsOp::Remove, key, &self.uri_of(key), &condition)?;
+            objects.by_key.remove(key);
+            Ok(true)
+        };
+        self.request(UfsOp::Remove, key, 0, act).await
     }
 
     async fn copy(
@@ -329,17 +393,21 @@ impl ObjectWriter for Arc<MemoryStore> {
         extra: Option<&ExtraHeaders>,
         condition: &Condition,
     ) -> Result<ObjectMeta, UfsError> {
-        let mut objects = self.objects.write();
-        objects.check(op, key, &self.uri_of(key), condition)?;
-        let error = |kind, cause: &str| Err(UfsError::new(kind, op, self.uri_of(&from.key), cause));
-        let Some(object) = objects.by_key.get(&from.key).cloned() else {
-            return error(ErrorKind::NotFound, "there is no such object");
+        let act = || {
+            let mut objects = self.objects.write();
+            objects.check(op, key, &self.uri_of(key), condition)?;
+            let error =
+                |kind, cause: &str| Err(UfsError::new(kind, op, self.uri_of(&from.key), cause));
+            let Some(object) = objects.by_key.get(&from.key).cloned() else {
+                return error(ErrorKind::NotFound, "there is no such object");
+            };
+            if from.version.is_some() && from.version != Some(object.version()) {
+                return error(ErrorKind::Stale, "the object was replaced");
+            }
+            let extra = extra.cloned().unwrap_or(object.extra);
+            Ok(objects.insert(key, object.data, extra).meta(key))
         };
-        if from.version.is_some() && from.version != Some(object.version()) {
-            return error(ErrorKind::Stale, "the object was replaced");
-        }
-        let extra = extra.cloned().unwrap_or(object.extra);
-        Ok(objects.insert(key, object.data, extra).meta(key))
+        self.request(op, key, 0, act).await
     }
 
     async fn upload(&self, key: &str, extra: &ExtraHeaders) -> Result<Box<dyn Upload>, UfsError> {

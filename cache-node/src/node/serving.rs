@@ -124,6 +124,8 @@ impl ServingNode {
         node.spawn(applier.run(views.subscribe(), node.stop.child_token()));
         node.spawn(share_memory(store, metadata, plan.tier));
         node.spawn(admission::follow(Arc::clone(&service), peers.clone()));
+        let timed = Arc::clone(&service);
+        node.spawn(async move { timed.stalls.watch().await });
         node.spawn(async move { presence::report(&service, &views, &peers).await });
         node
     }

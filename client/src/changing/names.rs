@@ -56,7 +56,7 @@ impl ChangeService {
         changes: &[PathChange],
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
-        let (seq, begun) = (self.metadata.cache.seq(), clock::now());
+        let (seq, begun) = (self.metadata.coherence.seq(), clock::now());
         let done = self
             .make_timed_change(action, target, changes, call)
             .await?;

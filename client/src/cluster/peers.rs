@@ -14,10 +14,10 @@ use millpond_proto::wire::frame::{NodeEffort, NodeRequest, Tier};
 use millpond_proto::{ClusterView, Epoch, NodeId};
 use parking_lot::Mutex;
 
-use crate::cluster::audience::Audience;
 use crate::cluster::bypass::BypassPolicy;
 use crate::cluster::replicas::HotFiles;
 use crate::cluster::silence::{NodeSilence, StallOutlook};
+use crate::coherence::writer::Audience;
 
 /// A late node is pinged no earlier than this.
 const EARLIEST_PING: Duration = Duration::from_millis(10);
@@ -75,9 +75,6 @@ pub(crate) struct Peers {
     pub(crate) bypasses: Mutex<BypassPolicy>,
     /// Files whose blocks several nodes serve.
     pub(crate) hot: HotFiles,
-    /// Stands for a shortage of CPU time in tests, whose outcome must not depend on the load of their machine.
-    #[cfg(test)]
-    pub(crate) is_starved: std::sync::atomic::AtomicBool,
 }
 
 impl Peers {
@@ -100,8 +97,6 @@ impl Peers {
             silent: Mutex::default(),
             bypasses: Mutex::default(),
             hot: HotFiles::default(),
-            #[cfg(test)]
-            is_starved: false.into(),
         }
     }
 
@@ -155,7 +150,7 @@ impl Peers {
 
     /// Records that the process of `node` exists but sends nothing, and returns what to expect of it.
     pub(crate) fn record_stall(&self, node: NodeId) -> StallOutlook {
-        let is_shared = self.is_short_of_cpu();
+        let is_shared = cpu_shortage::is_short();
         (self.silent.lock().entry(node).or_default()).record_stall(clock::now(), is_shared)
     }
 
@@ -177,7 +172,7 @@ impl Peers {
     /// Records that `node` has refused a question about a path as busy. Reports whether it is worth asking again.
     pub(crate) fn record_refusal(&self, node: NodeId) -> bool {
         let passes = (self.silent.lock().entry(node).or_default()).record_refusal(clock::now());
-        passes || self.is_short_of_cpu()
+        passes || cpu_shortage::is_short()
     }
 
     /// Reports whether `node`, which responds, is late because it has too much to do: it delivers other data, or it or
@@ -185,30 +180,20 @@ impl Peers {
     pub(crate) fn is_overloaded(&self, node: NodeId) -> bool {
         let has_recovered = |it: &NodeSilence| it.has_recovered(clock::now());
         self.client.is_delivering(node)
-            || self.is_short_of_cpu()
+            || cpu_shortage::is_short()
             || self.silent.lock().get(&node).is_some_and(has_recovered)
     }
 
     /// Reports whether this process or any node is short of CPU time.
     pub(crate) fn is_any_starved(&self) -> bool {
         let has_recovered = |it: &NodeSilence| it.has_recovered(clock::now());
-        self.is_short_of_cpu() || self.silent.lock().values().any(has_recovered)
-    }
-
-    #[cfg(not(test))]
-    fn is_short_of_cpu(&self) -> bool {
-        cpu_shortage::is_short()
-    }
-
-    #[cfg(test)]
-    fn is_short_of_cpu(&self) -> bool {
-        self.is_starved.load(Ordering::Relaxed)
+        cpu_shortage::is_short() || self.silent.lock().values().any(has_recovered)
     }
 
     /// Returns the time that a node has for its answer to a probe; less if it `was_suspect`.
     pub(crate) fn probe_wait(&self, was_suspect: bool) -> Duration {
         let wait = if was_suspect { PROBATION } else { PROBE_WAIT };
-        match self.is_short_of_cpu() {
+        match cpu_shortage::is_short() {
             true => wait * cpu_shortage::STRETCH,
             false => wait,
         }

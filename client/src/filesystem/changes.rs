@@ -69,14 +69,20 @@ impl FileSystem {
 
     /// Reports whether another client is changing a path right now. `path` is called only if any is being changed.
     pub fn is_being_changed(&self, path: impl FnOnce() -> Option<String>) -> bool {
-        let pending = &self.services.metadata.cache.pending;
-        pending.any(|_| true) && path().is_some_and(|path| pending.is_changed_by_others(&path))
+        let coherence = &self.services.metadata.coherence;
+        coherence.is_pending(|_| true)
+            && path().is_some_and(|path| coherence.is_changed_by_others(&path))
     }
 
     /// Returns the bytes that other clients are appending to the file `path` right now. The list is
     /// empty if they change it in another way. Returns `None` if nobody in the cluster is changing it.
     pub fn pending_appends(&self, path: &str) -> Option<Vec<crate::AppendNote>> {
-        self.services.metadata.cache.pending.appends_by_others(path)
+        let reader = self.services.metadata.coherence.reader();
+        let appends = reader
+            .others_pending()
+            .filter_map(|it| crate::AppendNote::parse(it, path));
+        let is_changed = reader.others_pending().any(|it| it.concerns(path));
+        is_changed.then(|| appends.collect())
     }
 
     /// Reports whether this client or another one has changed an entry of the directory `path` since `mark`.
@@ -87,6 +93,6 @@ impl FileSystem {
     /// Reports whether a node tells this client of other clients' changes at present. While none does, a client of a
     /// cluster caches no metadata.
     pub fn hears_changes(&self) -> bool {
-        self.services.metadata.lease.holds()
+        self.services.cluster.peers.is_some() && self.services.metadata.coherence.is_cache_usable()
     }
 }

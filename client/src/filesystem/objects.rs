@@ -161,13 +161,16 @@ impl FileSystem {
 
     /// Returns the number of the last change that this client has made or heard of.
     pub fn last_change(&self) -> u64 {
-        self.services.metadata.cache.seq()
+        self.services.metadata.coherence.seq()
     }
 
     /// Reports whether a change after the one with `number` fulfils `concerned`. After more than some hundred changes,
     /// that is not known.
     pub fn knows_change_since(&self, number: u64, concerned: impl Fn(&PathChange) -> bool) -> bool {
-        self.services.metadata.cache.knows_change(number, concerned)
+        self.services
+            .metadata
+            .coherence
+            .knows_change(number, concerned)
     }
 
     /// Shrinks the memory cache by `bytes` until the result is dropped, for buffers of the caller.

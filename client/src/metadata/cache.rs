@@ -4,17 +4,15 @@
 
 mod directory;
 mod listings;
-mod pending;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use millpond_names::{
     Answer, CreateBursts, ListingId, NameCache, NameGroup, NameLimits, NameState, Search,
 };
 use millpond_net::clock;
-use millpond_proto::change::{self, ChangeLog, PathChange};
+use millpond_proto::change::{self, PathChange};
 use millpond_proto::{ClusterView, FileVersion, MetadataMode, MetadataTrust};
 use millpond_ufs::NamePage;
 use millpond_ufs::info_cache::InfoCache;
@@ -24,6 +22,8 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::attr::Attr;
 use crate::cluster::snapshot::Snapshot;
+use crate::coherence::Coherence;
+use crate::coherence::reader::{Event, Ticket};
 use crate::error::ClientError;
 use crate::metadata::key_answers::KeyAnswers;
 
@@ -31,16 +31,11 @@ pub use directory::Directory;
 pub(crate) use directory::remaining;
 pub(crate) use listings::WholeListing;
 
-use pending::PendingChanges;
-
 /// Most bytes for each of the caches beside that of names.
 const MAX_SIDE_CACHE: u64 = 32 << 20;
 
 /// Bytes that a single answer takes beside its texts.
 const STATE_LEN: usize = size_of::<CachedState>() + size_of::<Attr>() + 64;
-
-/// Changes that are remembered one by one. After more of them at once, everything counts as changed.
-const REMEMBERED_CHANGES: usize = 1024;
 
 /// The existence of a path.
 #[derive(Debug, Clone)]
@@ -86,8 +81,7 @@ pub(crate) struct CachedAnswer {
 pub(crate) struct LookupContext {
     /// The generation of the mount table in which the path was resolved.
     pub(crate) generation: u64,
-    /// The number of the last change that was known then.
-    pub(crate) seq: u64,
+    pub(crate) ticket: Ticket,
     /// Time of the question.
     pub(crate) at: Instant,
     /// The time for which the mount allows the answer to be believed.
@@ -101,7 +95,7 @@ pub(crate) struct LookupContext {
 /// - The pages of a listing answer for their names. A complete listing also answers for absent ones.
 /// - Where many files are being created, groups of names answer for the absent names that nothing else knows.
 /// - A change of the mount table removes what lies at and below the mounts that differ.
-/// - An answer is not cached if its path changed after the question was asked, or while a change of it is pending.
+/// - An answer is taken only if [`Coherence::may_cache`] allows it.
 pub(crate) struct MetadataCache {
     names: Mutex<MountedNames>,
     /// Decoded listings, for programs that list a directory again. One is used only while `names` has it intact.
@@ -109,11 +103,7 @@ pub(crate) struct MetadataCache {
     /// Most bytes of all decoded listings, and of one.
     largest_directory: u64,
     default: MetadataTrust,
-    changes: Mutex<ChangeLog>,
-    /// The number of the last change.
-    // Most look-ups see here, without the lock, that nothing changed.
-    seq: AtomicU64,
-    pub(crate) pending: PendingChanges,
+    coherence: Arc<Coherence>,
     /// Absent names in directories where many files are being created.
     pub(crate) bursts: CreateBursts,
     /// Headers of objects. Only gateways fill this.
@@ -149,7 +139,12 @@ impl CachedState {
 impl MetadataCache {
     /// Returns an empty cache of `capacity` bytes for the mounts of `snapshot`. `default` applies to mounts without
     /// settings of their own.
-    pub(crate) fn new(capacity: u64, default: MetadataTrust, snapshot: &Snapshot) -> Self {
+    pub(crate) fn new(
+        capacity: u64,
+        default: MetadataTrust,
+        snapshot: &Snapshot,
+        coherence: Arc<Coherence>,
+    ) -> Self {
         let side = capacity.min(MAX_SIDE_CACHE);
         let largest_directory = side / 4;
         let limits = NameLimits::new(capacity - largest_directory, capacity / 4);
@@ -166,9 +161,7 @@ impl MetadataCache {
                 .build(),
             largest_directory,
             default,
-            changes: Mutex::new(ChangeLog::new(REMEMBERED_CHANGES)),
-            seq: AtomicU64::new(0),
-            pending: PendingChanges::default(),
+            coherence,
             bursts: CreateBursts::default(),
             infos: InfoCache::new(side),
             keys: KeyAnswers::new(side),
@@ -183,12 +176,6 @@ impl MetadataCache {
     /// Returns how long answers are believed on mounts without settings of their own.
     pub(crate) const fn default_trust(&self) -> MetadataTrust {
         self.default
-    }
-
-    /// Returns the number of the last known change.
-    // Changes are numbered and not timed, so that clocks play no part in whether an answer is older than a change.
-    pub(crate) fn seq(&self) -> u64 {
-        self.seq.load(Ordering::Acquire)
     }
 
     /// Locks the names for a caller with the mount table of `snapshot`; `None` if that is outdated. If it is new, first
@@ -216,10 +203,18 @@ impl MetadataCache {
     }
 
     /// Locks the names to add the answer to the question `asked`; `None` if that may not be cached.
-    fn names_for(&self, asked: &LookupContext) -> Option<NamesGuard<'_>> {
+    /// `outdates` tells whether a change makes the answer wrong.
+    fn names_for(
+        &self,
+        asked: &LookupContext,
+        outdates: impl FnMut(&PathChange) -> bool,
+    ) -> Option<NamesGuard<'_>> {
+        // Locked first, so that a change which is logged after the decision finds the answer.
         let names = self.names.lock();
-        (is_cacheable(asked) && names.generation == asked.generation)
-            .then(|| MutexGuard::map(names, |it| &mut it.cache))
+        let may_add = is_cacheable(asked)
+            && names.generation == asked.generation
+            && self.coherence.may_cache(asked.ticket, outdates);
+        may_add.then(|| MutexGuard::map(names, |it| &mut it.cache))
     }
 
     /// Returns the cached answer for `path`, if it is valid at `now`.
@@ -299,10 +294,7 @@ impl MetadataCache {
         };
         let (trust, asked_at) = (asked.trust, asked.at);
         let value = CachedState { known, trust };
-        // With the names locked: a change that is logged later also forgets the answer later.
-        if let Some(mut names) = self.names_for(&asked)
-            && !self.changed_since(asked.seq, |change| change.concerns(path))
-        {
+        if let Some(mut names) = self.names_for(&asked, |change| change.concerns(path)) {
             let before = last_known_in(&mut names, path);
             let is_news =
                 before.is_some_and(|(before, _)| value.to_name_state().contradicts(&before));
@@ -337,74 +329,19 @@ impl MetadataCache {
         let group = NameGroup::new(start, page.names, asked.generation, valid, now);
         self.bursts.add_group(dir, group, now, |group| {
             let mark = |name: &str| group.mark_changed(name);
-            self.mark_changes_since(asked.seq, dir, mark).is_some()
+            self.coherence
+                .may_cache(asked.ticket, outdates_directory(dir, mark))
         });
-    }
-
-    /// Calls `mark` for the names in the directory `path` that changed after change `seq` or are being changed.
-    /// `None` means that all of the directory may be outdated, or `mark` returned `false`.
-    fn mark_changes_since(
-        &self,
-        seq: u64,
-        path: &str,
-        mut mark: impl FnMut(&str) -> bool,
-    ) -> Option<()> {
-        let mut spoils = |change: &PathChange| {
-            let name = change.path.rsplit('/').next().unwrap_or_default();
-            let is_in_it = change::parent(&change.path) == Some(path);
-            change.concerns(path) || (is_in_it && !mark(name))
-        };
-        if self.pending.any(&mut spoils) {
-            return None;
-        }
-        if self.seq() == seq {
-            return Some(());
-        }
-        let changes = self.changes.lock();
-        let is_spoilt = changes.since(seq)?.any(spoils);
-        (!is_spoilt).then_some(())
-    }
-
-    /// Reports whether a pending change, or one after number `seq`, fulfils `concerned`. If there were too many to
-    /// remember, it counts as if one did.
-    pub(crate) fn changed_since(&self, seq: u64, concerned: impl Fn(&PathChange) -> bool) -> bool {
-        // In this order, since a change is logged before it stops being pending.
-        self.pending.any(&concerned)
-            || (self.seq() != seq
-                && self
-                    .changes
-                    .lock()
-                    .since(seq)
-                    .is_none_or(|mut news| news.any(concerned)))
-    }
-
-    /// Reports whether a change after number `seq` fulfils `concerned`, and there were few enough to remember.
-    pub(crate) fn knows_change(&self, seq: u64, concerned: impl Fn(&PathChange) -> bool) -> bool {
-        let changes = self.changes.lock();
-        changes.since(seq).is_some_and(|mut new| new.any(concerned))
-    }
-
-    /// Returns the number of changes after number `seq` that concern `path`; `None` if there were too many to remember.
-    pub(crate) fn count_changes(&self, seq: u64, path: &str) -> Option<usize> {
-        Some(
-            self.changes
-                .lock()
-                .since(seq)?
-                .filter(|change| change.concerns(path))
-                .count(),
-        )
-    }
-
-    /// Reports whether a listing of the directory `path` may be outdated, if it began when `seq` was the last change.
-    pub(crate) fn is_listing_outdated(&self, path: &str, seq: u64) -> bool {
-        self.changed_since(seq, |change| change.concerns_listing(path))
     }
 
     /// Forgets everything that `change` concerns. Answers to earlier questions are not cached either.
     pub(crate) fn forget(&self, change: &PathChange) {
-        // The change is logged before entries are removed. An outdated answer that comes after the removal is then
-        // recognised by its number.
-        self.log_change(change);
+        self.coherence.on(Event::Found(change.clone()));
+        self.remove(change);
+    }
+
+    /// Removes the entries that `change` concerns. The [`Coherence`] must have logged it.
+    pub(super) fn remove(&self, change: &PathChange) {
         self.bursts.forget(change);
         self.infos.forget(change);
         let names = &mut self.names.lock().cache;
@@ -416,8 +353,7 @@ impl MetadataCache {
     }
 
     /// Does the same for a directory whose attributes changed, and keeps what is known of its names.
-    pub(crate) fn forget_attributes(&self, change: &PathChange) {
-        self.log_change(change);
+    pub(super) fn remove_attributes(&self, change: &PathChange) {
         self.names.lock().cache.forget_attributes(&change.path);
     }
 
@@ -425,16 +361,21 @@ impl MetadataCache {
     pub(crate) fn forget_listings(&self, path: &str) {
         self.names.lock().cache.forget_listings(path);
     }
-
-    fn log_change(&self, change: &PathChange) {
-        let mut changes = self.changes.lock();
-        let seq = changes.push(change.clone());
-        // This happens under the lock, so that of two changes at once the later number remains.
-        self.seq.store(seq, Ordering::Release);
-    }
 }
 
 type NamesGuard<'a> = MappedMutexGuard<'a, NameCache<CachedState>>;
+
+/// Returns the test whether a change outdates all that is known of the names in `dir`. It calls
+/// `exclude` for each single name that has changed, and counts that name too if it gets `false`.
+fn outdates_directory(
+    dir: &str,
+    mut exclude: impl FnMut(&str) -> bool,
+) -> impl FnMut(&PathChange) -> bool {
+    move |change| {
+        let entry = change::split(&change.path).filter(|(parent, _)| *parent == dir);
+        change.concerns(dir) || entry.is_some_and(|(_, name)| !exclude(name))
+    }
+}
 
 fn last_known_in(names: &mut NameCache<CachedState>, path: &str) -> Option<(NameState, Instant)> {
     // A client spills no pages, so the search asks for none.

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{broadcast, watch};
 
+use crate::coherence::reader::Event;
 use crate::metadata::MetadataService;
 
 /// Most changes that a follower may lag behind. After that, everything counts as changed for it.
@@ -129,8 +130,14 @@ impl ChangeFeed {
 impl MetadataService {
     /// Forgets everything that `change` concerns, and passes it on to the followers.
     pub(crate) fn publish(&self, change: PathChange) {
+        self.coherence.on(Event::Found(change.clone()));
+        self.publish_logged(change);
+    }
+
+    /// Does the same as [`publish`](Self::publish) for a change that the reader has logged.
+    pub(super) fn publish_logged(&self, change: PathChange) {
         // The cache forgets first: whoever knows of the change must not find the old state.
-        self.cache.forget(&change);
+        self.cache.remove(&change);
         let mut log = self.feed.log.lock();
         self.feed
             .seq
@@ -143,7 +150,7 @@ impl MetadataService {
     pub(crate) fn change_mark(&self) -> ChangeMark {
         ChangeMark {
             published: self.feed.seq.load(Ordering::Acquire),
-            forgotten: self.cache.seq(),
+            forgotten: self.coherence.seq(),
         }
     }
 
@@ -162,7 +169,7 @@ impl MetadataService {
 
     /// Reports whether anybody has changed an entry of the directory `path` since `mark`.
     pub(crate) fn has_listing_changed_since(&self, mark: ChangeMark, path: &str) -> bool {
-        self.cache.is_listing_outdated(path, mark.forgotten)
+        self.coherence.is_listing_outdated(path, mark.forgotten)
             || self
                 .feed
                 .changed_since(mark.published, |change| change.concerns_listing(path))

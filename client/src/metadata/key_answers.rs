@@ -19,6 +19,7 @@ use super::cache::{LookupContext, PathState, remaining};
 use crate::attr::Attr;
 use crate::cluster::namespace::MountedPath;
 use crate::cluster::target::Target;
+use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 
 /// Bytes that a key takes beside its text.
@@ -80,15 +81,15 @@ impl MetadataService {
         let snapshot = self.cluster.snapshot();
         let target = self.cluster.mounted_target(path).await?;
         // Keys are listed with all that is below them.
-        self.watch(path, true).await;
-        let now = self.context_in(&snapshot, Some(target.mount), path, true);
+        self.watch(Scope::Tree(path)).await;
+        let now = self.lookup_context(&snapshot, Some(target.mount), Scope::Tree(path));
         let is_current = |asked: &LookupContext| {
             let concerned =
                 |change: &PathChange| change.concerns(path) || is_below(&change.path, path);
             let trusted = asked.trust.presence().min(now.trust.presence());
             asked.generation == now.generation
                 && !remaining(asked.at, trusted, now.at).is_zero()
-                && !self.cache.changed_since(asked.seq, concerned)
+                && self.coherence.may_cache(asked.ticket, concerned)
         };
         let cache = &self.cache.keys.0;
         if let Some(known) = cache.get(&question).filter(|known| is_current(&known.1)) {

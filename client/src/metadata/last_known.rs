@@ -19,6 +19,7 @@ use tokio::time::{timeout, timeout_at};
 use crate::attr::DirEntry;
 use crate::cluster::namespace::MountedPath;
 use crate::cluster::snapshot::Snapshot;
+use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{CachedAnswer, PathState, remaining};
@@ -75,12 +76,12 @@ impl MetadataService {
             Some(answer) => return answer,
             None => None,
         };
-        self.watch(change::parent(path).unwrap_or(path), false)
+        self.watch(Scope::Entries(change::parent(path).unwrap_or(path)))
             .await;
-        let seq = self.cache.seq();
+        let seq = self.coherence.seq();
         if let Ok(Some(answer)) = timeout(NODE_TIMEOUT, last_known(grace)).await
-            && self.may_cache()
-            && !self.cache.is_listing_outdated(path, seq)
+            && self.coherence.is_cache_usable()
+            && !self.coherence.is_listing_outdated(path, seq)
         {
             self.cluster.metrics.stale_answers.inc();
             self.cluster.accounts.stores.of(mount).count_stale_answer();

@@ -20,6 +20,7 @@ use millpond_ufs::EntryKind;
 
 use crate::attr::{Attr, DirEntry};
 use crate::cluster::namespace::MountedPath;
+use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{WholeListing, remaining};
@@ -201,8 +202,8 @@ async fn read_directory(
             Err(ClientError::NotFound { path })
         };
     };
-    service.watch(&path, false).await;
-    let asked = service.context_in(&snapshot, Some(mount), &path, false);
+    service.watch(Scope::Entries(&path)).await;
+    let asked = service.lookup_context(&snapshot, Some(mount), Scope::Entries(&path));
     let target = ListedDirectory {
         path: path.clone(),
         mount,
@@ -249,7 +250,7 @@ async fn mount_entries(
         entries: entries.into(),
         asked_at,
         trust: service
-            .lookup_context(&service.cluster.snapshot(), None)
+            .lookup_context(&service.cluster.snapshot(), None, Scope::MountTable)
             .trust,
     })
 }

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 use crate::attr::{Attr, FileKind};
 use crate::cluster::namespace::MountedPath;
 use crate::cluster::snapshot::Snapshot;
+use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{
@@ -64,13 +65,14 @@ impl MetadataService {
     /// Reports whether `path` is a directory whose entries can change without this client. Mounts
     /// have to hear of that at once, since they keep the times of directories.
     fn is_unwatched_directory(&self, path: &str, known: &PathState) -> bool {
-        matches!(known, PathState::Present(attr) if attr.is_dir()) && !self.is_watched(path, false)
+        matches!(known, PathState::Present(attr) if attr.is_dir())
+            && !self.is_watched(Scope::Entries(path))
     }
 
     /// Does the same as [`cached`](Self::cached), also for a directory that is not watched.
     fn cached_state(&self, path: &str) -> Option<CachedAnswer> {
         let now = clock::now();
-        if !self.may_cache() {
+        if !self.coherence.is_cache_usable() {
             return None;
         }
         let believed = self.cache.get(path, &self.cluster.snapshot(), now)?;
@@ -94,7 +96,7 @@ impl MetadataService {
             clock::now(),
         );
         let is_valid = !remaining(listing.asked_at, listing.trust.presence(), now).is_zero();
-        (is_valid && self.may_cache()).then_some(listing)
+        (is_valid && self.coherence.is_cache_usable()).then_some(listing)
     }
 
     /// Returns the same listing decoded for a program that lists the directory, unless it is too large for that.
@@ -127,11 +129,10 @@ impl MetadataService {
             None => self.find_uncached(path).await?,
         };
         if self.is_unwatched_directory(path, &answer.known) {
-            let seq = self.cache.seq();
-            self.watch(path, false).await;
-            if !self.is_watched(path, false)
-                || self.cache.changed_since(seq, |it| it.concerns(path))
-            {
+            let seq = self.coherence.seq();
+            self.watch(Scope::Entries(path)).await;
+            let ticket = self.coherence.ticket(Scope::Entries(path)).since(seq);
+            if !self.coherence.may_cache(ticket, |it| it.concerns(path)) {
                 answer.valid = Duration::ZERO;
             }
         }
@@ -153,36 +154,42 @@ impl MetadataService {
         if matches!(known, PathState::Absent) && !left.is_zero() {
             self.note_absence(path);
         }
-        let has_changed = self
-            .cache
-            .changed_since(asked.seq, |change| change.concerns(path));
-        let valid = if has_changed { Duration::ZERO } else { left };
+        let may_cache = self
+            .coherence
+            .may_cache(asked.ticket, |it| it.concerns(path));
+        let valid = if may_cache { left } else { Duration::ZERO };
         Ok(CachedAnswer { known, valid })
     }
 
-    /// Returns the context for a question that is put to the store behind `mount` now; with `None`, for a path above
-    /// all mounts.
+    /// Returns the context for a question about `scope` that is put to the store behind `mount`
+    /// now; with `None`, for a path above all mounts.
     pub(crate) fn lookup_context(
         &self,
         snapshot: &Snapshot,
         mount: Option<MountId>,
+        scope: Scope<'_>,
     ) -> LookupContext {
         self.cache.follow_mounts(snapshot);
-        let (seq, at) = (self.cache.seq(), clock::now());
+        let ticket = self.coherence.ticket(scope);
         LookupContext {
             generation: snapshot.generation,
-            seq,
-            at,
-            trust: self.trust_now(snapshot, mount),
+            ticket,
+            at: clock::now(),
+            trust: self.trust_if(ticket.is_valid, snapshot, mount),
         }
     }
 
-    /// Returns how long answers of the store behind `mount` are believed now: not at all if this client may miss
-    /// changes.
-    fn trust_now(&self, snapshot: &Snapshot, mount: Option<MountId>) -> MetadataTrust {
+    /// Returns how long answers of the store behind `mount` are believed: not at all, unless this
+    /// client `hears_changes` of them.
+    fn trust_if(
+        &self,
+        hears_changes: bool,
+        snapshot: &Snapshot,
+        mount: Option<MountId>,
+    ) -> MetadataTrust {
         let default = self.cache.default_trust();
         let trust = mount.map_or(default, |mount| snapshot.trust(mount, default));
-        match self.may_cache() {
+        match hears_changes {
             true => trust,
             false => MetadataTrust {
                 mode: MetadataMode::Strict,
@@ -203,7 +210,7 @@ impl MetadataService {
 
     /// Reports whether somebody is changing `path` right now.
     pub(crate) fn is_pending(&self, path: &str) -> bool {
-        self.cache.pending.any(|change| change.concerns(path))
+        self.coherence.is_pending(|change| change.concerns(path))
     }
 
     /// Returns how long answers about `path` are believed if the store is asked now.
@@ -214,13 +221,13 @@ impl MetadataService {
             .mounts
             .resolve(path)
             .map(|(mount, _)| mount.id);
-        self.trust_now(&snapshot, mount)
+        self.trust_if(self.coherence.is_cache_usable(), &snapshot, mount)
     }
 
     /// Returns the cached answer about `path` together with the context in which the store was asked.
     fn cached_outcome(&self, path: &str) -> Option<(PathState, LookupContext)> {
         let CachedAnswer { known, valid } = self.cached_state(path)?;
-        let mut asked = self.lookup_context(&self.cluster.snapshot(), None);
+        let mut asked = self.lookup_context(&self.cluster.snapshot(), None, Scope::MountTable);
         asked.trust = self.present_trust(path);
         let span = known.validity(asked.trust);
         asked.at = asked.at.checked_sub(span.saturating_sub(valid))?;
@@ -232,7 +239,7 @@ impl MetadataService {
     async fn ask_and_cache(self: &Arc<Self>, path: &str, fresh: bool) -> LookupOutcome {
         // In mode `strict`, and while the path is being changed, every call asks for itself.
         let snapshot = self.cluster.snapshot();
-        let seq = self.cache.seq();
+        let seq = self.coherence.seq();
         if self.present_trust(path).mode == MetadataMode::Strict || self.is_pending(path) {
             // A caller that joins an earlier question could get an answer that is older than its own call.
             let asking = self.ask_with_retries(&snapshot, path);
@@ -251,7 +258,7 @@ impl MetadataService {
                 }
                 let (known, asked) = service.ask_with_retries(&snapshot, &path).await?;
                 let asked = LookupContext {
-                    seq: asked.seq.min(seq),
+                    ticket: asked.ticket.since(seq),
                     ..asked
                 };
                 service.cache.put(&path, known.clone(), asked);
@@ -302,21 +309,27 @@ impl MetadataService {
         let dir = change::parent(path)
             .filter(|_| place.mount_here().is_none())
             .unwrap_or(path);
-        self.watch(dir, false).await;
+        self.watch(Scope::Entries(dir)).await;
         if let Some(mount) = place.mount_here() {
-            let asked = self.context_in(snapshot, Some(mount), dir, false);
+            let asked = self.lookup_context(snapshot, Some(mount), Scope::Entries(dir));
             let attr = self.mount_root(snapshot, mount, path).await;
             return Ok((PathState::Present(Arc::new(attr)), asked));
         }
         if place.is_fixed_directory() {
             let known = PathState::Present(Arc::new(Attr::virtual_directory()));
-            return Ok((known, self.lookup_context(snapshot, None)));
+            return Ok((
+                known,
+                self.lookup_context(snapshot, None, Scope::MountTable),
+            ));
         }
         let Some((mount, below)) = place.mount else {
-            return Ok((PathState::Absent, self.lookup_context(snapshot, None)));
+            return Ok((
+                PathState::Absent,
+                self.lookup_context(snapshot, None, Scope::MountTable),
+            ));
         };
         let ufs = self.cluster.open_store(snapshot, mount).await?;
-        let asked = self.context_in(snapshot, Some(mount), dir, false);
+        let asked = self.lookup_context(snapshot, Some(mount), Scope::Entries(dir));
         let direct = async {
             let known = self
                 .cache

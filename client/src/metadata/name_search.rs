@@ -10,6 +10,7 @@ use millpond_proto::change::split;
 use tokio::time::timeout;
 
 use crate::cluster::namespace::MountedPath;
+use crate::coherence::reader::Scope;
 use crate::flights::SharedCall;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::CachedAnswer;
@@ -97,7 +98,7 @@ impl MetadataService {
         let Ok(ufs) = self.cluster.open_store(&snapshot, mount).await else {
             return false;
         };
-        let asked = self.context_in(&snapshot, Some(mount), dir, false);
+        let asked = self.lookup_context(&snapshot, Some(mount), Scope::Entries(dir));
         match ufs.names(&below, start, LARGEST_GROUP).await {
             Ok(page) => {
                 self.cache.put_names(dir, name, start, page, asked);

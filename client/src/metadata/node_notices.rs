@@ -4,25 +4,26 @@
 //! what it has missed.
 
 use std::collections::{HashMap, HashSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
 use millpond_net::block_client::PeerAddr;
-use millpond_net::clock;
+use millpond_net::clock::{self, BootTime};
 use millpond_net::roster::{NodeProcess, RosterQuestion};
 use millpond_proto::lease::{WRITER_PATIENCE, WRITER_RETRY};
 use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::manage::{CacheCall, Rename, split_for_calls};
 use millpond_proto::wire::query::PathQuery;
 use millpond_proto::{ErrorKind, MountId, NodeId, PathChange};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use crate::cluster::audience::NoticeStep;
 use crate::cluster::peers::Peers;
+use crate::coherence::writer::NoticeStep;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
-use crate::metadata::lateness::count_stalls;
+use crate::metadata::stalls::count_stalls;
 
 /// Longest time that a reader that found its file changed waits for the nodes to confirm that.
 const HINT_WITHIN: Duration = Duration::from_secs(1);
@@ -172,10 +173,12 @@ impl MetadataService {
         // A node is not silent for the time in which this process stood still.
         let mut stalled = Duration::ZERO;
         loop {
-            let step = peers
-                .audience
-                .lock()
-                .next_step(node, began + stalled, clock::now());
+            let step = peers.audience.lock().next_step(
+                node,
+                began + stalled,
+                clock::now(),
+                BootTime::now(),
+            );
             let (peer, deadline) = match step {
                 NoticeStep::Send(peer, deadline) => (peer, deadline),
                 NoticeStep::Miss => {
@@ -205,7 +208,11 @@ impl MetadataService {
 
     /// Records that `node` has missed `changes`. If these are the first, starts a task that tells it when it is back.
     fn record_missed(self: &Arc<Self>, peers: &Peers, node: NodeProcess, changes: &[PathChange]) {
-        if peers.audience.lock().record_missed(node, changes) {
+        if peers
+            .audience
+            .lock()
+            .record_missed(node, changes, BootTime::now())
+        {
             tracing::warn!(node = %node.0, "a node does not confirm changes; writers go on without it until it answers");
             self.cluster.tasks.start(self.tell_when_back(node));
         }
@@ -221,17 +228,13 @@ impl MetadataService {
                 && let Some(peers) = &service.cluster.peers
             {
                 let peer = peers.audience.lock().address(node, clock::now());
-                let deadline = clock::now() + WRITER_PATIENCE;
                 if let Some(peer) = &peer
-                    && service
-                        .send_notice(peer, &service.forget_query(&[], false), deadline)
-                        .await
-                        .is_err()
+                    && !service.call_silent_node(peers, node, peer).await
                 {
-                    service.pause_before_retry(node, WRITER_RETRY).await;
                     continue;
                 }
                 let missed = peers.audience.lock().take_missed(node);
+                service.node_returns.send_replace(());
                 if let (Some(missed), Some(_)) = (missed, peer) {
                     service.forget_at_nodes(std::slice::from_ref(&missed)).await;
                     service.publish(missed);
@@ -239,6 +242,28 @@ impl MetadataService {
                 return;
             }
         })
+    }
+
+    /// Sends the silent `node` an empty notice, and reports whether it answers. Meanwhile it is
+    /// dialled anew each [`WRITER_RETRY`], because one attempt repeats its packets ever more rarely.
+    async fn call_silent_node(&self, peers: &Peers, node: NodeProcess, peer: &PeerAddr) -> bool {
+        let query = self.forget_query(&[], false);
+        let calling = async {
+            let deadline = clock::now() + WRITER_PATIENCE;
+            let has_answered = self.send_notice(peer, &query, deadline).await.is_ok();
+            if !has_answered {
+                self.pause_before_retry(node, WRITER_RETRY).await;
+            }
+            has_answered
+        };
+        let mut calling = pin!(calling);
+        loop {
+            peers.audience.lock().record_call(node, BootTime::now());
+            peers.client.repeat_dial(peer.id);
+            if let Ok(has_answered) = timeout(WRITER_RETRY, &mut calling).await {
+                return has_answered;
+            }
+        }
     }
 
     /// Waits for `longest` at most, and lets the next request try `node` although it has failed.

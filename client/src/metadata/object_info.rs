@@ -16,6 +16,7 @@ use millpond_ufs::remote::{RemoteAnswer, RemoteCall};
 use super::MetadataService;
 use super::owner::OwnerQuery;
 use crate::attr::Attr;
+use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 
 impl MetadataService {
@@ -55,11 +56,10 @@ impl MetadataService {
         };
         let fetch = Box::pin(fetch);
         // Headers can change while the stamp stays.
+        let dir = parent(path).unwrap_or(path);
+        let ticket = self.coherence.ticket(Scope::Entries(dir));
         Ok(
-            match self.may_cache()
-                && self.is_watched(parent(path).unwrap_or(path), false)
-                && !self.is_pending(path)
-            {
+            match self.coherence.may_cache(ticket, |it| it.concerns(path)) {
                 true => self.cache.infos.get_or_fetch(path, stamp, fetch).await?,
                 false => Arc::new(fetch.await?),
             },

@@ -10,11 +10,12 @@ use std::time::Instant;
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::lease::{LEASE, PENDING, WRITER_PATIENCE};
 use millpond_proto::{MetadataMode, PathChange};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::attr::Attr;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
+use crate::coherence::reader::{Event, Scope};
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{LookupContext, PathState};
@@ -49,11 +50,12 @@ impl MetadataService {
         if self.cluster.peers.is_none() {
             return call.await;
         }
+        let mut node_returns = self.node_returns.subscribe();
         let mut confirmed = self.begin_at_nodes(own.number, changes).await;
         let mut call = pin!(call);
         let outcome = loop {
             let renewal = async {
-                sleep(PENDING / 3).await;
+                let _ = timeout(PENDING / 3, node_returns.changed()).await;
                 self.begin_at_nodes(own.number, changes).await
             };
             tokio::select! {
@@ -77,12 +79,12 @@ impl MetadataService {
         self.change(changes, std::future::ready(())).await;
     }
 
-    /// Forgets the paths of `changes` in the local cache, but not the other names in their directories.
+    /// Removes the paths of the logged `changes` from the cache, but not the other names in their directories.
     fn forget_own_changes(&self, changes: &[PathChange]) {
         for change in changes {
             match change.only_sets_times(changes) {
-                true => self.cache.forget_attributes(change),
-                false => self.cache.forget(change),
+                true => self.cache.remove_attributes(change),
+                false => self.cache.remove(change),
             }
         }
     }
@@ -100,9 +102,9 @@ impl MetadataService {
     /// before the store was called. Caches nothing if there was another change of the path, which may be the later one.
     pub(crate) fn cache_written(&self, path: &str, attr: Arc<Attr>, begun: u64) {
         let dir = parent(path).unwrap_or(path);
-        let asked = self.context_in(&self.cluster.snapshot(), attr.mount, dir, false);
+        let asked = self.lookup_context(&self.cluster.snapshot(), attr.mount, Scope::Entries(dir));
         // The change itself was logged at its beginning and at its end.
-        if self.cache.count_changes(begun, path) == Some(2) {
+        if self.coherence.count_changes(begun, path) == Some(2) {
             self.cache.put(path, PathState::Present(attr), asked);
         }
     }
@@ -110,17 +112,16 @@ impl MetadataService {
     /// Caches the directory `target` as empty. It did not exist at the time `at`, when `seq` was the last known change,
     /// and was made since.
     pub(crate) fn cache_empty_directory(&self, target: &Target, at: Instant, seq: u64) {
-        let asked = self.context_in(
+        let asked = self.lookup_context(
             &self.cluster.snapshot(),
             Some(target.mount),
-            &target.path,
-            false,
+            Scope::Entries(&target.path),
         );
         // An object store takes files below a directory that is still being made.
         let is_filled = |change: &PathChange| is_below(&change.path, &target.path);
         // In other modes the listing would never expire, although other clients may create files there.
         if asked.trust.mode == MetadataMode::Ttl
-            && !self.cache.changed_since(seq, is_filled)
+            && !self.coherence.changed_since(seq, is_filled)
             && let Some(id) = self
                 .cache
                 .begin_listing(&target.path, LookupContext { at, ..asked })
@@ -141,10 +142,10 @@ struct OwnChange<'a> {
 impl<'a> OwnChange<'a> {
     fn begin(service: &'a Arc<MetadataService>, changes: &'a [PathChange]) -> Self {
         let number = rand::random();
-        service
-            .cache
-            .pending
-            .update(|pending| drop(pending.own.insert(number, changes.to_vec())));
+        service.coherence.on(Event::OwnBegun {
+            number,
+            changes: changes.to_vec(),
+        });
         service.forget_own_changes(changes);
         Self {
             service,
@@ -156,11 +157,9 @@ impl<'a> OwnChange<'a> {
 
 impl Drop for OwnChange<'_> {
     fn drop(&mut self) {
+        let number = self.number;
+        self.service.coherence.on(Event::OwnEnded { number });
         self.service.forget_own_changes(self.changes);
-        self.service
-            .cache
-            .pending
-            .update(|pending| drop(pending.own.remove(&self.number)));
         if self.service.cluster.peers.is_some() {
             self.service.end_at_nodes(self.number);
         }

@@ -1,9 +1,8 @@
 //! Reads through nodes that work, fail, freeze or die.
 
-use std::time::Instant;
-
 use millpond_proto::ErrorKind;
 use millpond_proto::wire::frame::Tier;
+use tokio::time::Instant;
 
 use super::node::{BLOCK, Cluster, Manner, Node};
 use super::*;
@@ -37,7 +36,7 @@ async fn owners(cluster: &Cluster) -> (&Node, &Node) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reads_through_nodes_are_counted_by_their_origin() {
     let (cluster, data) = cluster(3).await;
     read_all(&cluster, &data).await;
@@ -64,7 +63,7 @@ async fn reads_through_nodes_are_counted_by_their_origin() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn blocks_cached_by_nodes_count_as_read_from_peers() {
     let (cluster, data) = cluster(2).await;
     read_all(&cluster, &data).await;
@@ -82,7 +81,7 @@ async fn blocks_cached_by_nodes_count_as_read_from_peers() {
     assert_eq!(cluster.fs.sources().peer, SIZE);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn corrupt_data_is_read_again_from_the_next_source() {
     let (cluster, data) = cluster(3).await;
     cluster.nodes[0].behave(Manner::Corrupt);
@@ -94,7 +93,7 @@ async fn corrupt_data_is_read_again_from_the_next_source() {
     assert_eq!(cluster.fs.ufs_bytes(), 0, "the client read the store");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_error_of_a_node_does_not_fail_the_read() {
     for kind in ErrorKind::ALL {
         let (cluster, data) = cluster(1).await;
@@ -104,23 +103,23 @@ async fn an_error_of_a_node_does_not_fail_the_read() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reads_succeed_without_any_living_node() {
     let (mut cluster, data) = cluster(2).await;
     let file = cluster.fs.open("/data/f").await.unwrap();
     file.read(0, 10).await.unwrap();
     for node in &mut cluster.nodes {
-        node.kill();
+        node.kill().await;
     }
     let started = Instant::now();
     read_all(&cluster, &data).await;
     assert!(cluster.fs.ufs_bytes() >= SIZE - 2 * BLOCK);
     let took = started.elapsed();
-    assert!(took < Duration::from_secs(15), "{took:?}");
+    assert!(took < Duration::from_secs(3), "{took:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_node_delays_one_read_by_less_than_two_seconds_and_is_then_avoided() {
+#[tokio::test(start_paused = true)]
+async fn a_frozen_node_delays_one_read_by_less_than_a_second_and_is_then_avoided() {
     let (cluster, data) = cluster(1).await;
     let file = cluster.fs.open("/data/f").await.unwrap();
     file.read(0, 10).await.unwrap();
@@ -129,7 +128,7 @@ async fn a_frozen_node_delays_one_read_by_less_than_two_seconds_and_is_then_avoi
     let got = file.read(10 * BLOCK, 1000).await.unwrap();
     let first = started.elapsed();
     assert!(got == data[10 * BLOCK as usize..10 * BLOCK as usize + 1000]);
-    assert!(first < Duration::from_secs(2), "stalled for {first:?}");
+    assert!(first < Duration::from_secs(1), "stalled for {first:?}");
 
     let started = Instant::now();
     // In no pattern, so that nothing is read ahead.
@@ -137,7 +136,7 @@ async fn a_frozen_node_delays_one_read_by_less_than_two_seconds_and_is_then_avoi
         file.read(block * BLOCK, 1000).await.unwrap();
     }
     let rest = started.elapsed();
-    assert!(rest < Duration::from_secs(2), "five more took {rest:?}");
+    assert!(rest < Duration::from_millis(500), "five more took {rest:?}");
     // Each of the six reads avoided the node at most once.
     assert!(cluster.fs.services.cluster.metrics.hedges.get() <= 6);
 
@@ -156,7 +155,7 @@ async fn a_frozen_node_delays_one_read_by_less_than_two_seconds_and_is_then_avoi
     panic!("the node was never asked again");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_living_node_that_does_not_answer_is_joined_by_the_store() {
     let (cluster, data) = cluster(1).await;
     cluster.nodes[0].behave(Manner::Mute);
@@ -172,11 +171,7 @@ async fn a_living_node_that_does_not_answer_is_joined_by_the_store() {
     assert_eq!(slow, 1);
 }
 
-#[tokio::test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the thread of the client must get no time"
-)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_answers_while_this_process_has_no_cpu_time_is_not_given_up() {
     let (store, uri) = fresh_store();
     store.put("first", "1");
@@ -192,11 +187,11 @@ async fn a_node_that_answers_while_this_process_has_no_cpu_time_is_not_given_up(
     let starve = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let frozen = cluster.nodes[0].freeze();
-        // Meanwhile the node is probed. It answers while the only thread of this runtime is blocked, for longer than a
-        // probe may take.
+        // Meanwhile the node is probed. Its answer waits while this process stands still, for longer
+        // than a probe may take.
         tokio::time::sleep(Duration::from_millis(250)).await;
         drop(frozen);
-        std::thread::sleep(Duration::from_millis(600));
+        tokio::time::advance(Duration::from_millis(600)).await;
     };
     let (read, ()) = tokio::join!(second.read(0, 1), starve);
     assert_eq!(read.unwrap(), "2");
@@ -204,7 +199,7 @@ async fn a_node_that_answers_while_this_process_has_no_cpu_time_is_not_given_up(
     assert_eq!(cluster.fs.ufs_bytes(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_suspected_node_that_responds_is_not_joined_by_the_store() {
     let (store, uri) = fresh_store();
     store.put("f", "1");
@@ -220,7 +215,7 @@ async fn a_suspected_node_that_responds_is_not_joined_by_the_store() {
     assert!(!peers.is_suspect(node.id));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_next_node_replaces_a_frozen_one_even_if_another_read_suspected_it_first() {
     let (store, uri) = fresh_store();
     store.put("f", "1");
@@ -238,7 +233,7 @@ async fn the_next_node_replaces_a_frozen_one_even_if_another_read_suspected_it_f
     assert!(next.reads() > 0, "the next node was not asked");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_failure_of_a_node_that_was_already_replaced_does_not_call_the_store() {
     let (store, uri) = fresh_store();
     store.put("f", "1");
@@ -261,7 +256,7 @@ async fn the_failure_of_a_node_that_was_already_replaced_does_not_call_the_store
     assert_eq!(cluster.fs.ufs_bytes(), 0, "the client read the store");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_mount_without_nodes_is_read_directly() {
     let (store, uri) = fresh_store();
     let data = pattern(3, SIZE);
@@ -277,7 +272,7 @@ async fn a_mount_without_nodes_is_read_directly() {
     assert_eq!(error.kind(), ErrorKind::NotFound);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replaced_object_is_stale_when_it_is_read_through_nodes() {
     let (store, uri) = fresh_store();
     let old = pattern(3, SIZE);

@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of the services, lowest first, and the two above them.
-const ORDER: [&str; 7] = [
+/// The modules of the services, lowest first, with one below and two above them.
+const ORDER: [&str; 8] = [
+    "coherence",
     "cluster",
     "metadata",
     "data",

@@ -14,7 +14,7 @@ async fn cluster(nodes: u64) -> (Cluster, Arc<MemoryStore>) {
     (Cluster::start(nodes, &uri).await, store)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn loaded_blocks_are_at_their_owners_and_not_in_this_client() {
     let (cluster, _) = cluster(2).await;
     let loaded = cluster.fs.load("/data/f").await.unwrap();
@@ -35,10 +35,10 @@ async fn loaded_blocks_are_at_their_owners_and_not_in_this_client() {
     assert_eq!(again, Loaded { filled: 0, ..all });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_load_avoids_a_dead_owner_and_returns_the_error_of_a_failing_one() {
     let (mut cluster, _) = cluster(2).await;
-    cluster.nodes[0].kill();
+    cluster.nodes[0].kill().await;
     let loaded = cluster.fs.load("/data/f").await.unwrap();
     assert_eq!((loaded.blocks, loaded.not_kept), (11, 0));
 
@@ -47,7 +47,7 @@ async fn a_load_avoids_a_dead_owner_and_returns_the_error_of_a_failing_one() {
     assert_eq!(denied.kind(), ErrorKind::Denied);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_was_replaced_is_stale() {
     let (store, uri) = fresh_store();
     store.put("f", pattern(3, SIZE));

@@ -538,7 +538,7 @@ async fn a_file_that_appears_while_its_directory_is_made_is_not_hidden() {
     let (store, uri) = fresh_store();
     let fs = standalone(&uri, small()).await;
     let (cluster, metadata) = (&fs.services.cluster, &fs.services.metadata);
-    let (started, seq) = (std::time::Instant::now(), metadata.cache.seq());
+    let (started, seq) = (std::time::Instant::now(), metadata.coherence.seq());
     store.put("d/a", "copied meanwhile");
     fs.refresh("/d/a", false).await.unwrap();
     // The last step of `mkdir`.

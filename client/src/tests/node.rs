@@ -1,19 +1,14 @@
-//! A cluster in this process. Its nodes serve a memory UFS over real QUIC connections, and misbehave on demand. Each
-//! has a thread of its own, so that all of it can be frozen.
+//! A cluster in simulated time whose nodes serve a memory UFS, and misbehave on demand.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc;
-use std::thread;
 
 use async_trait::async_trait;
 use millpond_net::NetError;
 use millpond_net::block_server::{BlockServer, BlockService, ExtraListeners, Reply, ServerLimits};
 use millpond_net::ca::ClusterCa;
-use millpond_net::control::{ControlClient, ViewWatch, WatchConfig};
 use millpond_net::metrics::BlockServerMetrics;
-use millpond_net::tcp;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::lease::RENEWAL;
@@ -24,10 +19,15 @@ use millpond_proto::{
     MountPath, MountTable, NodeId,
 };
 use millpond_ufs::{Ufs, UfsContext, read_to_bytes};
-use tokio::sync::oneshot;
 
+use super::real_node::ViewFeed;
+use super::simulation::network::{HostId, Socket, address};
+use super::simulation::one_runtime::{Frozen, OneRuntime};
+use super::simulation::start_client;
 use super::*;
 use crate::cluster::connect;
+
+pub(super) const CLUSTER: ClusterId = ClusterId([9; 16]);
 
 /// The behaviour of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,18 +181,15 @@ impl Shared {
 /// The block size of the test cluster.
 pub(super) const BLOCK: u64 = 256 * KIB;
 
-/// A node on a thread of its own.
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) shared: Arc<Shared>,
-    addr: SocketAddr,
-    runtime: tokio::runtime::Handle,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<thread::JoinHandle<()>>,
+    socket: Socket,
+    server: Option<BlockServer>,
 }
 
 impl Node {
-    async fn start(id: NodeId, ca: &ClusterCa, uri: &str, has_tcp: bool) -> Self {
+    async fn start(id: NodeId, ca: &ClusterCa, uri: &str, socket: Socket) -> Self {
         let identity = ca.issue(PeerRole::Node(id)).unwrap();
         let ufs = millpond_ufs::open(uri, &BTreeMap::new(), UfsContext::detached())
             .await
@@ -207,57 +204,31 @@ impl Node {
             source: Mutex::default(),
             ufs,
         });
-        let (ready, started) = oneshot::channel();
-        let (stop, stopped) = oneshot::channel();
+        let metrics = Arc::new(BlockServerMetrics::new(&mut Registry::default()));
+        let limits = ServerLimits {
+            drain_timeout: Duration::from_millis(10),
+            ..ServerLimits::default()
+        };
+        let endpoint = socket.endpoint(&identity);
         let service = Arc::clone(&shared);
-        let thread = thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap();
-            runtime.block_on(async {
-                let any = SocketAddr::from(([127, 0, 0, 1], 0));
-                let (endpoint, tcp) = tcp::listen(any, &identity, tcp::Encryption::On).unwrap();
-                let addr = endpoint.local_addr().unwrap();
-                let metrics = Arc::new(BlockServerMetrics::new(&mut Registry::default()));
-                let limits = ServerLimits {
-                    drain_timeout: Duration::from_millis(10),
-                    ..ServerLimits::default()
-                };
-                let listeners = ExtraListeners {
-                    tcp: Some(tcp).filter(|_| has_tcp),
-                    ..ExtraListeners::default()
-                };
-                let server = BlockServer::start_with(endpoint, listeners, service, limits, metrics);
-                ready
-                    .send((addr, tokio::runtime::Handle::current()))
-                    .unwrap();
-                let _ = stopped.await;
-                server.shutdown().await;
-            });
-        });
-        let (addr, runtime) = started.await.unwrap();
+        let server = BlockServer::start_with(
+            endpoint,
+            ExtraListeners::default(),
+            service,
+            limits,
+            metrics,
+        );
         Self {
             id,
             shared,
-            addr,
-            runtime,
-            stop: Some(stop),
-            thread: Some(thread),
+            socket,
+            server: Some(server),
         }
     }
 
-    /// Blocks the node's only thread, as SIGSTOP does, until the returned value is dropped.
+    /// Makes the node as silent as SIGSTOP does, until the returned value is dropped.
     pub(super) fn freeze(&self) -> Frozen {
-        let (frozen, is_frozen) = mpsc::channel();
-        let (thaw, until) = mpsc::channel::<()>();
-        let stuck = async move {
-            let _ = frozen.send(());
-            let _ = until.recv();
-        };
-        tokio_util::task::TaskTracker::new().spawn_on(stuck, &self.runtime);
-        is_frozen.recv().unwrap();
-        Frozen { _thaw: thaw }
+        Frozen::new(&self.socket)
     }
 
     pub(super) fn behave(&self, manner: Manner) {
@@ -278,23 +249,10 @@ impl Node {
     }
 
     /// Ends the node and closes its port.
-    pub(super) fn kill(&mut self) {
-        drop(self.stop.take());
-        if let Some(thread) = self.thread.take() {
-            thread.join().unwrap();
-        }
+    pub(super) async fn kill(&mut self) {
+        self.server.take().unwrap().shutdown().await;
+        self.socket.close();
     }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-/// Keeps a node frozen until it is dropped.
-pub(super) struct Frozen {
-    _thaw: mpsc::Sender<()>,
 }
 
 /// A client and its nodes.
@@ -302,6 +260,7 @@ pub(super) struct Cluster {
     pub(super) fs: FileSystem,
     pub(super) nodes: Vec<Node>,
     pub(super) registry: Mutex<Registry>,
+    pub(super) runtime: OneRuntime,
 }
 
 impl Cluster {
@@ -319,26 +278,28 @@ impl Cluster {
         options: &[(&str, &str)],
         config: ClientConfig,
     ) -> Self {
-        let cluster = ClusterId([9; 16]);
-        let ca = ClusterCa::create(&cluster).unwrap();
-        let mut nodes = Vec::new();
+        let runtime = OneRuntime::start();
+        let ca = ClusterCa::create(&CLUSTER).unwrap();
+        let (mut nodes, mut members) = (Vec::new(), Vec::new());
         for id in 1..=count {
-            nodes.push(Node::start(NodeId(id), &ca, uri, have_tcp).await);
+            let host = id as HostId;
+            nodes.push(Node::start(NodeId(id), &ca, uri, runtime.socket(host)).await);
+            members.push(member(NodeId(id), address(host)));
+            if !have_tcp {
+                runtime.network.lock().without_tcp.insert(host);
+            }
         }
-        let mounts = mounts_with(&[("/data", uri)], options);
-        let members = nodes.iter().map(|n| member(n.id, n.addr)).collect();
-        let identity = ca.issue(PeerRole::Client).unwrap();
+        let views = ViewFeed::fixed(view_of(members, mounts_with(&[("/data", uri)], options)));
         let config = ClientConfig {
             memory: 32 * MIB,
             ..config
         };
         let registry = Mutex::new(Registry::default());
-        let watch = fixed_view(cluster, members, mounts).await;
-        let cluster = connect::start(config, &identity, watch, &registry).await;
         Self {
-            fs: FileSystem::start(cluster.unwrap()).await.unwrap(),
+            fs: start_client(&runtime.new_client_socket(), &ca, &views, config, &registry).await,
             nodes,
             registry,
+            runtime,
         }
     }
 
@@ -364,7 +325,7 @@ pub(super) fn mounts(entries: &[(&str, &str)]) -> MountTable {
 }
 
 /// Does the same as [`mounts`], with these `options` for each.
-fn mounts_with(entries: &[(&str, &str)], options: &[(&str, &str)]) -> MountTable {
+pub(super) fn mounts_with(entries: &[(&str, &str)], options: &[(&str, &str)]) -> MountTable {
     let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
     let mut table = MountTable::default();
     for (i, (path, uri)) in entries.iter().enumerate() {
@@ -392,27 +353,17 @@ pub(super) fn member(id: NodeId, addr: SocketAddr) -> Member {
     }
 }
 
-/// Returns a view that never changes, since it has no coordinator.
-pub(super) async fn fixed_view(
-    cluster: ClusterId,
-    members: Vec<Member>,
-    mounts: MountTable,
-) -> ViewWatch {
-    let view = ClusterView {
-        cluster,
+/// Returns the first view of a cluster.
+pub(super) fn view_of(members: Vec<Member>, mounts: MountTable) -> ClusterView {
+    ClusterView {
+        cluster: CLUSTER,
         version: 1,
         epoch: Epoch(1),
         block_size: BlockSize::new(BLOCK).unwrap(),
         members,
         mounts,
         revoked: Vec::new(),
-    };
-    let control = ControlClient::new(vec!["127.0.0.1:1".to_owned()]).unwrap();
-    let config = WatchConfig {
-        initial: Some(view),
-        ..WatchConfig::default()
-    };
-    ViewWatch::start(control, config).await.unwrap()
+    }
 }
 
 /// Starts a client with these mounts and without nodes.
@@ -422,10 +373,9 @@ pub(super) async fn client_of(mounts: MountTable) -> FileSystem {
 
 /// Starts a client with these mounts and settings, and without nodes.
 pub(super) async fn client_with(mounts: MountTable, config: ClientConfig) -> FileSystem {
-    let cluster = ClusterId([9; 16]);
-    let ca = ClusterCa::create(&cluster).unwrap();
+    let ca = ClusterCa::create(&CLUSTER).unwrap();
     let identity = ca.issue(PeerRole::Client).unwrap();
-    let watch = fixed_view(cluster, Vec::new(), mounts).await;
+    let watch = ViewFeed::fixed(view_of(Vec::new(), mounts)).watch();
     let registry = Mutex::new(Registry::default());
     let cluster = connect::start(config, &identity, watch, &registry).await;
     FileSystem::start(cluster.unwrap()).await.unwrap()

@@ -1,7 +1,5 @@
 //! Look-ups and reads while the client and its node are short of CPU time.
 
-use std::sync::atomic::Ordering;
-
 use tokio::time::timeout;
 
 use super::node::{Cluster, Manner};
@@ -25,12 +23,11 @@ async fn cluster_with(is_starved: bool, deadline: Duration) -> Cluster {
         ..small()
     };
     let cluster = Cluster::start_with(1, &uri, true, &[], config).await;
-    let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
-    peers.is_starved.store(is_starved, Ordering::Relaxed);
+    cluster.runtime.set_short_of_cpu(is_starved);
     cluster
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_client_waits_for_a_stalled_node_if_it_is_starved_too() {
     let cluster = cluster(true).await;
     let file = cluster.fs.open("/data/f").await.unwrap();
@@ -41,7 +38,7 @@ async fn a_new_client_waits_for_a_stalled_node_if_it_is_starved_too() {
     assert_eq!(read.await.unwrap(), "1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_starved_client_leaves_a_stalled_node_before_its_read_runs_out_of_time() {
     let cluster = cluster_with(true, Duration::from_secs(10)).await;
     let file = cluster.fs.open("/data/f").await.unwrap();
@@ -49,22 +46,20 @@ async fn a_starved_client_leaves_a_stalled_node_before_its_read_runs_out_of_time
     assert_eq!(file.read(0, 1).await.unwrap(), "1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_late_look_up_goes_to_the_store_in_calm_but_not_in_overload() {
-    let (calm, starved) = (cluster(false).await, cluster(true).await);
-    calm.nodes[0].behave(Manner::Hesitant);
-    starved.nodes[0].behave(Manner::Hesitant);
-    let mut waiting = std::pin::pin!(starved.fs.stat("/data/f"));
-    let (found, early) = tokio::join!(
-        calm.fs.stat("/data/f"),
-        timeout(BEYOND_PATIENCE, &mut waiting)
-    );
-    assert!(found.is_ok() && early.is_err());
-    starved.nodes[0].behave(Manner::Good);
+    let cluster = cluster(false).await;
+    cluster.nodes[0].behave(Manner::Hesitant);
+    let in_calm = timeout(BEYOND_PATIENCE, cluster.fs.stat("/data/g")).await;
+    assert_eq!(in_calm.unwrap().unwrap().size, 1);
+    cluster.runtime.set_short_of_cpu(true);
+    let mut waiting = std::pin::pin!(cluster.fs.stat("/data/f"));
+    assert!(timeout(BEYOND_PATIENCE, &mut waiting).await.is_err());
+    cluster.nodes[0].behave(Manner::Good);
     assert_eq!(waiting.await.unwrap().size, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_refuses_look_ups_is_asked_again_but_waited_for_only_once() {
     let cluster = cluster(false).await;
     let node = &cluster.nodes[0];
@@ -79,7 +74,7 @@ async fn a_node_that_refuses_look_ups_is_asked_again_but_waited_for_only_once() 
     assert!(node.questions() <= before + 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_look_up_finds_out_for_later_ones_that_a_node_is_frozen() {
     let cluster = cluster(false).await;
     cluster.fs.stat("/data/f").await.unwrap();

@@ -22,7 +22,7 @@ async fn a_buffer_longer_than_the_clients_memory_is_filled_up_to_the_end_of_the_
     assert!(file.map(0..10).await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_listed_version_is_read_as_far_as_it_is_cached_after_it_was_replaced() {
     let (store, uri) = fresh_store();
     let content = pattern(1, 4 * BLOCK);

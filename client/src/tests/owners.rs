@@ -5,72 +5,54 @@ mod outage;
 mod refusals;
 mod watching;
 
-use std::net::SocketAddr;
-
 use futures::TryStreamExt as _;
 use millpond_cache_node::node::serving::ServingNode;
 use millpond_net::ca::ClusterCa;
-use millpond_net::quic;
 use millpond_net::tls::PeerRole;
-use millpond_proto::{
-    BlockId, ClusterId, ClusterView, Epoch, Member, Mount, MountId, MountPath, MountTable, NodeId,
-};
-use millpond_s3_fixture::S3Fixture;
+use millpond_proto::{BlockId, NodeId};
 use millpond_store::BlockStore;
+use millpond_ufs::UfsOp;
 
-use super::node::{BLOCK, fixed_view, member};
+use super::node::{BLOCK, CLUSTER, member, mounts_with, view_of};
 use super::real_node::{ViewFeed, start_node};
+use super::simulation::network::{HostId, address};
+use super::simulation::one_runtime::OneRuntime;
+use super::simulation::start_client;
+use super::simulation::store::SimulatedStore;
 use super::*;
-use crate::cluster::connect;
 
-const CLUSTER: ClusterId = ClusterId([9; 16]);
-
-/// An S3 server, cache nodes, and the authority that certifies their clients.
+/// A store, cache nodes, and the authority that certifies their clients. All run in simulated time.
 struct TestCluster {
-    server: S3Fixture,
+    store: SimulatedStore,
     ca: ClusterCa,
-    mounts: MountTable,
+    views: ViewFeed,
     nodes: Vec<RealNode>,
+    runtime: OneRuntime,
 }
 
 /// A cache node in this process.
 struct RealNode {
-    id: NodeId,
-    addr: SocketAddr,
     store: BlockStore,
     server: Option<ServingNode>,
 }
 
 impl TestCluster {
-    /// Starts `count` nodes, and an S3 server whose bucket is mounted at `/data` with `options`.
-    async fn start(count: u64, options: &[(&str, &str)]) -> Self {
-        let server = S3Fixture::start().await;
-        server.create_bucket("bucket");
-        let mut all = server.options();
-        all.extend(options.iter().map(|(k, v)| ((*k).into(), (*v).into())));
-        let mut mounts = MountTable::default();
-        let mount = Mount {
-            id: MountId(1),
-            path: MountPath::parse("/data").unwrap(),
-            ufs: "s3://bucket".to_owned(),
-            options: all,
-        };
-        mounts.add(mount).unwrap();
+    /// Starts `count` nodes, and a store that is mounted at `/data` with `options`.
+    async fn start(count: HostId, options: &[(&str, &str)]) -> Self {
+        let runtime = OneRuntime::start();
+        let store = SimulatedStore::new(&runtime.network, 0);
         let ca = ClusterCa::create(&CLUSTER).unwrap();
-        let listen = |id| {
-            let identity = ca.issue(PeerRole::Node(id)).unwrap();
-            let endpoint = quic::server_endpoint(([127, 0, 0, 1], 0).into(), &identity).unwrap();
-            (member(id, endpoint.local_addr().unwrap()), endpoint)
-        };
-        let (members, endpoints): (Vec<_>, Vec<_>) = (1..=count).map(NodeId).map(listen).unzip();
-        let feed = ViewFeed::fixed(view_of(members.clone(), &mounts, 1));
+        let members: Vec<_> = (1..=count)
+            .map(|id| member(NodeId(id.into()), address(id)))
+            .collect();
+        let mounts = mounts_with(&[("/data", &store.uri)], options);
+        let views = ViewFeed::fixed(view_of(members.clone(), mounts));
         let mut nodes = Vec::new();
-        for (me, endpoint) in members.iter().zip(endpoints) {
-            let addr = endpoint.local_addr().unwrap();
-            let node = start_node(me, endpoint, &feed).await;
+        for (me, host) in members.iter().zip(1..) {
+            let identity = ca.issue(PeerRole::Node(me.id)).unwrap();
+            let endpoint = runtime.socket(host).endpoint(&identity);
+            let (node, _) = start_node(me, endpoint, &views).await;
             nodes.push(RealNode {
-                id: me.id,
-                addr,
                 store: node.service.store.clone(),
                 server: Some(node),
             });
@@ -79,65 +61,39 @@ impl TestCluster {
             node.wait_for_admission().await;
         }
         Self {
-            server,
+            store,
             ca,
-            mounts,
+            views,
             nodes,
+            runtime,
         }
     }
 
-    /// Starts a client.
     async fn client(&self) -> FileSystem {
         self.client_with(small()).await
     }
 
     async fn client_with(&self, config: ClientConfig) -> FileSystem {
-        let members = self.nodes.iter().map(|n| member(n.id, n.addr)).collect();
-        let watch = fixed_view(CLUSTER, members, self.mounts.clone()).await;
-        let identity = self.ca.issue(PeerRole::Client).unwrap();
-        let registry = Mutex::new(Registry::default());
-        let cluster = connect::start(config, &identity, watch, &registry).await;
-        FileSystem::start(cluster.unwrap()).await.unwrap()
+        let socket = self.runtime.new_client_socket();
+        start_client(&socket, &self.ca, &self.views, config, &Mutex::default()).await
     }
 
-    /// Starts `count` clients for tests that count requests. They wait for a node that a busy machine delays.
     async fn clients(&self, count: usize) -> Vec<FileSystem> {
-        let mut clients = Vec::new();
-        for _ in 0..count {
-            let patient = ClientConfig {
-                silence: Duration::from_secs(10),
-                ..small()
-            };
-            clients.push(self.client_with(patient).await);
-        }
-        clients
+        futures::future::join_all((0..count).map(|_| self.client())).await
     }
 }
 
-/// Returns the view with the given number.
-fn view_of(members: Vec<Member>, mounts: &MountTable, version: u64) -> ClusterView {
-    ClusterView {
-        cluster: CLUSTER,
-        version,
-        epoch: Epoch(1),
-        block_size: BlockSize::new(BLOCK).unwrap(),
-        members,
-        mounts: mounts.clone(),
-        revoked: Vec::new(),
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn many_clients_that_stat_the_same_files_cost_about_one_request_per_file() {
     const FILES: u64 = 100;
     let cluster = TestCluster::start(2, &[("metadata_ttl", "1h")]).await;
     for i in 0..FILES {
         cluster
-            .server
-            .put("bucket", &format!("d/f{i:03}"), vec![b'x'; i as usize]);
+            .store
+            .put(&format!("d/f{i:03}"), vec![b'x'; i as usize]);
     }
     let clients = cluster.clients(10).await;
-    cluster.server.reset_counters();
+    cluster.store.forget_requests();
     let all = clients.iter().enumerate().map(|(at, fs)| async move {
         for i in 0..FILES {
             // Some clients ask for the same file at the same time, others do not.
@@ -149,25 +105,24 @@ async fn many_clients_that_stat_the_same_files_cost_about_one_request_per_file()
         assert!(absent.attr.is_none());
     });
     futures::future::join_all(all).await;
-    let asked = cluster.server.counters();
-    let most = (FILES + 1) * 105 / 100;
-    assert!(asked.requests <= most, "{asked:?}");
+    let asked = cluster.store.requests().len() as u64;
+    assert!(asked <= (FILES + 1) * 105 / 100, "{asked}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_page_of_a_listing_is_fetched_once_for_all_clients() {
     let cluster = TestCluster::start(2, &[("metadata_ttl", "1h")]).await;
     for i in 0..2500 {
-        cluster.server.put("bucket", &format!("d/f{i:04}"), "x");
+        cluster.store.put(&format!("d/f{i:04}"), "x");
     }
     let clients = cluster.clients(6).await;
-    cluster.server.reset_counters();
+    cluster.store.forget_requests();
     let lists = clients.iter().map(|fs| listed_names(fs, "/data/d"));
     let expected: Vec<String> = (0..2500).map(|i| format!("f{i:04}")).collect();
     for listed in futures::future::join_all(lists).await {
         assert!(listed == expected, "{} entries", listed.len());
     }
-    assert_eq!(cluster.server.counters().requests, 3);
+    assert_eq!(cluster.store.requests().len(), 3);
     for fs in &clients {
         assert_eq!(fs.stat("/data/d/f0007").await.unwrap().size, 1);
         assert!(fs.is_known_absent("/data/d/none"));
@@ -177,28 +132,32 @@ async fn a_page_of_a_listing_is_fetched_once_for_all_clients() {
         listed_names(&cluster.client().await, "/data/d").await,
         expected
     );
-    assert_eq!(cluster.server.counters().requests, 3);
+    assert_eq!(cluster.store.requests().len(), 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn metadata_from_a_node_is_valid_for_the_rest_of_its_ttl() {
     let cluster = TestCluster::start(1, &[("metadata_ttl", "1h")]).await;
-    cluster.server.put("bucket", "f", "x");
+    cluster.store.put("f", "x");
     let clients = cluster.clients(2).await;
     let hour = Duration::from_secs(3600);
     let first = clients[0].look_up("/data/f").await.unwrap();
     assert!(first.valid <= hour);
-    let pause = Duration::from_millis(60);
+    let pause = Duration::from_secs(1);
     tokio::time::sleep(pause).await;
     let second = clients[1].look_up("/data/f").await.unwrap();
-    assert!(second.valid <= hour - pause, "{:?}", second.valid);
+    assert!(
+        second.valid <= hour - pause + Duration::from_millis(1),
+        "{:?}",
+        second.valid
+    );
     assert!(second.valid > hour / 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_refresh_through_one_client_is_seen_by_the_others() {
     let cluster = TestCluster::start(2, &[("metadata", "immutable")]).await;
-    cluster.server.put("bucket", "d/f", "old");
+    cluster.store.put("d/f", "old");
     let clients = cluster.clients(3).await;
     for fs in &clients {
         assert_eq!(fs.stat("/data/d/f").await.unwrap().size, 3);
@@ -210,8 +169,8 @@ async fn a_refresh_through_one_client_is_seen_by_the_others() {
     for fs in &clients {
         wait_for("a node to be followed", || fs.hears_changes()).await;
     }
-    cluster.server.put("bucket", "d/f", "newer");
-    cluster.server.put("bucket", "d/g", "1");
+    cluster.store.put("d/f", "newer");
+    cluster.store.put("d/g", "1");
     for fs in &clients {
         assert_eq!(
             fs.stat("/data/d/f").await.unwrap().size,
@@ -231,16 +190,16 @@ async fn a_refresh_through_one_client_is_seen_by_the_others() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_reader_that_finds_its_file_replaced_informs_other_clients() {
     let cluster = TestCluster::start(2, &[("metadata", "immutable")]).await;
-    cluster.server.put("bucket", "f", "old content");
+    cluster.store.put("f", "old content");
     let clients = cluster.clients(2).await;
     let file = clients[0].open("/data/f").await.unwrap();
     clients[1].stat("/data/f").await.unwrap();
     wait_for("a node to be followed", || clients[1].hears_changes()).await;
     let mut changes = clients[1].changes();
-    cluster.server.put("bucket", "f", "new and longer content");
+    cluster.store.put("f", "new and longer content");
     let error = file.read(0, 100).await.unwrap_err();
     assert_eq!(error.kind(), millpond_proto::ErrorKind::Stale);
     let again = clients[0].open("/data/f").await.unwrap();
@@ -256,11 +215,11 @@ async fn a_reader_that_finds_its_file_replaced_informs_other_clients() {
     assert_eq!(clients[1].stat("/data/f").await.unwrap().size, 22);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn look_ups_and_listings_succeed_without_any_node() {
     let mut cluster = TestCluster::start(2, &[]).await;
     for i in 0..1500 {
-        cluster.server.put("bucket", &format!("d/f{i:04}"), "x");
+        cluster.store.put(&format!("d/f{i:04}"), "x");
     }
     let fs = cluster.client().await;
     let mut pages = fs.pages("/data/d");
@@ -278,7 +237,7 @@ async fn look_ups_and_listings_succeed_without_any_node() {
     assert_eq!(refreshed.silent.len(), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn writes_succeed_while_nodes_are_unreachable() {
     let mut cluster = TestCluster::start(2, &[("cache_writes", "true")]).await;
     let writer = cluster.client().await;
@@ -293,7 +252,7 @@ async fn writes_succeed_while_nodes_are_unreachable() {
         let cached = write_and_read(&cluster, &writer, path, &data).await;
         assert_eq!(cached, 9 * left, "{path}");
     }
-    assert!(cluster.server.counters().get_bytes >= data.len() as u64);
+    assert!(cluster.store.bytes_read() >= data.len() as u64);
 }
 
 /// Writes `data` to `path`, and reads it through a new client. Returns the number of blocks that nodes had cached
@@ -313,14 +272,14 @@ async fn write_and_read(cluster: &TestCluster, fs: &FileSystem, path: &str, data
     cached.count()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "long"]
 async fn blocks_read_by_many_clients_are_cached_by_more_than_one_node() {
     const BLOCKS: u64 = 24;
     let cluster = TestCluster::start(3, &[]).await;
     let data = pattern(7, BLOCKS * BLOCK);
     for name in ["one-reader", "all-readers"] {
-        cluster.server.put("bucket", name, data.clone());
+        cluster.store.put(name, data.clone());
     }
     // Returns the number of nodes that have each block of a file.
     let holders = async |path: &str| {
@@ -349,41 +308,36 @@ async fn blocks_read_by_many_clients_are_cached_by_more_than_one_node() {
     futures::future::join_all(all).await;
     let often = holders("/data/all-readers").await;
     assert!(often.iter().any(|nodes| *nodes > 1), "{often:?}");
-    println!(
-        "{often:?}, of {} bytes: {:?}",
-        data.len(),
-        cluster.server.counters()
-    );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_stat_in_a_strict_mount_asks_the_store() {
     let cluster = TestCluster::start(1, &[("metadata", "strict")]).await;
     let clients = cluster.clients(2).await;
     for size in 1..4 {
-        cluster.server.put("bucket", "f", vec![b'x'; size]);
+        cluster.store.put("f", vec![b'x'; size]);
         for fs in &clients {
             assert_eq!(fs.stat("/data/f").await.unwrap().size, size as u64);
         }
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_directory_that_another_caller_made_first_can_be_used_at_once() {
     let cluster = TestCluster::start(2, &[("metadata", "immutable")]).await;
     let (fs, none) = (&cluster.clients(1).await[0], crate::Attributes::default());
     fs.stat("/data/d").await.unwrap_err();
     // The other caller has not told the nodes yet.
-    cluster.server.put("bucket", "d/", "");
+    cluster.store.put("d/", "");
     let refused = fs.mkdir("/data/d", &none).await.unwrap_err();
     assert_eq!(refused.refusal(), Some(millpond_proto::Refusal::Exists));
     fs.mkdir("/data/d/below", &none).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn changes_through_one_client_are_seen_by_the_others() {
     let cluster = TestCluster::start(2, &[("metadata", "immutable")]).await;
-    cluster.server.put("bucket", "d/old", "x");
+    cluster.store.put("d/old", "x");
     let clients = cluster.clients(2).await;
     let (one, other) = (&clients[0], &clients[1]);
     assert_eq!(listed_names(other, "/data/d").await, ["old"]);

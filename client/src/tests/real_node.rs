@@ -30,6 +30,7 @@ impl ViewFeed {
         }
     }
 
+    /// Returns a feed whose view never changes.
     pub(super) fn fixed(view: ClusterView) -> Self {
         Self::new(Arc::new(Routing::first(view)))
     }
@@ -48,12 +49,12 @@ impl ViewFeed {
     }
 }
 
-/// Starts the node `me` with a small memory tier.
+/// Starts the node `me` with a small memory tier. Also returns its client for other nodes.
 pub(super) async fn start_node(
     me: &Member,
     endpoint: quinn::Endpoint,
     feed: &ViewFeed,
-) -> ServingNode {
+) -> (ServingNode, BlockClient) {
     let plan = MemoryPlan {
         tier: 8 * MIB,
         fills: 8 * MIB,
@@ -67,10 +68,11 @@ pub(super) async fn start_node(
         ..BlockClientConfig::default()
     };
     let views = Arc::new(feed.watch());
-    ServingNode::start(NodeParts {
+    let peers = BlockClient::new(endpoint.clone(), over_quic, Arc::default());
+    let node = ServingNode::start(NodeParts {
         me: me.id,
         is_restart: me.incarnation > 1,
-        peers: BlockClient::new(endpoint.clone(), over_quic, Arc::default()),
+        peers: peers.clone(),
         endpoint: endpoint.into(),
         listeners: ExtraListeners::default(),
         limits: ServerLimits {
@@ -90,5 +92,6 @@ pub(super) async fn start_node(
         cross_zone_fills: true,
         metrics: NodeMetrics::new(&mut Registry::default()),
         server_metrics: Arc::new(BlockServerMetrics::new(&mut Registry::default())),
-    })
+    });
+    (node, peers)
 }

@@ -9,7 +9,7 @@ use crate::FileHandle;
 const BLOCKS: u64 = 24;
 const SIZE: u64 = BLOCKS * BLOCK;
 
-/// More than twice the time of a request to the UFS in this process, on a busy machine too.
+/// More than twice the time of a request to the UFS in this process.
 const SLOW: Manner = Manner::Slow(Duration::from_millis(150));
 
 /// Starts a cluster whose mount has this `hedge_budget`.
@@ -53,7 +53,7 @@ fn bypasses(cluster: &Cluster) -> u64 {
     cluster.metric("millpond_client_fallbacks_total{reason=\"slower\"}")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_slower_than_the_store_is_bypassed_until_it_is_faster() {
     let (cluster, data) = cluster("unlimited").await;
     read_all(&cluster, &data).await;
@@ -95,7 +95,7 @@ async fn a_node_slower_than_the_store_is_bypassed_until_it_is_faster() {
     panic!("the bypass never ended");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_slow_because_it_fills_is_not_bypassed() {
     let (cluster, data) = cluster("unlimited").await;
     cluster.nodes[0].behave(SLOW);
@@ -106,7 +106,7 @@ async fn a_node_that_is_slow_because_it_fills_is_not_bypassed() {
     assert_eq!((sampled, bypasses(&cluster)), (0, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_bypassed_node_serves_blocks_that_the_store_has_lost() {
     let (store, uri) = fresh_store();
     let data = pattern(7, SIZE);
@@ -128,7 +128,7 @@ async fn a_bypassed_node_serves_blocks_that_the_store_has_lost() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_budget_a_slow_node_is_waited_for() {
     let (cluster, data) = cluster("none").await;
     read_all(&cluster, &data).await;
@@ -137,7 +137,7 @@ async fn without_a_budget_a_slow_node_is_waited_for() {
     assert_eq!(cluster.fs.ufs_bytes(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stalled_node_that_has_come_back_before_is_waited_for() {
     let (cluster, data) = cluster("none").await;
     let file = cluster.fs.open("/data/f").await.unwrap();
@@ -167,7 +167,7 @@ async fn a_stalled_node_that_has_come_back_before_is_waited_for() {
     assert_eq!(cluster.metric(hung), before);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_busy_node_that_delivers_is_asked_again() {
     let (cluster, data) = cluster("none").await;
     read_all(&cluster, &data).await;

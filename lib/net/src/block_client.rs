@@ -359,6 +359,14 @@ impl BlockClient {
         }
     }
 
+    /// If a connection to `node` is being made, starts another attempt beside that one.
+    #[doc(hidden)]
+    pub fn repeat_dial(&self, node: NodeId) {
+        if let Some(state) = self.shared.known_peer(node) {
+            state.redials.notify_waiters();
+        }
+    }
+
     /// Closes the connections to all nodes for which `keep` returns false, and forgets their failures.
     pub fn retain(&self, mut keep: impl FnMut(NodeId) -> bool) {
         let mut gone = Vec::new();

@@ -76,9 +76,11 @@ pub fn observe() {
 
 /// Reports whether this process has lately been short of CPU time. Also calls [`observe`].
 pub fn is_short() -> bool {
+    if let Some(host) = simulated_host::current() {
+        return host.is_short_of_cpu();
+    }
     observe();
-    simulated_host::current().is_none()
-        && LAST_SEEN.lock().is_some_and(|seen| seen.elapsed() < MEMORY)
+    LAST_SEEN.lock().is_some_and(|seen| seen.elapsed() < MEMORY)
 }
 
 /// Returns `wait`, or a multiple of it while this process [is short](is_short) of CPU time.

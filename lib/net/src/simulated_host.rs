@@ -5,10 +5,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The host on which a thread seems to run. It is never short of CPU time.
+/// The host on which a thread seems to run.
 pub trait SimulatedHost {
     /// Returns the time since it started, with that in which it slept.
     fn uptime(&self) -> Duration;
+
+    /// Reports whether it is short of CPU time.
+    fn is_short_of_cpu(&self) -> bool;
 
     /// Reports whether a TCP connection from it to `addr` would be accepted.
     fn reaches_port(&self, addr: &str) -> bool;

@@ -13,6 +13,7 @@ use millpond_ufs::{AttributeChange, Attributes, Condition, RenameMode, UfsError}
 use super::{FileRef, Place};
 use crate::attr::Attr;
 use crate::changing::names::{entry_changes, rename_changes};
+use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 use crate::metadata::cache::PathState;
 use crate::metadata::change_of;
@@ -41,7 +42,7 @@ impl FileRef {
     ) -> BoxFuture<'a, Result<Arc<Attr>, ClientError>> {
         Box::pin(async move {
             let metadata = &self.service.metadata;
-            let (seq, begun) = (metadata.cache.seq(), clock::now());
+            let (seq, begun) = (metadata.coherence.seq(), clock::now());
             let dir = self.locate("make a file in").await?;
             let new = dir.child(name)?;
             let (ufs, at) = (&new.target.ufs, &new.address);
@@ -61,7 +62,7 @@ impl FileRef {
             // Programs look for each file before they make it, which an empty listing answers.
             let is_listed = matches!(entry, NewEntry::Directory) && new.is_confirmed;
             if is_listed {
-                metadata.watch(&new.target.path, false).await;
+                metadata.watch(Scope::Entries(&new.target.path)).await;
             }
             let made = self.commit("making", &[&new, &dir], &changes, call).await?;
             if is_listed {
@@ -86,7 +87,7 @@ impl FileRef {
             if let Some(draft) = file.draft() {
                 draft.flush().await?;
             }
-            let (seq, begun) = (self.service.metadata.cache.seq(), clock::now());
+            let (seq, begun) = (self.service.metadata.coherence.seq(), clock::now());
             let (dir, old) = (self.locate("link").await?, file.locate("link").await?);
             let new = dir.child(name)?;
             check_same_mount("link", &old, &new)?;
@@ -109,7 +110,7 @@ impl FileRef {
         is_dir: bool,
     ) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
-            let seq = self.service.metadata.cache.seq();
+            let seq = self.service.metadata.coherence.seq();
             let dir = self.locate("remove a file in").await?;
             let old = dir.child(name)?;
             let call = match is_dir {
@@ -132,7 +133,7 @@ impl FileRef {
         is_dir: bool,
     ) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
-            let seq = self.service.metadata.cache.seq();
+            let seq = self.service.metadata.coherence.seq();
             let (dir, new_dir) = (self.locate("rename").await?, to.locate("rename").await?);
             let (old, new) = (dir.child(name)?, new_dir.child(new_name)?);
             check_same_mount("rename", &old, &new)?;
@@ -163,7 +164,7 @@ impl FileRef {
             {
                 return Ok(Arc::new(draft.stored_attr()));
             }
-            let seq = self.service.metadata.cache.seq();
+            let seq = self.service.metadata.coherence.seq();
             let file = self.locate("change the attributes of").await?;
             let call = file.target.ufs.set_attributes(&file.address, change);
             let (action, changes) = ("changing the attributes of", [change_of(&file.target.path)]);
@@ -244,7 +245,7 @@ impl FileRef {
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
         let (metadata, target) = (&self.service.metadata, &changed[0].target);
-        let (seq, begun) = (metadata.cache.seq(), clock::now());
+        let (seq, begun) = (metadata.coherence.seq(), clock::now());
         let done = self
             .service
             .make_timed_change(action, target, changes, call)
@@ -263,12 +264,12 @@ impl FileRef {
             return;
         }
         let (metadata, path) = (&self.service.metadata, &place.target.path);
-        let cache = &metadata.cache;
+        let coherence = &metadata.coherence;
         // The own change is logged at its beginning and at its end.
         let is_disturbed = || {
-            cache.count_changes(seq, path) != Some(2) || cache.pending.is_changed_by_others(path)
+            coherence.count_changes(seq, path) != Some(2) || coherence.is_changed_by_others(path)
         };
-        let may_have_moved = cache.changed_since(seq, |it| it.recursive && it.concerns(path))
+        let may_have_moved = coherence.changed_since(seq, |it| it.recursive && it.concerns(path))
             || (!place.is_dir && is_disturbed());
         if may_have_moved
             && let Ok(now) = Box::pin(self.locate("change")).await

@@ -73,14 +73,14 @@ impl FileRef {
     ) -> BoxFuture<'a, Result<LookupAnswer, ClientError>> {
         Box::pin(async move {
             let metadata = &self.service.metadata;
-            let seq = metadata.cache.seq();
+            let seq = metadata.coherence.seq();
             if self.cached().await?.is_some() {
                 let path = join(&self.path, name);
                 let found = metadata.find_for_reader(namespace::normalize(&path)?);
                 let found = LookupAnswer::from(found.await?);
                 // The path may have led to another directory meanwhile.
                 if !metadata
-                    .cache
+                    .coherence
                     .changed_since(seq, |change| change.concerns(&self.path))
                     && !found.attr.as_deref().is_some_and(is_linked)
                 {

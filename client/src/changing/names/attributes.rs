@@ -81,7 +81,7 @@ impl ChangeService {
         change: &AttributeChange,
     ) -> Result<Attr, ClientError> {
         let changes = [change_of(&target.path)];
-        let begun = self.metadata.cache.seq();
+        let begun = self.metadata.coherence.seq();
         let call = target.ufs.set_attributes(&target.below, change);
         let metadata = self
             .make_change("changing the attributes of", target, &changes, call)

@@ -27,7 +27,7 @@ impl ChangeService {
         check_name(&target).await?;
         self.check_no_draft(ACTION, to)?;
         let held = self.lock_drafts(from).await?;
-        let begun = self.metadata.cache.seq();
+        let begun = self.metadata.coherence.seq();
         let copy = async {
             Ok(source
                 .ufs

@@ -12,6 +12,7 @@ use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
+use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 use crate::metadata::change_of;
 
@@ -27,10 +28,10 @@ impl ChangeService {
         self.check_no_draft("make the directory", path)?;
         let attributes = inherit(&parent, attributes, true);
         let call = target.ufs.create_dir(&target.below, &attributes);
-        self.metadata.watch(path, false).await;
+        self.metadata.watch(Scope::Entries(path)).await;
         // The time is taken before the directory exists, since from then on other clients may create files in it.
         let (changes, at) = (entry_changes(&target), clock::now());
-        let seq = self.metadata.cache.seq();
+        let seq = self.metadata.coherence.seq();
         self.make_change("making the directory", &target, &changes, call)
             .await?;
         if millpond_proto::change::parent(path).is_some_and(|dir| self.emptied.get(dir).is_some()) {
@@ -52,7 +53,7 @@ impl ChangeService {
         let (target, parent) = self.new_target("make", path).await?;
         self.check_no_draft("make", path)?;
         let attributes = inherit(&parent, attributes, false);
-        let begun = self.metadata.cache.seq();
+        let begun = self.metadata.coherence.seq();
         let none = bytes::Bytes::new();
         let call = target
             .ufs

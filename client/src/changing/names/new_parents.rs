@@ -46,15 +46,15 @@ impl ChangeService {
         if !self.announces_parents(target) {
             return write.await;
         }
-        let cache = &self.metadata.cache;
-        let begun = cache.seq();
+        let coherence = &self.metadata.coherence;
+        let begun = coherence.seq();
         let outer = Box::pin(self.outermost_name(target)).await;
         let target = outer.as_ref().unwrap_or(target);
         let missing = self.count_missing_parents(target).await;
         let written = write.await?;
         for (level, dir) in parents_of(target).enumerate() {
             let is_moved = |change: &PathChange| change.recursive && change.concerns(dir);
-            if level < missing || cache.knows_change(begun, is_moved) {
+            if level < missing || coherence.knows_change(begun, is_moved) {
                 // Each alone. Beside one of its entries, a change would only say that it has new times.
                 Box::pin(self.metadata.announce(&[change_of(dir)])).await;
             }
@@ -86,7 +86,7 @@ impl ChangeService {
         };
         let sighting = Sighting {
             at: clock::now(),
-            seq: self.metadata.cache.seq(),
+            seq: self.metadata.coherence.seq(),
         };
         let mut filled = self.filled.0.lock();
         if filled.len() >= MAX_FILLED {
@@ -108,7 +108,7 @@ impl ChangeService {
                 && at.age() < FILLED_FOR
                 && !self
                     .metadata
-                    .cache
+                    .coherence
                     .changed_since(seq, |it| it.concerns(dir))
             {
                 return level;

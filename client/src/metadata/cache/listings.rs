@@ -10,7 +10,7 @@ use millpond_proto::{MetadataTrust, MountId};
 use millpond_ufs::{Ufs, UfsEntry};
 
 use super::directory::ENTRY_OVERHEAD;
-use super::{CachedState, Directory, LookupContext, MetadataCache};
+use super::{CachedState, Directory, LookupContext, MetadataCache, outdates_directory};
 use crate::attr::DirEntry;
 use crate::cluster::snapshot::Snapshot;
 
@@ -96,18 +96,17 @@ impl MetadataCache {
         add: impl FnOnce(&mut NameCache<CachedState>) -> ListingId,
     ) -> Option<ListingId> {
         let view = Arc::clone(&self.names.lock().view);
-        let mut names = self.names_for(&asked)?;
         let mut changed: Vec<_> = view
             .mounts
             .children(path)
             .into_iter()
             .map(str::to_owned)
             .collect();
-        // With the names locked: a change that is logged later finds the listing.
-        self.mark_changes_since(asked.seq, path, |name| {
+        let exclude = |name: &str| {
             changed.push(name.to_owned());
             true
-        })?;
+        };
+        let mut names = self.names_for(&asked, outdates_directory(path, exclude))?;
         let id = add(&mut names);
         changed.iter().for_each(|name| names.exclude_name(id, name));
         Some(id)

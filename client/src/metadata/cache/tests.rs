@@ -6,6 +6,7 @@ use millpond_proto::{BlockSize, Mount, MountId, MountPath};
 use millpond_ufs::{Metadata, UfsContext, UfsEntry};
 
 use super::*;
+use crate::coherence::reader::Scope;
 
 const TTL: MetadataTrust = MetadataTrust {
     mode: MetadataMode::Ttl,
@@ -26,7 +27,7 @@ impl Fixture {
         let snapshot = Snapshot::standalone(uri, options, BlockSize::new(1 << 20).unwrap());
         snapshot.store(MountId(0)).unwrap().preset(ufs.unwrap());
         let (cache, start) = (
-            MetadataCache::new(8 << 20, trust, &snapshot),
+            MetadataCache::new(8 << 20, trust, &snapshot, Arc::new(Coherence::new(false))),
             Instant::now(),
         );
         Self {
@@ -40,7 +41,7 @@ impl Fixture {
     fn asked(&self, seconds: u64) -> LookupContext {
         LookupContext {
             generation: self.snapshot.generation,
-            seq: self.cache.seq(),
+            ticket: self.cache.coherence.ticket(Scope::MountTable),
             at: self.start + Duration::from_secs(seconds),
             trust: self.cache.default,
         }

@@ -12,6 +12,7 @@ use super::names::FileNames;
 use super::position::ListingPosition;
 use super::store_listing::{ListedDirectory, StoreListing};
 use crate::attr::DirEntry;
+use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{LookupContext, remaining};
@@ -145,9 +146,9 @@ impl SharedListing {
         asked.trust.mode != MetadataMode::Strict
             && (ours.generation, ours.trust) == (asked.generation, asked.trust)
             && !remaining(ours.at, ours.trust.presence(), asked.at).is_zero()
-            && !service
-                .cache
-                .is_listing_outdated(&self.target.path, ours.seq)
+            && service
+                .coherence
+                .may_cache(ours.ticket, |it| it.concerns_listing(&self.target.path))
             && !matches!(state.end, Some(Err(_)))
             && (state.pages == 0 || state.page(service, 0).is_some())
     }
@@ -273,11 +274,10 @@ impl ListingReader {
         let listing = Arc::clone(&self.listing);
         let generation = listing.state.lock().asked.generation;
         let snapshot = service.cluster.snapshot();
-        let now = service.context_in(
+        let now = service.lookup_context(
             &snapshot,
             Some(listing.target.mount),
-            &listing.target.path,
-            false,
+            Scope::Entries(&listing.target.path),
         );
         let asked = LookupContext { generation, ..now };
         let passed = (self.page > 0 || !listing.is_from_start).then(|| self.passed.clone());

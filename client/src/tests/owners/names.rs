@@ -6,7 +6,7 @@ use super::*;
 async fn data_set(count: usize, options: &[(&str, &str)]) -> TestCluster {
     let cluster = TestCluster::start(2, options).await;
     for n in 0..count {
-        cluster.server.put("bucket", &format!("d/{n:05}"), "x");
+        cluster.store.put(&format!("d/{n:05}"), "x");
     }
     cluster
 }
@@ -22,19 +22,19 @@ async fn stat_shuffled(fs: &FileSystem, count: usize, files: usize) -> usize {
     misses
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_listing_answers_the_look_ups_of_all_hosts_page_by_page() {
     let cluster = data_set(3500, &[("metadata", "immutable")]).await;
     let clients = cluster.clients(2).await;
     listed_names(&clients[0], "/data/d").await;
-    cluster.server.reset_counters();
+    cluster.store.forget_requests();
     wait_for("a lease", || clients[1].hears_changes()).await;
     assert_eq!(stat_shuffled(&clients[1], 3500, 3500).await, 4);
     clients[1].stat("/data/d/none").await.unwrap_err();
-    assert_eq!(cluster.server.counters().requests, 0);
+    assert_eq!(cluster.store.requests().len(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_write_costs_readers_only_the_look_up_of_its_name() {
     let cluster = data_set(1500, &[("metadata", "immutable")]).await;
     let clients = cluster.clients(3).await;
@@ -43,11 +43,11 @@ async fn a_write_costs_readers_only_the_look_up_of_its_name() {
     clients[0].unlink("/data/d/01499").await.unwrap();
     let none = crate::Attributes::default();
     clients[0].mkdir("/data/d/new", &none).await.unwrap();
-    cluster.server.reset_counters();
+    cluster.store.forget_requests();
     for fs in &clients {
         stat_shuffled(fs, 1499, 1499).await;
     }
-    assert_eq!(cluster.server.counters().requests, 0);
+    assert_eq!(cluster.store.requests().len(), 0);
     for fs in &clients {
         assert!(fs.stat("/data/d/new").await.unwrap().is_dir());
         fs.stat("/data/d/01499").await.unwrap_err();
@@ -56,45 +56,58 @@ async fn a_write_costs_readers_only_the_look_up_of_its_name() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn look_ups_earn_a_listing_that_hides_no_later_file() {
     let cluster = data_set(3500, &[("metadata", "immutable")]).await;
     let fs = &cluster.clients(1).await[0];
-    cluster.server.reset_counters();
+    cluster.store.forget_requests();
     stat_shuffled(fs, 1, 3500).await;
-    assert_eq!(cluster.server.counters().requests, 1);
+    assert_eq!(cluster.store.requests().len(), 1);
     stat_shuffled(fs, 500, 3500).await;
-    let asked = cluster.server.counters();
-    assert!(asked.requests <= 20, "{asked:?}");
+    let asked = cluster.store.requests().len();
+    assert!(asked <= 20, "{asked}");
     // Nobody has asked for the listing, so it does not say that this file is absent.
-    cluster.server.put("bucket", "d/later", "x");
+    cluster.store.put("d/later", "x");
     assert_eq!(fs.stat("/data/d/later").await.unwrap().size, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_expired_file_costs_a_head_and_its_changes_are_seen() {
     let cluster = data_set(100, &[("metadata_ttl", "0")]).await;
-    let (uri, mut options) = ("s3://bucket/d", cluster.server.options());
-    options.insert("metadata_ttl".to_owned(), "0".to_owned());
+    let options = [("metadata_ttl".to_owned(), "0".to_owned())].into();
     let hosts = [
         (cluster.clients(1).await.remove(0), "/data/d"),
-        (standalone_with(uri, options, small()).await, ""),
+        (
+            standalone_with(&cluster.store.uri, options, small()).await,
+            "/d",
+        ),
     ];
     for (at, (fs, dir)) in hosts.iter().enumerate() {
         listed_names(fs, &format!("{dir}/")).await;
         let (path, key) = (format!("{dir}/{at:05}"), format!("d/{at:05}"));
-        cluster.server.reset_counters();
+        cluster.store.forget_requests();
         assert_eq!(fs.stat(&path).await.unwrap().size, 1);
-        let asked = cluster.server.counters();
-        assert_eq!((asked.heads, asked.requests), (1, 1));
-        let faults = cluster.server.faults();
-        faults.fail_next_of(millpond_s3_fixture::S3Op::Head, u64::MAX, 501);
-        assert_eq!(fs.stat(&path).await.unwrap().size, 1);
-        faults.clear();
-        cluster.server.put("bucket", &key, "longer");
+        let asked: Vec<_> = cluster.store.requests().iter().map(|it| it.op).collect();
+        assert_eq!(asked, [UfsOp::Stat]);
+        cluster.store.put(&key, "longer");
         assert_eq!(fs.stat(&path).await.unwrap().size, 6);
-        cluster.server.delete("bucket", &key);
-        cluster.server.put("bucket", &format!("{key}/f"), "x");
+        cluster.store.delete(&key);
+        cluster.store.put(&format!("{key}/f"), "x");
         assert!(fs.stat(&path).await.unwrap().is_dir());
     }
+}
+
+#[tokio::test]
+async fn an_expired_file_is_found_in_a_store_without_head() {
+    const BUCKET: &str = "bucket";
+    let server = millpond_s3_fixture::S3Fixture::start().await;
+    server.create_bucket(BUCKET);
+    server.put(BUCKET, "f", "x");
+    let mut options = server.options();
+    options.insert("metadata_ttl".to_owned(), "0".to_owned());
+    let fs = standalone_with("s3://bucket", options, small()).await;
+    listed_names(&fs, "/").await;
+    let faults = server.faults();
+    faults.fail_next_of(millpond_s3_fixture::S3Op::Head, u64::MAX, 501);
+    assert_eq!(fs.stat("/f").await.unwrap().size, 1);
 }

@@ -2,8 +2,10 @@
 
 use futures::FutureExt as _;
 use millpond_proto::{ErrorKind, MetadataMode};
+use millpond_s3_fixture::S3Fixture;
 
 use super::*;
+use crate::tests::simulation::store::Trouble;
 
 /// Returns settings with which every answer has expired at once, and an outage is found in two seconds.
 fn impatient() -> ClientConfig {
@@ -18,26 +20,24 @@ async fn read(fs: &FileSystem, path: &str) -> bytes::Bytes {
     fs.open(path).await.unwrap().read(0, 100).await.unwrap()
 }
 
-/// Returns a store with the file `/d/f`, and a lone client that has listed and read it.
-async fn warm_client(options: &[(&str, &str)]) -> (S3Fixture, FileSystem) {
-    let server = S3Fixture::start().await;
-    server.create_bucket("bucket");
-    server.put("bucket", "d/f", "old");
-    let mut all = server.options();
-    all.insert("max_retries".to_owned(), "0".to_owned());
-    all.extend(options.iter().map(|(k, v)| ((*k).into(), (*v).into())));
-    let fs = standalone_with("s3://bucket", all, impatient()).await;
+const DOWN: Trouble = Trouble::Refusing(ErrorKind::Unavailable);
+
+/// Returns a store with the file `/d/f`, and a lone client with `config` that has listed and read it.
+async fn warm_client(config: ClientConfig) -> (SimulatedStore, FileSystem) {
+    let store = SimulatedStore::alone();
+    store.put("d/f", "old");
+    let fs = standalone(&store.uri, config).await;
     listed_names(&fs, "/d").await;
     read(&fs, "/d/f").await;
-    (server, fs)
+    (store, fs)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cached_files_are_served_until_the_store_is_back() {
-    for failure in [500, millpond_s3_fixture::SILENCE] {
-        let (server, fs) = warm_client(&[]).await;
-        server.faults().fail_all(failure);
-        server.put("bucket", "d/f", "new");
+    for trouble in [DOWN, Trouble::Silent] {
+        let (store, fs) = warm_client(impatient()).await;
+        store.set_trouble(Some(trouble));
+        store.put("d/f", "new");
         assert_eq!(read(&fs, "/d/f").await, "old");
         // Only the first call waits: this one is answered without any timer.
         assert!(matches!(fs.stat("/d/f").now_or_never(), Some(Ok(_))));
@@ -46,13 +46,13 @@ async fn cached_files_are_served_until_the_store_is_back() {
         let metrics = &fs.services.cluster.metrics;
         assert!(metrics.stale_answers.get() >= 2);
 
-        server.faults().clear();
+        store.set_trouble(None);
         wait_for("the end of the outage", || {
             fs.stats().store_outages.is_empty()
         })
         .await;
         assert_eq!(metrics.unreachable_stores.get(), 0);
-        server.put("bucket", "d/g", "added");
+        store.put("d/g", "added");
         assert_eq!(read(&fs, "/d/g").await, "added");
     }
 }
@@ -69,7 +69,14 @@ async fn strict_mounts_throttling_refusals_and_answers_beyond_the_limit_are_excl
         (("stale_if_error", "1h"), 403),
     ];
     let checks = cases.map(|(option, failure)| async move {
-        let (server, fs) = warm_client(&[option]).await;
+        let server = S3Fixture::start().await;
+        server.create_bucket("bucket");
+        server.put("bucket", "d/f", "old");
+        let mut options = server.options();
+        options.insert("max_retries".to_owned(), "0".to_owned());
+        options.insert(option.0.to_owned(), option.1.to_owned());
+        let fs = standalone_with("s3://bucket", options, impatient()).await;
+        read(&fs, "/d/f").await;
         server.faults().fail_all(failure);
         let kind = fs.stat("/d/f").await.unwrap_err().kind();
         assert_eq!(kind == ErrorKind::Denied, failure == 403, "{option:?}");
@@ -77,21 +84,21 @@ async fn strict_mounts_throttling_refusals_and_answers_beyond_the_limit_are_excl
     futures::future::join_all(checks).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_call_that_hangs_is_no_outage() {
-    let (server, fs) = warm_client(&[("read_only", "true")]).await;
-    server.faults().fail_next(1, millpond_s3_fixture::SILENCE);
+    let (store, fs) = warm_client(impatient()).await;
+    store.set_trouble(Some(Trouble::IgnoresOne));
     let _ = fs.stat("/d/f").await;
     assert_eq!(fs.services.cluster.metrics.stale_answers.get(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_client_gets_the_last_known_state_from_the_nodes() {
     let cluster = TestCluster::start(2, &[]).await;
     for key in ["loaded", "d/listed", "e/listed", "changed"] {
-        cluster.server.put("bucket", key, "old");
+        cluster.store.put(key, "old");
     }
-    cluster.server.put("bucket", "empty/", "");
+    cluster.store.put("empty/", "");
     let first = cluster.client().await;
     listed_names(&first, "/data/empty").await;
     first.load("/data/loaded").await.unwrap();
@@ -100,7 +107,7 @@ async fn a_new_client_gets_the_last_known_state_from_the_nodes() {
     listed_names(&first, "/data/d").await;
     listed_names(&first, "/data/e").await;
 
-    cluster.server.faults().fail_all(500);
+    cluster.store.set_trouble(Some(DOWN));
     let late = cluster.client_with(impatient()).await;
     assert_eq!(listed_names(&late, "/data/d").await, ["listed"]);
     assert_eq!(listed_names(&late, "/data/empty").await.len(), 0);
@@ -109,27 +116,24 @@ async fn a_new_client_gets_the_last_known_state_from_the_nodes() {
     late.stat("/data/changed").await.unwrap_err();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn trouble_that_ends_before_the_deadline_gives_the_present_version() {
-    let (server, _) = warm_client(&[]).await;
     let patient = ClientConfig {
         deadline: Duration::from_secs(60),
         ..impatient()
     };
-    let fs = standalone_with("s3://bucket", server.options(), patient).await;
-    read(&fs, "/d/f").await;
-    server.put("bucket", "d/f", "newer");
-    let hold = server.faults().hold(None);
+    let (store, fs) = warm_client(patient).await;
+    store.put("d/f", "newer");
+    store.set_trouble(Some(Trouble::Silent));
     let recovery = async {
-        // The call, and a probe for each further second.
-        wait_for("five seconds of silence", || hold.waiting() >= 5).await;
-        hold.release();
+        tokio::time::sleep(Duration::from_secs(40)).await;
+        store.set_trouble(None);
     };
     let (attr, ()) = tokio::join!(fs.stat("/d/f"), recovery);
     assert_eq!(attr.unwrap().size, 5);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn no_host_gets_what_another_has_found_replaced_deleted_or_forbidden() {
     let cluster = TestCluster::start(3, &[("metadata_ttl", "1ms")]).await;
     let keys = [
@@ -144,27 +148,28 @@ async fn no_host_gets_what_another_has_found_replaced_deleted_or_forbidden() {
         cluster.client_with(impatient()).await,
     );
     for key in keys {
-        cluster.server.put("bucket", key, "old");
+        cluster.store.put(key, "old");
         second.stat(&format!("/data/{key}")).await.unwrap();
     }
-    cluster.server.put("bucket", "d/replaced", "newer");
-    cluster.server.delete("bucket", "d/deleted");
-    cluster.server.delete("bucket", "gone/sub/f");
+    cluster.store.put("d/replaced", "newer");
+    cluster.store.delete("d/deleted");
+    cluster.store.delete("gone/sub/f");
     // The first host learns of all that from listings alone.
     assert_eq!(listed_names(&first, "/data/d").await.len(), 3);
     assert_eq!(listed_names(&first, "/data").await, ["d"]);
-    cluster.server.faults().fail_all(403);
+    cluster
+        .store
+        .set_trouble(Some(Trouble::Refusing(ErrorKind::Denied)));
     first.stat("/data/d/forbidden").await.unwrap_err();
 
-    cluster.server.faults().clear();
-    cluster.server.faults().fail_all(500);
+    cluster.store.set_trouble(Some(DOWN));
     let second = &second;
     let size = |key| async move { Some(second.stat(&format!("/data/{key}")).await.ok()?.size) };
     let sizes = futures::future::join_all(keys.map(size)).await;
     assert_eq!(sizes, [Some(3), Some(5), None, None, None]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_a_strict_client_finds_replaced_is_forgotten_by_all() {
     let cluster = TestCluster::start(2, &[]).await;
     let client = |metadata_mode| {
@@ -178,10 +183,10 @@ async fn what_a_strict_client_finds_replaced_is_forgotten_by_all() {
         client(MetadataMode::Immutable).await,
     );
     for key in ["same", "replaced"] {
-        cluster.server.put("bucket", key, "old");
+        cluster.store.put(key, "old");
         other.stat(&format!("/data/{key}")).await.unwrap();
     }
-    cluster.server.put("bucket", "replaced", "newer");
+    cluster.store.put("replaced", "newer");
     strict.stat("/data/same").await.unwrap();
     strict.stat("/data/replaced").await.unwrap();
     wait_for("the refresh", || {

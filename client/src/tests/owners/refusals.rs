@@ -10,17 +10,17 @@ async fn cluster_with_long_ttl() -> TestCluster {
     TestCluster::start(2, &options).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_name_that_is_refused_as_taken_can_be_read_and_is_listed() {
     let cluster = cluster_with_long_ttl().await;
-    cluster.server.put("bucket", "mine", "me");
+    cluster.store.put("mine", "me");
     let fs = cluster.client().await;
     let none = crate::Attributes::default();
     for name in ["create", "make", "mkdir", "rename"] {
         let path = format!("/data/{name}");
         listed_names(&fs, "/data").await;
         assert!(fs.stat(&path).await.is_err());
-        cluster.server.put("bucket", name, "other");
+        cluster.store.put(name, "other");
         let refused = match name {
             "create" => fs.create(&path, none.clone(), true).await.err(),
             "make" => fs.make_file(&path, &none).await.err(),
@@ -40,27 +40,27 @@ async fn a_name_that_is_refused_as_taken_can_be_read_and_is_listed() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_name_that_is_refused_as_missing_is_gone() {
     let cluster = cluster_with_long_ttl().await;
-    cluster.server.put("bucket", "task", "x");
+    cluster.store.put("task", "x");
     let fs = cluster.client().await;
     fs.stat("/data/task").await.unwrap();
-    cluster.server.delete("bucket", "task");
+    cluster.store.delete("task");
     let renamed = fs.rename("/data/task", "/data/mine", RenameMode::Replace);
     assert!(renamed.await.is_err());
     assert!(fs.stat("/data/task").await.is_err());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn waiting_for_a_known_lock_file_announces_no_change() {
     let cluster = cluster_with_long_ttl().await;
-    cluster.server.put("bucket", "lock", "other");
+    cluster.store.put("lock", "other");
     let fs = cluster.client().await;
     fs.stat("/data/lock").await.unwrap();
-    let cache = &fs.services.metadata.cache;
-    let before = cache.seq();
+    let coherence = &fs.services.metadata.coherence;
+    let before = coherence.seq();
     let created = fs.create("/data/lock", crate::Attributes::default(), true);
     assert_eq!(created.await.unwrap_err().refusal(), Some(Refusal::Exists));
-    assert!(!cache.knows_change(before, |change| change.path == "/data/lock"));
+    assert!(!coherence.knows_change(before, |change| change.path == "/data/lock"));
 }

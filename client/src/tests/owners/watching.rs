@@ -8,11 +8,11 @@ async fn create(fs: &FileSystem, path: &str) {
     writer.close().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_never_confirms_holds_up_only_the_directories_that_it_has_looked_at() {
     let cluster = TestCluster::start(1, &[("metadata", "immutable")]).await;
     for key in ["train/f", "ckpt/f"] {
-        cluster.server.put("bucket", key, "x");
+        cluster.store.put(key, "x");
     }
     let clients = cluster.clients(2).await;
     let (reader, writer) = (&clients[0], &clients[1]);
@@ -26,15 +26,13 @@ async fn a_client_that_never_confirms_holds_up_only_the_directories_that_it_has_
     assert!(!reader.hears_changes());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_client_sees_each_change_in_directories_that_it_has_just_begun_to_look_at() {
     let cluster = TestCluster::start(2, &[("metadata", "immutable")]).await;
     // More than are watched one by one.
     let dirs: Vec<_> = (0..80).map(|n| format!("/data/{}/{n}", n % 3)).collect();
     for dir in &dirs {
-        cluster
-            .server
-            .put("bucket", &format!("{}/old", &dir[6..]), "x");
+        cluster.store.put(&format!("{}/old", &dir[6..]), "x");
     }
     let clients = cluster.clients(2).await;
     let (reader, writer) = (&clients[0], &clients[1]);
@@ -50,10 +48,10 @@ async fn a_client_sees_each_change_in_directories_that_it_has_just_begun_to_look
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_client_sees_the_directories_that_come_with_a_file() {
     let cluster = TestCluster::start(2, &[("metadata", "immutable")]).await;
-    cluster.server.put("bucket", "d/old", "x");
+    cluster.store.put("d/old", "x");
     let clients = cluster.clients(2).await;
     let (reader, writer) = (&clients[0], &clients[1]);
     reader.stat("/data/d/x").await.unwrap_err();

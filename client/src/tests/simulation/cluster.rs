@@ -1,42 +1,38 @@
 //! The hosts of a simulation, and the part of the coordinators.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_net::block_client::Transport;
+use millpond_cache_node::hand_over::HandOver;
 use millpond_net::ca::ClusterCa;
 use millpond_net::control::Routing;
 use millpond_net::tls::PeerRole;
-use millpond_proto::{
-    BlockSize, ClusterId, ClusterView, Epoch, MemberState, Mount, MountId, MountPath, MountTable,
-    NodeId,
-};
-use millpond_ufs::memory::MemoryStore;
+use millpond_proto::wire::query::PathInMount;
+use millpond_proto::{BlockId, ClusterView, MemberState, NodeId};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use tokio_util::sync::CancellationToken;
 
 use super::history::History;
 use super::host::{Host, STEP};
-use super::network::{Network, Socket};
-use super::workload::{DIRECTORIES, Program, keys};
-use crate::cluster::connect;
-use crate::tests::node::{BLOCK, member};
+use super::network::{HostId, Network, Socket, address};
+use super::start_client;
+use super::store::SimulatedStore;
+use super::workload::{DIRECTORIES, Program};
+use crate::tests::node::{CLUSTER, member, mounts_with, view_of};
 use crate::tests::real_node::start_node;
-use crate::tests::{fresh_store, small};
+use crate::tests::small;
 use crate::{ClientConfig, FileSystem};
-
-/// The number of a host, which is also its port and, for a node, its id.
-pub(super) type HostId = u16;
 
 pub(super) const CLIENTS: [HostId; 3] = [101, 102, 103];
 
 /// Longest time in milliseconds that a view takes to a host that has a coordinator.
 const MAX_VIEW_DELAY_MS: u64 = 400;
 
-const CLUSTER: ClusterId = ClusterId([9; 16]);
+/// Bytes per second at which nodes hand blocks over.
+pub(super) const TRANSFER_RATE: u64 = 100 << 20;
 
 pub(super) struct SimulatedCluster {
     /// One for each of [`CLIENTS`].
@@ -46,61 +42,39 @@ pub(super) struct SimulatedCluster {
     pub(super) history: Arc<Mutex<History>>,
     pub(super) rng: StdRng,
     routing: Arc<Routing>,
-    store: Arc<MemoryStore>,
+    pub(super) store: SimulatedStore,
     ca: ClusterCa,
-}
-
-pub(super) fn address(host: HostId) -> SocketAddr {
-    ([127, 0, 0, 1], host).into()
 }
 
 impl SimulatedCluster {
     /// Starts three nodes and the clients. Their mount caches for good, so that no expiry hides a fault.
     pub(super) fn start(seed: u64) -> Self {
-        let (store, ufs) = fresh_store();
+        Self::start_with(seed, &[], &small())
+    }
+
+    /// Does the same as [`start`](Self::start), with further `options` of the mount.
+    pub(super) fn start_with(seed: u64, options: &[(&str, &str)], config: &ClientConfig) -> Self {
+        let network = Arc::new(Mutex::new(Network::new(seed)));
+        let store = SimulatedStore::new(&network, seed);
         for dir in DIRECTORIES {
             store.put(&format!("{dir}/"), "");
         }
-        let options = [
-            ("metadata", "immutable"),
-            ("shape.latency", "20ms"),
-            ("shape.latency_p99", "300ms"),
-        ];
-        let options = options
-            .map(|(key, value)| (key.to_owned(), value.to_owned()))
-            .into();
-        let mut mounts = MountTable::default();
-        mounts
-            .add(Mount {
-                id: MountId(1),
-                path: MountPath::parse("/data").unwrap(),
-                ufs,
-                options,
-            })
-            .unwrap();
-        let view = ClusterView {
-            cluster: CLUSTER,
-            version: 1,
-            epoch: Epoch(1),
-            block_size: BlockSize::new(BLOCK).unwrap(),
-            members: Vec::new(),
-            mounts,
-            revoked: Vec::new(),
-        };
+        let options = [&[("metadata", "immutable")], options].concat();
+        let view = view_of(Vec::new(), mounts_with(&[("/data", &store.uri)], &options));
         let mut cluster = Self {
             programs: Vec::new(),
             hosts: BTreeMap::new(),
-            network: Arc::new(Mutex::new(Network::new(seed))),
-            history: Arc::new(Mutex::new(History::new(keys()))),
+            network,
+            history: Arc::new(Mutex::new(History::new())),
             rng: StdRng::seed_from_u64(seed),
             routing: Arc::new(Routing::first(view)),
             store,
             ca: ClusterCa::create(&CLUSTER).unwrap(),
         };
         (1..=3).for_each(|node| cluster.start_node(node));
-        CLIENTS
-            .into_iter()
-            .for_each(|client| cluster.start_client(client));
+        for client in CLIENTS {
+            cluster.start_client(client, config.clone());
+        }
         cluster.run_ms(1000);
         cluster
     }
@@ -108,7 +82,7 @@ impl SimulatedCluster {
     fn new_host(&self, id: HostId) -> Host {
         Host::new(
             Socket {
-                addr: address(id),
+                id,
                 network: Arc::clone(&self.network),
             },
             Arc::clone(&self.routing),
@@ -128,37 +102,33 @@ impl SimulatedCluster {
             view.members.push(me.clone());
             view.members.sort_by_key(|it| it.id);
         });
-        let host = self.new_host(id);
+        let mut host = self.new_host(id);
         let identity = self.ca.issue(PeerRole::Node(me.id)).unwrap();
-        let node = host.block_on(async {
+        let (node, peers) = host.block_on(async {
             start_node(&me, host.socket.endpoint(&identity), &host.views).await
         });
+        let service = Arc::clone(&node.service);
+        host.node = Some((Arc::clone(&service), peers.clone()));
         host.spawn(async move {
             let _running = node;
-            std::future::pending::<()>().await;
+            let hand_over = HandOver::new(service, peers, TRANSFER_RATE, true);
+            hand_over.run(CancellationToken::new()).await;
         });
         self.hosts.insert(id, host);
     }
 
-    fn start_client(&mut self, id: HostId) {
+    fn start_client(&mut self, id: HostId, config: ClientConfig) {
         let host = self.new_host(id);
-        let identity = self.ca.issue(PeerRole::Client).unwrap();
-        let config = ClientConfig {
-            transport: Transport::Quic,
-            local_socket: false,
-            ..small()
-        };
-        let fs = host.block_on(async {
-            let endpoint = host.socket.endpoint(&identity).into();
-            let service =
-                connect::start_on(config, endpoint, host.views.watch(), &Mutex::default()).await;
-            FileSystem::start(service.unwrap()).await.unwrap()
-        });
-        self.programs.push(Program {
-            fs,
-            host: host.socket.clone(),
-            history: Arc::clone(&self.history),
-        });
+        let registry = Mutex::default();
+        let fs = host.block_on(start_client(
+            &host.socket,
+            &self.ca,
+            &host.views,
+            config,
+            &registry,
+        ));
+        self.programs
+            .push(Program::new(fs, &host.socket, &self.history));
         self.hosts.insert(id, host);
     }
 
@@ -170,6 +140,16 @@ impl SimulatedCluster {
     pub(super) fn all_clients(&self, holds: impl Fn(&FileSystem) -> bool) -> bool {
         let mut clients = CLIENTS.iter().zip(&self.programs);
         clients.all(|(id, program)| self.hosts[id].block_on(async { holds(&program.fs) }))
+    }
+
+    /// Runs until the last view has reached each host that has a coordinator.
+    pub(super) fn spread_view(&mut self) {
+        self.run_ms(MAX_VIEW_DELAY_MS);
+    }
+
+    /// Returns the id for a new node.
+    pub(super) fn next_node(&self) -> HostId {
+        self.routing.view.members.len() as HostId + 1
     }
 
     pub(super) fn serving(&self) -> Vec<HostId> {
@@ -214,28 +194,67 @@ impl SimulatedCluster {
         while self.now() < end {
             self.network.lock().now += STEP;
             let now = self.now();
-            for (id, host) in &mut self.hosts {
+            for host in self.hosts.values_mut() {
                 host.step();
-                if CLIENTS.contains(id) {
+                if self.store.take_changed() {
                     self.history.lock().observe(&self.store, now);
                 }
             }
         }
     }
 
-    /// Runs the cluster until `call` has ended on `host`. Returns the time that it took.
+    /// Runs the cluster until `call` has ended on `host`, and returns its result.
+    pub(super) fn call<T: Send + 'static>(
+        &mut self,
+        host: HostId,
+        call: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        let began = self.now();
+        let task = self.host(host).spawn(call);
+        while !task.is_finished() {
+            assert!(
+                self.now() < began + Duration::from_secs(300),
+                "a call hangs"
+            );
+            self.run_ms(1);
+        }
+        self.host(host).block_on(task).unwrap()
+    }
+
+    /// Does the same as [`call`](Self::call), and returns the time that it took.
     pub(super) fn time_call(
         &mut self,
         host: HostId,
         call: impl Future<Output = ()> + Send + 'static,
     ) -> Duration {
         let began = self.now();
-        let task = self.host(host).spawn(call);
-        while !task.is_finished() {
-            assert!(self.now() < began + Duration::from_secs(60), "a call hangs");
-            self.run_ms(1);
-        }
-        self.host(host).block_on(task).unwrap();
+        self.call(host, call);
         self.now() - began
+    }
+
+    /// Returns the node that keeps the names of the directory `dir` in the store.
+    pub(super) fn owner_of_directory(&self, dir: &str) -> HostId {
+        let view = &self.routing.view;
+        let mount = view.mounts.iter().next().unwrap();
+        let at = PathInMount {
+            mount: mount.id,
+            below: dir.to_owned(),
+        };
+        self.owner_of(&at.ring_key(&mount.ufs))
+    }
+
+    pub(super) fn owner_of(&self, block: &BlockId) -> HostId {
+        self.routing.ring.owner(block).unwrap().0 as HostId
+    }
+
+    /// Returns the node from which `client` has its lease.
+    pub(super) fn lease_node(&self, client: usize) -> HostId {
+        let reader = self.programs[client]
+            .fs
+            .services
+            .metadata
+            .coherence
+            .reader();
+        reader.lease().unwrap().node.id.0 as HostId
     }
 }

@@ -1,9 +1,13 @@
 //! Records what the store had when, and checks the clients' answers against that.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use millpond_ufs::memory::MemoryStore;
+
+use super::network::HostId;
+use super::workload::KEYS;
 
 /// The size of a file, which differs for each write; `None` if there is no file.
 pub(super) type FileState = Option<u64>;
@@ -11,14 +15,20 @@ pub(super) type FileState = Option<u64>;
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// The states of each key, with the times at which they began.
-    states: BTreeMap<String, Vec<(Duration, FileState)>>,
-    answers: Vec<Answer>,
+    states: BTreeMap<&'static str, Vec<(Duration, FileState)>>,
+    pub(super) answers: Vec<Answer>,
     /// The faults, for the report.
     pub(super) events: Vec<(Duration, String)>,
     /// Calls that failed, and reads with wrong bytes.
     pub(super) failures: Vec<String>,
+    /// The last time in which the store failed requests. Calls may fail with them.
+    pub(super) store_failures: Range<Duration>,
     /// Number of look-ups that a client's cache had the answer to.
     pub(super) hits: usize,
+    /// Number of answers that were not checked, since their host was writing the file.
+    pub(super) excused: usize,
+    /// Number of times that a client was found without a lease.
+    pub(super) lapses: usize,
     /// Number of writes that were begun.
     pub(super) writes: u64,
 }
@@ -26,19 +36,18 @@ pub(super) struct History {
 /// The state of one key, as a call has returned it.
 #[derive(Debug)]
 pub(super) struct Answer {
-    pub(super) call: String,
-    pub(super) key: String,
+    pub(super) host: HostId,
+    pub(super) call: &'static str,
+    pub(super) key: &'static str,
     pub(super) state: FileState,
     pub(super) began: Duration,
     pub(super) ended: Duration,
 }
 
 impl History {
-    pub(super) fn new(keys: impl Iterator<Item = String>) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            states: keys
-                .map(|key| (key, vec![(Duration::ZERO, None)]))
-                .collect(),
+            states: KEYS.map(|key| (key, vec![(Duration::ZERO, None)])).into(),
             ..Self::default()
         }
     }
@@ -53,32 +62,28 @@ impl History {
         }
     }
 
-    pub(super) fn add(&mut self, answer: Answer) {
-        self.answers.push(answer);
-    }
-
     /// Describes the first failures, and the first answers that were true at no moment of their call.
     pub(super) fn violations(&self) -> Vec<String> {
         let describe = |answer: &Answer| {
-            let states = &self.states[&answer.key];
+            let states = &self.states[answer.key];
             let first = states
                 .partition_point(|(at, _)| *at < answer.began)
                 .saturating_sub(1);
             let during = &states[first..states.partition_point(|(at, _)| *at <= answer.ended)];
+            let is_wrong = during.iter().all(|(_, state)| *state != answer.state);
             let Answer {
+                host,
                 call,
                 key,
                 state,
                 began,
                 ended,
             } = answer;
-            during.iter().all(|(_, it)| it != state).then(|| format!("{began:?} to {ended:?}: {call} found {key} as {state:?}, but the store had {during:?}"))
+            is_wrong.then(|| {
+                format!("{began:?} to {ended:?}: {call} of host {host} found {key} as {state:?}, but the store had {during:?}")
+            })
         };
-        self.failures
-            .iter()
-            .take(3)
-            .cloned()
-            .chain(self.answers.iter().filter_map(describe).take(3))
-            .collect()
+        let wrong = self.answers.iter().filter_map(describe).take(3);
+        self.failures.iter().take(3).cloned().chain(wrong).collect()
     }
 }

@@ -4,6 +4,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millpond_cache_node::server::NodeService;
+use millpond_net::block_client::BlockClient;
 use millpond_net::control::Routing;
 use millpond_net::simulated_host::{self, SimulatedHost as _};
 use tokio::runtime::{Builder, Runtime};
@@ -15,6 +17,8 @@ use crate::tests::real_node::ViewFeed;
 /// Time for which each host runs in turn.
 pub(super) const STEP: Duration = Duration::from_millis(5);
 
+const STARVED_RUN: Duration = Duration::from_millis(50);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HostState {
     Running,
@@ -22,6 +26,8 @@ pub(super) enum HostState {
     Frozen,
     /// Its timers stand still too, as when a machine is suspended.
     Asleep,
+    /// It runs for [`STARVED_RUN`] after each pause of this length.
+    Starved(Duration),
 }
 
 pub(super) struct Host {
@@ -30,6 +36,8 @@ pub(super) struct Host {
     /// The next view, and the time at which it arrives.
     pub(super) next_view: Option<(Duration, Arc<Routing>)>,
     pub(super) state: HostState,
+    /// The parts of the node that runs here, if any.
+    pub(super) node: Option<(Arc<NodeService>, BlockClient)>,
     runtime: Runtime,
     /// The time that the runtime's clock should show.
     clock: Instant,
@@ -47,6 +55,7 @@ impl Host {
             views: ViewFeed::new(first_view),
             next_view: None,
             state: HostState::Running,
+            node: None,
             clock: runtime.block_on(async { Instant::now() }),
             runtime,
         }
@@ -54,6 +63,7 @@ impl Host {
 
     /// Runs `work` on this host, while all others stand still.
     pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        self.socket.network.lock().running = self.socket.id;
         simulated_host::enter(Some(Rc::new(self.socket.clone())));
         let output = self.runtime.block_on(work);
         simulated_host::enter(None);
@@ -72,7 +82,15 @@ impl Host {
         if self.state != HostState::Asleep {
             self.clock += STEP;
         }
-        if self.state != HostState::Running {
+        let runs = match self.state {
+            HostState::Running => true,
+            HostState::Frozen | HostState::Asleep => false,
+            HostState::Starved(pause) => {
+                let period = (pause + STARVED_RUN).as_millis();
+                self.socket.uptime().as_millis() % period >= pause.as_millis()
+            }
+        };
+        if !runs {
             return;
         }
         let is_live = *self.views.is_live.borrow();
@@ -82,7 +100,7 @@ impl Host {
         {
             self.views.send(view);
         }
-        self.socket.wake_reader();
+        self.socket.network.lock().wake_reader(self.socket.id);
         self.block_on(async {
             let missed = (self.clock - STEP).saturating_duration_since(Instant::now());
             if !missed.is_zero() {
@@ -96,6 +114,6 @@ impl Host {
 /// Kills the host: it says goodbye to nobody.
 impl Drop for Host {
     fn drop(&mut self) {
-        self.socket.network.lock().ports.remove(&self.socket.addr);
+        self.socket.close();
     }
 }

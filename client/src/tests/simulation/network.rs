@@ -17,16 +17,31 @@ use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, TokioRuntime, UdpPoller};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
+/// The number of a host, which is also its port and, for a node, its id.
+pub(crate) type HostId = u16;
+
 #[derive(Debug)]
-pub(super) struct Network {
+pub(crate) struct Network {
     /// The time since the start of the simulation.
     pub(super) now: Duration,
+    /// The host whose turn it is.
+    pub(super) running: HostId,
+    /// The time that each datagram takes.
+    pub(super) latency: Duration,
+    /// The further time that datagrams take from some hosts.
+    pub(super) delays: HashMap<HostId, Duration>,
     /// The share of datagrams that are lost. As many again are late.
     pub(super) loss: f64,
     /// The directions in which nothing arrives.
-    pub(super) blocked: HashSet<(SocketAddr, SocketAddr)>,
+    pub(super) blocked: Vec<(HostId, HostId)>,
+    /// The hosts whose datagrams wait in both directions, while their TCP ports accept.
+    pub(super) held: HashSet<HostId>,
+    /// The hosts whose TCP ports do not accept.
+    pub(crate) without_tcp: HashSet<HostId>,
+    /// The hosts that know that they are short of CPU time.
+    pub(crate) short_of_cpu: HashSet<HostId>,
     /// The ports of the running hosts.
-    pub(super) ports: HashMap<SocketAddr, Port>,
+    pub(super) ports: HashMap<HostId, Port>,
     sent: u64,
     rng: StdRng,
 }
@@ -34,30 +49,56 @@ pub(super) struct Network {
 #[derive(Debug, Default)]
 pub(super) struct Port {
     /// Datagrams with their senders, by their times of arrival and numbers.
-    queue: BTreeMap<(Duration, u64), (SocketAddr, Vec<u8>)>,
+    queue: BTreeMap<(Duration, u64), (HostId, Vec<u8>)>,
     reader: Option<Waker>,
 }
 
 /// One host's access to the network.
 #[derive(Debug, Clone)]
-pub(super) struct Socket {
-    pub(super) addr: SocketAddr,
+pub(crate) struct Socket {
+    pub(super) id: HostId,
     pub(super) network: Arc<Mutex<Network>>,
+}
+
+pub(crate) fn address(host: HostId) -> SocketAddr {
+    ([127, 0, 0, 1], host).into()
 }
 
 impl Network {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             now: Duration::ZERO,
+            running: 0,
+            latency: Duration::ZERO,
+            delays: HashMap::new(),
             loss: 0.0,
-            blocked: HashSet::new(),
+            blocked: Vec::new(),
+            held: HashSet::new(),
+            without_tcp: HashSet::new(),
+            short_of_cpu: HashSet::new(),
             ports: HashMap::new(),
             sent: 0,
             rng: StdRng::seed_from_u64(seed),
         }
     }
 
-    fn connects(&self, from: SocketAddr, to: SocketAddr) -> bool {
+    /// Wakes the endpoint of `host` if datagrams are on their way to it.
+    pub(super) fn wake_reader(&self, host: HostId) {
+        if let Some(port) = self.ports.get(&host).filter(|port| !port.queue.is_empty()) {
+            port.reader.iter().for_each(Waker::wake_by_ref);
+        }
+    }
+
+    /// Takes the first datagram that has arrived at `host`.
+    fn receive(&mut self, host: HostId) -> Option<(HostId, Vec<u8>)> {
+        let queue = &mut self.ports.get_mut(&host)?.queue;
+        let mut arrived = queue.range(..=(self.now, u64::MAX));
+        let is_free = |from| !self.held.contains(from) && !self.held.contains(&host);
+        let key = *arrived.find(|(_, (from, _))| is_free(from))?.0;
+        queue.remove(&key)
+    }
+
+    fn connects(&self, from: HostId, to: HostId) -> bool {
         self.ports.contains_key(&from)
             && self.ports.contains_key(&to)
             && !self.blocked.contains(&(from, to))
@@ -66,8 +107,8 @@ impl Network {
 
 impl Socket {
     /// Opens the port, and returns an endpoint with the product's settings.
-    pub(super) fn endpoint(&self, identity: &TlsIdentity) -> Endpoint {
-        self.network.lock().ports.insert(self.addr, Port::default());
+    pub(crate) fn endpoint(&self, identity: &TlsIdentity) -> Endpoint {
+        self.network.lock().ports.insert(self.id, Port::default());
         let server = quic::server_settings(identity).ok();
         let mut endpoint = Endpoint::new_with_abstract_socket(
             EndpointConfig::default(),
@@ -80,13 +121,9 @@ impl Socket {
         endpoint
     }
 
-    /// Wakes the endpoint if datagrams are on their way to it.
-    pub(super) fn wake_reader(&self) {
-        if let Some(port) = self.network.lock().ports.get(&self.addr)
-            && !port.queue.is_empty()
-        {
-            port.reader.iter().for_each(Waker::wake_by_ref);
-        }
+    /// Closes the port, without a word to anybody.
+    pub(crate) fn close(&self) {
+        self.network.lock().ports.remove(&self.id);
     }
 }
 
@@ -97,18 +134,20 @@ impl AsyncUdpSocket for Socket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let network = &mut *self.network.lock();
-        if network.connects(self.addr, transmit.destination)
-            && !network.rng.random_bool(network.loss)
-        {
+        let to = transmit.destination.port();
+        if network.connects(self.id, to) && !network.rng.random_bool(network.loss) {
             let delay_ms = match network.rng.random_bool(network.loss) {
                 true => network.rng.random_range(0..200),
                 false => 0,
             };
             network.sent += 1;
-            let arrival = (network.now + Duration::from_millis(delay_ms), network.sent);
-            let port = network.ports.get_mut(&transmit.destination).unwrap();
+            let delay = network.delays.get(&self.id).copied().unwrap_or_default()
+                + network.latency
+                + Duration::from_millis(delay_ms);
+            let arrival = (network.now + delay, network.sent);
+            let port = network.ports.get_mut(&to).unwrap();
             port.queue
-                .insert(arrival, (self.addr, transmit.contents.to_vec()));
+                .insert(arrival, (self.id, transmit.contents.to_vec()));
         }
         Ok(())
     }
@@ -120,25 +159,21 @@ impl AsyncUdpSocket for Socket {
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let network = &mut *self.network.lock();
-        let port = network.ports.get_mut(&self.addr).unwrap();
-        let Some(first) = port
-            .queue
-            .first_entry()
-            .filter(|it| it.key().0 <= network.now)
-        else {
-            port.reader = Some(context.waker().clone());
+        let Some((sender, bytes)) = network.receive(self.id) else {
+            if let Some(port) = network.ports.get_mut(&self.id) {
+                port.reader = Some(context.waker().clone());
+            }
             return Poll::Pending;
         };
-        let (sender, bytes) = first.remove();
         buffers[0][..bytes.len()].copy_from_slice(&bytes);
-        metas[0].addr = sender;
+        metas[0].addr = address(sender);
         metas[0].len = bytes.len();
         metas[0].stride = bytes.len();
         Poll::Ready(Ok(1))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.addr)
+        Ok(address(self.id))
     }
 }
 
@@ -153,9 +188,15 @@ impl SimulatedHost for Socket {
         self.network.lock().now
     }
 
+    fn is_short_of_cpu(&self) -> bool {
+        self.network.lock().short_of_cpu.contains(&self.id)
+    }
+
     fn reaches_port(&self, addr: &str) -> bool {
-        let addr = addr.parse().unwrap();
+        let to = addr.parse::<SocketAddr>().unwrap().port();
         let network = self.network.lock();
-        network.connects(self.addr, addr) && network.connects(addr, self.addr)
+        network.connects(self.id, to)
+            && network.connects(to, self.id)
+            && !network.without_tcp.contains(&to)
     }
 }

@@ -1,5 +1,6 @@
 //! The programs that run on a client: one changes a few files, and one looks at them.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use millpond_ufs::RenameMode;
 use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use rand::seq::IteratorRandom as _;
+use rand::seq::IndexedRandom as _;
 use tokio::time::sleep;
 
 use super::history::{Answer, FileState, History};
@@ -20,58 +21,95 @@ use crate::{Attributes, ClientError, FileSystem};
 
 /// Enough directories that each node is likely to own one.
 pub(super) const DIRECTORIES: [&str; 4] = ["a", "b", "c", "d"];
-const NAMES: [&str; 2] = ["x", "y"];
 
-/// Returns the keys of all files.
-pub(super) fn keys() -> impl Iterator<Item = String> {
-    DIRECTORIES
-        .iter()
-        .flat_map(|dir| NAMES.map(|name| format!("{dir}/{name}")))
-}
+pub(super) const KEYS: [&str; 8] = ["a/x", "a/y", "b/x", "b/y", "c/x", "c/y", "d/x", "d/y"];
 
 #[derive(Clone)]
 pub(super) struct Program {
     pub(super) fs: FileSystem,
-    pub(super) host: Socket,
-    pub(super) history: Arc<Mutex<History>>,
+    host: Socket,
+    history: Arc<Mutex<History>>,
+    /// The last times at which this host had drafts of the files; the largest while it writes them.
+    drafted: Arc<Mutex<HashMap<&'static str, Duration>>>,
+}
+
+fn path_of(key: &str) -> String {
+    format!("/data/{key}")
 }
 
 impl Program {
-    pub(super) async fn keep_changing(self, mut rng: StdRng) {
-        loop {
+    pub(super) fn new(fs: FileSystem, host: &Socket, history: &Arc<Mutex<History>>) -> Self {
+        Self {
+            fs,
+            host: host.clone(),
+            history: Arc::clone(history),
+            drafted: Arc::default(),
+        }
+    }
+
+    /// Changes files until the time `end`.
+    pub(super) async fn keep_changing(self, mut rng: StdRng, end: Arc<Mutex<Duration>>) {
+        while self.host.uptime() < *end.lock() {
             sleep(Duration::from_millis(rng.random_range(0..800))).await;
-            let [path, other] =
-                [(); 2].map(|()| format!("/data/{}", keys().choose(&mut rng).unwrap()));
+            let [key, other] = [(); 2].map(|()| *KEYS.choose(&mut rng).unwrap());
+            let path = path_of(key);
+            let began = self.host.uptime();
             let changed = match rng.random_range(0..6) {
                 0 => self.fs.unlink(&path).await,
-                1 => self.fs.rename(&path, &other, RenameMode::Replace).await,
-                _ => self.write(&path).await,
+                1 => {
+                    self.fs
+                        .rename(&path, &path_of(other), RenameMode::Replace)
+                        .await
+                }
+                _ => self.write(key).await,
             };
-            self.check(changed);
+            self.check(changed, began);
         }
     }
 
     /// Writes a file whose size no other has, and whose bytes follow from its size.
-    pub(super) async fn write(&self, path: &str) -> Result<(), ClientError> {
+    pub(super) async fn write(&self, key: &'static str) -> Result<(), ClientError> {
         self.history.lock().writes += 1;
         let size = self.history.lock().writes;
-        let writer = self.fs.create(path, Attributes::default(), false).await?;
-        // Another host may have been faster with a longer file.
-        writer.truncate(0).await?;
-        writer.write(0, pattern(size, size).into()).await?;
-        writer.close().await.map(drop)
+        self.drafted.lock().insert(key, Duration::MAX);
+        let writing = async {
+            let path = path_of(key);
+            let writer = self.fs.create(&path, Attributes::default(), false).await?;
+            // Another host may have been faster with a longer file.
+            writer.truncate(0).await?;
+            writer.write(0, pattern(size, size).into()).await?;
+            writer.close().await.map(drop)
+        };
+        let written = writing.await;
+        // The draft of a failed write stays for a while.
+        while written.is_err() && self.fs.draft(&path_of(key)).is_some() {
+            sleep(Duration::from_millis(5)).await;
+        }
+        self.drafted.lock().insert(key, self.host.uptime());
+        written
     }
 
     pub(super) async fn keep_looking(self, mut rng: StdRng) {
         loop {
             sleep(Duration::from_millis(rng.random_range(0..150))).await;
-            let key = keys().choose(&mut rng).unwrap();
+            let key = *KEYS.choose(&mut rng).unwrap();
+            let began = self.host.uptime();
             let looked = match rng.random_range(0..6) {
                 0 => self.list(&key[..1]).await,
-                1 => self.read(&key).await,
-                _ => self.look_up(&key).await,
+                1 => self.read(key).await,
+                _ => self.look_up(key).await,
             };
-            self.check(looked);
+            self.check(looked, began);
+        }
+    }
+
+    /// Looks into more directories than a client watches one by one, so that they are merged.
+    pub(super) async fn keep_wandering(self) {
+        for dir in (0..80).cycle() {
+            sleep(Duration::from_millis(30)).await;
+            let began = self.host.uptime();
+            let path = path_of(&format!("{}/sub{dir}/f", DIRECTORIES[dir % 2]));
+            self.check(self.fs.look_up(&path).await.map(drop), began);
         }
     }
 
@@ -84,78 +122,87 @@ impl Program {
     }
 
     pub(super) fn check_cache(&self) {
-        for key in keys() {
-            if let Some(cached) = self.fs.look_up_cached(&format!("/data/{key}")) {
+        self.history.lock().lapses += usize::from(!self.fs.hears_changes());
+        for key in KEYS {
+            if let Some(cached) = self.fs.look_up_cached(&path_of(key)) {
                 self.history.lock().hits += 1;
-                self.record(
-                    "the cache",
-                    &key,
-                    cached.attr.map(|it| it.size),
-                    self.host.uptime(),
-                );
+                let state = cached.attr.map(|it| it.size);
+                self.record("the cache", key, state, self.host.uptime());
             }
         }
     }
 
-    pub(super) async fn look_up(&self, key: &str) -> Result<(), ClientError> {
+    /// Lists all directories, and reads all files.
+    pub(super) async fn read_all(self) {
+        for dir in DIRECTORIES {
+            self.list(dir).await.unwrap();
+        }
+        for key in KEYS {
+            self.check(self.read(key).await, self.host.uptime());
+        }
+    }
+
+    pub(super) async fn look_up(&self, key: &'static str) -> Result<(), ClientError> {
         let began = self.host.uptime();
-        let found = self.fs.look_up(&format!("/data/{key}")).await?;
+        let found = self.fs.look_up(&path_of(key)).await?;
         self.record("a look-up", key, found.attr.map(|it| it.size), began);
         Ok(())
     }
 
     async fn list(&self, dir: &str) -> Result<(), ClientError> {
         let began = self.host.uptime();
-        let entries = self.fs.list(&format!("/data/{dir}")).try_concat().await?;
-        for name in NAMES {
-            let entry = entries.iter().find(|it| &*it.name == name);
-            self.record(
-                "a listing",
-                &format!("{dir}/{name}"),
-                entry.map(|it| it.attr.size),
-                began,
-            );
+        let entries = self.fs.list(&path_of(dir)).try_concat().await?;
+        for key in KEYS.into_iter().filter(|key| key.starts_with(dir)) {
+            let entry = entries.iter().find(|it| *it.name == key[2..]);
+            self.record("a listing", key, entry.map(|it| it.attr.size), began);
         }
         Ok(())
     }
 
-    async fn read(&self, key: &str) -> Result<(), ClientError> {
+    async fn read(&self, key: &'static str) -> Result<(), ClientError> {
         let began = self.host.uptime();
-        let file = self.fs.open(&format!("/data/{key}")).await?;
+        let file = self.fs.open(&path_of(key)).await?;
         let size = file.attr().size;
         self.record("an open", key, Some(size), began);
         if file.read(0, 1 << 20).await? != pattern(size, size) {
-            self.history
-                .lock()
-                .failures
-                .push(format!("{began:?}: {key} had wrong bytes"));
+            let failure = format!("{began:?}: {key} had wrong bytes");
+            self.history.lock().failures.push(failure);
         }
         Ok(())
     }
 
-    fn record(&self, call: &str, key: &str, state: FileState, began: Duration) {
-        // A host sees its own file before the store has it.
-        if self.fs.draft(&format!("/data/{key}")).is_none() {
-            let call = format!("{call} of host {}", self.host.addr.port());
-            self.history.lock().add(Answer {
-                call,
-                key: key.to_owned(),
-                state,
-                began,
-                ended: self.host.uptime(),
-            });
+    fn record(&self, call: &'static str, key: &'static str, state: FileState, began: Duration) {
+        // A host sees the file that it is writing, whatever the store has.
+        let drafted = self.drafted.lock().get(key).copied();
+        let mut history = self.history.lock();
+        if drafted >= Some(began) {
+            history.excused += 1;
+            return;
         }
+        history.answers.push(Answer {
+            host: self.host.id,
+            call,
+            key,
+            state,
+            began,
+            ended: self.host.uptime(),
+        });
     }
 
-    /// Records a failure, unless another host has removed or replaced the file.
-    fn check(&self, outcome: Result<(), ClientError>) {
+    /// Records the failure of a call, unless another host has removed or replaced the file, or the
+    /// store has failed since the call `began`.
+    fn check(&self, outcome: Result<(), ClientError>, began: Duration) {
+        let mut history = self.history.lock();
+        let now = self.host.uptime();
+        let outage = &history.store_failures;
+        let is_of_store = began < outage.end && outage.start <= now;
         if let Err(error) = outcome
             && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Stale)
+            && !(is_of_store && error.kind().is_transient())
         {
-            self.history
-                .lock()
+            history
                 .failures
-                .push(format!("{:?}: {error}", self.host.uptime()));
+                .push(format!("{began:?} to {now:?}: {error}"));
         }
     }
 }

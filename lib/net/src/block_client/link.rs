@@ -246,7 +246,13 @@ impl PeerState {
 
     /// Connects over QUIC. If that is late or fails, also `tries_tcp`, and keeps the connection that is first.
     async fn dial(&self, shared: &ClientState, tries_tcp: bool) -> Dialled {
-        let mut quic = pin!(self.dial_quic(shared, shared.endpoint.for_node(self.node)));
+        let endpoint = shared.endpoint.for_node(self.node);
+        let mut quic = pin!(async {
+            tokio::select! {
+                connected = self.dial_quic(shared, endpoint) => connected,
+                connection = Box::pin(self.redial_quic(shared, endpoint)) => Ok(connection),
+            }
+        });
         if !tries_tcp {
             return quic.await.map(Some);
         }
@@ -272,6 +278,17 @@ impl PeerState {
         };
         self.pool.add(tcp.await.map_err(|_| quic_failure)?);
         Ok(None)
+    }
+
+    /// Begins to connect over QUIC each time that it is asked to, until one attempt succeeds.
+    async fn redial_quic(&self, shared: &ClientState, endpoint: &QuicEndpoint) -> Connection {
+        self.redials.notified().await;
+        loop {
+            tokio::select! {
+                Ok(connection) = self.dial_quic(shared, endpoint) => return connection,
+                () = self.redials.notified() => {}
+            }
+        }
     }
 
     /// Connects over QUIC to the first of the peer's addresses that answers.

@@ -12,6 +12,7 @@ use millpond_proto::wire::query::MAX_ANSWER_LEN;
 use millpond_proto::wire::{batch, status};
 use parking_lot::Mutex;
 use quinn::Connection;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::depth::RoundTrip;
@@ -37,6 +38,8 @@ pub(super) struct PeerState {
     pub(super) addr: String,
     pub(super) metrics: Arc<BlockClientMetrics>,
     pub(super) link: Mutex<PeerLink>,
+    /// Asks the attempt to connect, if there is one, to send a new first packet.
+    pub(super) redials: Notify,
     pub(super) presence: Arc<PeerPresence>,
     /// The peer's Unix socket, if it is on this host.
     pub(super) socket: local::NodeSocket,
@@ -104,6 +107,7 @@ impl PeerState {
             addr: peer.addr.clone(),
             metrics: Arc::clone(metrics),
             link: Mutex::new(PeerLink::new(config)),
+            redials: Notify::new(),
             presence: PeerPresence::new(&peer.addr),
             socket: local::NodeSocket::new(),
             pool: Arc::new(TcpPool::new()),

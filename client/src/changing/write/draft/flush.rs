@@ -193,7 +193,7 @@ impl Draft {
             }
         };
         let metadata = &self.service.metadata;
-        let begun = metadata.cache.seq();
+        let begun = metadata.coherence.seq();
         self.state().progress.begin();
         let change = Box::pin(metadata.change(&changes, Box::pin(sending)));
         // Another client may have moved or removed the directory since the file was opened.

@@ -80,7 +80,7 @@ impl ChangeService {
         target: &Target,
         send: impl Future<Output = Result<Metadata, E>>,
     ) -> Result<Attr, E> {
-        let (begun, changes) = (self.metadata.cache.seq(), entry_changes(target));
+        let (begun, changes) = (self.metadata.coherence.seq(), entry_changes(target));
         let change = Box::pin(self.metadata.change(&changes, Box::pin(send)));
         let metadata = self.with_new_parents(target, change).await?;
         let attr = target.attr(metadata);

@@ -6,15 +6,21 @@
 //! | is in service, by the view or by the word of a node with a later one | always |
 //! | has left service | until its leases have ended |
 //! | has been silent for [`WRITER_PATIENCE`] | when it answers again, of all that it has missed |
+//!
+//! A node that comes back caches nothing during its [`QUARANTINE`]. A writer must have noticed it by
+//! then, so it passes over a silent node only while it has been calling that node without a break.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use millpond_net::block_client::PeerAddr;
+use millpond_net::clock::BootTime;
 use millpond_net::roster::{NodeProcess, Roster};
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::lease::{
-    LEASE, LONGEST_ABSENCE, NODE_PATIENCE, PENDING, RENEWAL, WRITER_PATIENCE,
+    LEASE, LONGEST_ABSENCE, NODE_PATIENCE, PENDING, QUARANTINE, RENEWAL, WRITER_PATIENCE,
+    WRITER_RETRY,
 };
 use millpond_proto::{Epoch, NodeId, PathChange};
 
@@ -22,12 +28,19 @@ use millpond_proto::{Epoch, NodeId, PathChange};
 /// that view itself, which may be half a second later.
 const LEAVING_TIME: Duration = NODE_PATIENCE.saturating_add(Duration::from_millis(500));
 
+/// Time for which a call to a silent node shows that it is not back yet.
+const CALL_VALIDITY: Duration = WRITER_RETRY.saturating_mul(3);
+
+/// Time that a silent node gets for its answer after a break in the calls to it.
+const RECALL_TIME: Duration = WRITER_RETRY.saturating_mul(2);
+
 // Each party waits longer than the one before it needs to notice that it is on its own.
 const _: () = {
     assert!(2 * RENEWAL.as_millis() < LEASE.as_millis());
     assert!(LEASE.as_millis() < NODE_PATIENCE.as_millis());
     assert!(LEAVING_TIME.as_millis() < WRITER_PATIENCE.as_millis());
     assert!(LONGEST_ABSENCE.as_millis() < WRITER_PATIENCE.as_millis());
+    assert!(CALL_VALIDITY.as_millis() + RECALL_TIME.as_millis() < QUARANTINE.as_millis());
     assert!(3 * WRITER_PATIENCE.as_millis() < PENDING.as_millis());
 };
 
@@ -47,8 +60,16 @@ struct Listener {
     addr: String,
     /// The time at which its last leases end, if it has left service.
     leaves: Option<Instant>,
-    /// A change that covers all that it has missed, if it is silent.
-    missed: Option<PathChange>,
+    silence: Option<Silence>,
+}
+
+/// The state of a node that has not confirmed a change in time.
+#[derive(Debug)]
+struct Silence {
+    /// A change that covers all that it has missed.
+    missed: PathChange,
+    /// The time in which it is known not to be back.
+    certain: Range<BootTime>,
 }
 
 /// The next step in telling one node.
@@ -86,7 +107,7 @@ impl Audience {
                             incarnation,
                             addr,
                             leaves: None,
-                            missed: None,
+                            silence: None,
                         },
                     );
                     self.arrivals += 1;
@@ -122,45 +143,71 @@ impl Audience {
         })
     }
 
-    /// Returns the next step for `process`, which has owed its answer `since` then.
+    /// Returns the next step for `process`, which has owed its answer `since` then. `uptime` is
+    /// `now` on the clock that runs on while the host sleeps.
     pub(crate) fn next_step(
         &self,
         process: NodeProcess,
         since: Instant,
         now: Instant,
+        uptime: BootTime,
     ) -> NoticeStep {
         let (Some(node), Some(peer)) = (self.get(process), self.address(process, now)) else {
             return NoticeStep::Skip;
         };
         let deadline = since + WRITER_PATIENCE;
-        match node.missed.is_some() || now >= deadline {
-            true => NoticeStep::Miss,
-            false => NoticeStep::Send(peer, node.leaves.map_or(deadline, |at| at.min(deadline))),
-        }
+        let until = match &node.silence {
+            _ if now >= deadline => return NoticeStep::Miss,
+            Some(silence) if silence.certain.contains(&uptime) => return NoticeStep::Miss,
+            Some(_) => deadline.min(now + WRITER_RETRY),
+            None => deadline,
+        };
+        NoticeStep::Send(peer, node.leaves.map_or(until, |at| at.min(until)))
     }
 
     pub(crate) fn is_silent(&self, process: NodeProcess) -> bool {
-        self.get(process).is_some_and(|node| node.missed.is_some())
+        self.get(process).is_some_and(|node| node.silence.is_some())
     }
 
     /// Records that `process` has missed `changes`. Returns true if that has made it silent.
-    pub(crate) fn record_missed(&mut self, process: NodeProcess, changes: &[PathChange]) -> bool {
-        let Some(node) = self.get_mut(process) else {
+    pub(crate) fn record_missed(
+        &mut self,
+        process: NodeProcess,
+        changes: &[PathChange],
+        now: BootTime,
+    ) -> bool {
+        let missed = changes.iter().cloned().reduce(covering);
+        let (Some(node), Some(missed)) = (self.get_mut(process), missed) else {
             return false;
         };
-        let was_silent = node.missed.is_some();
-        node.missed = node
-            .missed
-            .take()
-            .into_iter()
-            .chain(changes.iter().cloned())
-            .reduce(covering);
-        !was_silent && node.missed.is_some()
+        match &mut node.silence {
+            Some(silence) => {
+                silence.missed = covering(silence.missed.clone(), missed);
+                false
+            }
+            None => {
+                let certain = now..now + CALL_VALIDITY;
+                node.silence = Some(Silence { missed, certain });
+                true
+            }
+        }
+    }
+
+    /// Records that the silent `process` is called at `now`.
+    pub(crate) fn record_call(&mut self, process: NodeProcess, now: BootTime) {
+        if let Some(Silence { certain, .. }) =
+            self.get_mut(process).and_then(|it| it.silence.as_mut())
+        {
+            if now >= certain.end {
+                certain.start = now + RECALL_TIME;
+            }
+            certain.end = now + CALL_VALIDITY;
+        }
     }
 
     /// Ends the silence of `process`, and returns what it has missed.
     pub(crate) fn take_missed(&mut self, process: NodeProcess) -> Option<PathChange> {
-        self.get_mut(process)?.missed.take()
+        Some(self.get_mut(process)?.silence.take()?.missed)
     }
 
     fn get(&self, (id, incarnation): NodeProcess) -> Option<&Listener> {
@@ -198,6 +245,8 @@ fn covering(a: PathChange, b: PathChange) -> PathChange {
 mod tests {
     use super::*;
 
+    const START: BootTime = BootTime(Duration::ZERO);
+
     #[test]
     fn missed_changes_are_covered_by_their_common_directory() {
         let change = |path: &str, recursive| PathChange {
@@ -221,14 +270,14 @@ mod tests {
             Epoch(1),
             [drained, dead].map(|it| (it, String::new())).into(),
         );
-        assert!(audience.record_missed(dead, &[PathChange::everything()]));
+        assert!(audience.record_missed(dead, &[PathChange::everything()], START));
         audience.follow_view(Epoch(2), Vec::new(), now);
         assert!(matches!(
-            audience.next_step(drained, now, now + LEASE),
+            audience.next_step(drained, now, now + LEASE, START),
             NoticeStep::Send(..)
         ));
         assert!(matches!(
-            audience.next_step(dead, now, now),
+            audience.next_step(dead, now, now, START),
             NoticeStep::Miss
         ));
         assert_eq!(audience.processes(now + LEAVING_TIME), []);

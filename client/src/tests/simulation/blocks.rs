@@ -1,0 +1,73 @@
+//! The blocks that stay cached while nodes come, go or starve.
+
+use std::sync::Arc;
+
+use millpond_cache_node::drain::Drain;
+use millpond_proto::{MemberState, MountPath};
+
+use super::cluster::{CLIENTS, SimulatedCluster, TRANSFER_RATE};
+use super::faults::READER;
+use crate::tests::node::BLOCK;
+use crate::tests::pattern;
+
+const FILES: u64 = 8;
+const SIZE: u64 = 4 * BLOCK;
+
+fn path_of(file: u64) -> String {
+    format!("/data/{file}/f")
+}
+
+/// Returns a cluster whose nodes have all files, and whose reader has seen none.
+fn loaded_cluster() -> SimulatedCluster {
+    let mut cluster = SimulatedCluster::start(6);
+    for host in cluster.hosts.values() {
+        if let Some((service, _)) = &host.node {
+            service.pins.replace(&[MountPath::parse("/data").unwrap()]);
+        }
+    }
+    for file in 0..FILES {
+        cluster.store.put(&path_of(file)[6..], pattern(file, SIZE));
+        let loader = cluster.programs[0].fs.clone();
+        let loading = async move { loader.load(&path_of(file)).await.unwrap() };
+        cluster.call(CLIENTS[0], loading);
+    }
+    cluster.store.forget_requests();
+    cluster
+}
+
+/// Reads all files, and returns the bytes that the store has sent since they were loaded.
+fn read_all(cluster: &mut SimulatedCluster) -> u64 {
+    let fs = cluster.programs[2].fs.clone();
+    cluster.call(READER, async move {
+        fs.services.data.memory.clear();
+        for number in 0..FILES {
+            let file = fs.open(&path_of(number)).await.unwrap();
+            let content = pattern(number, SIZE);
+            for (block, wanted) in (0..).zip(content.chunks(BLOCK as usize)) {
+                assert!(file.read(block * BLOCK, BLOCK as u32).await.unwrap() == wanted);
+            }
+        }
+    });
+    cluster.store.bytes_read()
+}
+
+#[test]
+fn joins_and_drains_lose_no_pinned_block() {
+    let mut cluster = loaded_cluster();
+    cluster.start_node(4);
+    cluster.run_ms(500);
+    for node in [1, 2] {
+        cluster.set_state(node, MemberState::Draining);
+        let (service, peers) = cluster.host(node).node.as_ref().unwrap();
+        let drain = Drain {
+            service: Arc::clone(service),
+            peers: peers.clone(),
+            rate: TRANSFER_RATE,
+        };
+        cluster.call(node, async move { drain.run().await });
+        cluster.hosts.remove(&node);
+        cluster.set_state(node, MemberState::Dead);
+        cluster.spread_view();
+    }
+    assert_eq!(read_all(&mut cluster), 0);
+}
