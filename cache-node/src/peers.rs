@@ -2,18 +2,16 @@
 
 mod search;
 
-use std::collections::HashMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use millpond_net::block_client::{self, BlockClient, LONGEST_STALL, PeerAddr, SignsOfLife};
+use millpond_net::block_client::health::{CallKind, Caller};
+use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::manage::{CacheCall, Presence};
 use millpond_proto::{BlockId, Epoch, ErrorKind, NodeId};
@@ -23,23 +21,11 @@ use self::search::{Leftovers, Search};
 use crate::fill::{FillJob, Peek};
 use crate::view::CurrentView;
 
-/// Longest time that a node which was asked for a block may send nothing at all. As long as it sends anything, it is
-/// waited for: the store would bill for the block.
-const MAX_SILENCE: Duration = Duration::from_millis(500);
-
-/// The same for a node that has exceeded that time, and sent nothing since.
-// When a node hangs, its readers turn to the others, which ask it for each of its blocks.
-const SUSPECT_SILENCE: Duration = Duration::from_millis(20);
-
-/// Time after which such a node gets [`MAX_SILENCE`] again, since a distant one never answers in less.
-const SUSPICION: Duration = Duration::from_secs(10);
-
 /// Reads blocks from the nodes of the present cluster view.
 #[derive(Debug)]
 pub struct PeerBlocks {
     client: BlockClient,
     view: Arc<CurrentView>,
-    suspects: Mutex<Suspects>,
     /// `None` if only the holders that a fill names are asked.
     search: Option<Search>,
 }
@@ -50,7 +36,6 @@ impl PeerBlocks {
         Self {
             client,
             view,
-            suspects: Mutex::default(),
             search: None,
         }
     }
@@ -62,33 +47,28 @@ impl PeerBlocks {
         self
     }
 
-    /// Waits for the `answer` of `peer` about `block`. Returns `None` if it is silent for too long.
-    ///
-    /// A former owner is also waited for while it is stalled, since it may have the only copy. The present owner is
-    /// not: the client that asks here has already given it up.
+    /// Waits for the `answer` of `peer` about `block`. Returns `None` if the store has to be read in
+    /// its place, by its health or by the `deadline`.
     async fn wait_for<T>(
         &self,
         peer: &PeerAddr,
-        block: &BlockId,
+        block: BlockId,
+        deadline: Instant,
         answer: impl Future<Output = T>,
     ) -> Option<T> {
-        let mut answer = pin!(answer);
-        let knocking = async {
-            match timeout(MAX_SILENCE / 4, &mut answer).await {
-                Ok(answer) => answer,
-                Err(_) => self.client.knock_during(peer, answer).await,
-            }
-        };
-        let is_stalled_holder = |signs| {
-            let placement = self.view.load();
-            let hands_over = placement.has_changed_lately(Instant::now().into_std())
-                || (self.search.as_ref()).is_some_and(|it| it.awaits_blocks_from(peer.id));
-            hands_over
-                && placement.ring().owner(block) != Some(peer.id)
-                && self.client.presence(peer.id, signs) == block_client::Presence::Stalled
-        };
-        let signs = || self.client.signs_of_life(peer.id);
-        Suspects::unless_silent(&self.suspects, peer.id, signs, is_stalled_holder, knocking).await
+        let now = Instant::now();
+        let placement = self.view.load();
+        let hands_over = placement.has_changed_lately(now.into_std())
+            || (self.search.as_ref()).is_some_and(|it| it.awaits_blocks_from(peer.id));
+        // The client that asks here has already given the present owner up.
+        let may_have_only_copy = hands_over && placement.ring().owner(&block) != Some(peer.id);
+        let kind = CallKind::Fill { may_have_only_copy };
+        let watch = (self.client).watch_late(peer, kind, block, placement.epoch(), now..deadline);
+        tokio::select! {
+            biased;
+            answer = answer => Some(answer),
+            () = watch.wait_to_leave(&FillCaller) => None,
+        }
     }
 
     /// Asks a node whether it has `block`, and for which owners it has blocks in `epoch`. One that
@@ -123,49 +103,20 @@ impl PeerBlocks {
     }
 }
 
-/// The nodes that have exceeded [`MAX_SILENCE`]: when, and all that they had sent by then.
-#[derive(Debug, Default)]
-struct Suspects<Signs = SignsOfLife>(HashMap<NodeId, (Instant, Signs)>);
+/// A fill that waits for another node. It has no budget: the store would bill for a whole block.
+struct FillCaller;
 
-impl<Signs: PartialEq + Copy> Suspects<Signs> {
-    /// Returns the time for which `node`, which has sent `signs` so far, may be silent.
-    fn patience(&mut self, node: NodeId, signs: Signs, now: Instant) -> Duration {
-        self.0.retain(|_, (since, _)| now < *since + SUSPICION);
-        match self.0.get(&node) {
-            Some((_, then)) if *then == signs => SUSPECT_SILENCE,
-            _ => MAX_SILENCE,
-        }
+impl Caller for FillCaller {
+    fn is_awaited(&self) -> bool {
+        true
     }
 
-    /// Waits for `answer` of `node`. Returns `None` once the result of `signs` has stayed the same for too long:
-    /// for [`LONGEST_STALL`] if it `is_worth_waiting_for`.
-    async fn unless_silent<T>(
-        suspects: &Mutex<Self>,
-        node: NodeId,
-        signs: impl Fn() -> Signs,
-        is_worth_waiting_for: impl Fn(Signs) -> bool,
-        answer: impl Future<Output = T>,
-    ) -> Option<T> {
-        let mut answer = pin!(answer);
-        let (mut seen, mut since) = (signs(), Instant::now());
-        loop {
-            let patience = suspects.lock().patience(node, seen, since);
-            if let Ok(answer) = timeout(patience / 4, &mut answer).await {
-                return Some(answer);
-            }
-            let now = Instant::now();
-            if signs() != seen {
-                (seen, since) = (signs(), now);
-            } else if now >= since + patience {
-                if patience == MAX_SILENCE {
-                    if now < since + LONGEST_STALL && is_worth_waiting_for(seen) {
-                        continue;
-                    }
-                    suspects.lock().0.insert(node, (now, seen));
-                }
-                return None;
-            }
-        }
+    fn is_urgent(&self) -> bool {
+        false
+    }
+
+    fn try_spend(&self) -> bool {
+        false
     }
 }
 
@@ -196,7 +147,9 @@ impl Peek for PeerBlocks {
             let data = response.read_data().await.map_err(|error| error.kind())?;
             Block::verified(data.bytes, data.checksums).ok_or(ErrorKind::Internal)
         };
-        let block = self.wait_for(&peer, &job.block, block).await;
+        let block = self
+            .wait_for(&peer, job.block, deadline.into(), block)
+            .await;
         block.unwrap_or(Err(ErrorKind::Timeout))
     }
 
@@ -210,7 +163,9 @@ impl Peek for PeerBlocks {
             answers.push(async move {
                 let peer = PeerAddr::from(member);
                 let answer = self.ask(&peer, is_earlier, block, epoch, patience);
-                let (has_it, leftovers) = self.wait_for(&peer, &block, answer).await?;
+                let (has_it, leftovers) = self
+                    .wait_for(&peer, block, Instant::now() + patience, answer)
+                    .await?;
                 if let Some(leftovers) = leftovers {
                     search.record(member, epoch, leftovers);
                 }
@@ -223,55 +178,5 @@ impl Peek for PeerBlocks {
             }
         }
         None
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::pending;
-
-    use tokio::time::sleep;
-
-    use super::*;
-
-    const NODE: NodeId = NodeId(1);
-    const FORMER_OWNER: NodeId = NodeId(3);
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_node_that_sends_anything_is_waited_for() {
-        let (suspects, start) = (Mutex::<Suspects<u128>>::default(), Instant::now());
-        let signs = || start.elapsed().as_millis() / 300;
-        let answer = sleep(MAX_SILENCE * 8);
-        assert!(
-            Suspects::unless_silent(&suspects, NODE, signs, |_| false, answer)
-                .await
-                .is_some()
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_one_fill_waits_long_for_a_hanging_node() {
-        let suspects = Mutex::<Suspects<u32>>::default();
-        let wait = async |node, signs| {
-            let start = Instant::now();
-            Suspects::unless_silent(
-                &suspects,
-                node,
-                || signs,
-                |_| node == FORMER_OWNER,
-                pending::<()>(),
-            )
-            .await;
-            start.elapsed()
-        };
-        assert_eq!(wait(NODE, 0).await, MAX_SILENCE);
-        assert_eq!(wait(NODE, 0).await, SUSPECT_SILENCE);
-        assert_eq!(wait(NodeId(2), 0).await, MAX_SILENCE);
-        assert_eq!(wait(FORMER_OWNER, 0).await, LONGEST_STALL);
-        assert_eq!(wait(FORMER_OWNER, 0).await, SUSPECT_SILENCE);
-        sleep(SUSPICION).await;
-        assert_eq!(wait(NODE, 0).await, MAX_SILENCE);
-        // It has sent something in between.
-        assert_eq!(wait(NODE, 1).await, MAX_SILENCE);
     }
 }

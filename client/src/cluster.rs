@@ -7,7 +7,7 @@
 //! | `target`, `caveats` | the store in which a path is changed; what programs cannot rely on there |
 //! | `peers`, `replicas` | the cache nodes; which owner of a block is asked first |
 //! | `pace`, `bypass` | how fast each source answers; when a slow node is bypassed |
-//! | `silence`, `hedge_budget` | nodes that do not respond; how much the store may be read in place of slow ones |
+//! | `hedge_budget` | how much the store may be read in place of slow nodes |
 //! | `through_nodes` | stores that the cache nodes reach for a client without credentials |
 //! | `locks` | file locks that hold for all clients |
 //! | `usage_reports` | reports of usage to the coordinators |
@@ -21,7 +21,6 @@ pub(crate) mod namespace;
 pub(crate) mod pace;
 pub(crate) mod peers;
 pub(crate) mod replicas;
-pub(crate) mod silence;
 pub(crate) mod snapshot;
 pub(crate) mod target;
 pub(crate) mod through_nodes;

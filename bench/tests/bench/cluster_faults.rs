@@ -19,7 +19,11 @@ fn cluster_over(s3: &S3Fixture, nodes: usize) -> MountedCluster {
     // The mount has little memory, so that it reads from the nodes.
     let flags = ["--memory-limit", "48MiB"];
     let spec = ClusterSpec::with_nodes(nodes);
-    MountedCluster::start(spec, "s3://lake", &s3.options(), &flags)
+    // These tests count the store's bytes. On a slow machine, the default budget is spent on nodes
+    // that are well but take longer than the store.
+    let mut options = s3.options();
+    options.insert("hedge_budget".to_owned(), "none".to_owned());
+    MountedCluster::start(spec, "s3://lake", &options, &flags)
 }
 
 /// A cluster over S3 with readers at work.

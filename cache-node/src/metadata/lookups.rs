@@ -116,7 +116,7 @@ impl NodeMetadata {
                 && is_young(value.metadata().is_some(), *asked_at)
             {
                 let known = (value.clone(), *asked_at);
-                return Ok(Some(LookUpAnswer::new(Some(known), None)));
+                return Ok(Some(LookUpAnswer::at(now, Some(known), None)));
             }
             let listed = match cache.search(path, loaded, now) {
                 Search::Listed(listed) => listed,
@@ -127,7 +127,7 @@ impl NodeMetadata {
                 let age = (now - listed.asked_at).as_millis();
                 let holds = listed.is_requested && age < rules.listed_absence_ms.into();
                 let known = (NameState::Absent, listed.asked_at);
-                return Ok(holds.then(|| LookUpAnswer::new(Some(known), None)));
+                return Ok(holds.then(|| LookUpAnswer::at(now, Some(known), None)));
             };
             if lacks_version(&found) || !is_young(true, listed.asked_at) {
                 return Ok(None);
@@ -141,7 +141,7 @@ impl NodeMetadata {
             };
             let page = rules.wants_page.then(share).flatten();
             let known = (NameState::Present(found), listed.asked_at);
-            Ok(Some(LookUpAnswer::new(Some(known), page)))
+            Ok(Some(LookUpAnswer::at(now, Some(known), page)))
         });
         search.await
     }
@@ -210,7 +210,7 @@ impl NodeMetadata {
                 }
             }
         }
-        let answer = found.map(|_| LookUpAnswer::new(Some((state, asked_at)), None));
+        let answer = found.map(|_| LookUpAnswer::at(clock::now(), Some((state, asked_at)), None));
         (answer, seq)
     }
 

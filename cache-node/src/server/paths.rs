@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use millpond_names::{LookUpAnswer, NameState};
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
+use millpond_net::clock;
 use millpond_net::roster::{self, RosterQuestion};
 use millpond_net::tls::PeerIdentity;
 use millpond_proto::checksum::page_checksums;
@@ -127,7 +128,7 @@ impl NodeService {
             PathQuery::LastKnown(at) => {
                 let resolved = self.resolve(caller, &at).await?;
                 let known = self.metadata.last_known(&resolved.path).await;
-                encode_answer(&LookUpAnswer::new(known, None))
+                encode_answer(&LookUpAnswer::at(clock::now(), known, None))
             }
             PathQuery::List {
                 at,

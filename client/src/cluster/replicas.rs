@@ -112,7 +112,12 @@ impl Peers {
             peers[..=near].rotate_right(1);
         } else if hot > 1 {
             // Nodes with equal load are chosen at random.
-            let load = |index: &usize| (self.in_flight(peers[*index].id), rand::random::<u32>());
+            let load = |index: &usize| {
+                (
+                    self.client.reads_in_flight(peers[*index].id),
+                    rand::random::<u32>(),
+                )
+            };
             let first = (0..peers.len().min(hot)).min_by_key(load).unwrap_or(0);
             peers[..=first].rotate_right(1);
             first_is_replica = first > 0;

@@ -77,7 +77,7 @@ impl MetadataService {
             let since = clock::now();
             sleep(SLOW_CALL.min(self.cluster.config.deadline / 4)).await;
             // Overload makes all calls slow. Probes would add to it, and the verdict is not due yet.
-            if (self.cluster.peers.as_ref()).is_some_and(|peers| peers.is_any_starved()) {
+            if (self.cluster.peers.as_ref()).is_some_and(|peers| peers.client.is_any_starved()) {
                 sleep_until((since + self.cluster.inner_deadline() / 2).into()).await;
             }
             if self

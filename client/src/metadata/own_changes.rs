@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use millpond_net::clock::Age as _;
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::lease::{LEASE, PENDING, WRITER_PATIENCE};
 use millpond_proto::{MetadataMode, PathChange};
@@ -66,7 +67,7 @@ impl MetadataService {
         };
         let arrivals = self.node_arrivals();
         let has_held = confirmed.is_some_and(|it| {
-            it.arrivals == arrivals && it.asked.elapsed() + WRITER_PATIENCE < PENDING
+            it.arrivals == arrivals && it.asked.into_std().age() + WRITER_PATIENCE < PENDING
         });
         if !has_held {
             Box::pin(self.forget_at_nodes(changes)).await;

@@ -84,7 +84,7 @@ impl MetadataService {
             return None;
         }
         let mut owners = snapshot.owners(&at.ring_key(uri), OWNERS);
-        owners.retain(|peer| !peers.client.is_down(peer.id) && !peers.is_suspect(peer.id));
+        owners.retain(|peer| !peers.client.is_down(peer.id) && !peers.client.is_suspect(peer.id));
         if owners.is_empty() {
             self.cluster.metrics.count_fallback(Fallback::BreakerOpen);
             return None;
@@ -253,19 +253,17 @@ impl MetadataService {
                     Err(error)
                         if is_about_path
                             && error.kind() == ErrorKind::Busy
-                            && peers.record_refusal(peer.id)
+                            && peers.client.health(peer).record_refusal()
                             && clock::now() + BUSY_PAUSE < deadline => {}
                     response => break response?,
                 }
                 tokio::time::sleep(jittered(BUSY_PAUSE, rand::random())).await;
             };
             peers.report_epoch(response.head.epoch);
-            peers.record_response(peer.id);
             if is_about_path {
                 let effort = response.head.effort;
                 (self.cluster.hops).add_metadata(peer.id, started.age(), effort);
-                peers.record_answer(peer.id);
-                peers.record_effort(peer.id, effort);
+                peers.client.health(peer).record_answer();
                 self.count_answer();
             }
             let epoch = response.head.epoch;

@@ -208,11 +208,10 @@ async fn a_suspected_node_that_responds_is_not_joined_by_the_store() {
     let node = &cluster.nodes[0];
     // The node answers probes at once, and reads only after longer than a suspected node may take to respond.
     node.behave(Manner::Slow(Duration::from_millis(400)));
-    let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
-    peers.suspect(node.id);
+    node.health(&cluster.fs).suspect();
     assert_eq!(file.read(0, 1).await.unwrap(), "1");
     assert_eq!(cluster.fs.ufs_bytes(), 0);
-    assert!(!peers.is_suspect(node.id));
+    assert!(!node.health(&cluster.fs).is_suspect());
 }
 
 #[tokio::test(start_paused = true)]
@@ -225,8 +224,8 @@ async fn the_next_node_replaces_a_frozen_one_even_if_another_read_suspected_it_f
     let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
     let _frozen = first.freeze();
     let suspect = async {
-        wait_for("the request", || peers.in_flight(first.id) > 0).await;
-        peers.suspect(first.id);
+        wait_for("the request", || peers.client.reads_in_flight(first.id) > 0).await;
+        first.health(&cluster.fs).suspect();
     };
     let (read, ()) = tokio::join!(file.read(0, 1), suspect);
     assert_eq!(read.unwrap(), "1");

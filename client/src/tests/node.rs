@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use millpond_net::NetError;
+use millpond_net::block_client::health::NodeHealth;
 use millpond_net::block_server::{BlockServer, BlockService, ExtraListeners, Reply, ServerLimits};
 use millpond_net::ca::ClusterCa;
 use millpond_net::metrics::BlockServerMetrics;
@@ -229,6 +230,13 @@ impl Node {
     /// Makes the node as silent as SIGSTOP does, until the returned value is dropped.
     pub(super) fn freeze(&self) -> Frozen {
         Frozen::new(&self.socket)
+    }
+
+    /// Returns what the client of `fs` has observed of the node.
+    pub(super) fn health(&self, fs: &FileSystem) -> Arc<NodeHealth> {
+        let cluster = &fs.services.cluster;
+        let peer = cluster.snapshot().peer(self.id).unwrap();
+        cluster.peers.as_ref().unwrap().client.health(&peer)
     }
 
     pub(super) fn behave(&self, manner: Manner) {

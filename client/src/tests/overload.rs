@@ -66,8 +66,8 @@ async fn a_node_that_refuses_look_ups_is_asked_again_but_waited_for_only_once() 
     node.behave(Manner::Quarantined);
     cluster.fs.stat("/data/f").await.unwrap();
     assert!(node.questions() > 1);
-    let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
-    wait_for("the end of the wait", || !peers.record_refusal(node.id)).await;
+    let health = node.health(&cluster.fs);
+    wait_for("the end of the wait", || !health.record_refusal()).await;
     let before = node.questions();
     cluster.fs.stat("/data/g").await.unwrap();
     // After each look-up, the client also asks the node whether it has an outdated answer.
@@ -80,8 +80,7 @@ async fn a_look_up_finds_out_for_later_ones_that_a_node_is_frozen() {
     cluster.fs.stat("/data/f").await.unwrap();
     let _frozen = cluster.nodes[0].freeze();
     cluster.fs.stat("/data/g").await.unwrap();
-    let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
-    assert!(peers.is_suspect(cluster.nodes[0].id));
+    assert!(cluster.nodes[0].health(&cluster.fs).is_suspect());
     let late = || cluster.metric("millpond_client_fallbacks_total{reason=\"slow\"}");
     let before = late();
     cluster.fs.stat("/data/h").await.unwrap_err();

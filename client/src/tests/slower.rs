@@ -96,6 +96,21 @@ async fn a_node_slower_than_the_store_is_bypassed_until_it_is_faster() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_bypass_ends_although_the_reads_of_a_stream_queue_at_the_node() {
+    let (cluster, data) = cluster("5%").await;
+    cluster.nodes[0].behave(SLOW);
+    while cluster.fs.stats().gone_round.is_empty() {
+        read_one_by_one(&cluster, &data).await;
+    }
+    // Too slow for a single read, but not for many at a time.
+    cluster.nodes[0].behave(Manner::Slow(Duration::from_millis(40)));
+    for _ in 0..10 {
+        read_all(&cluster, &data).await;
+    }
+    assert_eq!(cluster.fs.stats().gone_round, []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_slow_because_it_fills_is_not_bypassed() {
     let (cluster, data) = cluster("unlimited").await;
     cluster.nodes[0].behave(SLOW);
@@ -151,11 +166,8 @@ async fn a_stalled_node_that_has_come_back_before_is_waited_for() {
         1,
         "nobody knows yet that it comes back"
     );
-    let peers = cluster.fs.services.cluster.peers.as_ref().unwrap();
-    while peers.is_suspect(NodeId(1)) {
-        cluster.fs.services.data.memory.clear();
-        read(&file, 3, &data).await;
-    }
+    let health = cluster.nodes[0].health(&cluster.fs);
+    wait_for("its answer, without any read", || !health.is_suspect()).await;
 
     let (before, frozen) = (cluster.metric(hung), cluster.nodes[0].freeze());
     let thaw = async {

@@ -5,10 +5,11 @@
 //! dead one costs one wait instead of one per request.
 
 mod batch;
-mod breaker;
 mod choice;
 mod depth;
 mod flows;
+#[doc(hidden)]
+pub mod health;
 mod idle;
 mod link;
 mod liveness;
@@ -16,7 +17,6 @@ mod local;
 mod manage;
 mod peer;
 mod pipeline;
-mod presence;
 mod put;
 mod reachability;
 mod response;
@@ -46,11 +46,12 @@ use crate::tls::TlsIdentity;
 use crate::{NetError, quic, tls};
 
 pub use choice::{Transport, TransportChoice};
+#[doc(inline)]
+pub use health::{LONGEST_STALL, Presence, SignsOfLife};
 use local::LocalSockets;
 pub use local::direct::{BlockPart, LocalCopy};
 pub use local::mapping::BlockMapping;
 use peer::PeerState;
-pub use presence::{LONGEST_STALL, Presence, SignsOfLife};
 pub use response::{FetchedData, Response};
 
 /// The id and address of a node.

@@ -45,7 +45,7 @@ impl DataService {
             }
         }
         for (peer, files) in by_node.into_values() {
-            if peers.is_suspect(peer.id)
+            if peers.client.is_suspect(peer.id)
                 || peers.bypassed_nodes().contains(&peer.id)
                 || !peers.client.prefers_batches(&peer)
             {

@@ -88,7 +88,8 @@ impl<'a> BypassDecision<'a> {
         }
         let is_trial = matches!(self.choice, FirstSource::Trial { .. }) && node == self.owner;
         if is_trial && held != Some(false) {
-            self.record_trial_time(Some(took));
+            // As when the bypass began: a node whose queue is long is not slow for that.
+            self.record_trial_time(Some(took / load.max(1)));
         }
     }
 
@@ -99,7 +100,7 @@ impl<'a> BypassDecision<'a> {
             self.record_trial_time(None);
         } else if held {
             let (took, now) = (self.started.elapsed(), Instant::now().into_std());
-            let load = self.peers.in_flight(self.owner);
+            let load = self.peers.client.reads_in_flight(self.owner);
             let mut bypasses = self.peers.bypasses.lock();
             bypasses.record_answer(self.owner, self.size, took, load, now);
         }

@@ -39,7 +39,7 @@ impl DataService {
         else {
             return false;
         };
-        if peers.is_suspect(owner.id) {
+        if peers.client.is_suspect(owner.id) {
             return false;
         }
         let request = NodeRequest {

@@ -19,11 +19,12 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use millpond_net::NetError;
+use millpond_net::block_client::health::{LateEvent, NodeHealth};
 use millpond_net::block_client::{FetchedData, PeerAddr};
 use millpond_net::clock;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::{ErrorKind, NodeId};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::bypass::BypassDecision;
 use super::in_flight::FetchTicket;
@@ -40,7 +41,7 @@ use crate::error::ClientError;
 use crate::metrics::Fallback;
 use crate::read_times::TimedAnswer;
 use crate::sources::Origin;
-use alarm::{Alarm, Measure, probe_answer};
+use alarm::Alarm;
 
 /// Races the sources of `part` once. Returns the bytes of the first that delivers, and their origin. `ticket` tells
 /// whether a reader waits for them.
@@ -110,8 +111,7 @@ pub(super) async fn run(
         latest_node: None,
         owner: OwnerState::Idle,
         ufs_runs: false,
-        alarm: None,
-        postponed: 0,
+        alarm: Alarm::Off,
         verdict: None,
         permits: Vec::new(),
         timing: RaceTiming::new(first_node),
@@ -145,8 +145,9 @@ enum OwnerState {
 struct NodeAnswer<'a> {
     peers: &'a Peers,
     node: NodeId,
-    /// True if the node was asked only for data that it holds.
-    peeked: bool,
+    health: Arc<NodeHealth>,
+    /// True if the node was asked only for data that it holds, and lacks them.
+    is_miss: bool,
     took: Duration,
     /// Requests in flight to the node, this one included.
     load: u32,
@@ -179,10 +180,7 @@ struct Race<'a> {
     latest_node: Option<NodeId>,
     owner: OwnerState,
     ufs_runs: bool,
-    /// `None` while no source can be late, or no other one is left.
-    alarm: Option<Alarm<'a>>,
-    /// Number of times that an alarm was postponed, since this process got no CPU time.
-    postponed: u32,
+    alarm: Alarm<'a>,
     /// The error that the race returns if no source delivers.
     verdict: Option<ClientError>,
     /// Memory for the transfers beside the first one.
@@ -203,8 +201,7 @@ impl<'a> Race<'a> {
                 };
                 return Err(self.verdict.take().unwrap_or_else(untold));
             }
-            let alarm = self.alarm.as_ref().map(|alarm| alarm.at);
-            let alarm = alarm.filter(|at| *at <= self.deadline);
+            let caller = self.caller();
             tokio::select! {
                 // An answer that has arrived counts before an alarm that is due at the same time.
                 biased;
@@ -225,15 +222,19 @@ impl<'a> Race<'a> {
                     }
                     RaceEvent::Ufs(Err(error)) => self.ufs_failed(error),
                 },
-                answer = probe_answer(&mut self.alarm) => self.probe_answered(answer),
-                // One timer serves both, since all timers of a process share a lock.
-                () = sleep_until(alarm.unwrap_or(self.deadline)) => {
-                    if alarm.is_none() {
+                event = self.alarm.next(&caller) => match event {
+                    Some(LateEvent::Holds(tier)) if self.owner == OwnerState::Asked && self.asked == 1 => {
+                        self.timing.holds_in = tier;
+                        self.owner = OwnerState::Holds;
+                    }
+                    Some(LateEvent::Holds(_)) => {}
+                    Some(LateEvent::Leave(source)) => self.leave_node(source),
+                    Some(LateEvent::Deadline) => {
                         let late = self.service.cluster.timeout_error("reading", &self.file.path);
                         return Err(self.verdict.take().unwrap_or(late));
                     }
-                    self.alarm_due();
-                }
+                    None => self.end_bypass_wait(),
+                },
             }
         }
     }
@@ -243,19 +244,16 @@ impl<'a> Race<'a> {
         match self.sources.pop_front() {
             Some(RaceSource::Node(peers, peer)) => {
                 self.latest_node = Some(peer.id);
-                match self.choice() {
+                let watch = self.watch(peers, &peer);
+                let health = Arc::clone(watch.health());
+                self.alarm = match self.choice() {
                     FirstSource::Trial { patience } if self.asked == 0 => {
-                        self.set_alarm(patience, Measure::EndTrial(peers, peer.clone()));
+                        Alarm::EndOfTrial(Instant::now() + patience, peers, peer.clone())
                     }
-                    // A node that fills the block may take long. So it is judged by its answer to a probe.
-                    _ if peers.is_suspect(peer.id) => self.probe(peers, peer.clone(), true),
-                    _ => {
-                        let (pause, left) = peers.ping_and_probe_after(&peer);
-                        self.ping_or_probe(peers, peer.clone(), pause, left);
-                    }
-                }
+                    _ => Alarm::LateNode(watch),
+                };
                 self.running
-                    .push(Box::pin(self.read_from_node(peers, peer)));
+                    .push(Box::pin(self.read_from_node(peers, peer, health)));
                 if self.asked == 0 {
                     self.owner = OwnerState::Asked;
                 }
@@ -264,15 +262,15 @@ impl<'a> Race<'a> {
             Some(RaceSource::Ufs) => {
                 match self.choice() {
                     FirstSource::Bypass { patience } | FirstSource::Sample { patience } => {
-                        self.set_alarm(patience, Measure::JoinNode(patience));
+                        self.alarm = Alarm::LateStore(Instant::now() + patience, patience);
                     }
-                    FirstSource::Node | FirstSource::Trial { .. } => self.alarm = None,
+                    FirstSource::Node | FirstSource::Trial { .. } => self.alarm = Alarm::Off,
                 }
                 (self.latest_node, self.ufs_runs) = (None, true);
                 self.timing.store_asked();
                 self.running.push(Box::pin(self.read_from_ufs()));
             }
-            None => self.alarm = None,
+            None => self.alarm = Alarm::Off,
         }
     }
 
@@ -288,6 +286,7 @@ impl<'a> Race<'a> {
         &self,
         peers: &'a Peers,
         peer: PeerAddr,
+        health: Arc<NodeHealth>,
     ) -> impl Future<Output = RaceEvent<'a>> + Send + 'a {
         let is_trial = self.asked == 0 && matches!(self.choice(), FirstSource::Trial { .. });
         let asks_replica = self.asked == 0 && self.first_is_replica;
@@ -305,17 +304,25 @@ impl<'a> Race<'a> {
             ..self.request(op)
         };
         let deadline = self.deadline;
-        let under_way = peers.start_request(peer.id);
+        let under_way = health.start_read();
         async move {
             let started = Instant::now();
             let result = peers.client.fetch(&peer, request, deadline).await;
+            let took = started.elapsed();
+            // That a node does not hold a block is no failure.
+            let is_miss =
+                |error: &NetError| op == NodeOp::Peek && error.kind() == ErrorKind::NotFound;
+            if result.as_ref().err().is_none_or(is_miss) {
+                under_way.record_time(took);
+            }
             RaceEvent::Node(NodeAnswer {
                 peers,
                 node: peer.id,
-                peeked: op == NodeOp::Peek,
+                health,
+                is_miss: result.as_ref().is_err_and(is_miss),
                 result,
                 load: under_way.average_load(),
-                took: started.elapsed(),
+                took,
             })
         }
     }
@@ -344,8 +351,6 @@ impl<'a> Race<'a> {
             Ok(fetched) => {
                 let (head, first, data) = (fetched.head, fetched.first, fetched.data.bytes);
                 let (tier, effort) = (head.tier, head.effort);
-                end.peers.record_latency(end.node, end.took);
-                end.peers.record_effort(end.node, effort);
                 let now = clock::now();
                 end.peers.hot.record(self.name.id.file, head.owners, now);
                 if let Some(bypass) = &self.bypass {
@@ -401,10 +406,8 @@ impl<'a> Race<'a> {
                     self.timing.not_reached(end.node);
                 }
                 let is_replaced = self.latest_node != Some(end.node) && !self.running.is_empty();
-                if end.peeked && error.kind() == ErrorKind::NotFound {
-                    // The node does not hold the block, which is no failure.
+                if end.is_miss {
                     self.service.ahead_queue.note_cold_block();
-                    end.peers.record_latency(end.node, end.took);
                     if let Some(bypass) = &self.bypass {
                         bypass.node_answered(end.node, end.took, end.load, None);
                     }
@@ -412,7 +415,7 @@ impl<'a> Race<'a> {
                         self.start_next();
                     }
                 } else if !is_replaced {
-                    self.node_failed(end.node, error);
+                    self.node_failed(end.node, &end.health, error);
                 }
                 None
             }
@@ -420,18 +423,16 @@ impl<'a> Race<'a> {
     }
 
     /// Records a node's failure, and asks the next source.
-    fn node_failed(&mut self, node: NodeId, error: NetError) {
+    fn node_failed(&mut self, node: NodeId, health: &NodeHealth, error: NetError) {
         let reason = fallback_reason(&error);
         tracing::debug!(%node, block = %self.part.block(), %error, "next source");
         self.service.cluster.metrics.count_fallback(reason);
-        if reason == Fallback::Hung
-            && let Some(peers) = &self.service.cluster.peers
-        {
-            peers.suspect(node);
+        if reason == Fallback::Hung {
+            health.suspect();
         }
         let is_owner = self.asked == 1 && !self.first_is_replica;
         let is_slow = matches!(reason, Fallback::Busy | Fallback::Timeout);
-        if is_slow && is_owner && !self.may_leave_slow_node(node) {
+        if is_slow && is_owner && !health.allows_store(&self.caller()) {
             // Every other source would read the store. The caller repeats the race after a pause.
             self.sources.clear();
         }

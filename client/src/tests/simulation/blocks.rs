@@ -1,14 +1,17 @@
 //! The blocks that stay cached while nodes come, go or starve.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond_cache_node::drain::Drain;
 use millpond_proto::{MemberState, MountPath};
 
 use super::cluster::{CLIENTS, SimulatedCluster, TRANSFER_RATE};
 use super::faults::READER;
+use super::host::HostState;
+use crate::ClientConfig;
 use crate::tests::node::BLOCK;
-use crate::tests::pattern;
+use crate::tests::{pattern, small};
 
 const FILES: u64 = 8;
 const SIZE: u64 = 4 * BLOCK;
@@ -19,7 +22,12 @@ fn path_of(file: u64) -> String {
 
 /// Returns a cluster whose nodes have all files, and whose reader has seen none.
 fn loaded_cluster() -> SimulatedCluster {
-    let mut cluster = SimulatedCluster::start(6);
+    // After half of its deadline, a read would need no budget.
+    let config = ClientConfig {
+        deadline: Duration::from_secs(120),
+        ..small()
+    };
+    let mut cluster = SimulatedCluster::start_with(6, &[], &config);
     for host in cluster.hosts.values() {
         if let Some((service, _)) = &host.node {
             service.pins.replace(&[MountPath::parse("/data").unwrap()]);
@@ -70,4 +78,38 @@ fn joins_and_drains_lose_no_pinned_block() {
         cluster.spread_view();
     }
     assert_eq!(read_all(&mut cluster), 0);
+}
+
+/// Lets each node run only for a moment after each pause of about `pause_ms`.
+fn starve_nodes(cluster: &mut SimulatedCluster, pause_ms: u64) {
+    for node in 1..=3 {
+        let pause = Duration::from_millis(pause_ms + 35 * u64::from(node));
+        cluster.host(node).state = HostState::Starved(pause);
+    }
+}
+
+#[test]
+fn nodes_that_are_starved_of_cpu_time_cost_the_store_nothing() {
+    let bytes = [150, 400, 700, 1200].map(|pause_ms| {
+        let mut cluster = loaded_cluster();
+        cluster.run_ms(6000);
+        starve_nodes(&mut cluster, pause_ms);
+        cluster.run_ms(4000);
+        read_all(&mut cluster)
+    });
+    assert_eq!(bytes, [0; 4]);
+}
+
+#[test]
+fn only_the_first_stall_of_a_node_that_was_well_costs_the_store_anything() {
+    let bytes = [700, 2000, 2700].map(|pause_ms| {
+        let mut cluster = loaded_cluster();
+        assert_eq!(read_all(&mut cluster), 0);
+        starve_nodes(&mut cluster, pause_ms);
+        read_all(&mut cluster);
+        cluster.run_ms(pause_ms);
+        cluster.store.forget_requests();
+        read_all(&mut cluster)
+    });
+    assert_eq!(bytes, [0; 3]);
 }

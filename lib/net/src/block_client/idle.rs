@@ -35,7 +35,7 @@ pub(super) fn start_closer(client: &Arc<ClientState>) -> JoinSet<()> {
                 peer.pipelines.close_idle();
                 peer.link.lock().flows.drop_idle();
                 // Beside the table of peers and this loop, each request in flight has a reference.
-                let (is_asked, answered) = (Arc::strong_count(&peer) > 2, peer.presence.answered());
+                let (is_asked, answered) = (Arc::strong_count(&peer) > 2, peer.health.answered());
                 let used = match before.get(&peer.node) {
                     Some((then, used)) if *then == answered && !is_asked => *used,
                     _ => now,

@@ -11,16 +11,15 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
-use millpond_proto::backoff::Backoff;
 use millpond_proto::reachability::UnreachableNode;
 use quinn::Connection;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info};
 
-use super::breaker::{PeerBreaker, PeerPaused};
 use super::choice::{PathFacts, TransportChoice};
 use super::flows::Flows;
+use super::health::breaker::PeerPaused;
 use super::peer::PeerState;
 use super::{BlockClientConfig, CLOSE_CODE, ClientState, Transport};
 use crate::cpu_shortage::stretch;
@@ -39,7 +38,8 @@ type Dialled = Result<Option<Connection>, Arc<str>>;
 /// An attempt to connect that several requests can wait for.
 type Dial = SharedFuture<BoxFuture<'static, Dialled>>;
 
-/// The QUIC connection to a peer, and its circuit breaker.
+/// The QUIC connection to a peer. It is locked before the record of the peer's health.
+#[derive(Default)]
 pub(super) struct PeerLink {
     connection: Option<Connection>,
     pub(super) flows: Flows,
@@ -51,9 +51,6 @@ pub(super) struct PeerLink {
     pub(super) path: Option<PathFacts>,
     /// The transport that was in use when the connection was closed as idle.
     idle_choice: Option<TransportChoice>,
-    breaker: PeerBreaker,
-    /// The reason for which the breaker opened last.
-    last_failure: Arc<str>,
     /// True when the peer has left or has another address. A new connection is then not kept.
     retired: bool,
 }
@@ -61,24 +58,29 @@ pub(super) struct PeerLink {
 impl PeerState {
     /// Reports whether a request would fail at once, because the peer is paused after a failure.
     pub(super) fn is_down(&self) -> bool {
-        self.link.lock().breaker.pause(clock::now()).is_some()
+        self.health
+            .record
+            .lock()
+            .breaker
+            .pause(clock::now())
+            .is_some()
     }
 
     /// Describes the peer's last failure; `None` if it has answered since.
     pub(super) fn failure(&self) -> Option<UnreachableNode> {
-        let link = self.link.lock();
-        let failures = link.breaker.failures();
+        let record = self.health.record.lock();
+        let failures = record.breaker.failures();
         (failures > 0).then(|| UnreachableNode {
             node: self.node,
             addr: self.addr.clone(),
             failures,
-            why: link.last_failure.to_string(),
+            why: record.last_failure.to_string(),
         })
     }
 
     /// Closes the circuit breaker, because the peer has answered.
     pub(super) fn record_answer(&self) {
-        let breaker = &mut self.link.lock().breaker;
+        let breaker = &mut self.health.record.lock().breaker;
         if breaker.failures() > 0 {
             info!(node = %self.node, addr = self.addr, "node answers again");
         }
@@ -87,7 +89,7 @@ impl PeerState {
 
     /// Ends the pause after a failure.
     pub(super) fn end_pause(&self) {
-        self.link.lock().breaker.end_pause(clock::now());
+        self.health.record.lock().breaker.end_pause(clock::now());
     }
 
     /// Returns the address at the other end of the QUIC connection, if there is one.
@@ -153,9 +155,8 @@ impl PeerState {
 
     /// Fails if the peer is paused. Otherwise a connection may be attempted.
     pub(super) fn admit(&self) -> Result<(), NetError> {
-        let mut link = self.link.lock();
-        let admitted = link.breaker.admit(clock::now());
-        admitted.map_err(|rejected| self.paused(&link, rejected))
+        let admitted = self.health.record.lock().breaker.admit(clock::now());
+        admitted.map_err(|rejected| self.paused(rejected))
     }
 
     /// Counts a connection attempt that has ended, and updates the circuit breaker. `failure` is `None` if it
@@ -196,14 +197,14 @@ impl PeerState {
             match &link.dial {
                 Some(dial) => {
                     // While one request tries a failed peer again, others do not wait for the result.
-                    if let Some(rejected) = link.breaker.pause(now) {
-                        return Err(self.paused(&link, rejected));
+                    let pause = self.health.record.lock().breaker.pause(now);
+                    if let Some(rejected) = pause {
+                        return Err(self.paused(rejected));
                     }
                     dial.clone()
                 }
                 None => {
-                    let admitted = link.breaker.admit(now);
-                    admitted.map_err(|rejected| self.paused(&link, rejected))?;
+                    self.admit()?;
                     link.dial.insert(self.start_dial(shared, false)).clone()
                 }
             }
@@ -229,7 +230,7 @@ impl PeerState {
                 in_task.config.connect_timeout,
                 peer.dial(&in_task, tries_tcp),
             );
-            let dialled = peer.presence.connect_within(limit, dialling).await;
+            let dialled = peer.health.connect_within(limit, dialling).await;
             if dialled.is_ok() || !answer_over_tcp {
                 peer.record_attempt(dialled.as_ref().err());
             }
@@ -310,7 +311,7 @@ impl PeerState {
                 () = closed => Err(io::Error::other("nothing listens on that UDP port")),
             }
         };
-        let connected = self.presence.address.connect(connect).await;
+        let connected = self.health.address.connect(connect).await;
         connected.map_err(|error| error.to_string().into())
     }
 
@@ -388,44 +389,30 @@ impl PeerState {
 
     /// Records a failure in the circuit breaker, which pauses the peer. Logs the first failure in a row.
     fn open_breaker(&self, link: &mut PeerLink, why: Arc<str>) {
-        let first = link.breaker.failures() == 0;
-        link.breaker.fail(clock::now(), rand::random());
+        let mut record = self.health.record.lock();
+        let first = record.breaker.failures() == 0;
+        record.breaker.fail(clock::now(), rand::random());
         self.metrics.breaker_opens.inc();
         // The next attempt starts afresh, with QUIC.
         (link.path, link.idle_choice) = (None, None);
         if first && !link.retired {
             info!(node = %self.node, addr = self.addr, %why, "node does not answer");
         }
-        link.last_failure = why;
+        record.last_failure = why;
     }
 
     /// Returns the error for a request while the peer is paused.
-    fn paused(&self, link: &PeerLink, rejected: PeerPaused) -> NetError {
+    fn paused(&self, rejected: PeerPaused) -> NetError {
         NetError::Down {
             node: self.node,
             failures: rejected.failures,
             retry_in: rejected.retry_in,
-            why: Arc::clone(&link.last_failure),
+            why: Arc::clone(&self.health.record.lock().last_failure),
         }
     }
 }
 
 impl PeerLink {
-    /// Returns the link to a peer to which no connection was made yet.
-    pub(super) fn new(config: &BlockClientConfig) -> Self {
-        Self {
-            connection: None,
-            flows: Flows::default(),
-            port_watch: None,
-            dial: None,
-            path: None,
-            idle_choice: None,
-            breaker: PeerBreaker::new(Backoff::new(config.backoff, config.longest_backoff)),
-            last_failure: Arc::default(),
-            retired: false,
-        }
-    }
-
     /// Returns the connection if it is still open.
     pub(super) fn usable(&mut self, metrics: &BlockClientMetrics) -> Option<Connection> {
         let open = self.connection.as_ref()?.close_reason().is_none();

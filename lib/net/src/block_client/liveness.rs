@@ -7,8 +7,7 @@ use std::time::Duration;
 use quinn::Connection;
 use tokio::time::{Instant, timeout_at};
 
-use super::presence::{LONGEST_STALL, PeerPresence};
-use crate::cpu_shortage::stretch;
+use super::health::NodeHealth;
 use crate::quic::KEEP_ALIVE;
 
 /// Delay of a timer beyond which this process is taken to lack CPU time.
@@ -29,7 +28,7 @@ pub(super) enum PeerLiveness {
 #[derive(Debug)]
 pub(super) struct QuicLiveness {
     connection: Connection,
-    presence: Arc<PeerPresence>,
+    health: Arc<NodeHealth>,
     /// Datagrams that the connection had received at the last check.
     received_before: u64,
     silence: Duration,
@@ -48,15 +47,11 @@ pub(super) enum WaitFailure {
 
 impl PeerLiveness {
     /// Starts to watch a QUIC connection on which the peer has to acknowledge only keep-alives.
-    pub(super) fn new(
-        connection: Connection,
-        presence: &Arc<PeerPresence>,
-        silence: Duration,
-    ) -> Self {
+    pub(super) fn new(connection: Connection, health: &Arc<NodeHealth>, silence: Duration) -> Self {
         let received_before = connection.stats().udp_rx.datagrams;
         Self::Quic(QuicLiveness {
             connection,
-            presence: Arc::clone(presence),
+            health: Arc::clone(health),
             received_before,
             silence,
             patience: KEEP_ALIVE + silence,
@@ -112,7 +107,7 @@ impl QuicLiveness {
             }
             let rest = timeout_at(until, &mut future);
             let done = match self.connection.stats().udp_rx.datagrams == self.received_before {
-                true => self.presence.knock_during(rest).await,
+                true => self.health.probe_port_during(rest).await,
                 false => rest.await,
             };
             if let Ok(done) = done {
@@ -130,7 +125,7 @@ impl QuicLiveness {
                     excuses -= 1;
                     continue;
                 }
-                if self.presence.is_listening() && now < heard + stretch(LONGEST_STALL) {
+                if now < heard + self.health.stall_allowance() {
                     continue;
                 }
                 return Err(WaitFailure::Silent(self.patience));

@@ -16,10 +16,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::depth::RoundTrip;
+use super::health::NodeHealth;
 use super::link::PeerLink;
 use super::liveness::{PeerLiveness, WaitFailure};
 use super::pipeline::Pipelines;
-use super::presence::PeerPresence;
 use super::response::{EncryptedRepetition, IncomingData, Response, ResponseBody};
 use super::tcp::{TcpLease, TcpPool};
 use super::{BlockClient, BlockClientConfig, ClientState, PeerAddr, local};
@@ -32,7 +32,7 @@ use crate::tcp::{Encryption, TcpReceiveHalf, may_be_clear};
 /// The activity that the timeout of a request names.
 const AWAITING: &str = "waiting for an answer of";
 
-/// The connections and the circuit breaker of one peer at one address.
+/// The connections and the health of one peer at one address.
 pub(super) struct PeerState {
     pub(super) node: NodeId,
     pub(super) addr: String,
@@ -40,7 +40,7 @@ pub(super) struct PeerState {
     pub(super) link: Mutex<PeerLink>,
     /// Asks the attempt to connect, if there is one, to send a new first packet.
     pub(super) redials: Notify,
-    pub(super) presence: Arc<PeerPresence>,
+    pub(super) health: Arc<NodeHealth>,
     /// The peer's Unix socket, if it is on this host.
     pub(super) socket: local::NodeSocket,
     /// The TCP connections to the peer.
@@ -106,9 +106,9 @@ impl PeerState {
             node: peer.id,
             addr: peer.addr.clone(),
             metrics: Arc::clone(metrics),
-            link: Mutex::new(PeerLink::new(config)),
+            link: Mutex::new(PeerLink::default()),
             redials: Notify::new(),
-            presence: PeerPresence::new(&peer.addr),
+            health: NodeHealth::new(&peer.addr, config),
             socket: local::NodeSocket::new(),
             pool: Arc::new(TcpPool::new()),
             clear_pool: Arc::new(TcpPool::new()),
@@ -266,7 +266,7 @@ impl PeerState {
         // the peer lives.
         let mut liveness = PeerLiveness::new(
             connection.clone(),
-            &self.presence,
+            &self.health,
             shared.config.silence_timeout,
         );
         let opened = liveness.watch(connection.open_bi(), deadline).await;
@@ -288,10 +288,13 @@ impl PeerState {
         let mut bytes = [0; RESPONSE_HEADER_LEN];
         let read = recv.read_exact(&mut bytes).await;
         read.map_err(|e| self.read_failed(e))?;
-        self.presence.record_head();
+        self.health.record_head();
         let head = ResponseHead::decode(&bytes);
         match &head {
-            Ok(head) => recv.expect(u64::from(head.data_len) + u64::from(head.trailer_len)),
+            Ok(head) => {
+                self.health.record_response(head.effort);
+                recv.expect(u64::from(head.data_len) + u64::from(head.trailer_len));
+            }
             Err(_) => recv.give_up(),
         }
         head.map_err(|e| self.malformed(e))

@@ -149,7 +149,7 @@ impl Response {
         let mut assembly = assemble(self.offset, self.head.data_len);
         while let Some(received) = incoming.receive_into(&mut assembly, peer).await? {
             if matches!(self.op, NodeOp::Read | NodeOp::Peek | NodeOp::Batch) {
-                peer.presence.record_data();
+                peer.health.record_data();
             }
             peer.metrics.received(incoming.transport(), received as u64);
         }

@@ -229,7 +229,7 @@ impl PeerState {
         let (peer, in_task) = (Arc::clone(self), Arc::clone(shared));
         shared.tasks.spawn(async move {
             let dialling = peer.dial_tcp(&in_task, encryption, quic.as_ref());
-            let dialled = (peer.presence)
+            let dialled = (peer.health)
                 .connect_within(in_task.config.connect_timeout, dialling)
                 .await;
             let failure = dialled.as_ref().err();
@@ -270,7 +270,7 @@ impl PeerState {
         };
         let connected = match quic {
             Some(quic) => connect(quic.remote_address()).await,
-            None => self.presence.address.connect(connect).await,
+            None => self.health.address.connect(connect).await,
         };
         let connection = connected.map_err(|error| error.to_string())?;
         let is_clear = connection.is_clear();

@@ -7,7 +7,7 @@ use millpond_proto::backoff::{Backoff, jittered};
 /// The circuit breaker of one peer. While it is closed, requests pass. While it is open, they fail at once. While it is
 /// half open, one attempt is in flight and decides.
 #[derive(Debug, Clone)]
-pub(super) struct PeerBreaker {
+pub(in crate::block_client) struct PeerBreaker {
     state: CircuitState,
     backoff: Backoff,
 }
@@ -21,16 +21,16 @@ enum CircuitState {
 
 /// The rejection of a request because the peer is paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct PeerPaused {
+pub(in crate::block_client) struct PeerPaused {
     /// Number of failures in a row.
-    pub(super) failures: u32,
+    pub(in crate::block_client) failures: u32,
     /// Time until the next attempt is admitted.
-    pub(super) retry_in: Duration,
+    pub(in crate::block_client) retry_in: Duration,
 }
 
 impl PeerBreaker {
     /// Returns a closed breaker that opens for the pauses of `backoff`.
-    pub(super) const fn new(backoff: Backoff) -> Self {
+    pub(in crate::block_client) const fn new(backoff: Backoff) -> Self {
         Self {
             state: CircuitState::Closed,
             backoff,
@@ -39,7 +39,7 @@ impl PeerBreaker {
 
     /// Admits an attempt, or rejects it while the peer is paused. After the pause only one attempt is admitted; the
     /// caller must report its end with [`succeed`](Self::succeed) or [`fail`](Self::fail).
-    pub(super) fn admit(&mut self, now: Instant) -> Result<(), PeerPaused> {
+    pub(in crate::block_client) fn admit(&mut self, now: Instant) -> Result<(), PeerPaused> {
         if let Some(rejected) = self.pause(now) {
             return Err(rejected);
         }
@@ -50,7 +50,7 @@ impl PeerBreaker {
     }
 
     /// Returns the rejection that an attempt would get at `now`, without admitting one; `None` if it would be admitted.
-    pub(super) fn pause(&self, now: Instant) -> Option<PeerPaused> {
+    pub(in crate::block_client) fn pause(&self, now: Instant) -> Option<PeerPaused> {
         match self.state {
             CircuitState::Closed => None,
             CircuitState::Open { until } if now >= until => None,
@@ -60,25 +60,25 @@ impl PeerBreaker {
     }
 
     /// Ends a pause, so that the next attempt is admitted.
-    pub(super) const fn end_pause(&mut self, now: Instant) {
+    pub(in crate::block_client) const fn end_pause(&mut self, now: Instant) {
         if let CircuitState::Open { until } = &mut self.state {
             *until = now;
         }
     }
 
     /// Returns the number of failures since the last success.
-    pub(super) const fn failures(&self) -> u32 {
+    pub(in crate::block_client) const fn failures(&self) -> u32 {
         self.backoff.failures()
     }
 
     /// Records that the peer answered, and closes the breaker.
-    pub(super) const fn succeed(&mut self) {
+    pub(in crate::block_client) const fn succeed(&mut self) {
         self.state = CircuitState::Closed;
         self.backoff.succeed();
     }
 
     /// Records a failure and opens the breaker. `chance` is a random number within `0.0..1.0`, see [`jittered`].
-    pub(super) fn fail(&mut self, now: Instant, chance: f64) {
+    pub(in crate::block_client) fn fail(&mut self, now: Instant, chance: f64) {
         self.state = CircuitState::Open {
             until: now + jittered(self.backoff.fail(), chance),
         };
