@@ -7,7 +7,7 @@ use std::time::Duration;
 use millpond_bench::cluster::{Cluster, ClusterSpec, ManagedProcess, fuse_or_skip, wait_until};
 use millpond_s3_fixture::S3Fixture;
 
-use super::support::mounted_cluster::MountedCluster;
+use super::support::mounted_cluster::{MountedCluster, without_hedges};
 use super::support::readers::{Readers, read_all};
 use super::support::tree::Tree;
 
@@ -19,11 +19,7 @@ fn cluster_over(s3: &S3Fixture, nodes: usize) -> MountedCluster {
     // The mount has little memory, so that it reads from the nodes.
     let flags = ["--memory-limit", "48MiB"];
     let spec = ClusterSpec::with_nodes(nodes);
-    // These tests count the store's bytes. On a slow machine, the default budget is spent on nodes
-    // that are well but take longer than the store.
-    let mut options = s3.options();
-    options.insert("hedge_budget".to_owned(), "none".to_owned());
-    MountedCluster::start(spec, "s3://lake", &options, &flags)
+    MountedCluster::start(spec, "s3://lake", &without_hedges(s3), &flags)
 }
 
 /// A cluster over S3 with readers at work.

@@ -1,13 +1,13 @@
 //! Requests to a UFS that fails for a while.
 
 use std::ops::Range;
-use std::time::Instant;
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::{ErrorKind, FileVersion, MountId};
 use millpond_ufs::ufs::{ByteStream, EntryStream};
 use millpond_ufs::{Metadata, Ufs, UfsContext, UfsError, UfsOp};
+use tokio::time::Instant;
 
 use super::*;
 use crate::cluster::ClusterService;
@@ -128,7 +128,7 @@ async fn a_damaged_object_is_reported_after_few_attempts() {
     assert_eq!(fs.services.cluster.metrics.retries.get(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn permanent_errors_are_returned_at_once_and_not_cached() {
     let (store, uri) = fresh_store();
     store.put("f", "content");
@@ -140,7 +140,7 @@ async fn permanent_errors_are_returned_at_once_and_not_cached() {
         file.read(0, 100).await.unwrap_err().kind(),
         ErrorKind::Denied
     );
-    assert!(started.elapsed() < Duration::from_secs(5));
+    assert!(started.elapsed().is_zero());
     assert_eq!(
         file.read(0, 100).await.unwrap(),
         "content",

@@ -338,7 +338,7 @@ async fn errors_say_why_a_path_is_wrong() {
     assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_ends_within_a_second_and_reads_fail() {
     let (store, uri) = fresh_store();
     store.put("f", pattern(9, 8 * MIB));

@@ -147,11 +147,11 @@ fn each_answer_was_true_during_its_call() {
     run_seeds(0..10);
 }
 
-/// `MILLPOND_SEEDS=FIRST..END` chooses other seeds.
+/// `MILLPOND_TEST_CLUSTER_SEEDS=FIRST..END` chooses other seeds.
 #[test]
 #[ignore = "long: 300 seeds"]
 fn each_answer_was_true_during_its_call_with_many_seeds() {
-    let seeds = std::env::var_os("MILLPOND_SEEDS").map_or(10..310, |text| {
+    let seeds = std::env::var_os("MILLPOND_TEST_CLUSTER_SEEDS").map_or(10..310, |text| {
         let (first, end) = text.to_str().unwrap().split_once("..").unwrap();
         first.parse().unwrap()..end.parse().unwrap()
     });

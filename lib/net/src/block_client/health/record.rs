@@ -162,7 +162,9 @@ impl HealthRecord {
     /// Records that the node has refused a question as busy. Reports whether that is expected to pass.
     pub(super) fn record_refusal(&mut self, now: Instant) -> bool {
         let passes = now < *self.refusing.get_or_insert(now) + LONGEST_REFUSAL;
-        self.recovered = passes.then_some(now);
+        if passes {
+            self.recovered = Some(now);
+        }
         passes
     }
 
@@ -261,6 +263,16 @@ mod tests {
         assert_eq!(passes, [true, true, false, false]);
         node.record_answer();
         assert!(node.record_refusal(at(62)));
+    }
+
+    #[test]
+    fn a_starved_node_that_refuses_questions_is_still_expected_to_deliver() {
+        let (mut node, start) = (new_node(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        node.record_refusal(at(0));
+        node.record_response(Duration::from_secs(2), at(4));
+        assert!(!node.record_refusal(at(4)));
+        assert_eq!(node.record_stall(at(5), at(6), Shortage::Nowhere), Passing);
     }
 
     #[test]
