@@ -30,6 +30,7 @@ use rustix::fs::OFlags;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncReadExt as _, Interest};
 use tokio::net::unix::pipe;
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::entry::{ControlEntry, DIRECTORY};
@@ -224,8 +225,12 @@ async fn open_pipe(tree: &Arc<OwnedFd>, entry: ControlEntry) -> io::Result<pipe:
         // Without O_NONBLOCK the call would wait for a writer (fifo(7)).
         open_isolated(&tree, &path, OFlags::RDONLY | OFlags::NONBLOCK)
     };
-    let opened = tokio::task::spawn_blocking(open).await;
-    let pipe = opened.map_err(io::Error::other)??;
+    // Not on the runtime's threads for blocking work. A runtime that ends waits for those, and this
+    // one waits for a request that the same runtime has to answer.
+    let (done, opened) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("pipe-open".to_owned());
+    thread.spawn(move || drop(done.send(open())))?;
+    let pipe = opened.await.map_err(io::Error::other)??;
     pipe::Receiver::from_file(File::from(pipe))
 }
 
