@@ -118,15 +118,13 @@ impl BlockService for NodeService {
         request: NodeRequest,
         mut reply: Reply,
     ) -> Result<(), NetError> {
-        let stalled = match request.op {
-            NodeOp::Read | NodeOp::Peek | NodeOp::Probe | NodeOp::Stat | NodeOp::List => {
-                self.stalls.before_request(clock::now())
-            }
-            // An idle client learns from its lease that nodes are starved. That keeps no timer running.
-            NodeOp::Watch => self.stalls.just_before(clock::now()),
-            _ => Duration::ZERO,
-        };
-        reply.effort().stalled_us = u32::try_from(stalled.as_micros()).unwrap_or(u32::MAX);
+        if matches!(
+            request.op,
+            NodeOp::Read | NodeOp::Peek | NodeOp::Probe | NodeOp::Stat | NodeOp::List
+        ) {
+            let stalled = self.stalls.before_request(clock::now());
+            reply.effort().stalled_us = u32::try_from(stalled.as_micros()).unwrap_or(u32::MAX);
+        }
         let span = debug_span!("request", op = ?request.op, block = %request.block, %caller);
         async {
             if let Err(refusal) = self.authorize(caller, &request).await {

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use millpond_net::clock;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::timeout;
 
 /// Interval of the timer whose delays show the stalls.
 const TICK: Duration = Duration::from_millis(10);
@@ -13,11 +12,6 @@ const TICK: Duration = Duration::from_millis(10);
 const AFTERMATH: Duration = Duration::from_millis(10);
 /// Time without requests after which the timer rests.
 const REST_AFTER: Duration = Duration::from_secs(5);
-
-/// Interval at which a resting timer checks whether the process is starved.
-const REST_TICK: Duration = Duration::from_millis(250);
-/// Delay of that check which starts the timer.
-const STARVED_DELAY: Duration = Duration::from_millis(50);
 
 /// Time over which the stalled share is averaged.
 const SHARE_WINDOW: Duration = Duration::from_secs(1);
@@ -50,12 +44,14 @@ impl StallWatch {
         if state.due.is_none() {
             self.requested.notify_one();
         }
-        state.just_before(now)
-    }
-
-    /// Does the same as [`before_request`](Self::before_request), but lets a resting timer rest.
-    pub(crate) fn just_before(&self, now: Instant) -> Duration {
-        self.state.lock().just_before(now)
+        // After a stall, a request may be taken before the overdue timer runs, or after it.
+        let recent = state
+            .last_stall
+            .filter(|(end, _)| now.saturating_duration_since(*end) < AFTERMATH);
+        state
+            .overdue(now)
+            .or_else(|| recent.map(|(_, length)| length))
+            .unwrap_or_default()
     }
 
     /// Returns the thousandths of the recent time in which the process stood still.
@@ -63,16 +59,10 @@ impl StallWatch {
         (1000.0 * self.state.lock().share) as u64
     }
 
-    /// Runs the timer while requests arrive, or the process is starved. Never returns.
+    /// Runs the timer while requests arrive. Never returns.
     pub(crate) async fn watch(&self) {
         loop {
-            let due = clock::now() + REST_TICK;
-            if timeout(REST_TICK, self.requested.notified()).await.is_err() {
-                if clock::now() < due + STARVED_DELAY {
-                    continue;
-                }
-                self.state.lock().last_request = Some(clock::now());
-            }
+            self.requested.notified().await;
             while self.tick(clock::now()) {
                 tokio::time::sleep(TICK).await;
             }
@@ -101,17 +91,6 @@ impl StallWatch {
 }
 
 impl StallState {
-    /// Returns the length of the stall that has ended just before `now`; zero if there was none.
-    fn just_before(&self, now: Instant) -> Duration {
-        // After a stall, a request may be taken before the overdue timer runs, or after it.
-        let recent = self
-            .last_stall
-            .filter(|(end, _)| now.saturating_duration_since(*end) < AFTERMATH);
-        self.overdue(now)
-            .or_else(|| recent.map(|(_, length)| length))
-            .unwrap_or_default()
-    }
-
     /// Returns the time since the timer last ran, if it is late by more than a tick.
     fn overdue(&self, now: Instant) -> Option<Duration> {
         let late = now.saturating_duration_since(self.due?);

@@ -156,6 +156,11 @@ fn measure(condition: Condition, call: Call) -> [(Duration, &'static str); 2] {
     // It connects the caller. Then the node has not delivered for a while.
     make(&mut cluster, call, &requests[0], other);
     cluster.run_ms(4000);
+    // A short pause of all nodes, for which no call has waited, must not make any call more patient.
+    for (state, millis) in [(HostState::Frozen, 400), (HostState::Running, 1000)] {
+        (1..=3).for_each(|id| cluster.host(id).state = state);
+        cluster.run_ms(millis);
+    }
     if call == Call::FillFromFormerOwner {
         cluster.set_state(node, MemberState::Draining);
         cluster.host(node).next_view = None;

@@ -35,7 +35,7 @@ use crate::cpu_shortage::{self, stretch};
 pub use late_watch::{LateEvent, LateWatch};
 use patience::Observation;
 pub use patience::{CallKind, Caller, NextSource};
-use record::{HealthRecord, Shortage};
+use record::HealthRecord;
 
 /// Longest time for which a stalled peer is waited for. After it, the coordinators call a node silent, too.
 /// A process that is [short of CPU time](crate::cpu_shortage) waits longer.
@@ -157,10 +157,7 @@ impl NodeHealth {
             presence,
             has_probe_ended: false,
             is_delivering: self.is_delivering(),
-            shortage: match cpu_shortage::is_short() {
-                true => Shortage::Here,
-                false => Shortage::Nowhere,
-            },
+            is_short_of_cpu: cpu_shortage::is_short(),
         }
     }
 

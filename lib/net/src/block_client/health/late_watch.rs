@@ -14,7 +14,6 @@ use millpond_proto::{BlockId, Epoch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::patience::{CallKind, Caller, NextSource, Patience, Step};
-use super::record::Shortage;
 use super::{NodeHealth, Presence, SignsOfLife};
 use crate::NetError;
 use crate::block_client::peer::PeerState;
@@ -131,13 +130,6 @@ impl LateWatch<'_> {
         };
         let mut seen = self.peer.health.observe(presence);
         seen.has_probe_ended = answer.is_some();
-        // Only for a stalled node, because this looks at all others.
-        if presence == Presence::Stalled
-            && seen.shortage == Shortage::Nowhere
-            && self.client.is_any_starved()
-        {
-            seen.shortage = Shortage::AtOtherNode;
-        }
         self.probe.take_if(|_| seen.has_probe_ended);
         let step = (self.patience).next_step(&mut self.peer.health.record.lock(), &seen, caller);
         match step {

@@ -20,7 +20,8 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use super::Presence;
-use super::record::{HealthRecord, Shortage, StallOutlook};
+use super::record::{HealthRecord, StallOutlook};
+use crate::cpu_shortage::STRETCH;
 
 /// A late node is pinged no earlier than this.
 const EARLIEST_PING: Duration = Duration::from_millis(10);
@@ -61,7 +62,8 @@ pub enum CallKind {
     Question(Duration),
     /// A node asks another one for a block.
     Fill {
-        /// True if that is a former owner. Even its first stall is then waited for.
+        /// True if that is a former owner, whose stalls are waited for. Those of the present owner
+        /// are not: the client that asks for the fill has already given it up.
         may_have_only_copy: bool,
     },
 }
@@ -111,7 +113,7 @@ pub(super) struct Observation {
     pub(super) has_probe_ended: bool,
     /// True if the node has lately sent bytes of any block.
     pub(super) is_delivering: bool,
-    pub(super) shortage: Shortage,
+    pub(super) is_short_of_cpu: bool,
 }
 
 /// One call's wait for one node.
@@ -140,7 +142,7 @@ enum Phase {
 impl Observation {
     /// Reports whether a node that responds is late because it or this process has too much to do.
     pub(super) fn is_overloaded(&self, record: &HealthRecord) -> bool {
-        self.is_delivering || self.shortage == Shortage::Here || record.has_recovered(self.now)
+        self.is_delivering || self.is_short_of_cpu || record.has_recovered(self.now)
     }
 
     /// Reports whether `caller` may ask the store in place of a node that responds.
@@ -156,7 +158,7 @@ impl Observation {
         } else {
             PROBE_TIMEOUT
         };
-        self.shortage.stretch(timeout)
+        timeout.saturating_mul(if self.is_short_of_cpu { STRETCH } else { 1 })
     }
 }
 
@@ -235,15 +237,12 @@ impl Patience {
         seen: &Observation,
         caller: &impl Caller,
     ) -> Step {
-        let has_only_copy = self.kind
-            == CallKind::Fill {
-                may_have_only_copy: true,
-            };
-        let may_leave = match record.record_stall(since, seen.now, seen.shortage) {
-            StallOutlook::Lasting => return self.give_up(record, seen.now),
-            _ if !caller.is_awaited() => false,
-            StallOutlook::Unknown => !has_only_copy,
-            StallOutlook::Passing => caller.try_spend(),
+        let outlook = record.record_stall(since, seen.now, seen.is_short_of_cpu);
+        let may_leave = match (outlook, self.kind) {
+            (StallOutlook::Lasting, _) => return self.give_up(record, seen.now),
+            (_, CallKind::Fill { may_have_only_copy }) => !may_have_only_copy,
+            (StallOutlook::Unknown, _) => caller.is_awaited(),
+            (StallOutlook::Passing, _) => caller.is_awaited() && caller.try_spend(),
         };
         match may_leave {
             true => Step::Leave(NextSource::StoreForStalled),

@@ -40,8 +40,6 @@ pub(in crate::block_client) struct HealthRecord {
     suspected: Option<Instant>,
     /// The start of the present stall, and the time at which it was last seen.
     stall: Option<(Instant, Instant)>,
-    /// The time of its last response.
-    responded: Option<Instant>,
     /// The end of the latest stall, if that was short.
     recovered: Option<Instant>,
     /// The time since which the node has refused all questions as busy.
@@ -56,31 +54,10 @@ pub(in crate::block_client) struct HealthRecord {
 pub(super) enum StallOutlook {
     /// It may be frozen for good.
     Unknown,
-    /// It is short of CPU time: it has come back from such a stall lately, or others are short, too.
+    /// It is short of CPU time: it has come back from such a stall lately, or this process is short, too.
     Passing,
     /// It has been stalled for too long.
     Lasting,
-}
-
-/// The other processes that are short of CPU time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shortage {
-    Nowhere,
-    /// Another node is. Nodes mostly share the fate of their hosts, so this counts for one that has
-    /// not been heard from.
-    AtOtherNode,
-    /// This process is, and so waits longer for each node.
-    Here,
-}
-
-impl Shortage {
-    /// Returns `time`, or a multiple of it if this process is short of CPU time.
-    pub(super) const fn stretch(self, time: Duration) -> Duration {
-        match self {
-            Self::Here => time.saturating_mul(STRETCH),
-            Self::Nowhere | Self::AtOtherNode => time,
-        }
-    }
 }
 
 impl HealthRecord {
@@ -91,7 +68,6 @@ impl HealthRecord {
             last_failure: Arc::default(),
             suspected: None,
             stall: None,
-            responded: None,
             recovered: None,
             refusing: None,
             read_micros: Vec::new(),
@@ -110,27 +86,18 @@ impl HealthRecord {
     }
 
     /// Records that the node has been stalled from `since` until `now`, and suspects it unless that
-    /// is expected to pass.
+    /// is expected to pass. `is_shared` says that this process is short of CPU time.
     pub(super) fn record_stall(
         &mut self,
         since: Instant,
         now: Instant,
-        shortage: Shortage,
+        is_shared: bool,
     ) -> StallOutlook {
-        let present = self
-            .stall
-            .filter(|(_, seen)| now < *seen + shortage.stretch(UNSEEN));
+        let factor = if is_shared { STRETCH } else { 1 };
+        let present = self.stall.filter(|(_, seen)| now < *seen + UNSEEN * factor);
         let since = present.map_or(since, |(earlier, _)| earlier.min(since));
         self.stall = Some((since, now));
-        let is_shared = match shortage {
-            Shortage::Nowhere => false,
-            Shortage::AtOtherNode => {
-                self.suspected.is_none()
-                    && self.responded.is_none_or(|at| at + LONGEST_STALL < since)
-            }
-            Shortage::Here => true,
-        };
-        let outlook = if now >= since + shortage.stretch(LONGEST_STALL) {
+        let outlook = if now >= since + LONGEST_STALL * factor {
             self.recovered = None;
             StallOutlook::Lasting
         } else if is_shared || self.has_recovered(now) {
@@ -150,7 +117,6 @@ impl HealthRecord {
     /// Records that the node responds, and by its own account has just been `stalled` so long.
     pub(super) fn record_response(&mut self, stalled: Duration, now: Instant) {
         self.suspected = None;
-        self.responded = Some(now);
         if let Some((since, _)) = self.stall.take() {
             self.recovered = (now < since + LONGEST_STALL).then_some(now);
         }
@@ -210,9 +176,7 @@ mod tests {
     fn a_stall_is_expected_to_pass_if_the_last_one_has() {
         let (mut node, start) = (new_node(), Instant::now());
         let at = |millis| start + Duration::from_millis(millis);
-        let stall = |node: &mut HealthRecord, time| {
-            node.record_stall(at(time), at(time), Shortage::Nowhere)
-        };
+        let stall = |node: &mut HealthRecord, time| node.record_stall(at(time), at(time), false);
         assert_eq!(stall(&mut node, 0), Unknown);
         assert!(node.is_suspect(at(100)));
         node.record_response(Duration::ZERO, at(500));
@@ -232,27 +196,10 @@ mod tests {
     #[test]
     fn a_first_stall_is_expected_to_pass_if_this_process_is_starved_too() {
         let (mut node, start) = (new_node(), Instant::now());
-        let mut stall = |seconds| {
-            node.record_stall(start, start + Duration::from_secs(seconds), Shortage::Here)
-        };
+        let mut stall =
+            |seconds| node.record_stall(start, start + Duration::from_secs(seconds), true);
         assert_eq!([0, 3, 6, 9].map(&mut stall), [Passing; 4]);
         assert_eq!(stall(12), Lasting);
-    }
-
-    #[test]
-    fn another_starved_node_speaks_only_for_one_that_has_not_been_heard_from() {
-        let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        let stall = |node: &mut HealthRecord, since, now| {
-            node.record_stall(at(since), at(now), Shortage::AtOtherNode)
-        };
-        let mut well = new_node();
-        well.record_response(Duration::ZERO, at(0));
-        assert_eq!(stall(&mut well, 1, 1), Unknown);
-        let mut unheard = new_node();
-        assert_eq!(stall(&mut unheard, 0, 1), Passing);
-        assert_eq!(stall(&mut unheard, 0, 3), Lasting);
-        assert_eq!(stall(&mut unheard, 9, 9), Unknown, "it is waited for once");
     }
 
     #[test]
@@ -272,7 +219,7 @@ mod tests {
         node.record_refusal(at(0));
         node.record_response(Duration::from_secs(2), at(4));
         assert!(!node.record_refusal(at(4)));
-        assert_eq!(node.record_stall(at(5), at(6), Shortage::Nowhere), Passing);
+        assert_eq!(node.record_stall(at(5), at(6), false), Passing);
     }
 
     #[test]
