@@ -20,6 +20,7 @@ mod read_bytes;
 mod readers;
 mod saved;
 mod size_check;
+mod truncation;
 mod version_end;
 
 use std::collections::HashMap;
@@ -40,6 +41,7 @@ pub(crate) use numbered::VolumeNumbers;
 pub(crate) use opens::{CacheAdvice, InodeOpens};
 pub(crate) use read_bytes::{ReadBytes, ReadRun, UncomparedStart};
 pub(crate) use saved::{OpenInode, SharedInodes};
+pub(crate) use truncation::ANSWER_TIME;
 pub(crate) use version_end::VersionEnd;
 
 /// The inode number of the mount's root.

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use fuser::{Errno, FileHandle, INodeNo};
-use millpond_client::Draft;
+use millpond_client::{ClientError, Draft};
 use tracing::Instrument;
 
 use super::open::confirm_open;
@@ -13,6 +14,7 @@ use crate::callers::caller;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::MountState;
+use crate::open_files::FuseFile;
 use crate::reply::ReplyData;
 
 /// Answers a read, through an open handle if the file has one.
@@ -41,25 +43,31 @@ pub(super) fn read(
     if kind == ReadKind::Pages && !has_filled.load(Ordering::SeqCst) {
         has_filled.store(true, Ordering::SeqCst);
     }
+    let reply = ReadReply {
+        reply,
+        size,
+        kind,
+        tid: caller::current(),
+    };
     if let Some(draft) = open.draft() {
         if let Err(errno) =
             version_switch::check_compared(mount, ino.0, offset, size, open.opened_size)
         {
-            return timer.fail(reply, errno);
+            return timer.fail(reply.reply, errno);
         }
-        return read_draft(mount, (open.ino, draft), offset, size, timer, reply);
+        return read_draft(mount, open, draft, offset, timer, reply);
     }
     let Some(file) = open.file.as_ref().map(Arc::clone) else {
-        return timer.fail(reply, Errno::EBADF);
+        return timer.fail(reply.reply, Errno::EBADF);
     };
     // Data in memory is sent from this thread: a switch to another one costs more than the copy.
     if let Some(data) = file.try_read(offset, size) {
         mount.metrics.add_read_bytes(data.len());
         timer.finish(FuseOutcome::Hit);
         mount.note_read(open.ino, &file, offset, &data, kind);
-        return reply.data(&data);
+        return reply.send(mount, &open, data);
     }
-    let (task, tid) = (Arc::clone(mount), caller::current());
+    let task = Arc::clone(mount);
     let request = async move {
         let read = file.read(offset, size).await;
         // A read that started before the write may return either version. If the old one is gone,
@@ -83,9 +91,9 @@ pub(super) fn read(
         match timer.count(read) {
             Ok(data) => {
                 task.metrics.add_read_bytes(data.len());
-                reply.data(&data);
+                reply.send(&task, &open, data);
             }
-            Err(error) => reply.error(task.log_read_failure(open.ino, offset, size, tid, &error)),
+            Err(error) => reply.fail(&task, open.ino, offset, &error),
         }
     };
     mount.run(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
@@ -94,28 +102,62 @@ pub(super) fn read(
 /// Answers a read of a file that is being written.
 fn read_draft(
     mount: &Arc<MountState>,
-    (ino, draft): (u64, Arc<Draft>),
+    open: Arc<FuseFile>,
+    draft: Arc<Draft>,
     offset: u64,
-    size: u32,
     timer: OpTimer,
-    reply: ReplyData,
+    reply: ReadReply,
 ) {
+    let size = reply.size;
     if let Some(data) = draft.try_read(offset, size) {
         mount.metrics.add_read_bytes(data.len());
         timer.finish(FuseOutcome::Hit);
-        mount.sum_read(ino, offset, &data);
-        return reply.data(&data);
+        mount.sum_read(open.ino, offset, &data);
+        return reply.send(mount, &open, data);
     }
-    let (task, tid) = (Arc::clone(mount), caller::current());
+    let task = Arc::clone(mount);
     let request = async move {
         match timer.count(draft.read(offset, size).await) {
             Ok(data) => {
-                task.sum_read(ino, offset, &data);
+                task.sum_read(open.ino, offset, &data);
                 task.metrics.add_read_bytes(data.len());
-                reply.data(&data);
+                reply.send(&task, &open, data);
             }
-            Err(error) => reply.error(task.log_read_failure(ino, offset, size, tid, &error)),
+            Err(error) => reply.fail(&task, open.ino, offset, &error),
         }
     };
     mount.spawn(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
+}
+
+/// The reply to a read through an open handle.
+struct ReadReply {
+    reply: ReplyData,
+    /// The number of bytes that the kernel has asked for.
+    size: u32,
+    kind: ReadKind,
+    /// The calling thread.
+    tid: u32,
+}
+
+impl ReadReply {
+    /// Sends `data`. If they end within the kernel's pages during a truncation, first waits until
+    /// the kernel has the new size.
+    fn send(self, mount: &MountState, open: &FuseFile, data: Bytes) {
+        let is_short = self.kind == ReadKind::Pages && data.len() < self.size as usize;
+        let pending = is_short.then(|| open.group.truncation.pending_for(self.tid));
+        let Some(number) = pending.flatten() else {
+            return self.reply.data(&data);
+        };
+        let group = Arc::clone(&open.group);
+        mount.spawn_to_end(caller::until_killed(self.tid, async move {
+            group.truncation.wait_for(number).await;
+            self.reply.data(&data);
+        }));
+    }
+
+    /// Logs that the read of `ino` at `offset` has failed, and answers with the errno.
+    fn fail(self, mount: &Arc<MountState>, ino: u64, offset: u64, error: &ClientError) {
+        let errno = mount.log_read_failure(ino, offset, self.size, self.tid, error);
+        self.reply.error(errno);
+    }
 }

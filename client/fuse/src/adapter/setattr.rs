@@ -51,11 +51,20 @@ pub(super) fn setattr(
     }
     let timer = mount.metrics.start(FuseOp::Write);
     let (task, tid, user) = (Arc::clone(mount), caller::current(), CallingUser::current());
+    let truncated = wanted.size.map(|_| mount.inodes.lock().handle_group(ino.0));
+    if let Some(group) = &truncated {
+        group.truncation.begin(tid);
+    }
     let request = async move {
-        let answer = |changed: Option<_>| match changed.map(|result| timer.count(result)) {
-            Some(Ok((attr, valid))) => reply.attr(&task.kernel_ttl(valid), &attr),
-            Some(Err(errno)) => reply.error(errno),
-            None => reply.error(Errno::EINTR),
+        let answer = |changed: Option<_>| {
+            if let Some(group) = truncated {
+                group.truncation.note_answer();
+            }
+            match changed.map(|result| timer.count(result)) {
+                Some(Ok((attr, valid))) => reply.attr(&task.kernel_ttl(valid), &attr),
+                Some(Err(errno)) => reply.error(errno),
+                None => reply.error(Errno::EINTR),
+            }
         };
         let work = async {
             let Some(file) = volume::file_of(&task, ino.0) else {

@@ -17,15 +17,12 @@ use millpond_proto::backoff::Backoff;
 use millpond_proto::{ErrorKind, FileId};
 
 use self::old_version::OldVersion;
-use crate::inode::VersionEnd;
+use crate::inode::{ANSWER_TIME, VersionEnd};
 use crate::kernel_cache::invalidation;
 use crate::mount_state::MountState;
 
 /// The longest wait for the kernel to drop pages.
 pub(super) const PAGES_WAIT: Duration = Duration::from_secs(5);
-
-/// Time within which the kernel handles an answer that contains the new size.
-const ANSWER_TIME: Duration = Duration::from_millis(100);
 
 /// Number of attempts to switch to the current version of a file that gets another one meanwhile,
 /// as when somebody appends to it all the time.

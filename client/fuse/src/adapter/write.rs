@@ -36,6 +36,7 @@ pub(super) fn write(
         return timer.fail(reply, Errno::EBADF);
     };
     confirm_open(mount, &open);
+    open.group.truncation.note_write();
     if open
         .writer_processes
         .note_writer(pid, &mount.callers.process_ids)

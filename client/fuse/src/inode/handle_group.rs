@@ -7,6 +7,8 @@ use millpond_client::Draft;
 use millpond_proto::FileId;
 use parking_lot::Mutex;
 
+use super::truncation::Truncation;
+
 /// State shared by all open handles of one inode. Through it, handles that only read see at once
 /// what another handle writes.
 #[derive(Debug, Default)]
@@ -23,6 +25,8 @@ pub(crate) struct HandleGroup {
     pub(crate) has_filled_pages: AtomicBool,
     /// True if the kernel may have pages that do not match the file's hash. All reads fail then.
     pub(crate) is_condemned: AtomicBool,
+    /// The latest change of the size by `setattr`.
+    pub(crate) truncation: Truncation,
     /// Held while a request decides whether the handles switch to another version.
     pub(crate) switch_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while the [kept locks](crate::open_files::kept_locks) of the file are changed or renewed.

@@ -7,6 +7,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::SystemTime;
 
+use rustix::fs::{Advice, fadvise};
+
 use crate::mount::support::{Rig, S3Server, local, pattern};
 
 /// File size in bytes: far more than the readahead.
@@ -108,4 +110,30 @@ fn hard_links_share_an_inode_while_the_file_is_open() {
         fs::read(&first).unwrap() == pattern(1, LEN),
         "by the name that is left"
     );
+}
+
+#[test]
+fn a_reader_finds_no_zeros_in_a_file_that_is_truncated_and_written_again() {
+    let s3 = S3Server::start();
+    s3.put("data", "f", "x");
+    let rig = Rig::with("s3://data", s3.options(), |mount| mount.read_only = false);
+    let Some(rig) = rig else { return };
+    let path = rig.path("f");
+    let writer = File::options().write(true).open(&path).unwrap();
+    let reader = File::open(&path).unwrap();
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| {
+            for _ in 0..40 {
+                writer.write_all_at(&[b'x'; 300], 0).unwrap();
+                writer.set_len(0).unwrap();
+            }
+        });
+        let mut read = [0; 400];
+        while !writing.is_finished() {
+            // Only a read that reaches the mount can overtake the truncation.
+            fadvise(&reader, 0, None, Advice::DontNeed).unwrap();
+            let len = reader.read_at(&mut read, 0).unwrap();
+            assert!(!read[..len].contains(&0), "zeros among {len} bytes");
+        }
+    });
 }
