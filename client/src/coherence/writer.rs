@@ -91,8 +91,16 @@ impl Audience {
         self.add(epoch, roster);
     }
 
+    /// Takes the `roster` that a node has sent. A late answer must not bring back a process that a
+    /// later epoch lacks.
+    pub(crate) fn learn(&mut self, epoch: Epoch, roster: Roster) {
+        if self.is_behind(epoch) {
+            self.add(epoch, roster);
+        }
+    }
+
     /// Adds the nodes that are in service in `epoch`.
-    pub(crate) fn add(&mut self, epoch: Epoch, roster: Roster) {
+    fn add(&mut self, epoch: Epoch, roster: Roster) {
         self.epoch = Some(epoch);
         for ((id, incarnation), addr) in roster {
             match self.nodes.get_mut(&id) {
@@ -259,6 +267,18 @@ mod tests {
         assert_eq!(cover("/a", "/a/b/c"), change("/a", true));
         assert_eq!(cover("/a/b/c", "/a"), change("/a", true));
         assert_eq!(cover("/a/f", "/b/f"), PathChange::everything());
+    }
+
+    #[test]
+    fn a_late_roster_brings_no_process_back() {
+        let roster = |incarnation| vec![((NodeId(1), incarnation), String::new())];
+        let mut audience = Audience::default();
+        let now = Instant::now();
+        audience.follow_view(Epoch(2), roster(2), now);
+        audience.learn(Epoch(1), roster(1));
+        assert_eq!(audience.processes(now), [(NodeId(1), 2)]);
+        audience.learn(Epoch(3), roster(3));
+        assert_eq!(audience.processes(now), [(NodeId(1), 3)]);
     }
 
     #[test]

@@ -208,11 +208,15 @@ impl MetadataService {
 
     /// Records that `node` has missed `changes`. If these are the first, starts a task that tells it when it is back.
     fn record_missed(self: &Arc<Self>, peers: &Peers, node: NodeProcess, changes: &[PathChange]) {
-        if peers
-            .audience
-            .lock()
-            .record_missed(node, changes, BootTime::now())
-        {
+        let mut audience = peers.audience.lock();
+        let has_fallen_silent = audience.record_missed(node, changes, BootTime::now());
+        let peer = audience.address(node, clock::now());
+        drop(audience);
+        if has_fallen_silent {
+            // Otherwise the writer's next look-up would wait for the node once more.
+            if let Some(peer) = peer {
+                peers.client.health(&peer).suspect();
+            }
             tracing::warn!(node = %node.0, "a node does not confirm changes; writers go on without it until it answers");
             self.cluster.tasks.start(self.tell_when_back(node));
         }
@@ -299,7 +303,7 @@ impl MetadataService {
                 let asking =
                     RosterQuestion::Present.ask(&peers.client, peer, epoch, deadline.into());
                 if let Some((epoch, roster)) = Box::pin(asking).await? {
-                    peers.audience.lock().add(epoch, roster);
+                    peers.audience.lock().learn(epoch, roster);
                 }
             }
             Ok(())

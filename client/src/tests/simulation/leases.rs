@@ -35,6 +35,18 @@ fn a_dead_node_costs_a_writer_one_wait() {
 }
 
 #[test]
+fn a_writer_that_has_waited_for_a_frozen_node_does_not_ask_it_for_names() {
+    let mut cluster = SimulatedCluster::start(6);
+    time_write(&mut cluster);
+    let owner = cluster.owner_of_directory("a");
+    let _freeze = Fault::FrozenNode.begin_at(&mut cluster, owner);
+    let writer = cluster.programs[0].fs.clone();
+    let refreshing = async move { writer.refresh("/data/a", true).await.unwrap() };
+    assert_eq!(cluster.call(CLIENTS[0], refreshing).silent.len(), 1);
+    assert!(time_write(&mut cluster) < LEASE / 2);
+}
+
+#[test]
 fn a_writer_waits_neither_for_a_draining_node_nor_for_coordinators() {
     let mut cluster = SimulatedCluster::start(2);
     cluster.set_state(2, MemberState::Draining);
