@@ -87,6 +87,8 @@ struct DraftState {
     /// is the last one known, and `None` only if the draft was discarded.
     path: Option<Box<str>>,
     content: ContentMap,
+    /// The number of truncations, by which a read notices that one has overtaken it.
+    truncations: u64,
     staged: Staged,
     /// The base version; `None` if no store has the file yet.
     base: Option<Arc<FileHandle>>,
@@ -212,6 +214,7 @@ impl Draft {
             me: OnceLock::new(),
             number: OnceLock::new(),
             state: SavingLock::new(DraftState {
+                truncations: 0,
                 path: Some(target.path.as_str().into()),
                 content,
                 staged: Staged::new(),

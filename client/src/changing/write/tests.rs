@@ -447,3 +447,20 @@ async fn a_writer_tells_whether_it_is_a_log() {
     writer.make_log();
     assert!(Writer::is_log(&writer));
 }
+
+#[tokio::test]
+async fn a_read_that_a_truncation_overtakes_returns_no_zeros() {
+    let (_store, uri) = fresh_store();
+    let fs = standalone(&uri, small()).await;
+    let writer = create(&fs, "/f").await;
+    // So many bytes are in a staging file, which another thread reads.
+    let data = Bytes::from(vec![b'x'; 2 * MIB as usize]);
+    for size in [0, 5] {
+        writer.write(0, data.clone()).await.unwrap();
+        let mut reading = std::pin::pin!(writer.read(0, MIB as u32));
+        if futures::poll!(&mut reading).is_pending() {
+            writer.truncate(size).await.unwrap();
+            assert!(reading.await.unwrap() == data[..size as usize]);
+        }
+    }
+}

@@ -209,6 +209,7 @@ impl Draft {
             }
             let base = state.content.base();
             state.content.truncate(size);
+            state.truncations += 1;
             state.touch();
             (base, state.cut(size))
         };

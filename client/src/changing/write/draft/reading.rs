@@ -92,7 +92,10 @@ impl Draft {
         let wanted = range(offset, u64::from(len));
         loop {
             let below = self.below();
+            let truncations = self.state.lock().truncations;
             match self.read_range(wanted.clone()).await {
+                // The bytes that were cut off meanwhile have come as zeros.
+                Ok(_) if self.state.lock().truncations != truncations => {}
                 // Other clients write the file too, so their version becomes the base.
                 Err(error) if self.can_be_merged(&error) => {
                     let _lock = self.lock().await;
