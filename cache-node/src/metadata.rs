@@ -13,6 +13,7 @@ mod lookups;
 mod names;
 mod pending;
 mod standing;
+mod trees;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +47,8 @@ use self::lookups::StoreAnswer;
 use self::names::NodeNames;
 use self::pending::PendingChanges;
 use self::standing::Standing;
+pub(crate) use self::trees::{NO_MOUNT, TreeLinks};
+use self::trees::{TreeHolder, Trees};
 
 /// A path in the namespace with its store.
 #[derive(Debug, Clone)]
@@ -73,6 +76,25 @@ impl ResolvedPath {
             ufs: Arc::clone(&self.ufs),
         })
     }
+
+    /// Returns the directory `path` at or above this path; `None` if it lies in another mount.
+    fn ancestor(&self, path: &str) -> Option<Self> {
+        std::iter::successors(Some(self.clone()), Self::directory).find(|dir| dir.path == path)
+    }
+}
+
+/// The tasks of listings, and the removal of spilled pages. They end when `closed` is cancelled.
+#[derive(Debug, Default, Clone)]
+struct BackgroundTasks {
+    tracker: TaskTracker,
+    closed: CancellationToken,
+}
+
+impl BackgroundTasks {
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let closed = self.closed.clone();
+        self.tracker.spawn(closed.run_until_cancelled_owned(task));
+    }
 }
 
 /// The metadata cache that all clients of this node share.
@@ -82,15 +104,14 @@ impl ResolvedPath {
 /// - After a change, no earlier answer about its path is returned. While it is pending, each request asks the store.
 /// - Errors are not cached.
 pub struct NodeMetadata {
-    names: NodeNames,
+    names: Arc<NodeNames>,
+    trees: Trees,
     /// The memory that is set aside for `names`, in bytes.
     own_memory: u64,
     /// Running requests for attributes, by path.
     running_look_ups: Arc<RequestCoalescer<String, StoreAnswer>>,
     running: RunningListings,
-    /// The tasks of listings, and the removal of spilled pages. They end when `closed` is cancelled.
-    tasks: TaskTracker,
-    closed: CancellationToken,
+    tasks: BackgroundTasks,
     /// Digests of the listings that this node has made.
     pub(crate) digests: Arc<ListingDigests>,
     /// Headers of objects, which gateways ask for.
@@ -122,13 +143,16 @@ impl NodeMetadata {
         metrics: Arc<NodeMetrics>,
     ) -> Arc<Self> {
         let limits = NameLimits::new(own_memory + borrowable, own_memory / 2 + borrowable / 8);
+        let names = Arc::new(NodeNames::new(limits, blocks));
+        let tasks = BackgroundTasks::default();
+        let holder = TreeHolder::new(Arc::clone(&names), tasks.clone(), Arc::clone(&metrics));
         Arc::new(Self {
-            names: NodeNames::new(limits, blocks),
+            names,
+            trees: Trees::new(holder),
             own_memory,
             running_look_ups: RequestCoalescer::new(),
             running: RunningListings::default(),
-            tasks: TaskTracker::new(),
-            closed: CancellationToken::new(),
+            tasks,
             digests: Arc::new(ListingDigests::new(own_memory / 8)),
             infos: InfoCache::new(own_memory / 2),
             changes: ChangeBroadcast::new(),
@@ -153,11 +177,21 @@ impl NodeMetadata {
         origin: u64,
         publish: bool,
     ) {
-        self.forget_call(changes, origin, publish);
-        if publish {
-            self.wake_clients(changes, origin).wait().await;
-            self.standing.outwait_earlier_leases().await;
+        // A client has all nodes forget, and only then has them publish. In between, the holder of
+        // a flat listing may still have the old state.
+        if !publish || !self.trees.settle(changes, origin) {
+            self.trees.unsettle(changes, origin);
+            self.forget_call(changes, origin, false);
+            if !publish {
+                return;
+            }
+            // A reader that has found its file changed tells only the owners of its directory.
+            self.trees.pass_on(changes, origin).await;
+            self.trees.settle(changes, origin);
         }
+        self.forget_call(changes, origin, true);
+        self.wake_clients(changes, origin).wait().await;
+        self.standing.outwait_earlier_leases().await;
     }
 
     /// Has the clients other than `origin` that watch the published `changes` told of them at once.
@@ -202,8 +236,9 @@ impl NodeMetadata {
     /// Ends the pending changes whose writers have died, and frees outdated listings.
     pub(crate) fn sweep(&self) {
         if let Some(removal) = self.names.sweep() {
-            self.spawn(removal);
+            self.tasks.spawn(removal);
         }
+        self.trees.sweep();
         self.metrics
             .name_bytes
             .set(self.names.lock().bytes() as i64);
@@ -254,7 +289,7 @@ impl NodeMetadata {
         let mut due = self.leases.renew(holder, confirmed.seq, present.seq);
         if seen == Some(confirmed) {
             let woken = timeout(RENEWAL, due.wait_for(|due| *due > confirmed.seq));
-            self.closed.run_until_cancelled(woken).await;
+            self.tasks.closed.run_until_cancelled(woken).await;
         }
         let news = self.watch(seen, origin, Duration::ZERO).await;
         let among = seen.and(news.changes.as_deref());
@@ -292,6 +327,8 @@ impl NodeMetadata {
 
     /// Does the same as [`forget`](Self::forget) for all changes of one `call`.
     fn forget_call(&self, call: &[PathChange], origin: u64, publish: bool) {
+        // First, so that nothing old comes back from there once the change is logged.
+        self.trees.holder.forget(call, origin);
         for change in call {
             // Logged before the caches are emptied. An answer that arrives in between then sees the
             // change and is not cached.
@@ -316,12 +353,7 @@ impl NodeMetadata {
     /// Ends all listings and waits for changes, so that they do not delay the shutdown of the node.
     pub fn close(&self) {
         self.changes.close();
-        self.closed.cancel();
-    }
-
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let closed = self.closed.clone();
-        self.tasks.spawn(closed.run_until_cancelled_owned(task));
+        self.tasks.closed.cancel();
     }
 
     /// Returns the changes after `seen` that the client `origin` did not make. If there are none, waits for one at most

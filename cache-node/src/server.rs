@@ -12,6 +12,7 @@ mod peek_misses;
 mod put;
 mod stalls;
 mod stores;
+mod trees;
 mod validation;
 
 use std::sync::Arc;

@@ -5,6 +5,7 @@
 //! | `cache` | attributes and pages of listings, for a limited time |
 //! | `lookup`, `listing` | questions to the stores, each asked once for all waiting callers |
 //! | `owner`, `late_owner` | the same questions to the cache node that owns a directory; when the store is asked in its place |
+//! | `flat_trees` | requests to a node that it list a whole tree |
 //! | `outage`, `last_known` | stores that are down; the expired answers that serve meanwhile |
 //! | `object_info` | headers and user metadata of objects |
 //! | `name_search` | look-ups of new names, many of which one request answers |
@@ -16,6 +17,7 @@ pub(crate) mod append_note;
 pub(crate) mod cache;
 pub(crate) mod change_batches;
 pub(crate) mod change_feed;
+mod flat_trees;
 pub(crate) mod key_answers;
 mod last_known;
 mod late_owner;

@@ -6,6 +6,7 @@
 //! | `links` | resolves links for it |
 //! | `pattern`, `search` | the patterns of all commands and of Python; the search for their matches |
 //! | `walk` | its results; the walk in order, for commands that print a tree |
+//! | `walked_tree` | has a tree of many small directories listed flat |
 //! | `refresh` | makes a load list the store |
 //! | `cached` | asks the nodes which of their blocks are cached |
 //! | `locate` | the question behind that, which loads ask too |
@@ -20,6 +21,7 @@ mod pattern;
 mod refresh;
 mod search;
 mod walk;
+mod walked_tree;
 
 pub(crate) use cached::measure;
 pub use cached::nodes_to_ask;

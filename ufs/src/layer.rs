@@ -37,7 +37,7 @@ pub(crate) use shape::{Shaped, StoreShape};
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
-use crate::metadata::{Metadata, NamePage};
+use crate::metadata::{Metadata, NamePage, SortedKeys};
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read};
 use crate::write::{
@@ -145,6 +145,17 @@ impl<L: UfsLayer> Ufs for L {
 
     fn lists_cheaply(&self) -> bool {
         self.inner().lists_cheaply()
+    }
+
+    async fn sorted_keys(
+        &self,
+        dir: &str,
+        after: &str,
+        token: Option<String>,
+    ) -> Result<SortedKeys, UfsError> {
+        let info = CallInfo::new(UfsOp::List, dir, CallCost::Light);
+        self.wrap_call(info, self.inner().sorted_keys(dir, after, token))
+            .await
     }
 
     async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {

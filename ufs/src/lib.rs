@@ -101,7 +101,7 @@ pub use context::UfsContext;
 pub use environment::Environment;
 pub use error::{UfsError, UfsOp};
 pub use hub::ContentHasher;
-pub use metadata::{EntryKind, Metadata, NamePage, UfsEntry};
+pub use metadata::{EntryKind, Metadata, NamePage, SortedKeys, UfsEntry};
 pub use metrics::UfsMetrics;
 pub use open::{open, open_limited};
 pub use options::{OptionSpec, all_options, known_options};

@@ -278,6 +278,28 @@ impl ObjectBackend for Arc<MemoryStore> {
         self.request(UfsOp::List, prefix, 0, act).await
     }
 
+    async fn sorted_page(
+        &self,
+        prefix: &str,
+        after: Option<String>,
+        _: Option<String>,
+        max: usize,
+    ) -> Result<Option<RawPage>, UfsError> {
+        let act = || {
+            let all = self.objects.read();
+            let start = after.map_or_else(|| Bound::Included(prefix.to_owned()), Bound::Excluded);
+            let later = all.by_key.range((start, Bound::Unbounded));
+            let mut below = later.take_while(|(key, _)| key.starts_with(prefix));
+            let page = below.by_ref().take(max);
+            Ok(Some(RawPage {
+                objects: page.map(|(key, object)| object.meta(key)).collect(),
+                next: below.next().map(|(key, _)| key.clone()),
+                ..RawPage::default()
+            }))
+        };
+        self.request(UfsOp::List, prefix, 0, act).await
+    }
+
     async fn flat_page(&self, prefix: &str, _: Option<String>) -> Result<RawPage, UfsError> {
         let act = || {
             let all = self.objects.read();

@@ -138,6 +138,24 @@ pub struct NamePage {
     pub is_complete: bool,
 }
 
+/// Some keys of a tree, as [`Ufs::sorted_keys`](crate::Ufs::sorted_keys) returns them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SortedKeys {
+    /// The objects. Each name is a whole key relative to the tree, so it may have slashes, and
+    /// parts that no file can have.
+    pub entries: Vec<UfsEntry>,
+    /// The token of the next page; `None` on the last one.
+    pub next: Option<String>,
+}
+
+impl SortedKeys {
+    /// Returns the page with `entries`, after which the token `next` goes on.
+    pub const fn new(entries: Vec<UfsEntry>, next: Option<String>) -> Self {
+        Self { entries, next }
+    }
+}
+
 /// One entry of a directory listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UfsEntry {

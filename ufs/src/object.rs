@@ -33,6 +33,7 @@ mod refusal_text;
 mod rename;
 mod retry;
 pub(crate) mod s3;
+mod sorted_keys;
 mod store;
 mod tags;
 mod target;
@@ -64,7 +65,7 @@ pub(crate) use tags::{tags_from_header, tags_to_header};
 use crate::context::UfsContext;
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
-use crate::metadata::{Metadata, NamePage};
+use crate::metadata::{Metadata, NamePage, SortedKeys};
 use crate::metrics::UfsMetrics;
 use crate::name::{self, KeyPrefix, UNFINISHED};
 use crate::object::backslash::TriedBackslash;
@@ -93,6 +94,8 @@ struct ObjectTree {
     backend: Box<dyn ObjectBackend>,
     /// Names that one request of a listing asks for.
     page_size: usize,
+    /// False if the option `flat_listing` forbids listings without a delimiter.
+    lists_flat: bool,
     directories: DirectoryMode,
     attributes: PosixAttributes,
     content_types: ContentTypes,
@@ -122,6 +125,7 @@ impl ObjectUfs {
             ),
             backend,
             page_size: options.number("page_size", MAX_PAGE, 1, MAX_PAGE)?,
+            lists_flat: options.flag("flat_listing", true)?,
             directories: DirectoryMode::from_options(options)?,
             attributes: PosixAttributes::from_options(options)?,
             content_types: ContentTypes::from_options(options)?,
@@ -204,6 +208,15 @@ impl Ufs for ObjectUfs {
 
     async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {
         self.0.names(dir, start, most).await
+    }
+
+    async fn sorted_keys(
+        &self,
+        dir: &str,
+        after: &str,
+        token: Option<String>,
+    ) -> Result<SortedKeys, UfsError> {
+        self.0.sorted_keys(dir, after, token).await
     }
 
     async fn read(

@@ -14,7 +14,7 @@ use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile};
 use crate::error::{UfsError, UfsOp, if_found};
 use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
-use crate::metadata::{Metadata, NamePage, UfsEntry};
+use crate::metadata::{Metadata, NamePage, SortedKeys, UfsEntry};
 use crate::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
@@ -98,6 +98,23 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         let _ = (start, most);
         let cause = "the store cannot search names";
         Err(self.error(ErrorKind::Unsupported, UfsOp::List, dir, cause))
+    }
+
+    /// Returns a page of all keys below the directory at `dir` that are greater than `after`.
+    /// `token` comes from the page before, whose last key `after` then is. The caller must check
+    /// that the keys ascend.
+    ///
+    /// # Errors
+    /// `Unsupported` unless the keys show all that the listings of the tree's directories do; the
+    /// kinds of [`stat`](Self::stat).
+    async fn sorted_keys(
+        &self,
+        dir: &str,
+        after: &str,
+        token: Option<String>,
+    ) -> Result<SortedKeys, UfsError> {
+        let _ = (after, token);
+        Err(no_sorted_keys(self.object_uri(dir)))
     }
 
     /// Reads the bytes `range` of the file at `path`, all of `version`. The stream has exactly that
@@ -441,6 +458,12 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
         answer_for_plain_files(self, path, call).await
     }
+}
+
+/// Returns the error of a store that has no [`Ufs::sorted_keys`] for the tree at `uri`.
+pub fn no_sorted_keys(uri: String) -> UfsError {
+    let cause = "this store is listed directory by directory";
+    UfsError::new(ErrorKind::Unsupported, UfsOp::List, uri, cause)
 }
 
 /// Errors that name a path of a store by its URI.

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use millpond_client::WalkedFiles;
+use millpond_names::LoadedTree;
 use millpond_net::clock::{self, Age as _};
-use millpond_proto::change::parent;
+use millpond_proto::change::{is_below, parent};
 use millpond_proto::wire::manage::{CacheCall, split_for_calls};
-use millpond_proto::{MountPath, PathChange};
+use millpond_proto::{MountId, MountPath, PathChange};
 
 use super::nodes::JobNodes;
 
@@ -23,6 +24,8 @@ pub(super) struct ListedPaths<'a> {
     trees: &'a [MountPath],
     /// The directories to which lists, links and patterns have led.
     other_dirs: BTreeSet<String>,
+    /// Those of `trees` in which directories were listed, once for each mount that they reach into.
+    listed_trees: BTreeSet<(MountId, &'a MountPath)>,
 }
 
 impl<'a> ListedPaths<'a> {
@@ -32,11 +35,25 @@ impl<'a> ListedPaths<'a> {
             began: clock::now(),
             trees,
             other_dirs: BTreeSet::new(),
+            listed_trees: BTreeSet::new(),
         }
     }
 
     /// Adds the directory of `found`.
     pub(super) fn add(&mut self, found: &WalkedFiles) {
+        if let Some(entry) = found
+            .entries()
+            .first()
+            .filter(|_| found.listed_at().is_some())
+            && let Some(mount) = entry.attr.mount
+        {
+            let path = found.path_of(entry);
+            let around = self
+                .trees
+                .iter()
+                .filter(|tree| is_below(&path, tree.as_str()));
+            self.listed_trees.extend(around.map(|tree| (mount, tree)));
+        }
         if let Some(path) = found.files().next().map(|file| found.path_of(file))
             && self.other_dirs.len() < MAX_OTHER_DIRS
             && !self.trees.iter().any(|tree| tree.covers(&path))
@@ -45,8 +62,14 @@ impl<'a> ListedPaths<'a> {
         }
     }
 
-    /// Tells all nodes that the load begins. A node that fails only has less room for it.
+    /// Tells all nodes that the load begins, and which trees it has listed. A node that fails only has less room for it.
     pub(super) async fn begin_load(self, nodes: &JobNodes) {
+        let loaded = self.listed_trees.iter().map(|(mount, tree)| LoadedTree {
+            mount: *mount,
+            path: tree.to_string(),
+            is_flat: false,
+        });
+        nodes.remember(loaded.collect(), CHECK_TIMEOUT).await;
         let trees = self.trees.iter().map(|tree| PathChange {
             path: tree.to_string(),
             recursive: true,

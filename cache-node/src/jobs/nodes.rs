@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{JoinAll, join_all};
+use millpond_names::{LoadedTree, TreeCall};
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_net::clock::{self, Age as _};
-use millpond_proto::wire::manage::CacheCall;
+use millpond_proto::wire::manage::{CacheCall, split_for_calls};
 use millpond_proto::{ErrorKind, NodeId};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
+use crate::metadata::NO_MOUNT;
 use crate::view::{CurrentView, answers_requests};
 
 /// Longest wait for one answer.
@@ -80,6 +82,20 @@ impl JobNodes {
                 return Err(error);
             }
             tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Tells all nodes once that `trees` were loaded. One that misses it hears it from the others.
+    pub(super) async fn remember(&self, trees: Vec<LoadedTree>, patience: Duration) {
+        let placement = self.view.load();
+        let nodes: Vec<_> = placement.view().serving().map(PeerAddr::from).collect();
+        for some in split_for_calls(trees) {
+            let call = TreeCall::Remember(some);
+            let tell = |node| {
+                self.peers
+                    .manage_trees::<()>(node, NO_MOUNT, &call, patience)
+            };
+            join_all(nodes.iter().map(tell)).await;
         }
     }
 

@@ -7,18 +7,19 @@ use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
-use millpond_net::clock::{self, Age as _};
+use millpond_net::clock::Age as _;
 use millpond_proto::checksum::crc32c;
 use millpond_proto::path::join;
 use millpond_proto::wire::query::PathInMount;
 use millpond_proto::{ErrorKind, FileId};
 use millpond_ufs::ufs::EntryStream;
-use millpond_ufs::{Metadata, Ufs};
+use millpond_ufs::{Metadata, Ufs, UfsEntry};
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 use parking_lot::Mutex;
 
-use super::ResolvedPath;
+use super::trees::HeldDirectory;
+use super::{NodeMetadata, ResolvedPath};
 
 /// Memory that a digest takes beside its path and its hashes, in bytes.
 const ENTRY_OVERHEAD: usize = 256;
@@ -64,19 +65,21 @@ impl ListingDigests {
         }
     }
 
-    /// Lists a directory in its store, and keeps the digest if the listing is read to its end.
-    pub(super) fn list(self: &Arc<Self>, at: &ResolvedPath) -> EntryStream {
-        let (digests, at, listed_at) = (Arc::clone(self), at.clone(), clock::now());
-        let (mut pages, mut hashes) = (at.ufs.list(&at.below), Some(Vec::new()));
+    /// Passes on the `pages` of the directory `at`, for which its store was asked at `listed_at`.
+    /// Keeps their digest if they are read to their end.
+    pub(super) fn follow(
+        self: &Arc<Self>,
+        at: &ResolvedPath,
+        mut pages: EntryStream,
+        listed_at: Instant,
+    ) -> EntryStream {
+        let (digests, at) = (Arc::clone(self), at.clone());
+        let mut hashes = Some(Vec::new());
         stream::poll_fn(move |context| {
             let page = ready!(pages.poll_next_unpin(context));
             match (&page, hashes.take()) {
                 (Some(Ok(entries)), Some(mut so_far)) => {
-                    so_far.extend(entries.iter().map(|entry| {
-                        let file =
-                            file_id(&*at.ufs, &join(&at.below, &entry.name), &entry.metadata);
-                        file.map_or_else(|| hash_of_name(&entry.name), hash_of_file)
-                    }));
+                    so_far.extend(entries.iter().map(|entry| hash_of_entry(&at, entry)));
                     hashes = (so_far.len() <= MAX_ENTRIES).then_some(so_far);
                 }
                 (Some(Err(error)), _) if error.kind() != ErrorKind::NotFound => {}
@@ -123,6 +126,35 @@ impl ListingDigests {
     pub(crate) fn take_news(&self) -> HashSet<PathInMount> {
         std::mem::take(&mut self.news.lock())
     }
+}
+
+impl NodeMetadata {
+    /// Returns the digest of the directory `at` from a flat listing that is younger than `max_age_ms`.
+    pub(crate) async fn digest_from_tree(
+        self: &Arc<Self>,
+        at: &ResolvedPath,
+        max_age_ms: u64,
+    ) -> Option<Arc<[EntryHash]>> {
+        let mut pages = match self.directory_at_holder(at, max_age_ms).await? {
+            HeldDirectory::Small(entries, _) => stream::iter([Ok(entries)]).boxed(),
+            HeldDirectory::Large(copy) => copy.pages,
+        };
+        let mut hashes = Vec::new();
+        while let Some(page) = pages.next().await {
+            let page = page
+                .ok()
+                .filter(|it| hashes.len() + it.len() <= MAX_ENTRIES)?;
+            hashes.extend(page.iter().map(|entry| hash_of_entry(at, entry)));
+        }
+        hashes.sort_unstable();
+        Some(hashes.into())
+    }
+}
+
+/// Returns the hash of `entry` in the directory `dir`.
+fn hash_of_entry(dir: &ResolvedPath, entry: &UfsEntry) -> EntryHash {
+    let file = file_id(&*dir.ufs, &join(&dir.below, &entry.name), &entry.metadata);
+    file.map_or_else(|| hash_of_name(&entry.name), hash_of_file)
 }
 
 /// Returns the id of the file that `ufs` has at `path`; `None` if that is no file with a version.

@@ -11,12 +11,13 @@ use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::split;
 use millpond_proto::wire::query::{ListAnswer, MaxAge};
 use millpond_proto::{ErrorKind, PathChange};
-use millpond_ufs::UfsError;
+use millpond_ufs::{UfsEntry, UfsError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
+use super::trees::{CopiedListing, HeldDirectory};
 use super::{NodeMetadata, ResolvedPath, drop_local_times};
 use crate::metrics::AnswerSource;
 
@@ -65,7 +66,18 @@ impl NodeMetadata {
         listing: Option<ListingId>,
         number: u32,
     ) -> Result<ListAnswer, PageError> {
-        let id = listing.map_or_else(|| self.open_listing(&at, oldest), Ok)?;
+        let cached = || self.find_listing(&at, oldest, &self.running.lock());
+        let id = match listing.or_else(cached) {
+            Some(id) => id,
+            None => match Box::pin(self.directory_at_holder(&at, oldest.presence_ms)).await {
+                Some(HeldDirectory::Small(entries, asked_at)) => {
+                    self.metrics.count_list(AnswerSource::Memory);
+                    return Ok(list_answer(rand::random(), asked_at, true, entries));
+                }
+                Some(HeldDirectory::Large(copy)) => self.open_listing(&at, oldest, Some(copy))?,
+                None => self.open_listing(&at, oldest, None)?,
+            },
+        };
         {
             let mut names = self.names.lock();
             names.hold(id, clock::now() + IDLE_LIMIT);
@@ -90,23 +102,48 @@ impl NodeMetadata {
         }
         self.metrics.count_list(from);
         let entries = page.iter().flat_map(NamesPage::entries);
-        Ok(ListAnswer {
-            listing: id,
-            age_ms: age_in_ms(asked_at, clock::now()),
-            end: count.is_some_and(|count| number + 1 >= count),
-            entries: entries.map(|it| (it.name, it.metadata.into())).collect(),
-        })
+        let is_last = count.is_some_and(|count| number + 1 >= count);
+        Ok(list_answer(id, asked_at, is_last, entries))
     }
 
-    /// Returns a listing of `at` that can be read from its start, and shows all changes so far.
+    /// Returns a listing of `at` that can be read from its start, and shows all changes so far. A
+    /// new one is `copy`, or else comes from the store.
     fn open_listing(
         self: &Arc<Self>,
         at: &ResolvedPath,
         oldest: MaxAge,
+        copy: Option<CopiedListing>,
     ) -> Result<ListingId, PageError> {
-        let is_changing = self.is_pending(|change| change.concerns_listing(&at.path));
         // Locked throughout, so that simultaneous callers begin one listing only.
         let mut running = self.running.lock();
+        match self.find_listing(at, oldest, &running) {
+            Some(id) => Ok(id),
+            None => self.begin_listing(at, &mut running, copy),
+        }
+    }
+
+    /// Copies the directory `dir` from a flat listing unless it is small, so that clients get whole
+    /// pages with their look-ups.
+    pub(super) async fn copy_from_holder(self: Arc<Self>, dir: ResolvedPath, oldest: MaxAge) {
+        if let Some(HeldDirectory::Large(copy)) =
+            self.directory_at_holder(&dir, oldest.presence_ms).await
+            && let Ok(id) = self.open_listing(&dir, oldest, Some(copy))
+            && let Some(running) = self.running.lock().get(&id)
+        {
+            running.want(u32::MAX);
+        }
+    }
+
+    /// Returns such a listing of `at` if one is cached or `running`.
+    fn find_listing(
+        &self,
+        at: &ResolvedPath,
+        oldest: MaxAge,
+        running: &HashMap<ListingId, Arc<RunningListing>>,
+    ) -> Option<ListingId> {
+        if self.is_pending(|change| change.concerns_listing(&at.path)) {
+            return None;
+        }
         let mut names = self.names.lock();
         let refused = names.answer(&at.path);
         let refused = refused.filter(|answer| answer.value == NameState::Doubtful);
@@ -118,12 +155,7 @@ impl NodeMetadata {
             oldest.allows(true, listing.asked_at.age())
                 && refused_at.is_none_or(|refused_at| refused_at < listing.asked_at)
         });
-        drop(known);
-        drop(names);
-        match usable.filter(|_| !is_changing) {
-            Some(listing) => Ok(listing.id),
-            None => self.begin_listing(at, &mut running),
-        }
+        usable.map(|listing| listing.id)
     }
 
     /// Lists the directory `dir` as far as the look-ups in it have earned. Their answers are valid
@@ -145,7 +177,7 @@ impl NodeMetadata {
         let id = match listings.iter().find(|it| running.contains_key(&it.id)) {
             _ if earned == 0 => return None,
             Some(listing) => listing.id,
-            None if is_worth_it() => self.begin_listing(dir, &mut running).ok()?,
+            None if is_worth_it() => self.begin_listing(dir, &mut running, None).ok()?,
             None => return None,
         };
         // One more, because only the request for that shows where a directory ends.
@@ -153,11 +185,13 @@ impl NodeMetadata {
         Some((Arc::clone(&running[&id]), known_pages.unwrap_or(earned)))
     }
 
-    /// Starts the task of a new listing. The store is asked once a page is wanted.
+    /// Starts the task of a new listing. It takes the pages of `copy`, or else asks the store, once
+    /// they are wanted.
     fn begin_listing(
         self: &Arc<Self>,
         at: &ResolvedPath,
         running: &mut HashMap<ListingId, Arc<RunningListing>>,
+        copy: Option<CopiedListing>,
     ) -> Result<ListingId, PageError> {
         if running.len() >= MAX_RUNNING {
             let idle = running.iter().filter(|(_, listing)| listing.is_idle());
@@ -165,8 +199,21 @@ impl NodeMetadata {
             running.remove(&oldest);
         }
         let (id, began) = (rand::random(), clock::now());
-        self.names.lock().begin_listing(id, &at.path, began, began);
+        let asked_at = copy.as_ref().map_or(began, |copy| copy.asked_at);
+        self.names
+            .lock()
+            .begin_listing(id, &at.path, asked_at, began);
         self.names.lock().hold(id, began + IDLE_LIMIT);
+        // The load has asked for it, even if this node has lost the answer since.
+        if self.trees.loaded.covers(at) {
+            self.names.lock().set_requested(id);
+        }
+        if copy
+            .as_ref()
+            .is_some_and(|copy| self.outdates_holder(copy.seq, &at.path))
+        {
+            self.names.lock().exclude_listing(id);
+        }
         // Later changes find the listing in the cache.
         for change in self.pending.read().all() {
             self.exclude_change(id, &at.path, change);
@@ -181,13 +228,13 @@ impl NodeMetadata {
         running.insert(id, Arc::new(listing));
         let (metadata, at) = (Arc::clone(self), at.clone());
         let task = async move {
-            if let Err(error) = metadata.read_listing(id, &at, wishes, &reports).await {
+            if let Err(error) = metadata.read_listing(id, &at, copy, wishes, &reports).await {
                 metadata.note_failed_listing(id, &at.path, &error);
                 reports.send_modify(|progress| *progress = Err(error));
             }
             metadata.running.lock().remove(&id);
         };
-        self.spawn(task.in_current_span());
+        self.tasks.spawn(task.in_current_span());
         Ok(id)
     }
 
@@ -200,15 +247,20 @@ impl NodeMetadata {
         }
     }
 
-    /// Reads pages from the store into the cache while they are wanted, and reports their number.
+    /// Reads pages from `copy` or the store into the cache while they are wanted, and reports their number.
     async fn read_listing(
         &self,
         id: ListingId,
         at: &ResolvedPath,
+        copy: Option<CopiedListing>,
         mut wanted: watch::Receiver<u32>,
         reports: &watch::Sender<Progress>,
     ) -> Result<(), UfsError> {
-        let (mut source, mut count, mut was_short) = (self.digests.list(at), 0, false);
+        let copied_at = copy.as_ref().map(|copy| copy.asked_at);
+        let pages = copy.map_or_else(|| at.ufs.list(&at.below), |copy| copy.pages);
+        let listed_at = copied_at.unwrap_or_else(clock::now);
+        let mut source = self.digests.follow(at, pages, listed_at);
+        let (mut count, mut was_short) = (0, false);
         loop {
             // After a short page the end is likely, and it saves the client a request to know that
             // at once. A request that this begins is awaited, since it holds a slot of the store.
@@ -222,7 +274,9 @@ impl NodeMetadata {
                     if !matches!(timeout(IDLE_LIMIT, wish).await, Ok(Ok(_))) {
                         return Ok(());
                     }
-                    self.metrics.metadata_requests.inc();
+                    self.metrics
+                        .metadata_requests
+                        .inc_by(copied_at.is_none().into());
                     let asked_at = if was_short { asked_at } else { clock::now() };
                     (source.next().await, asked_at)
                 }
@@ -233,6 +287,7 @@ impl NodeMetadata {
             };
             was_short = entries.len() < FULL_PAGE && *wanted.borrow() > count;
             (entries.iter_mut()).for_each(|entry| drop_local_times(&mut entry.metadata));
+            let asked_at = copied_at.unwrap_or(asked_at);
             for page in NamesPage::encode(&entries) {
                 if !self.names.append((id, count), &page, asked_at).await {
                     self.forget_demand(&at.path);
@@ -261,6 +316,22 @@ impl NodeMetadata {
         if let Some(demand) = self.names.lock().demand(dir) {
             *demand = Demand::default();
         }
+    }
+}
+
+/// Returns the answer with `entries` of the `listing` for which the store was asked at `asked_at`.
+fn list_answer(
+    listing: ListingId,
+    asked_at: Instant,
+    end: bool,
+    entries: impl IntoIterator<Item = UfsEntry>,
+) -> ListAnswer {
+    let entries = entries.into_iter();
+    ListAnswer {
+        listing,
+        age_ms: age_in_ms(asked_at, clock::now()),
+        end,
+        entries: entries.map(|it| (it.name, it.metadata.into())).collect(),
     }
 }
 

@@ -22,6 +22,10 @@ const MAX_LISTING_WAIT: Duration = Duration::from_secs(1);
 /// Age of a listing from which on look-ups do not wait for it. A huge directory takes minutes.
 const MAX_AWAITED_AGE: Duration = Duration::from_secs(10);
 
+/// Number of names that are looked up in a flat listing before their directory is copied from it.
+/// If that fails, it is tried again at twice the number.
+const LOOK_UPS_TO_COPY: usize = 16;
+
 /// Bytes of a cached state, with the text of a usual version.
 const STATE_LEN: usize = size_of::<NameState>() + 64;
 
@@ -33,6 +37,16 @@ pub(crate) struct LookUpRules {
     pub(crate) listed_absence_ms: u64,
     /// True if the answer should bring the page that has the path.
     pub(crate) wants_page: bool,
+}
+
+impl LookUpRules {
+    /// Reports whether `state` from a complete listing of this `age` will do.
+    fn accepts_listed(&self, state: &NameState, age: Duration) -> bool {
+        match state.metadata() {
+            Some(found) => !lacks_version(found) && self.oldest.allows(true, age),
+            None => age.as_millis() < self.listed_absence_ms.into(),
+        }
+    }
 }
 
 /// The answer of a store, and the number of changes that were known before it was asked.
@@ -49,17 +63,85 @@ impl NodeMetadata {
             self.metrics.count_stat(AnswerSource::Memory);
             return Ok(answer);
         }
+        if let Some(answer) = Box::pin(self.look_up_in_tree(&at, rules)).await {
+            self.metrics.count_stat(AnswerSource::Memory);
+            return Ok(answer);
+        }
         let answer = Box::pin(self.look_up_uncached(at, rules)).await?;
         self.metrics.count_stat(AnswerSource::Ufs);
         Ok(answer)
     }
 
-    /// Returns the last state of `path` that the store has told, and the time of that.
-    pub(crate) async fn last_known(&self, path: &str) -> Option<(NameState, Instant)> {
+    /// Returns the last state of `at` that the store has told this node or a flat listing, and the
+    /// time of that.
+    pub(crate) async fn last_known_in_cluster(
+        &self,
+        at: &ResolvedPath,
+    ) -> Option<(NameState, Instant)> {
+        match self.last_known(&at.path).await {
+            None => self.state_at_holder(at, 0).await,
+            known => known,
+        }
+    }
+
+    /// Returns the last state of `path` that this node has cached, and the time of that.
+    async fn last_known(&self, path: &str) -> Option<(NameState, Instant)> {
         let names = &self.names;
         let known = names
             .with_pages(|cache, loaded| cache.last_known(path, loaded, clock::now(), Clone::clone));
         known.await
+    }
+
+    /// Returns the state of `at` from a flat listing, if `rules` accept it. Caches an older one
+    /// too, so that a HEAD can confirm it.
+    async fn look_up_in_tree(
+        self: &Arc<Self>,
+        at: &ResolvedPath,
+        rules: LookUpRules,
+    ) -> Option<LookUpAnswer> {
+        let seq = self.changes.seq();
+        if !self.trees.loaded.covers(at) || self.is_pending(|it| it.concerns(&at.path)) {
+            return None;
+        }
+        let own = self.last_known(&at.path).await;
+        // Only absence lasts longer in a listing than in a single answer.
+        if own
+            .as_ref()
+            .is_some_and(|(own, _)| *own != NameState::Absent)
+        {
+            return None;
+        }
+        let (state, asked_at) = self.state_at_holder(at, rules.oldest.presence_ms).await?;
+        if own.is_some_and(|(own, own_at)| own != state && own_at > asked_at) {
+            return None;
+        }
+        let dir = at.directory()?;
+        let mut names = self.names.lock();
+        // With the cache locked: a change that is logged later also forgets the answer later.
+        if self.outdates_holder(seq, &at.path) {
+            return None;
+        }
+        let is_new = names.answer(&at.path).is_none();
+        names.put(
+            &at.path,
+            Answer::new(state.clone(), asked_at),
+            STATE_LEN,
+            false,
+        );
+        let answers = names.answers_in(&dir.path);
+        drop(names);
+        if !rules.accepts_listed(&state, asked_at.age()) {
+            return None;
+        }
+        if is_new && answers >= LOOK_UPS_TO_COPY && answers.is_power_of_two() {
+            self.tasks
+                .spawn(Arc::clone(self).copy_from_holder(dir, rules.oldest));
+        }
+        Some(LookUpAnswer::at(
+            clock::now(),
+            Some((state, asked_at)),
+            None,
+        ))
     }
 
     async fn look_up_uncached(
@@ -124,8 +206,8 @@ impl NodeMetadata {
                 _ => return Ok(None),
             };
             let Some((found, id)) = listed.found else {
-                let age = (now - listed.asked_at).as_millis();
-                let holds = listed.is_requested && age < rules.listed_absence_ms.into();
+                let holds = listed.is_requested
+                    && rules.accepts_listed(&NameState::Absent, now - listed.asked_at);
                 let known = (NameState::Absent, listed.asked_at);
                 return Ok(holds.then(|| LookUpAnswer::at(now, Some(known), None)));
             };
@@ -190,8 +272,15 @@ impl NodeMetadata {
             Err(error) => return (Err(error.clone()), seq),
         };
         let concerned = |change: &PathChange| change.concerns(&at.path);
+        let is_news = known.as_ref().is_some_and(|known| state.contradicts(known));
+        if is_news {
+            Box::pin(self.correct_holders(&at.path)).await;
+        }
         if !self.is_pending(concerned) {
-            let is_news = known.as_ref().is_some_and(|known| state.contradicts(known));
+            // Where absence lasts, the listing of a loaded tree saves the look-ups of absent names too.
+            let lasts = Duration::from_millis(rules.listed_absence_ms) >= LONG_LIFETIME;
+            let earns_listing =
+                state.metadata().is_some() || (lasts && self.trees.loaded.covers(at));
             let mut names = self.names.lock();
             // With the cache locked: a change that is logged later also forgets the answer later.
             if !self.changes.changed_since(seq, concerned) {
@@ -201,7 +290,7 @@ impl NodeMetadata {
                 // No listing would have saved the look-ups of new and changed names.
                 if let Some(dir) = parent(&at.path).filter(|_| !was_changed)
                     && let Some(demand) = names.demand(dir)
-                    && state.metadata().is_some()
+                    && earns_listing
                 {
                     let is_file = listed.is_some_and(|listed| listed.version.is_some());
                     let miss = if is_file { Miss::Head } else { Miss::List };
@@ -212,6 +301,16 @@ impl NodeMetadata {
         }
         let answer = found.map(|_| LookUpAnswer::at(clock::now(), Some((state, asked_at)), None));
         (answer, seq)
+    }
+
+    /// Keeps flat listings from answering for `path`, of which the store has told another state.
+    async fn correct_holders(&self, path: &str) {
+        let changes = [PathChange {
+            path: path.to_owned(),
+            recursive: false,
+        }];
+        self.trees.holder.forget(&changes, 0);
+        self.trees.pass_on(&changes, 0).await;
     }
 
     /// Records that the store has refused to list `dir`, or has not found it.

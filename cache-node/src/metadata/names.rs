@@ -54,16 +54,22 @@ impl NodeNames {
         page
     }
 
-    /// Adds `page` to its listing, as the page `id`. Returns false if the listing was evicted.
-    pub(super) async fn append(&self, id: PageId, page: &NamesPage, asked_at: Instant) -> bool {
+    /// Keeps `page` as a block if the memory for pages is used up. Reports whether it has.
+    pub(super) async fn spill_if_due(&self, id: PageId, page: &NamesPage) -> bool {
         let blocks = self.blocks.as_ref();
         let spilled_to = blocks.filter(|_| self.lock().should_spill(page));
         if let Some(blocks) = spilled_to {
             let block = Block::new(page.bytes().clone()).with_ttl(Some(SPILLED_TTL));
             blocks.insert(block_of(id), block).await;
         }
+        spilled_to.is_some()
+    }
+
+    /// Adds `page` to its listing, as the page `id`. Returns false if the listing was evicted.
+    pub(super) async fn append(&self, id: PageId, page: &NamesPage, asked_at: Instant) -> bool {
+        let is_spilled = self.spill_if_due(id, page).await;
         let mut cache = self.lock();
-        let appended = cache.append_page(id.0, page, asked_at, spilled_to.is_some());
+        let appended = cache.append_page(id.0, page, asked_at, is_spilled);
         if appended.is_none() {
             cache.lose_page(id);
         }

@@ -23,7 +23,7 @@ use super::{admission, presence};
 use crate::fill::{FillLimits, Fills};
 use crate::jobs::ListStore;
 use crate::memory::{MemoryPlan, share_memory};
-use crate::metadata::NodeMetadata;
+use crate::metadata::{NodeMetadata, TreeLinks};
 use crate::metrics::NodeMetrics;
 use crate::peers::PeerBlocks;
 use crate::quotas::Quotas;
@@ -122,6 +122,12 @@ impl ServingNode {
             peers: peers.clone(),
         };
         node.spawn(applier.run(views.subscribe(), node.stop.child_token()));
+        let links = TreeLinks {
+            me,
+            view: Arc::clone(&service.view),
+            peers: peers.clone(),
+        };
+        node.spawn(metadata.share_trees(links, &parts.data_dir));
         node.spawn(share_memory(store, metadata, plan.tier));
         node.spawn(admission::follow(Arc::clone(&service), peers.clone()));
         let timed = Arc::clone(&service);

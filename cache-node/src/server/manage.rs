@@ -24,7 +24,7 @@ use crate::fill::JoinedFill;
 const MAX_DISCARDED: u64 = 1 << 20;
 
 impl NodeService {
-    /// Answers a [`CacheCall`].
+    /// Answers a [`CacheCall`], or a call about trees.
     pub(super) async fn manage(
         &self,
         caller: &PeerIdentity,
@@ -33,6 +33,9 @@ impl NodeService {
     ) -> Result<(), NetError> {
         let answer = match request.query {
             Some(PathQuery::Manage(call)) => self.run_cache_call(caller, call).await,
+            Some(PathQuery::Store { mount, call }) => {
+                self.run_tree_call(caller, mount, &call).await
+            }
             _ => Err(RequestRefusal::new(
                 ErrorKind::Invalid,
                 "the request does not match its operation",
@@ -102,12 +105,18 @@ impl NodeService {
                 self.suspect_listed(dirs);
                 encode_answer(&())
             }
-            CacheCall::Digest { dir, max_age_ms } => encode_answer(
-                &self
+            CacheCall::Digest { dir, max_age_ms } => {
+                let mut digest = self
                     .metadata
                     .digests
-                    .get(&dir, Duration::from_millis(max_age_ms)),
-            ),
+                    .get(&dir, Duration::from_millis(max_age_ms));
+                if digest.is_none()
+                    && let Ok(at) = self.resolve(caller, &dir).await
+                {
+                    digest = self.metadata.digest_from_tree(&at, max_age_ms).await;
+                }
+                encode_answer(&digest)
+            }
             CacheCall::BeginLoad { paths, age_ms } => {
                 encode_answer(&self.begin_load(paths, Duration::from_millis(age_ms)).await)
             }

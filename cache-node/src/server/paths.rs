@@ -92,13 +92,8 @@ impl NodeService {
                 | PathQuery::List { .. }
                 | PathQuery::Lease { .. }
         );
-        if needs_all_changes && !self.metadata.standing.is_admitted().await {
-            let message = "this node is not in service, or has only just entered it";
-            return Err(RequestRefusal::new(ErrorKind::Busy, message));
-        }
-        if needs_all_changes && self.metadata.may_miss_changes() {
-            let message = "this node stood still or is cut off, and may have missed changes";
-            return Err(RequestRefusal::new(ErrorKind::Busy, message));
+        if needs_all_changes {
+            self.check_hears_changes().await?;
         }
         match query {
             PathQuery::Stat { at, oldest } => {
@@ -127,7 +122,7 @@ impl NodeService {
             }
             PathQuery::LastKnown(at) => {
                 let resolved = self.resolve(caller, &at).await?;
-                let known = self.metadata.last_known(&resolved.path).await;
+                let known = self.metadata.last_known_in_cluster(&resolved).await;
                 encode_answer(&LookUpAnswer::at(clock::now(), known, None))
             }
             PathQuery::List {
@@ -211,6 +206,18 @@ impl NodeService {
         }
     }
 
+    /// Refuses a question about names unless all writers tell this node of their changes.
+    pub(super) async fn check_hears_changes(&self) -> Result<(), RequestRefusal> {
+        let message = if !self.metadata.standing.is_admitted().await {
+            "this node is not in service, or has only just entered it"
+        } else if self.metadata.may_miss_changes() {
+            "this node stood still or is cut off, and may have missed changes"
+        } else {
+            return Ok(());
+        };
+        Err(RequestRefusal::new(ErrorKind::Busy, message))
+    }
+
     /// Forgets `changes` of the client `origin` in each mount that shows their files. With
     /// `publish`, waits until this node's clients have done so too.
     async fn forget_under_all_paths(&self, changes: &[PathChange], origin: u64, publish: bool) {
@@ -263,7 +270,7 @@ impl NodeService {
 
     /// Returns the path in the namespace, and the path below the mount with its open store. Refuses callers that may
     /// not use the mount.
-    async fn resolve(
+    pub(super) async fn resolve(
         &self,
         caller: &PeerIdentity,
         at: &PathInMount,

@@ -112,12 +112,16 @@ millpond_proto::debug_fields!(ListingPage as it { entries: it.entries.len() });
 const PAGES_AHEAD: usize = 10;
 
 /// Lists the directory at the normalized `path`, from the cache or the store. The entries are cached, so that opening a
-/// listed file asks the store nothing.
-pub(crate) fn list(service: Arc<MetadataService>, path: String) -> Pages {
+/// listed file asks the store nothing. `walk_began` is as in [`ListedDirectory`].
+pub(crate) fn list(
+    service: Arc<MetadataService>,
+    path: String,
+    walk_began: Option<Instant>,
+) -> Pages {
     if let Some(pages) = list_cached(&service, &path, true) {
         return pages;
     }
-    stream::once(read_or_last_known(service, path))
+    stream::once(read_or_last_known(service, path, walk_began))
         .try_flatten()
         .boxed()
 }
@@ -126,9 +130,11 @@ pub(crate) fn list(service: Arc<MetadataService>, path: String) -> Pages {
 async fn read_or_last_known(
     service: Arc<MetadataService>,
     path: String,
+    walk_began: Option<Instant>,
 ) -> Result<Pages, ClientError> {
     let fresh = async {
-        let mut pages = read_directory(Arc::clone(&service), path.clone(), true).await?;
+        let mut pages =
+            read_directory(Arc::clone(&service), path.clone(), true, walk_began).await?;
         Ok(match pages.try_next().await? {
             Some(first) => stream::iter([Ok(first)]).chain(pages).boxed(),
             None => stream::empty().boxed(),
@@ -161,7 +167,9 @@ pub(crate) async fn list_ahead(service: &Arc<MetadataService>, path: &str) -> Fi
             .flat_map(NamesPage::entries);
         let files = entries.filter(|entry| entry.metadata.kind == EntryKind::File);
         files.for_each(|entry| names.push(&entry.name));
-    } else if let Ok(pages) = read_directory(Arc::clone(service), path.to_owned(), false).await {
+    } else if let Ok(pages) =
+        read_directory(Arc::clone(service), path.to_owned(), false, None).await
+    {
         let mut pages = pages.take(PAGES_AHEAD);
         // A program finds an error itself if it gets there.
         while let Some(Ok(page)) = pages.next().await {
@@ -188,6 +196,7 @@ async fn read_directory(
     service: Arc<MetadataService>,
     path: String,
     is_requested: bool,
+    walk_began: Option<Instant>,
 ) -> Result<Pages, ClientError> {
     service.wait_for_first_lease().await;
     let snapshot = service.cluster.snapshot();
@@ -209,6 +218,7 @@ async fn read_directory(
         mount,
         below,
         is_requested,
+        walk_began,
         // A directory above a mount need not exist in the store around it.
         may_be_absent: fixed,
         hidden: place.children.into_iter().collect::<HashSet<_>>(),

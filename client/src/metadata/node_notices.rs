@@ -69,10 +69,19 @@ impl MetadataService {
 
     /// Makes all nodes and their clients forget what `changes` concern, which the store has already.
     pub(crate) async fn forget_at_nodes(self: &Arc<Self>, changes: &[PathChange]) -> Refreshed {
+        self.forget_at_nodes_as(self.origin, changes).await
+    }
+
+    /// Does the same as [`forget_at_nodes`](Self::forget_at_nodes) under the id `origin`.
+    pub(super) async fn forget_at_nodes_as(
+        self: &Arc<Self>,
+        origin: u64,
+        changes: &[PathChange],
+    ) -> Refreshed {
         // First all nodes forget, then all tell their clients: a client asks again at once, and may ask any node.
-        self.tell_all(&self.forget_query(changes, false), changes)
+        self.tell_all(&forget_query(origin, changes, false), changes)
             .await;
-        self.tell_all(&self.forget_query(changes, true), changes)
+        self.tell_all(&forget_query(origin, changes, true), changes)
             .await
             .0
     }
@@ -123,7 +132,7 @@ impl MetadataService {
             .flatten()
             .flat_map(|question| question.peers);
         let owners: HashMap<_, _> = owners.map(|peer| (peer.id, peer)).collect();
-        let query = self.forget_query(std::slice::from_ref(change), true);
+        let query = forget_query(self.origin, std::slice::from_ref(change), true);
         let deadline = clock::now() + HINT_WITHIN;
         join_all(
             owners
@@ -251,7 +260,7 @@ impl MetadataService {
     /// Sends the silent `node` an empty notice, and reports whether it answers. Meanwhile it is
     /// dialled anew each [`WRITER_RETRY`], because one attempt repeats its packets ever more rarely.
     async fn call_silent_node(&self, peers: &Peers, node: NodeProcess, peer: &PeerAddr) -> bool {
-        let query = self.forget_query(&[], false);
+        let query = forget_query(self.origin, &[], false);
         let calling = async {
             let deadline = clock::now() + WRITER_PATIENCE;
             let has_answered = self.send_notice(peer, &query, deadline).await.is_ok();
@@ -275,15 +284,6 @@ impl MetadataService {
         sleep(WRITER_RETRY.min(longest)).await;
         if let Some(peers) = &self.cluster.peers {
             peers.client.end_pause(node);
-        }
-    }
-
-    /// Returns the request to forget what `changes` concern. With `publish`, a node's clients forget it too.
-    fn forget_query(&self, changes: &[PathChange], publish: bool) -> PathQuery {
-        PathQuery::Forget {
-            changes: changes.to_vec(),
-            origin: self.origin,
-            publish,
         }
     }
 
@@ -311,5 +311,15 @@ impl MetadataService {
         telling.await.inspect_err(|error: &ClientError| {
             tracing::debug!(node = %peer.id, error = error as &dyn std::error::Error, "a node did not confirm a change");
         })
+    }
+}
+
+/// Returns the request to forget what `changes` of the client `origin` concern. With `publish`, a
+/// node's clients forget it too.
+fn forget_query(origin: u64, changes: &[PathChange], publish: bool) -> PathQuery {
+    PathQuery::Forget {
+        changes: changes.to_vec(),
+        origin,
+        publish,
     }
 }

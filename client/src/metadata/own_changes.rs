@@ -29,11 +29,23 @@ impl MetadataService {
         path: &str,
         recursive: bool,
     ) -> Result<Refreshed, ClientError> {
+        self.refresh_as(self.origin, path, recursive).await
+    }
+
+    /// Does the same as [`refresh`](Self::refresh) under the id `origin`.
+    pub(crate) async fn refresh_as(
+        self: &Arc<Self>,
+        origin: u64,
+        path: &str,
+        recursive: bool,
+    ) -> Result<Refreshed, ClientError> {
         let change = PathChange {
             path: namespace::normalize(path)?.to_owned(),
             recursive,
         };
-        let refreshed = self.forget_at_nodes(std::slice::from_ref(&change)).await;
+        let refreshed = self
+            .forget_at_nodes_as(origin, std::slice::from_ref(&change))
+            .await;
         self.publish(change);
         // The kernel of a mount may wait for the very call that refreshes.
         let _ = timeout(LEASE, self.feed.wait_for_followers()).await;

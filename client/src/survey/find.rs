@@ -13,7 +13,8 @@ use super::links::{LinkResolver, is_dead_end};
 use super::pattern::{is_pattern, tidy};
 use super::refresh::{Refresher, is_covered};
 use super::search::{FoundPath, Match, SearchedTree, search};
-use super::walk::{WalkStep, WalkedFiles, list};
+use super::walk::{WalkStep, WalkedFiles, steps_of};
+use super::walked_tree::WalkedTree;
 use crate::attr::{Attr, FileKind};
 use crate::changing::ChangeService;
 use crate::error::ClientError;
@@ -55,7 +56,7 @@ enum Origin {
 /// A request that waits for its turn.
 enum Task {
     LookUp(String, Origin),
-    List(String),
+    List(String, Arc<WalkedTree>),
     /// The search for a named path that does not exist, with the error that says so.
     Search(String, ClientError),
 }
@@ -63,8 +64,18 @@ enum Task {
 /// The answer to a request.
 enum Answer {
     LookedUp(String, Origin, Result<Box<FoundPath>, ClientError>),
-    Listed(WalkStep),
+    Listed(WalkStep, Arc<WalkedTree>),
+    /// The search for a pattern has failed.
+    Unmatched(String, ClientError),
     Matched(Match<WalkedFiles>),
+}
+
+/// The way in which a page was found.
+enum PageSource {
+    /// It is a part of this tree.
+    Tree(Arc<WalkedTree>),
+    /// A pattern matches its entries at these positions. The others do not count.
+    Search(BTreeSet<usize>),
 }
 
 /// The state of a search.
@@ -122,15 +133,20 @@ impl Finder {
             match self.running.next().await {
                 Some(Answer::LookedUp(_, origin, Ok(found))) => self.enter(*found, origin),
                 Some(Answer::LookedUp(path, origin, Err(error))) => self.fail(path, origin, error),
-                Some(Answer::Listed(WalkStep::Files(page))) => self.take_page(page, None),
-                Some(Answer::Listed(failed)) => return Some(failed),
+                Some(Answer::Listed(WalkStep::Files(page), tree)) => {
+                    self.take_page(page, &PageSource::Tree(tree))
+                }
+                Some(Answer::Listed(failed, _)) => return Some(failed),
+                Some(Answer::Unmatched(pattern, error)) => {
+                    return Some(WalkStep::Failed(pattern, error));
+                }
                 Some(Answer::Matched(Match::Name(_, path))) => {
                     self.waiting.push(Task::LookUp(path, Origin::Named))
                 }
                 Some(Answer::Matched(Match::Path(_, found))) => self.enter(*found, Origin::Link),
                 Some(Answer::Matched(Match::Entries(_, page, matches))) => {
                     let positions = matches.into_iter().map(|(_, position)| position);
-                    self.take_page(page, Some(positions.collect()));
+                    self.take_page(page, &PageSource::Search(positions.collect()));
                 }
                 None => {}
             }
@@ -166,9 +182,13 @@ impl Finder {
         {
             let (resolver, resolves) = (Arc::clone(&self.resolver), self.resolves);
             self.running.push(match task {
-                Task::List(dir) => list(&resolver.files, dir.into())
-                    .map(Answer::Listed)
-                    .boxed(),
+                Task::List(dir, tree) => {
+                    let pages = Arc::clone(&tree).pages(&resolver.files, &dir);
+                    let steps = steps_of(dir.into(), pages);
+                    steps
+                        .map(move |step| Answer::Listed(step, Arc::clone(&tree)))
+                        .boxed()
+                }
                 Task::Search(pattern, missing) => matches_of(resolver, pattern, missing),
                 Task::LookUp(path, origin) => {
                     let answer = async move {
@@ -198,7 +218,10 @@ impl Finder {
                 ));
             }
             _ if self.resolves && !self.claim(&path, &attr) => {}
-            _ if attr.is_dir() => self.waiting.push(Task::List(path)),
+            _ if attr.is_dir() => {
+                let tree = WalkedTree::new(&path, &attr);
+                self.waiting.push(Task::List(path, tree));
+            }
             _ => self
                 .ready
                 .push(WalkStep::Files(WalkedFiles::single(&path, attr))),
@@ -224,25 +247,35 @@ impl Finder {
             });
     }
 
-    /// Queues the directories and links of `page`, and hands on its files that are new. Of a page
-    /// of a search, only the entries at the positions `matches` count.
-    fn take_page(&mut self, mut page: WalkedFiles, matches: Option<BTreeSet<usize>>) {
+    /// Queues the directories and links of `page`, and hands on its files that are new.
+    fn take_page(&mut self, mut page: WalkedFiles, source: &PageSource) {
+        let queued = self.waiting.len();
         let mut skipped = Vec::with_capacity(page.entries().len());
         for (position, entry) in page.entries().iter().enumerate() {
             let path = page.path_of(entry);
-            let is_wanted = match &matches {
-                Some(matches) => matches.contains(&position) && self.claim(&path, &entry.attr),
-                None => !self.claimed.contains(&path),
+            let is_wanted = match source {
+                PageSource::Search(matches) => {
+                    matches.contains(&position) && self.claim(&path, &entry.attr)
+                }
+                PageSource::Tree(_) => !self.claimed.contains(&path),
             };
             skipped.push(!is_wanted);
             match entry.attr.kind {
-                FileKind::Directory if is_wanted => self.waiting.push(Task::List(path)),
+                FileKind::Directory if is_wanted => {
+                    let tree = match source {
+                        PageSource::Tree(tree) => tree.enter(&path, &entry.attr),
+                        PageSource::Search(_) => WalkedTree::new(&path, &entry.attr),
+                    };
+                    self.waiting.push(Task::List(path, tree));
+                }
                 FileKind::Symlink if is_wanted && self.resolves => {
                     self.waiting.push(Task::LookUp(path, Origin::Link))
                 }
                 _ => {}
             }
         }
+        // The first entry is taken first, as a flat listing brings it first.
+        self.waiting[queued..].reverse();
         page.skipped = skipped;
         self.ready.push(WalkStep::Files(page));
     }
@@ -276,7 +309,7 @@ fn matches_of(
         ready(result.map(|result| match result {
             Ok(found) => Answer::Matched(found),
             // A retry must repeat the pattern, and not load all of a directory.
-            Err(error) => Answer::Listed(WalkStep::Failed(pattern.clone(), error)),
+            Err(error) => Answer::Unmatched(pattern.clone(), error),
         }))
     });
     answers.boxed()
@@ -299,7 +332,7 @@ impl SearchedTree for Arc<LinkResolver> {
     }
 
     fn pages(&self, dir: &str) -> BoxStream<'static, Result<WalkedFiles, ClientError>> {
-        let pages = list(&self.files, dir.into()).filter_map(|step| {
+        let pages = steps_of(dir.into(), self.files.pages(dir)).filter_map(|step| {
             ready(match step {
                 WalkStep::Files(page) => Some(Ok(page)),
                 WalkStep::Failed(_, error) => (!is_dead_end(&error)).then_some(Err(error)),

@@ -68,16 +68,25 @@ impl Refresher {
         Ok(())
     }
 
-    /// Refreshes `tree`, unless its store is down: readers then live on the cached metadata.
+    /// Refreshes `tree`, unless its store is down: readers then live on the cached metadata. A tree
+    /// that was listed flat is first listed again, so that they never lack its names.
     async fn refresh(&self, tree: &str) -> Result<(), ClientError> {
+        let mut renewal = None;
         if let Ok(Some(target)) = self.cluster.find_target(tree).await {
             match timeout(self.cluster.config.deadline, target.ufs.stat(&target.below)).await {
                 Ok(Err(error)) if error.kind().is_transient() => return Err(error.into()),
+                Ok(Ok(found)) if found.is_directory() => {
+                    renewal = Some(self.metadata.renew_flat_listing(tree).await);
+                }
                 Ok(_) => {}
                 Err(_) => return Err(self.cluster.timeout_error("looking up", tree)),
             }
         }
-        self.metadata.refresh(tree, true).await.map(drop)
+        let refreshed = match renewal {
+            Some(id) => self.metadata.refresh_as(id, tree, true).await,
+            None => self.metadata.refresh(tree, true).await,
+        };
+        refreshed.map(drop)
     }
 }
 

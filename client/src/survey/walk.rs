@@ -8,10 +8,11 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use millpond_proto::change::parent;
 use millpond_proto::path::join;
 
+use super::walked_tree::WalkedTree;
 use crate::attr::{Attr, DirEntry};
 use crate::changing::ChangeService;
 use crate::error::ClientError;
-use crate::metadata::listing::ListingPage;
+use crate::metadata::listing::{ListingPage, Pages};
 
 /// Paths with their attributes.
 pub type WalkedEntries = BoxStream<'static, Result<(String, Arc<Attr>), ClientError>>;
@@ -81,9 +82,9 @@ impl AsRef<[DirEntry]> for WalkedFiles {
     }
 }
 
-/// Returns the pages of `dir`.
-pub(super) fn list(service: &Arc<ChangeService>, dir: Arc<str>) -> BoxStream<'static, WalkStep> {
-    let pages = service.pages(&dir).map(move |page| match page {
+/// Returns the `pages` of `dir` as results of a walk.
+pub(super) fn steps_of(dir: Arc<str>, pages: Pages) -> BoxStream<'static, WalkStep> {
+    let pages = pages.map(move |page| match page {
         Ok(page) => WalkStep::Files(WalkedFiles {
             dir: Arc::clone(&dir),
             page,
@@ -103,17 +104,24 @@ pub(crate) fn walk_in_order(service: &Arc<ChangeService>, root: String) -> Walke
         let attr = files.stat(&root).await;
         attr.map(|attr| (root, Arc::new(attr)))
     };
-    let open: Vec<WalkedEntries> = vec![root.into_stream().boxed()];
+    // The directories on the way down, each with its tree.
+    let open: Vec<(WalkedEntries, Option<Arc<WalkedTree>>)> =
+        vec![(root.into_stream().boxed(), None)];
     stream::try_unfold(
         (Arc::clone(service), open),
         |(service, mut open)| async move {
-            while let Some(level) = open.last_mut() {
+            while let Some((level, tree)) = open.last_mut() {
                 let Some((path, attr)) = level.try_next().await? else {
                     open.pop();
                     continue;
                 };
                 if attr.is_dir() {
-                    open.push(entries(&service, path.clone()));
+                    let tree = match tree {
+                        Some(tree) => tree.enter(&path, &attr),
+                        None => WalkedTree::new(&path, &attr),
+                    };
+                    let pages = Arc::clone(&tree).pages(&service, &path);
+                    open.push((entries(path.clone(), pages), Some(tree)));
                 }
                 return Ok(Some(((path, attr), (service, open))));
             }
@@ -123,9 +131,9 @@ pub(crate) fn walk_in_order(service: &Arc<ChangeService>, root: String) -> Walke
     .boxed()
 }
 
-/// Returns the entries of `dir`.
-fn entries(service: &Arc<ChangeService>, dir: String) -> WalkedEntries {
-    let pages = service.pages(&dir).map_ok(move |page| {
+/// Returns the entries in the `pages` of `dir`.
+fn entries(dir: String, pages: Pages) -> WalkedEntries {
+    let pages = pages.map_ok(move |page| {
         let with_path = |entry: &DirEntry| Ok((join(&dir, &entry.name), Arc::clone(&entry.attr)));
         stream::iter(page.entries().iter().map(with_path).collect::<Vec<_>>())
     });

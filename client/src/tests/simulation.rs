@@ -18,6 +18,7 @@ pub(super) mod network;
 pub(super) mod one_runtime;
 mod seeds;
 pub(super) mod store;
+mod trees;
 mod waits;
 mod workload;
 

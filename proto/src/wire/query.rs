@@ -66,7 +66,8 @@ pub enum PathQuery {
         /// Id of the client whose own changes are left out.
         origin: u64,
     },
-    /// Makes the node call the store of a mount.
+    /// Makes the node call the store of a mount. With the operation `Manage`, it carries a
+    /// `TreeCall` of `millpond-names` instead.
     Store {
         /// The mount whose store is called.
         mount: MountId,

@@ -81,6 +81,8 @@ pub struct NameCache<T> {
     listing_bytes: usize,
     /// The part of `listing_bytes` that resident pages take.
     page_bytes: usize,
+    /// Bytes of flat listings. They are kept elsewhere, but within the limit for listings.
+    reserved: usize,
     /// The directories with answers or listings, by path. Sorted, so that a tree is a range.
     dirs: BTreeMap<Arc<str>, CachedDir>,
     /// Listings that answer nothing any more, but may still be read by their ids.
@@ -109,6 +111,7 @@ impl<T> NameCache<T> {
             listings: LinkedHashMap::new(),
             listing_bytes: 0,
             page_bytes: 0,
+            reserved: 0,
             dirs: BTreeMap::new(),
             retired: Vec::new(),
             unneeded: Vec::new(),
@@ -117,7 +120,18 @@ impl<T> NameCache<T> {
 
     /// Returns the bytes that everything takes.
     pub const fn bytes(&self) -> usize {
-        self.answer_bytes + self.listing_bytes
+        self.answer_bytes + self.listing_bytes + self.reserved
+    }
+
+    /// Leaves `bytes` of the memory for listings to flat listings, and evicts what no longer fits.
+    pub fn set_reserved(&mut self, bytes: usize) {
+        self.reserved = bytes;
+        self.evict_listings();
+    }
+
+    /// Returns the number of single answers about names in `dir`.
+    pub fn answers_in(&self, dir: &str) -> usize {
+        self.dirs.get(dir).map_or(0, |dir| dir.answers.len())
     }
 
     /// Returns the single answer about `path`. No listing has a later one.

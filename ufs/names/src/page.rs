@@ -101,6 +101,30 @@ impl NamesPage {
             })
     }
 
+    /// Returns the first entry whose name is at least `least`. The page must be sorted.
+    pub(crate) fn first_from(&self, least: &str) -> Option<UfsEntry> {
+        let (_, runs, body) = self.parts();
+        let cursor_at = |run: &[u8; 4]| {
+            let offset = u32::from_le_bytes(*run) as usize;
+            Cursor::at(body.get(offset..).unwrap_or_default())
+        };
+        let begins_before = |run: &[u8; 4]| {
+            let mut cursor = cursor_at(run);
+            cursor.advance().is_some() && *cursor.name < *least.as_bytes()
+        };
+        let run = runs.partition_point(begins_before).saturating_sub(1);
+        let mut cursor = cursor_at(runs.get(run)?);
+        loop {
+            let attributes = cursor.advance()?;
+            if *cursor.name >= *least.as_bytes() {
+                return Some(UfsEntry {
+                    name: String::from_utf8(cursor.name).ok()?,
+                    metadata: unpack(attributes)?,
+                });
+            }
+        }
+    }
+
     /// Calls `visit` with each name, in the order of the store.
     pub fn for_each_name(&self, mut visit: impl FnMut(&str)) {
         let mut cursor = Cursor::at(self.parts().2);

@@ -14,7 +14,7 @@ use super::{EncodedUfs, etag};
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
-use crate::metadata::{Metadata, NamePage};
+use crate::metadata::{Metadata, NamePage, SortedKeys};
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, PathErrors, RangeChooser, Ufs, choose_and_read};
 use crate::write::{
@@ -61,6 +61,16 @@ impl Ufs for EncodedUfs {
             Ok(stored) => self.list_decoded(dir, &stored),
             Err(error) => stream::iter([Err(error)]).boxed(),
         }
+    }
+
+    async fn sorted_keys(
+        &self,
+        dir: &str,
+        _: &str,
+        _: Option<String>,
+    ) -> Result<SortedKeys, UfsError> {
+        // The size of a listed file may take a request.
+        Err(crate::ufs::no_sorted_keys(self.object_uri(dir)))
     }
 
     async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {

@@ -45,6 +45,19 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
     /// Lists a page of all objects whose keys begin with `prefix`, whatever follows it.
     async fn flat_page(&self, prefix: &str, token: Option<String>) -> Result<RawPage, UfsError>;
 
+    /// Lists up to `max` objects whose keys begin with `prefix` and are greater than `after`, in
+    /// byte order. Returns `None` if the store cannot, or has directories that no key shows.
+    async fn sorted_page(
+        &self,
+        prefix: &str,
+        after: Option<String>,
+        token: Option<String>,
+        max: usize,
+    ) -> Result<Option<RawPage>, UfsError> {
+        let _ = (prefix, after, token, max);
+        Ok(None)
+    }
+
     /// Reports whether an empty object may stand for a directory. Its metadata tells.
     fn has_folder_blobs(&self) -> bool {
         false

@@ -4,10 +4,12 @@
 // white space from names. So the names are read here from the same bytes, and elements with such
 // keys are removed before the client parses them.
 
+use std::time::UNIX_EPOCH;
+
 use bytes::Bytes;
 
 use super::backend::ObjectMeta;
-use super::client::etag_version;
+use super::client::{etag_version, xml_time};
 use super::xml;
 use crate::name;
 
@@ -46,12 +48,15 @@ pub(crate) fn take_objects(body: Bytes) -> (Bytes, ListedNames) {
             (field(["Key", "Name"]), size, is_directory(element.content))
         {
             let version = field(["ETag", "Etag"]).map(|etag| etag_version(&etag));
+            let mtime = xml::text(element.content, "LastModified").and_then(|it| xml_time(&it));
             listed.objects.push(ObjectMeta {
                 key,
                 size,
                 version,
-                mtime: None,
+                mtime: mtime.filter(|time| *time != UNIX_EPOCH),
             });
+        } else {
+            listed.hidden += 1;
         }
     }
     kept.push_str(&text[copied..]);

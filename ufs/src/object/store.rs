@@ -127,6 +127,37 @@ impl ObjectBackend for StoreBackend {
         self.service == StoreService::Azure
     }
 
+    async fn sorted_page(
+        &self,
+        prefix: &str,
+        after: Option<String>,
+        token: Option<String>,
+        max: usize,
+    ) -> Result<Option<RawPage>, UfsError> {
+        // Azure cannot begin at a key. SeaweedFS has real directories, and sorts each by itself.
+        if self.service == StoreService::Azure || self.is_seaweed.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let log = CallLog::new(Some(Listing::Flat));
+        let options = PaginatedListOptions {
+            offset: after.filter(|_| token.is_none()),
+            max_keys: Some(max),
+            page_token: token,
+            ..PaginatedListOptions::default()
+        };
+        let next = self.list(prefix, options, &log).await?.page_token;
+        let state = log.state();
+        // An object that was left out would count as absent.
+        let listed = state
+            .listed
+            .filter(|it| it.hidden == 0 && !state.is_seaweed);
+        Ok(listed.map(|listed| RawPage {
+            objects: listed.objects,
+            next,
+            ..RawPage::default()
+        }))
+    }
+
     async fn flat_page(&self, prefix: &str, token: Option<String>) -> Result<RawPage, UfsError> {
         let log = CallLog::new(Some(Listing::Flat));
         let options = PaginatedListOptions {

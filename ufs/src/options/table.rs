@@ -295,6 +295,12 @@ pub(super) const KEYED: &[OptionSpec] = &[
         "Names that one request of a listing asks for, 1 to 1000.",
     ),
     plain(
+        "flat_listing",
+        "true",
+        "Lists a tree of many small directories without a delimiter: true or false. Turn it off for \
+         a server whose directories are real, if it has empty ones or sorts directory by directory.",
+    ),
+    plain(
         "posix_attributes",
         "off",
         "Modes, owners, times, extended attributes and symbolic links, kept in user metadata as \

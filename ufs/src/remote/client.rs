@@ -18,7 +18,7 @@ use super::{CallCarrier, CarriedCall, MAX_DATA};
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
 use crate::inodes::{BlockMap, InodeStore, LockOutcome, PatchUpload, Patched};
-use crate::metadata::{Metadata, NamePage};
+use crate::metadata::{Metadata, NamePage, SortedKeys};
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read, file_id_in};
 use crate::uri::encode_path;
@@ -194,9 +194,18 @@ impl Ufs for RemoteUfs {
         file_id_in(self.uri(), object_uri, version, size)
     }
 
-    // `RemoteCall` has none of the next five. They do what the trait does by default.
+    // `RemoteCall` has none of the next six. They do what the trait does by default.
     fn lists_cheaply(&self) -> bool {
         false
+    }
+
+    async fn sorted_keys(
+        &self,
+        dir: &str,
+        _: &str,
+        _: Option<String>,
+    ) -> Result<SortedKeys, UfsError> {
+        Err(crate::ufs::no_sorted_keys(self.object_uri(dir)))
     }
 
     fn caveat(&self) -> Option<String> {

@@ -46,6 +46,7 @@ macro_rules! over_object_store {
             directories_need_no_object,
             listings_agree_with_stat,
             long_listings_have_pages_with_each_name_once,
+            sorted_keys_agree_with_listings,
             names_that_begin_alike_are_found_together,
             markers_make_directories,
             a_directory_hides_the_object_of_its_name,

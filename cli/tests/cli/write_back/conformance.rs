@@ -278,6 +278,7 @@ fn run_suite(ships: bool) {
             a_replaced_version_is_stale_and_the_new_one_is_readable,
             a_deleted_file_is_not_found,
             long_listings_have_pages_with_each_name_once,
+            sorted_keys_agree_with_listings,
             a_directory_hides_the_object_of_its_name,
             unreachable_keys_are_hidden,
             keys_outside_the_prefix_are_hidden,

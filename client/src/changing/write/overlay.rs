@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::ErrorKind;
@@ -56,10 +56,16 @@ impl ChangeService {
 
     /// Lists the directory `path`, drafts included.
     pub(crate) fn pages(self: &Arc<Self>, path: &str) -> Pages {
+        self.pages_valid_at(path, None)
+    }
+
+    /// Does the same as [`pages`](Self::pages). For a walk that `began` at a given time, also takes
+    /// a listing that was valid then.
+    pub(crate) fn pages_valid_at(self: &Arc<Self>, path: &str, began: Option<Instant>) -> Pages {
         match namespace::normalize(path) {
             Ok(path) => {
                 let drafted = self.draft_entries(path);
-                let mut pages = listing::list(Arc::clone(&self.metadata), path.to_owned());
+                let mut pages = listing::list(Arc::clone(&self.metadata), path.to_owned(), began);
                 if self.emptied.get(path).is_some() {
                     let is_gone = |error: &ClientError| error.kind() == ErrorKind::NotFound;
                     pages = pages

@@ -79,6 +79,10 @@ impl Listings {
         target: ListedDirectory,
         asked: LookupContext,
     ) -> ListingReader {
+        // Its pages may be too old for other readers.
+        if target.walk_began.is_some() {
+            return self.begin(target, asked, None);
+        }
         let mut under_way = self.under_way.lock();
         // This has to outlive the lock: dropping the last reference to a listing takes the same lock.
         let present = under_way.get(&target.path).and_then(Weak::upgrade);

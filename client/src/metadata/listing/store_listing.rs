@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use millpond_names::NamesPage;
+use millpond_names::{NamesPage, age_in_ms};
 use millpond_net::clock;
 use millpond_proto::{ErrorKind, MountId};
 use millpond_ufs::Ufs;
@@ -29,6 +29,9 @@ pub(super) struct ListedDirectory {
     pub(super) below: String,
     /// False if the directory is only listed ahead of a program.
     pub(super) is_requested: bool,
+    /// The start of the walk that wants the directory from a flat listing. That takes longer than
+    /// answers may last, so whatever was valid at this time will do.
+    pub(super) walk_began: Option<Instant>,
     /// Names that mounts hide.
     pub(super) hidden: HashSet<String>,
     /// True if it is no error if the store does not have the directory.
@@ -231,6 +234,8 @@ async fn open_stream(
     Ok(match question {
         Some(mut question) => {
             question.oldest.absence_ms *= u64::from(target.is_requested);
+            let walked_ms = target.walk_began.map(|at| age_in_ms(at, clock::now()));
+            question.oldest.presence_ms += walked_ms.unwrap_or(0);
             ListingStream {
                 pages: service.pages_by_owner(question),
                 ufs,

@@ -170,6 +170,14 @@ impl SimulatedCluster {
         });
     }
 
+    /// Gives the mount table a second entry at `path`, for `store`.
+    pub(super) fn add_mount(&mut self, path: &str, store: &SimulatedStore) {
+        let entries = [("/data", &*self.store.uri), (path, &store.uri)];
+        let mounts = mounts_with(&entries, &[("metadata", "immutable")]);
+        self.change_view(|view| view.mounts = mounts);
+        self.spread_view();
+    }
+
     /// Makes the next view, which each host gets after a delay of its own.
     fn change_view(&mut self, change: impl FnOnce(&mut ClusterView)) {
         let mut view = ClusterView::clone(&self.routing.view);

@@ -21,6 +21,7 @@ fn run_seed(seed: u64) -> Option<String> {
     let has_overlaps = seed % 2 == 1;
     let has_many_directories = seed % 5 == 1;
     let has_long_listing = seed % 5 == 2;
+    let has_flat_listing = seed % 5 >= 3;
     let config = ClientConfig {
         metadata_memory: if seed % 3 == 2 { MIB } else { 32 * MIB },
         ..small()
@@ -43,6 +44,8 @@ fn run_seed(seed: u64) -> Option<String> {
             writers.push((*id, host.spawn(program.clone().keep_changing(rng(), end))));
         } else if has_many_directories {
             readers.push(host.spawn(program.clone().keep_wandering()));
+        } else if has_flat_listing {
+            readers.push(host.spawn(program.clone().keep_listing_flat()));
         }
     }
     run_faults(&mut cluster, has_overlaps);

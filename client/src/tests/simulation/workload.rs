@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
+use millpond_net::clock;
 use millpond_net::simulated_host::SimulatedHost as _;
 use millpond_proto::ErrorKind;
 use millpond_ufs::RenameMode;
@@ -110,6 +111,18 @@ impl Program {
             let began = self.host.uptime();
             let path = path_of(&format!("{}/sub{dir}/f", DIRECTORIES[dir % 2]));
             self.check(self.fs.look_up(&path).await.map(drop), began);
+        }
+    }
+
+    /// Has the whole store listed flat again and again, so that owners answer from that listing.
+    pub(super) async fn keep_listing_flat(self) {
+        let metadata = &self.fs.services.metadata;
+        loop {
+            metadata.begin_flat_listing("/data", clock::now()).await;
+            sleep(Duration::from_millis(700)).await;
+            let renewal = metadata.renew_flat_listing("/data").await;
+            metadata.refresh_as(renewal, "/data", true).await.unwrap();
+            sleep(Duration::from_millis(1500)).await;
         }
     }
 

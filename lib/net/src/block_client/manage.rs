@@ -5,7 +5,8 @@ use std::time::Duration;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::wire::manage::CacheCall;
 use millpond_proto::wire::query::{self, MAX_ANSWER_LEN, PathQuery};
-use millpond_proto::{BlockId, Epoch, FileId};
+use millpond_proto::{BlockId, Epoch, FileId, MountId};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
@@ -23,9 +24,35 @@ impl BlockClient {
         call: CacheCall,
         patience: Duration,
     ) -> Result<T, NetError> {
+        self.send_call(peer, PathQuery::Manage(call), patience)
+            .await
+    }
+
+    /// Does the same as [`manage`](Self::manage) with a `TreeCall` of `millpond-names` about `mount`.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn manage_trees<T: DeserializeOwned>(
+        &self,
+        peer: &PeerAddr,
+        mount: MountId,
+        call: &(impl Serialize + Sync),
+        patience: Duration,
+    ) -> Result<T, NetError> {
+        let call = query::encode(call).map_err(NetError::Encode)?;
+        self.send_call(peer, PathQuery::Store { mount, call }, patience)
+            .await
+    }
+
+    async fn send_call<T: DeserializeOwned>(
+        &self,
+        peer: &PeerAddr,
+        query: PathQuery,
+        patience: Duration,
+    ) -> Result<T, NetError> {
         let request = NodeRequest {
             len: MAX_ANSWER_LEN,
-            query: Some(PathQuery::Manage(call)),
+            query: Some(query),
             ..NodeRequest::new(NodeOp::Manage, Epoch(0), BlockId::new(FileId([0; 16]), 0))
         };
         let response = Box::pin(self.request(peer, &request, Instant::now() + patience)).await?;

@@ -158,7 +158,7 @@ impl<T> NameCache<T> {
     /// Reports whether `page` should be spilled. Half of the memory is left for indexes.
     pub fn should_spill(&self, page: &NamesPage) -> bool {
         let len = page.bytes().len();
-        len > MAX_SMALL_PAGE && self.page_bytes + len > self.limits.listings / 2
+        len > MAX_SMALL_PAGE && self.page_bytes + self.reserved + len > self.limits.listings / 2
     }
 
     /// Reports whether a page fits that nobody has asked for, without evicting listings in use.
@@ -268,7 +268,7 @@ impl<T> NameCache<T> {
 
     /// Evicts listings until the rest fits. The last one first gives up the bytes of its pages.
     pub(super) fn evict_listings(&mut self) {
-        while self.listing_bytes > self.limits.listings
+        while self.listing_bytes + self.reserved > self.limits.listings
             && let Some((&id, oldest)) = self.listings.front()
         {
             let mut slots = oldest.slots.iter();

@@ -183,6 +183,27 @@ pub(crate) async fn listings_agree_with_stat(store: &dyn Store) {
     }
 }
 
+/// A store that lists a tree flat shows each key after the given one, with the attributes that the
+/// listing of its directory has.
+pub(crate) async fn sorted_keys_agree_with_listings(store: &dyn Store) {
+    let ufs = store.ufs().await;
+    for key in ["t/", "t/a", "t/d/ f&", "t/d/g", "t/e/", "u"] {
+        store.put(key, if key.ends_with('/') { b"" } else { b"1" });
+    }
+    store.settle().await;
+    let page = match ufs.sorted_keys("t", "", None).await {
+        Ok(page) => page,
+        Err(error) => return assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}"),
+    };
+    let keys = page.entries.iter().map(|entry| &entry.name);
+    assert!(keys.eq(["a", "d/ f&", "d/g", "e/"]), "{page:?}");
+    assert_eq!(page.next, None);
+    let listed = list(&*ufs, "t/d").await.unwrap();
+    assert_eq!(page.entries[1].metadata, listed[0].metadata);
+    let later = ufs.sorted_keys("t", "d/ f&", None).await.unwrap();
+    assert_eq!(later.entries, page.entries[2..]);
+}
+
 /// A long listing has several pages. They are in order and show each name once.
 pub(crate) async fn long_listings_have_pages_with_each_name_once(store: &dyn Store) {
     let ufs = store.ufs().await;

@@ -12,8 +12,8 @@ use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::ufs::{ByteStream, EntryStream, RangeChooser, choose_and_read};
 use millpond_ufs::write::UnfinishedStream;
 use millpond_ufs::{
-    Abilities, AttributeChange, Attributes, Condition, Metadata, NamePage, RenameMode, Space, Ufs,
-    UfsError, UfsOp, Upload,
+    Abilities, AttributeChange, Attributes, Condition, Metadata, NamePage, RenameMode, SortedKeys,
+    Space, Ufs, UfsError, UfsOp, Upload,
 };
 use millpond_write_log::{Change, WriteId};
 
@@ -96,6 +96,16 @@ impl Ufs for WriteBackUfs {
             self.find(path).await?.existing().cloned()
         })
         .await
+    }
+
+    async fn sorted_keys(
+        &self,
+        dir: &str,
+        _: &str,
+        _: Option<String>,
+    ) -> Result<SortedKeys, UfsError> {
+        // The keys would lack the files that are not shipped yet.
+        Err(millpond_ufs::ufs::no_sorted_keys(self.object_uri(dir)))
     }
 
     async fn names(&self, dir: &str, start: &str, most: usize) -> Result<NamePage, UfsError> {

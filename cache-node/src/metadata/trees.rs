@@ -1,0 +1,206 @@
+//! Trees that are listed as a whole. One node holds their [flat listings](millpond_names::FlatListing),
+//! and the owners of directories ask it before they ask the store.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `loaded` | the paths of these trees, which every node knows and keeps on disk |
+//! | `holder` | the flat listings of this node, and the tasks that make them |
+//! | `links` | calls to other nodes |
+//! | `asking` | the side of a directory's owner |
+//!
+//! The holder is told of all changes, like every node. So its answers are as good as those that a
+//! node gives a client, and an owner caches them by the same rule as those of the store.
+
+mod asking;
+mod holder;
+mod links;
+mod loaded;
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::join_all;
+use millpond_names::{FlatProgress, LoadedTree, TreeAnswer, TreeCall, TreeQuestion, WantedListing};
+use millpond_net::clock;
+use millpond_proto::PathChange;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+pub(super) use self::asking::{CopiedListing, HeldDirectory};
+pub(super) use self::holder::TreeHolder;
+pub(crate) use self::links::{NO_MOUNT, TreeLinks};
+use self::loaded::LoadedTrees;
+use super::pending::PendingChanges;
+use super::{NodeMetadata, ResolvedPath};
+
+/// Pause between two questions to other nodes for the loaded trees, of which this one may have
+/// missed some.
+const RECALL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The same pause if no node has answered.
+const RECALL_RETRY: Duration = Duration::from_secs(5);
+
+/// Shortest lifetime of answers for which a lost flat listing is made again.
+const RELIST_LIFETIME: Duration = Duration::from_secs(600);
+
+/// A node's knowledge of trees.
+#[derive(Debug)]
+pub(super) struct Trees {
+    pub(super) loaded: LoadedTrees,
+    pub(super) holder: Arc<TreeHolder>,
+    /// Unset in a node without a cluster.
+    links: OnceLock<TreeLinks>,
+    /// Changes that this node has forgotten, but the holder perhaps not yet.
+    unsettled: Mutex<PendingChanges>,
+}
+
+impl Trees {
+    pub(super) fn new(holder: TreeHolder) -> Self {
+        Self {
+            loaded: LoadedTrees::default(),
+            holder: Arc::new(holder),
+            links: OnceLock::new(),
+            unsettled: Mutex::default(),
+        }
+    }
+
+    /// Keeps this node from asking the holder about `changes` of the client `origin`, until they
+    /// are [settled](Self::settle).
+    pub(super) fn unsettle(&self, changes: &[PathChange], origin: u64) {
+        let number = call_number(changes);
+        let mut unsettled = self.unsettled.lock();
+        for change in changes {
+            unsettled.begin(origin, number, change, clock::now());
+        }
+    }
+
+    /// Records that all nodes have forgotten `changes`. Returns false if they were not unsettled.
+    pub(super) fn settle(&self, changes: &[PathChange], origin: u64) -> bool {
+        let ended = self.unsettled.lock().end(origin, call_number(changes));
+        !ended.is_empty()
+    }
+
+    /// Settles the changes whose clients have died.
+    pub(super) fn sweep(&self) {
+        let mut unsettled = self.unsettled.lock();
+        for (origin, number) in unsettled.expired(clock::now()) {
+            unsettled.end(origin, number);
+        }
+    }
+
+    /// Has the holders forget `changes`, of which they hear from nobody else.
+    pub(super) async fn pass_on(&self, changes: &[PathChange], origin: u64) {
+        let Some(links) = self.links.get() else {
+            return;
+        };
+        let call = &TreeCall::Forget {
+            changes: changes.to_vec(),
+            origin,
+        };
+        let mounts = self.loaded.flat_mounts_near(changes);
+        let holders = mounts.into_iter().flat_map(|mount| links.holders(mount));
+        join_all(holders.map(|node| links.tell(node, call))).await;
+    }
+}
+
+/// Reports whether a lost flat listing is made again for a caller who takes answers of this age.
+fn pays_to_relist(max_age_ms: u64) -> bool {
+    Duration::from_millis(max_age_ms) >= RELIST_LIFETIME
+}
+
+/// Returns the same number for both rounds in which a client announces `changes`.
+fn call_number(changes: &[PathChange]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    changes.hash(&mut hasher);
+    hasher.finish()
+}
+
+impl NodeMetadata {
+    /// Lets this node call others through `links`, and reads the loaded trees from `data_dir`.
+    /// Returns the task that keeps these current and saved.
+    pub(crate) fn share_trees(
+        self: &Arc<Self>,
+        links: TreeLinks,
+        data_dir: &Path,
+    ) -> impl Future<Output = ()> + use<> {
+        let file = data_dir.join(loaded::FILE_NAME);
+        self.trees.loaded.read(&file);
+        let metadata = Arc::clone(self);
+        self.trees.links.get_or_init(|| links.clone());
+        async move {
+            let loaded = &metadata.trees.loaded;
+            loop {
+                let recalled = links.recall().await;
+                let pause = recalled.as_ref().map_or(RECALL_RETRY, |_| RECALL_INTERVAL);
+                loaded.add(recalled.unwrap_or_default());
+                loaded.retain(|tree| links.is_mounted(tree.mount));
+                let _ = timeout(pause, loaded.keep_saved(&file)).await;
+            }
+        }
+    }
+
+    /// Records that `trees` were loaded.
+    pub(crate) fn remember_trees(&self, trees: Vec<LoadedTree>) {
+        self.trees.loaded.add(trees);
+    }
+
+    /// Returns the trees that were loaded.
+    pub(crate) fn loaded_trees(&self) -> Vec<LoadedTree> {
+        self.trees.loaded.all()
+    }
+
+    /// Keeps this node's flat listings from answering for `changes`.
+    pub(crate) fn forget_in_trees(&self, changes: &[PathChange], origin: u64) {
+        self.trees.holder.forget(changes, origin);
+    }
+
+    /// Answers [`TreeCall::ListFlat`]. Tells all nodes of the tree once its store has sent a page.
+    pub(crate) async fn list_flat(
+        &self,
+        tree: ResolvedPath,
+        wanted: WantedListing,
+    ) -> FlatProgress {
+        let Trees { loaded, holder, .. } = &self.trees;
+        let is_known = loaded.flat_tree_of(&tree).is_some();
+        let is_renewal = matches!(wanted, WantedListing::Renewal(_));
+        if is_renewal && !is_known {
+            return FlatProgress::Stopped;
+        }
+        let id = holder.open(&tree, wanted, self.pending.read().all());
+        let progress = holder.continue_listing(id, is_renewal).await;
+        if !is_renewal && matches!(progress, FlatProgress::Running | FlatProgress::Complete) {
+            let tree = LoadedTree {
+                mount: tree.mount,
+                path: tree.path,
+                is_flat: true,
+            };
+            loaded.add(vec![tree.clone()]);
+            if let Some(links) = self.trees.links.get() {
+                links.announce(vec![tree]).await;
+            }
+        }
+        progress
+    }
+
+    /// Answers [`TreeCall::Ask`] about `at`.
+    pub(crate) async fn answer_from_tree(
+        &self,
+        at: &ResolvedPath,
+        question: &TreeQuestion,
+    ) -> TreeAnswer {
+        let Trees { loaded, holder, .. } = &self.trees;
+        // Nothing lists a part that was refreshed or renamed, so it gets a listing of its own.
+        let lost = match holder.changed_tree(at) {
+            Some(root) if pays_to_relist(question.max_age_ms) => at.ancestor(root),
+            _ if question.may_list => loaded.flat_tree_of(at).and_then(|root| at.ancestor(&root)),
+            _ => None,
+        };
+        if let Some(tree) = lost {
+            let any = WantedListing::YoungerThan(u64::MAX);
+            holder.open(&tree, any, self.pending.read().all());
+        }
+        holder.answer(at, question).await
+    }
+}

@@ -1,0 +1,380 @@
+//! The flat listings that this node holds. Each is continued for as long as somebody asks it.
+
+mod search;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use millpond_names::{
+    FlatListing, FlatProgress, KeyRange, KeyRequest, ListingId, NamesPage, PageKeys, RangePlan,
+    TreeAnswer, TreeQuestion, WantedListing, age_in_ms,
+};
+use millpond_net::clock::{self, Age as _};
+use millpond_proto::{ErrorKind, PathChange};
+use millpond_ufs::UfsEntry;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout_at;
+use tracing::Instrument as _;
+
+use self::search::{Step, TreeSearch};
+use crate::metadata::names::NodeNames;
+use crate::metadata::{BackgroundTasks, ResolvedPath};
+use crate::metrics::NodeMetrics;
+
+/// Longest time that a question waits for pages of the store. It is short, so that the node which
+/// asks soon notices a frozen holder.
+pub(super) const PAGE_WAIT: Duration = Duration::from_millis(200);
+
+/// The same for a client that has a tree listed.
+const PROGRESS_WAIT: Duration = Duration::from_secs(1);
+
+/// Time after the last question at which a listing pauses. So a program that looks at a small part
+/// of a huge tree does not pay for all of it.
+const IDLE_LIMIT: Duration = Duration::from_secs(2);
+
+/// Number of questions about unlisted keys after which a paused listing goes on.
+const MISSES_TO_CONTINUE: u32 = 8;
+
+/// Most listings. The least recently used go.
+const MAX_LISTINGS: usize = 256;
+
+pub(in crate::metadata) struct TreeHolder {
+    /// The latest is first.
+    held: Mutex<Vec<HeldTree>>,
+    /// Changes whenever a listing has got a page, or has stopped.
+    progress: watch::Sender<()>,
+    names: Arc<NodeNames>,
+    tasks: BackgroundTasks,
+    metrics: Arc<NodeMetrics>,
+}
+
+struct HeldTree {
+    listing: FlatListing,
+    tree: ResolvedPath,
+    /// A time before the store was asked for any page.
+    asked_at: Instant,
+    used_at: Instant,
+    /// The id of the announcement that spares this listing, because it follows from it.
+    renewal: Option<u64>,
+    activity: Activity,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Activity {
+    Listing,
+    /// No page is requested. So many questions have missed since.
+    Paused(u32),
+    /// The store cannot list so.
+    Refused,
+}
+
+impl TreeHolder {
+    pub(in crate::metadata) fn new(
+        names: Arc<NodeNames>,
+        tasks: BackgroundTasks,
+        metrics: Arc<NodeMetrics>,
+    ) -> Self {
+        Self {
+            held: Mutex::default(),
+            progress: watch::Sender::new(()),
+            names,
+            tasks,
+            metrics,
+        }
+    }
+
+    /// Returns a listing that has `tree` and is as `wanted`. A new one has no pages yet, and does
+    /// not answer for the `pending` changes.
+    pub(super) fn open<'a>(
+        &self,
+        tree: &ResolvedPath,
+        wanted: WantedListing,
+        pending: impl Iterator<Item = &'a PathChange>,
+    ) -> ListingId {
+        let (renewal, max_age_ms) = match wanted {
+            WantedListing::Renewal(id) => (Some(id), u64::MAX),
+            WantedListing::YoungerThan(max_age_ms) => (None, max_age_ms),
+            _ => (None, 0),
+        };
+        let mut held = self.held.lock();
+        let will_do = |known: &&HeldTree| {
+            known.covers(tree)
+                && known.listing.changed_tree(&tree.path).is_none()
+                && known.is_younger_than(max_age_ms)
+                && (renewal.is_none() || known.renewal == renewal)
+        };
+        if let Some(known) = held.iter().find(will_do) {
+            return known.listing.id();
+        }
+        if held.len() >= MAX_LISTINGS {
+            let oldest = held.iter().min_by_key(|it| it.used_at);
+            let oldest = oldest.map(|it| it.listing.id());
+            self.retain(&mut held, |it| Some(it.listing.id()) != oldest);
+        }
+        let id = rand::random();
+        let mut listing = FlatListing::new(id, tree.path.clone());
+        // Later changes find the listing here.
+        if pending
+            .into_iter()
+            .all(|it| listing.mark_changed(it, false))
+        {
+            let added = HeldTree {
+                listing,
+                tree: tree.clone(),
+                asked_at: clock::now(),
+                used_at: clock::now(),
+                renewal,
+                activity: Activity::Paused(0),
+            };
+            held.insert(0, added);
+        }
+        id
+    }
+
+    /// Has the rest of the listing `id` requested. Waits a moment for its first page, or with
+    /// `wants_all` for its last.
+    pub(super) async fn continue_listing(
+        self: &Arc<Self>,
+        id: ListingId,
+        wants_all: bool,
+    ) -> FlatProgress {
+        let deadline = tokio::time::Instant::now() + PROGRESS_WAIT;
+        let mut news = self.progress.subscribe();
+        self.with_tree(id, |held| self.start(held));
+        loop {
+            let progress = self.with_tree(id, |held| held.progress());
+            let progress = progress.unwrap_or(FlatProgress::Stopped);
+            let is_early = progress == FlatProgress::Starting
+                || (progress == FlatProgress::Running && wants_all);
+            if !is_early || timeout_at(deadline, news.changed()).await.is_err() {
+                return progress;
+            }
+        }
+    }
+
+    /// Keeps the listings from answering for the changes of one `call`, which was announced under
+    /// the id `origin`.
+    pub(in crate::metadata) fn forget(&self, call: &[PathChange], origin: u64) {
+        let mut held = self.held.lock();
+        if held.is_empty() {
+            return;
+        }
+        self.retain(&mut held, |it| {
+            let mut mark = |change| {
+                it.listing
+                    .mark_changed(change, change.only_sets_times(call))
+            };
+            it.renewal == Some(origin) || call.iter().all(&mut mark)
+        });
+    }
+
+    /// Returns the part of the latest listing around `at` that has changed as a whole, if any.
+    pub(super) fn changed_tree<'a>(&self, at: &'a ResolvedPath) -> Option<&'a str> {
+        let held = self.held.lock();
+        held.iter()
+            .find(|it| it.covers(at))?
+            .listing
+            .changed_tree(&at.path)
+    }
+
+    /// Answers `question` about `at`. Waits a moment for keys that are being listed.
+    pub(super) async fn answer(
+        self: &Arc<Self>,
+        at: &ResolvedPath,
+        question: &TreeQuestion,
+    ) -> TreeAnswer {
+        let deadline = tokio::time::Instant::now() + PAGE_WAIT;
+        let mut news = self.progress.subscribe();
+        let mut search = TreeSearch::new(at, question);
+        let mut has_missed = false;
+        loop {
+            let step = search.next_step(&mut self.held.lock());
+            match step {
+                Step::Answer(answer) => return answer,
+                Step::Read(id) => match self.names.read_spilled(id).await {
+                    Some(page) => search.add_page(id, page),
+                    None => drop(self.with_tree(id.0, |held| held.listing.lose_page(id))),
+                },
+                Step::WaitFor(id) => {
+                    let is_first = !std::mem::replace(&mut has_missed, true);
+                    if self.with_tree(id, |held| self.note_miss(held, is_first)) != Some(true) {
+                        return TreeAnswer::AskStore;
+                    }
+                    if timeout_at(deadline, news.changed()).await.is_err() {
+                        return TreeAnswer::Later;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Continues `held` if enough questions have missed; `is_new` counts one more. Reports whether
+    /// pages are coming.
+    fn note_miss(self: &Arc<Self>, held: &mut HeldTree, is_new: bool) -> bool {
+        if let Activity::Paused(misses) = &mut held.activity {
+            *misses += u32::from(is_new);
+            if *misses >= MISSES_TO_CONTINUE {
+                self.start(held);
+            }
+        }
+        held.activity == Activity::Listing
+    }
+
+    /// Starts the task that lists the missing ranges of `held`, if it is paused.
+    fn start(self: &Arc<Self>, held: &mut HeldTree) {
+        held.used_at = clock::now();
+        if !matches!(held.activity, Activity::Paused(_)) {
+            return;
+        }
+        held.activity = Activity::Listing;
+        let id = held.listing.id();
+        let plan = RangePlan::new(held.listing.gaps());
+        let tree = held.tree.clone();
+        let holder = Arc::clone(self);
+        let task = async move {
+            let activity = holder.request_pages(id, &tree, plan).await;
+            holder.finish(id, activity);
+        };
+        self.tasks.spawn(task.in_current_span());
+    }
+
+    /// Adds the pages of `plan` to the listing `id` while that is used. Returns its next activity.
+    async fn request_pages(
+        &self,
+        id: ListingId,
+        tree: &ResolvedPath,
+        mut plan: RangePlan,
+    ) -> Activity {
+        let is_used = || self.with_tree(id, |held| held.used_at.age() < IDLE_LIMIT) == Some(true);
+        let fetch = |request: KeyRequest| async move {
+            self.metrics.metadata_requests.inc();
+            let token = request.token.clone();
+            let answer = tree
+                .ufs
+                .sorted_keys(&tree.below, &request.range.after, token);
+            (answer.await, request)
+        };
+        let mut running = FuturesUnordered::new();
+        loop {
+            if is_used() {
+                running.extend(std::iter::from_fn(|| plan.next_request()).map(fetch));
+            }
+            let listed = match running.next().await {
+                Some((Ok(answer), request)) => plan.take_answer(request, answer),
+                Some((Err(error), _)) if error.kind() == ErrorKind::Unsupported => {
+                    return Activity::Refused;
+                }
+                Some((Err(error), _)) => {
+                    tracing::debug!(path = tree.path, %error, "a flat listing has failed");
+                    return Activity::Paused(0);
+                }
+                None => return Activity::Paused(0),
+            };
+            match listed {
+                Ok(Some((range, entries))) => self.add_page(id, range, &entries).await,
+                Ok(None) => {}
+                Err(_) => {
+                    tracing::info!(
+                        path = tree.path,
+                        "the store does not sort its keys, so it is listed directory by directory"
+                    );
+                    return Activity::Refused;
+                }
+            }
+        }
+    }
+
+    /// Adds `entries`, the keys in `range`, to the listing `id`.
+    async fn add_page(&self, id: ListingId, range: KeyRange, entries: &[UfsEntry]) {
+        let Some(page_id) = self.with_tree(id, |held| held.listing.next_page_id()) else {
+            return;
+        };
+        let keys = match NamesPage::encode(entries).pop() {
+            Some(page) if self.names.spill_if_due(page_id, &page).await => {
+                PageKeys::Spilled(page_id)
+            }
+            Some(page) => PageKeys::Resident(page),
+            None => PageKeys::None,
+        };
+        let mut held = self.held.lock();
+        match held.iter_mut().find(|it| it.listing.id() == id) {
+            Some(it) => it.listing.add_page(range, keys),
+            None => self.names.lock().lose_page(page_id),
+        }
+        self.retain(&mut held, |_| true);
+        self.progress.send_replace(());
+    }
+
+    /// Records that the task of the listing `id` has ended. A complete listing replaces the
+    /// earlier ones within it.
+    fn finish(&self, id: ListingId, activity: Activity) {
+        let mut held = self.held.lock();
+        if let Some(place) = held.iter().position(|it| it.listing.id() == id) {
+            let finished = &mut held[place];
+            finished.activity = activity;
+            if activity == Activity::Refused {
+                let empty = FlatListing::new(id, finished.tree.path.clone());
+                self.release(&std::mem::replace(&mut finished.listing, empty));
+            }
+            let finished = &held[place];
+            let is_final = activity == Activity::Refused || finished.listing.gaps().is_empty();
+            let earlier = held[place + 1..].iter();
+            let replaced = earlier.filter(|it| is_final && finished.covers(&it.tree));
+            let replaced: Vec<_> = replaced.map(|it| it.listing.id()).collect();
+            self.retain(&mut held, |it| !replaced.contains(&it.listing.id()));
+        }
+        self.progress.send_replace(());
+    }
+
+    /// Drops the listings that are not kept, and counts the memory of the others.
+    fn retain(&self, held: &mut Vec<HeldTree>, mut is_kept: impl FnMut(&mut HeldTree) -> bool) {
+        for dropped in held.extract_if(.., |it| !is_kept(it)) {
+            self.release(&dropped.listing);
+        }
+        let bytes = held.iter().map(|it| it.listing.bytes()).sum();
+        self.names.lock().set_reserved(bytes);
+    }
+
+    /// Has the blocks of `listing` removed.
+    fn release(&self, listing: &FlatListing) {
+        let mut names = self.names.lock();
+        listing
+            .spilled_pages()
+            .for_each(|page| names.lose_page(page));
+    }
+
+    /// Calls `action` with the listing `id`, unless that was dropped.
+    fn with_tree<T>(&self, id: ListingId, action: impl FnOnce(&mut HeldTree) -> T) -> Option<T> {
+        let mut held = self.held.lock();
+        held.iter_mut().find(|it| it.listing.id() == id).map(action)
+    }
+}
+
+millpond_proto::debug_fields!(TreeHolder as it { listings: it.held.lock().len() });
+
+impl HeldTree {
+    /// Reports whether `at` lies in this tree. A mount below it hides the keys at its path.
+    fn covers(&self, at: &ResolvedPath) -> bool {
+        self.tree.mount == at.mount && self.listing.covers(&at.path)
+    }
+
+    fn age_ms(&self) -> u64 {
+        age_in_ms(self.asked_at, clock::now())
+    }
+
+    fn is_younger_than(&self, max_age_ms: u64) -> bool {
+        self.age_ms() < max_age_ms
+    }
+
+    fn progress(&self) -> FlatProgress {
+        match self.activity {
+            Activity::Listing if self.listing.has_pages() => FlatProgress::Running,
+            Activity::Listing => FlatProgress::Starting,
+            Activity::Paused(_) if self.listing.gaps().is_empty() => FlatProgress::Complete,
+            Activity::Paused(_) | Activity::Refused => FlatProgress::Stopped,
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Finds the answer to one question in the flat listings of this node.
+
+use millpond_names::{
+    DirectoryScan, FlatMiss, ListingId, NamesPage, PageId, TreeAnswer, TreeQuestion, TreeSubject,
+};
+use millpond_net::clock;
+
+use super::HeldTree;
+use crate::metadata::ResolvedPath;
+
+/// Most entries in one answer, as in a page of an object store.
+const MAX_ENTRIES: usize = 1000;
+
+/// Number of spilled pages after which an answer makes do with the entries that it has.
+const MAX_PAGE_READS: usize = 32;
+
+/// The next step towards an answer.
+pub(super) enum Step {
+    Answer(TreeAnswer),
+    Read(PageId),
+    /// This listing may still bring it.
+    WaitFor(ListingId),
+}
+
+/// The search for the answer to one question.
+pub(super) struct TreeSearch<'a> {
+    at: &'a ResolvedPath,
+    question: &'a TreeQuestion,
+    /// The spilled pages that were read.
+    loaded: Vec<(PageId, NamesPage)>,
+    scan: DirectoryScan,
+    /// The listing in which the scan has begun. No other may continue it.
+    scanned: Option<ListingId>,
+}
+
+impl<'a> TreeSearch<'a> {
+    pub(super) fn new(at: &'a ResolvedPath, question: &'a TreeQuestion) -> Self {
+        let (scanned, next) = match &question.about {
+            TreeSubject::MoreEntries(id, next) => (Some(*id), next.clone()),
+            _ => (None, String::new()),
+        };
+        Self {
+            at,
+            question,
+            loaded: Vec::new(),
+            scan: DirectoryScan::at(next),
+            scanned,
+        }
+    }
+
+    /// Takes a spilled page that a step has asked for.
+    pub(super) fn add_page(&mut self, id: PageId, page: NamesPage) {
+        self.loaded.push((id, page));
+    }
+
+    /// Searches the listings, the latest first. One that is being renewed still answers meanwhile.
+    pub(super) fn next_step(&mut self, held: &mut [HeldTree]) -> Step {
+        let at = self.at;
+        let mut fallback = Step::Answer(TreeAnswer::NotHeld);
+        for tree in held.iter_mut().filter(|it| it.covers(at)) {
+            let id = tree.listing.id();
+            if self.scanned.is_some_and(|scanned| scanned != id) {
+                continue;
+            }
+            let is_young = self.scanned.is_some() || tree.is_younger_than(self.question.max_age_ms);
+            let is_waiting = matches!(fallback, Step::WaitFor(_));
+            // An old state is still the last known one.
+            if !is_young && (is_waiting || self.question.about != TreeSubject::State) {
+                return if is_waiting {
+                    fallback
+                } else {
+                    Step::Answer(TreeAnswer::AskStore)
+                };
+            }
+            tree.used_at = clock::now();
+            match self.search(tree) {
+                Ok(answer) => return Step::Answer(answer),
+                Err(FlatMiss::NeedsPage(page)) => return Step::Read(page),
+                Err(FlatMiss::Unlisted) if is_waiting => {}
+                // The path has changed since this listing, but not since the later one.
+                Err(_) if is_waiting => break,
+                Err(FlatMiss::Unlisted) if is_young => fallback = Step::WaitFor(id),
+                Err(_) => return Step::Answer(TreeAnswer::AskStore),
+            }
+        }
+        fallback
+    }
+
+    fn search(&mut self, tree: &HeldTree) -> Result<TreeAnswer, FlatMiss> {
+        let listing = &tree.listing;
+        let age_ms = tree.age_ms();
+        if self.question.about == TreeSubject::State {
+            let state = listing.look_up(&self.at.path, &self.loaded)?;
+            return Ok(TreeAnswer::State { state, age_ms });
+        }
+        let outcome = listing.list(&self.at.path, &mut self.scan, MAX_ENTRIES, &self.loaded);
+        if !self.scan.next.is_empty() {
+            self.scanned = Some(listing.id());
+        }
+        let has_read_enough = self.loaded.len() >= MAX_PAGE_READS && !self.scan.entries.is_empty();
+        match outcome {
+            Err(FlatMiss::NeedsPage(_)) if has_read_enough => {}
+            outcome => outcome?,
+        }
+        let more = TreeSubject::MoreEntries(listing.id(), self.scan.next.clone());
+        Ok(TreeAnswer::Entries {
+            page: NamesPage::encode(&self.scan.entries).pop(),
+            more: (!self.scan.is_at_end).then_some(more),
+            age_ms,
+        })
+    }
+}

@@ -1,0 +1,141 @@
+//! Calls about trees from this node to others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::join_all;
+use millpond_names::{LoadedTree, TreeAnswer, TreeCall, TreeQuestion};
+use millpond_net::NetError;
+use millpond_net::block_client::{BlockClient, PeerAddr};
+use millpond_proto::wire::manage::split_for_calls;
+use millpond_proto::wire::query::PathInMount;
+use millpond_proto::{ErrorKind, MountId, NodeId};
+use rand::seq::IteratorRandom as _;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::holder::PAGE_WAIT;
+use crate::metadata::BackgroundTasks;
+use crate::view::CurrentView;
+
+/// Number of nodes that may hold the flat listings of a mount. The second one has them after a
+/// restart of the first, or after a new first one has joined.
+const HOLDERS: usize = 2;
+
+/// Longest wait for a node that has nothing to wait for itself.
+const CALL_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// Time without an answer after which a holder counts as frozen.
+const SILENCE_LIMIT: Duration = Duration::from_millis(1800);
+
+/// Number of nodes that are asked for the loaded trees.
+const WITNESSES: usize = 3;
+
+/// The mount in calls that concern none.
+pub(crate) const NO_MOUNT: MountId = MountId(0);
+
+/// The other nodes, as this one reaches them.
+#[derive(Debug, Clone)]
+pub(crate) struct TreeLinks {
+    pub(crate) me: NodeId,
+    pub(crate) view: Arc<CurrentView>,
+    pub(crate) peers: BlockClient,
+}
+
+impl TreeLinks {
+    /// Returns the nodes that may hold the flat listings of `mount`: the owners of its root, the
+    /// first one first.
+    pub(super) fn holders(&self, mount: MountId) -> Vec<NodeId> {
+        let placement = self.view.load();
+        let Some(store) = placement.view().mounts.by_id(mount).map(|it| &it.ufs) else {
+            return Vec::new();
+        };
+        let below = String::new();
+        let root = PathInMount { mount, below }.ring_key(store);
+        placement.ring().owners(&root, HOLDERS).as_slice().to_vec()
+    }
+
+    pub(super) fn is_mounted(&self, mount: MountId) -> bool {
+        self.view.load().view().mounts.by_id(mount).is_some()
+    }
+
+    /// Puts `question` about a path in `mount` to `holder`. Returns `None` if that fails, or has
+    /// lately been silent.
+    pub(super) async fn ask(
+        &self,
+        holder: NodeId,
+        mount: MountId,
+        question: TreeQuestion,
+        tasks: &BackgroundTasks,
+    ) -> Option<TreeAnswer> {
+        let peer = self.address(holder)?;
+        if self.peers.is_suspect(holder) {
+            return None;
+        }
+        let peers = self.peers.clone();
+        let mut asking = Box::pin(async move {
+            let call = TreeCall::Ask(question);
+            let answer = peers.manage_trees(&peer, mount, &call, SILENCE_LIMIT).await;
+            if answer
+                .as_ref()
+                .is_err_and(|it| it.kind() == ErrorKind::Timeout)
+            {
+                peers.health(&peer).suspect();
+            }
+            answer.ok()
+        });
+        let answer = timeout(PAGE_WAIT + CALL_TIMEOUT, &mut asking).await;
+        // The caller goes on, but a holder that is only slow must not count as silent.
+        if answer.is_err() {
+            tasks.spawn(asking.map(drop));
+        }
+        answer.ok()?
+    }
+
+    /// Sends `call` to `node` once. A node that misses it is told by the next reader or recall.
+    pub(super) async fn tell(&self, node: NodeId, call: &TreeCall) {
+        if let Some(peer) = self.address(node).filter(|_| node != self.me) {
+            let _ = self.call::<()>(&peer, NO_MOUNT, call, CALL_TIMEOUT).await;
+        }
+    }
+
+    /// Tells all other nodes that `trees` were loaded.
+    pub(super) async fn announce(&self, trees: Vec<LoadedTree>) {
+        for some in split_for_calls(trees) {
+            let call = TreeCall::Remember(some);
+            let others = self.others();
+            join_all(others.iter().map(|peer| self.tell(peer.id, &call))).await;
+        }
+    }
+
+    /// Asks some other nodes for the loaded trees. Returns `None` if there are nodes, and none answers.
+    pub(super) async fn recall(&self) -> Option<Vec<LoadedTree>> {
+        let others = self.others().into_iter();
+        let witnesses = others.choose_multiple(&mut rand::rng(), WITNESSES);
+        let ask = |peer| self.call::<Vec<_>>(peer, NO_MOUNT, &TreeCall::Recall, CALL_TIMEOUT);
+        let answers = join_all(witnesses.iter().map(ask)).await;
+        let has_answer = answers.is_empty() || answers.iter().any(Result::is_ok);
+        has_answer.then(|| answers.into_iter().flatten().flatten().collect())
+    }
+
+    fn others(&self) -> Vec<PeerAddr> {
+        let placement = self.view.load();
+        let others = placement.view().serving().filter(|it| it.id != self.me);
+        others.map(PeerAddr::from).collect()
+    }
+
+    fn address(&self, node: NodeId) -> Option<PeerAddr> {
+        self.view.load().view().member(node).map(PeerAddr::from)
+    }
+
+    async fn call<T: DeserializeOwned>(
+        &self,
+        peer: &PeerAddr,
+        mount: MountId,
+        call: &TreeCall,
+        patience: Duration,
+    ) -> Result<T, NetError> {
+        self.peers.manage_trees(peer, mount, call, patience).await
+    }
+}

@@ -1,0 +1,50 @@
+//! Answers calls about trees that are listed as a whole.
+
+use millpond_names::TreeCall;
+use millpond_net::tls::{PeerIdentity, PeerRole};
+use millpond_proto::wire::query::{PathInMount, decode};
+use millpond_proto::{ErrorKind, MountId};
+
+use super::paths::encode_answer;
+use super::{NodeService, RequestRefusal};
+
+impl NodeService {
+    /// Carries out the encoded [`TreeCall`] about `mount`, and returns its encoded answer.
+    pub(super) async fn run_tree_call(
+        &self,
+        caller: &PeerIdentity,
+        mount: MountId,
+        call: &[u8],
+    ) -> Result<Vec<u8>, RequestRefusal> {
+        let unknown =
+            || RequestRefusal::new(ErrorKind::Invalid, "this call about trees is unknown");
+        let call = decode(call).map_err(|_| unknown())?;
+        if !matches!(call, TreeCall::ListFlat { .. }) && !matches!(caller.role, PeerRole::Node(_)) {
+            let message = format!("only nodes may make this call about trees, and not {caller}");
+            return Err(RequestRefusal::new(ErrorKind::Denied, message));
+        }
+        match call {
+            TreeCall::ListFlat { below, wanted } => {
+                self.check_hears_changes().await?;
+                let tree = self.resolve(caller, &PathInMount { mount, below }).await?;
+                encode_answer(&self.metadata.list_flat(tree, wanted).await)
+            }
+            TreeCall::Ask(question) => {
+                self.check_hears_changes().await?;
+                let below = question.below.clone();
+                let at = self.resolve(caller, &PathInMount { mount, below }).await?;
+                encode_answer(&self.metadata.answer_from_tree(&at, &question).await)
+            }
+            TreeCall::Forget { changes, origin } => {
+                self.metadata.forget_in_trees(&changes, origin);
+                encode_answer(&())
+            }
+            TreeCall::Remember(trees) => {
+                self.metadata.remember_trees(trees);
+                encode_answer(&())
+            }
+            TreeCall::Recall => encode_answer(&self.metadata.loaded_trees()),
+            _ => Err(unknown()),
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Has a node list a whole tree flat. The owners of its directories then ask that node, and not the
+//! store.
+
+use std::time::{Duration, Instant};
+
+use millpond_names::{FlatProgress, TreeCall, WantedListing, age_in_ms};
+use millpond_net::clock;
+
+use crate::metadata::MetadataService;
+
+/// Longest wait for one answer of the node, which waits for its store for a second.
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+
+impl MetadataService {
+    /// Has `tree` listed flat, unless a listing was valid at the time `began` or was made since.
+    /// Reports whether one has begun, without waiting for its end.
+    pub(crate) async fn begin_flat_listing(&self, tree: &str, began: Instant) -> bool {
+        let lifetime = self.trust_of(tree).presence().as_millis() as u64;
+        loop {
+            let wanted = WantedListing::YoungerThan(lifetime + age_in_ms(began, clock::now()));
+            match self.ask_for_flat_listing(tree, wanted).await {
+                Some(FlatProgress::Starting) => {}
+                Some(FlatProgress::Running | FlatProgress::Complete) => return true,
+                _ => return false,
+            }
+        }
+    }
+
+    /// Has `tree` listed anew if it was listed flat before, and waits for the end. Returns the id
+    /// under which a refresh of the tree spares the new listing.
+    pub(crate) async fn renew_flat_listing(&self, tree: &str) -> u64 {
+        let id = rand::random();
+        let asking = || self.ask_for_flat_listing(tree, WantedListing::Renewal(id));
+        while let Some(FlatProgress::Starting | FlatProgress::Running) = asking().await {}
+        id
+    }
+
+    /// Asks the owner of the mount's root, which holds its flat listings. Returns `None` if there
+    /// is none, or it fails.
+    async fn ask_for_flat_listing(
+        &self,
+        tree: &str,
+        wanted: WantedListing,
+    ) -> Option<FlatProgress> {
+        let snapshot = self.cluster.snapshot();
+        let (mount, below) = snapshot.view().mounts.resolve(tree)?;
+        let question = self.owner_query(&snapshot, mount.id, "")?;
+        let call = TreeCall::ListFlat {
+            below: below.to_owned(),
+            wanted,
+        };
+        let client = &self.cluster.peers.as_ref()?.client;
+        let asking = client.manage_trees(question.peers.first()?, mount.id, &call, CALL_TIMEOUT);
+        asking.await.ok()
+    }
+}

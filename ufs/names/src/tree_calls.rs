@@ -1,0 +1,134 @@
+//! Calls to nodes about trees that are listed as a whole, and their answers. Nodes before 0.6.0
+//! refuse them as `Invalid`.
+
+use millpond_proto::change::is_below;
+use millpond_proto::{MountId, PathChange};
+use serde::{Deserialize, Serialize};
+
+use crate::listing::ListingId;
+use crate::page::NamesPage;
+use crate::wire::NameState;
+
+/// A call about trees. Paths are relative to the mount that the request names. Clients may send
+/// only `ListFlat`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TreeCall {
+    /// Has a tree listed flat, unless that was done. Answered with a [`FlatProgress`] within a
+    /// second, and repeated by a caller who wants to wait longer.
+    ListFlat {
+        /// The tree.
+        below: String,
+        /// The listing that will do.
+        wanted: WantedListing,
+    },
+    /// Asks the node that holds the flat listings. Answered with a [`TreeAnswer`].
+    Ask(TreeQuestion),
+    /// Passes on changes that a client has told only to the owner of their directory.
+    Forget {
+        /// The changes.
+        changes: Vec<PathChange>,
+        /// The id under which they were announced.
+        origin: u64,
+    },
+    /// Says that these trees were loaded.
+    Remember(Vec<LoadedTree>),
+    /// Asks which trees were loaded. Answered with a list of [`LoadedTree`].
+    Recall,
+}
+
+/// The flat listing that a caller wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum WantedListing {
+    /// Any that is younger than so many milliseconds.
+    YoungerThan(u64),
+    /// A new one, but only if the tree was listed flat before. The refresh that is then announced
+    /// under this id spares it.
+    Renewal(u64),
+}
+
+/// The state of a flat listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum FlatProgress {
+    /// The store has sent no page yet.
+    Starting,
+    /// Further pages are coming.
+    Running,
+    /// It has all keys.
+    Complete,
+    /// It has failed, or the store cannot list so.
+    Stopped,
+}
+
+/// A question to the holder of flat listings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreeQuestion {
+    /// The path that it is about.
+    pub below: String,
+    /// The knowledge that is wanted.
+    pub about: TreeSubject,
+    /// The greatest age of a listing that the caller would wait for.
+    pub max_age_ms: u64,
+    /// True if no other node has a listing, so that this one shall make it.
+    pub may_list: bool,
+}
+
+/// The knowledge of a path that a [`TreeQuestion`] asks for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TreeSubject {
+    /// Its state, however old.
+    State,
+    /// The first entries of the directory.
+    FirstEntries,
+    /// Further ones, as an answer has named them.
+    MoreEntries(ListingId, String),
+}
+
+/// The answer to a [`TreeQuestion`]. Ages count from when the store was asked for the first page.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TreeAnswer {
+    /// The state of the path.
+    State {
+        /// The state.
+        state: NameState,
+        /// Its age.
+        age_ms: u64,
+    },
+    /// Some entries of the directory.
+    Entries {
+        /// The entries; `None` if there are none.
+        page: Option<NamesPage>,
+        /// The subject of the question for the next ones; `None` at the end.
+        more: Option<TreeSubject>,
+        /// Their age.
+        age_ms: u64,
+    },
+    /// The node has no flat listing of the path.
+    NotHeld,
+    /// The listing has not reached the path yet.
+    Later,
+    /// Only the store knows.
+    AskStore,
+}
+
+/// A tree that a load or a walk has listed completely.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadedTree {
+    /// The mount that holds it.
+    pub mount: MountId,
+    /// Its path in the namespace.
+    pub path: String,
+    /// True if it was listed flat.
+    pub is_flat: bool,
+}
+
+impl LoadedTree {
+    /// Reports whether `path` in `mount` is the tree's root or lies below it.
+    pub fn covers(&self, mount: MountId, path: &str) -> bool {
+        mount == self.mount && (path == self.path || is_below(path, &self.path))
+    }
+}

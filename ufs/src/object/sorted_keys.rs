@@ -1,0 +1,51 @@
+//! Listings of a whole tree without a delimiter, for stores where these show the same as the
+//! listings of its directories.
+
+use std::sync::atomic::Ordering;
+
+use super::ObjectTree;
+use crate::error::UfsError;
+use crate::metadata::{SortedKeys, UfsEntry};
+use crate::ufs::no_sorted_keys;
+
+impl ObjectTree {
+    /// Does the work of [`Ufs::sorted_keys`](crate::Ufs::sorted_keys).
+    pub(super) async fn sorted_keys(
+        &self,
+        dir: &str,
+        after: &str,
+        token: Option<String>,
+    ) -> Result<SortedKeys, UfsError> {
+        let unsupported = || no_sorted_keys(self.object_uri(dir));
+        if !self.lists_flat
+            || self.attributes.are_read()
+            || self.is_unordered.load(Ordering::Relaxed)
+        {
+            return Err(unsupported());
+        }
+        let below = self.directory(dir)?;
+        let start = (!after.is_empty()).then(|| format!("{below}{after}"));
+        let page = self
+            .backend
+            .sorted_page(&below, start, token, self.page_size);
+        let page = page.await?.ok_or_else(unsupported)?;
+        let mut entries = Vec::with_capacity(page.objects.len());
+        for object in page.objects {
+            let name = object.key.strip_prefix(&below).ok_or_else(unsupported)?;
+            // The empty key is the marker of `dir` itself.
+            if !name.is_empty() {
+                entries.push(UfsEntry {
+                    name: name.to_owned(),
+                    metadata: object.into(),
+                });
+            }
+        }
+        if self.hide_backslashes(&mut entries) > 0 {
+            return Err(unsupported());
+        }
+        Ok(SortedKeys {
+            entries,
+            next: page.next,
+        })
+    }
+}
