@@ -24,7 +24,7 @@ pub(super) struct ListedPaths<'a> {
     trees: &'a [MountPath],
     /// The directories to which lists, links and patterns have led.
     other_dirs: BTreeSet<String>,
-    /// Those of `trees` in which directories were listed, once for each mount that they reach into.
+    /// The job's paths in which directories were listed, once for each mount that they reach into.
     listed_trees: BTreeSet<(MountId, &'a MountPath)>,
 }
 
