@@ -13,6 +13,7 @@
 //! | `data` | more bytes |
 //! | `files` | more files, in one directory and in many |
 //! | `names` | look-ups among a million names, which have goals of their own |
+//! | `samples` | a million files in small directories, which have goals of their own too |
 //! | `clients` | more clients of the same nodes |
 //! | `nodes` | more nodes |
 //! | `tier` | a tier that grows during an epoch, one that is idle, and one with a single writer |
@@ -24,6 +25,7 @@ mod files;
 mod growth;
 mod names;
 mod nodes;
+mod samples;
 mod tier;
 
 use anyhow::Result;
@@ -48,7 +50,8 @@ const MAX_NODES: usize = 200;
 /// is the same cost at the smaller size: with a ratio of 1, the cost grows as the work does. Nodes and clients share
 /// this machine, so only ratios say something.
 ///
-/// The cases `names` count what look-ups cost among a million files, or with --quick among 10,000.
+/// The cases `names` count what look-ups cost among a million files, or with --quick among 10,000. The cases
+/// `samples` do the same for files in small directories, and time `find`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
@@ -124,11 +127,12 @@ type CaseGroup = fn(&Context, &ScaleArgs) -> Result<Vec<Row>>;
 /// describes the failure.
 pub fn run(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
     args.validate()?;
-    let groups: [(&str, CaseGroup); 7] = [
+    let groups: [(&str, CaseGroup); 8] = [
         ("data", data::measure),
         ("one-directory", files::measure_one_directory),
         ("directories", files::measure_directories),
         ("names", names::measure),
+        ("samples", samples::measure),
         ("clients", clients::measure),
         ("nodes", nodes::measure),
         ("tier", tier::measure),

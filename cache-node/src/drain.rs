@@ -146,6 +146,7 @@ impl Departure {
             () = stop.cancelled() => {}
             () = drain_on_request(&self.drain, &mut self.drain_requested) => return,
         }
+        self.drain.service.metadata.hand_over_trees().await;
         let Some(notice) = self.notice else {
             return;
         };
@@ -168,6 +169,7 @@ async fn drain_on_request(drain: &Drain, requested: &mut watch::Receiver<bool>) 
         if requested.wait_for(|requested| *requested).await.is_err() {
             return std::future::pending().await;
         }
+        drain.service.metadata.hand_over_trees().await;
         tokio::select! {
             () = drain.run() => return,
             _ = requested.wait_for(|requested| !*requested) => {

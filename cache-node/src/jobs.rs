@@ -9,12 +9,14 @@
 //! | `run` | the steps of one job |
 //! | `listing`, `manifest` | finds the files; keeps them on disk for the passes over them |
 //! | `load`, `change` | the passes that load blocks, and those that free, pin or unpin them |
+//! | `check_names` | finds out whether the names of a load have stayed |
 //! | `nodes` | calls to nodes that may be dying |
 //! | `progress` | counts, rate and failures |
 //! | `lists` | the lists of paths that this node keeps |
 
 mod begin_load;
 mod change;
+mod check_names;
 mod listing;
 mod lists;
 mod load;

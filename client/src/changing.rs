@@ -21,6 +21,7 @@ use crate::reading::ReadService;
 use crate::shareable::shareable;
 use names::emptied::EmptiedDirectories;
 use names::journal::RenameJournal;
+use names::link_by_copy::WrittenFiles;
 use names::markers::MarkedDirectories;
 use names::new_parents::FilledDirectories;
 use write::{Drafts, Staging};
@@ -40,6 +41,7 @@ pub(crate) struct ChangeService {
     marked: MarkedDirectories,
     emptied: EmptiedDirectories,
     filled: FilledDirectories,
+    written: WrittenFiles,
     /// Notes of directory renames in progress.
     journal: RenameJournal,
 }
@@ -54,6 +56,7 @@ shareable!(ChangeService {
     marked,
     emptied,
     filled,
+    written,
     journal
 });
 
@@ -75,6 +78,7 @@ impl ChangeService {
             marked: MarkedDirectories::default(),
             emptied: EmptiedDirectories::default(),
             filled: FilledDirectories::default(),
+            written: WrittenFiles::default(),
             journal: RenameJournal::new(config.rename_journal.clone()),
             metadata: Arc::clone(&reading.metadata),
             cluster,

@@ -6,6 +6,7 @@
 //! | `lookup`, `listing` | questions to the stores, each asked once for all waiting callers |
 //! | `owner`, `late_owner` | the same questions to the cache node that owns a directory; when the store is asked in its place |
 //! | `flat_trees` | requests to a node that it list a whole tree |
+//! | `path_proofs` | directories that are not looked up, because their files prove them |
 //! | `outage`, `last_known` | stores that are down; the expired answers that serve meanwhile |
 //! | `object_info` | headers and user metadata of objects |
 //! | `name_search` | look-ups of new names, many of which one request answers |
@@ -29,6 +30,7 @@ pub(crate) mod object_info;
 pub(crate) mod outage;
 pub(crate) mod own_changes;
 pub(crate) mod owner;
+mod path_proofs;
 pub(crate) mod remote_changes;
 mod stalls;
 mod watched_paths;
@@ -48,7 +50,7 @@ use crate::shareable::shareable;
 use cache::MetadataCache;
 use change_batches::ChangeBatches;
 use change_feed::ChangeFeed;
-use listing::{ListingObserver, Listings};
+use listing::{ListingObserver, Listings, Walks};
 use lookup::{LookupKey, LookupOutcome};
 use name_search::GroupKey;
 
@@ -62,6 +64,8 @@ pub(crate) struct MetadataService {
     lookups: Arc<SharedCalls<LookupKey, LookupOutcome>>,
     /// Listings in flight.
     pub(crate) listings: Arc<Listings>,
+    walks: Walks,
+    proofs: parking_lot::Mutex<path_proofs::ProofLedger>,
     /// Groups of names that are being listed.
     groups: Arc<SharedCalls<GroupKey, ()>>,
     /// Passes changes on to followers.
@@ -88,6 +92,8 @@ shareable!(MetadataService {
     cache,
     lookups,
     listings,
+    walks,
+    proofs,
     groups,
     feed,
     batches,
@@ -120,6 +126,8 @@ impl MetadataService {
             coherence,
             lookups: SharedCalls::new(),
             listings: Listings::new(observer),
+            walks: Walks::default(),
+            proofs: Default::default(),
             groups: SharedCalls::new(),
             feed: ChangeFeed::new(),
             batches: ChangeBatches::default(),

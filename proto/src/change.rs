@@ -59,6 +59,14 @@ pub fn parent(path: &str) -> Option<&str> {
     }
 }
 
+/// Returns the deepest path that is `a` or lies above it, and is `b` or lies above that.
+pub fn common_ancestor<'a>(a: &'a str, b: &str) -> &'a str {
+    let mut above = std::iter::successors(Some(a), |path| parent(path));
+    above
+        .find(|dir| *dir == b || is_below(b, dir))
+        .unwrap_or("/")
+}
+
 /// Splits the absolute `path` into its directory and its name there; `None` for the root.
 pub fn split(path: &str) -> Option<(&str, &str)> {
     Some((parent(path)?, path.rsplit('/').next()?))

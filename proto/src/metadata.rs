@@ -13,8 +13,8 @@ use crate::hedge::HEDGE_BUDGET_OPTION;
 use crate::mount::MountTableError;
 use crate::price::PRICE_OPTIONS;
 use crate::profile::{
-    CACHE_IDLE_OPTION, CACHE_QUOTA_OPTION, CACHE_TTL_OPTION, CACHE_WRITES_OPTION, PROFILE_OPTION,
-    Profile,
+    CACHE_IDLE_OPTION, CACHE_QUOTA_OPTION, CACHE_TTL_OPTION, CACHE_WRITES_OPTION,
+    COPY_ON_LINK_OPTION, PROFILE_OPTION, Profile,
 };
 use crate::schedule::{LOAD_PATH_OPTION, LOAD_SCHEDULE_OPTION};
 
@@ -157,6 +157,7 @@ impl MetadataOptions {
             LOAD_SCHEDULE_OPTION,
             LOAD_PATH_OPTION,
             CACHE_WRITES_OPTION,
+            COPY_ON_LINK_OPTION,
             CACHE_QUOTA_OPTION,
             HEDGE_BUDGET_OPTION,
             NODES_ONLY_OPTION,

@@ -61,6 +61,17 @@ pub fn caches_writes(options: &BTreeMap<String, String>) -> Result<bool, MountTa
     flag(options, CACHE_WRITES_OPTION)
 }
 
+/// Mount option that lets a link to a file that was just written store a copy of it.
+pub const COPY_ON_LINK_OPTION: &str = "copy_on_link";
+
+/// Returns the value of [`COPY_ON_LINK_OPTION`]; false if it is not set.
+///
+/// # Errors
+/// [`MountTableError::BadOption`] for a value that is neither true nor false.
+pub fn copies_on_link(options: &BTreeMap<String, String>) -> Result<bool, MountTableError> {
+    flag(options, COPY_ON_LINK_OPTION)
+}
+
 /// Returns the value of the boolean `option`; false if it is not set.
 pub(crate) fn flag(
     options: &BTreeMap<String, String>,

@@ -32,7 +32,7 @@ const WORKERS: usize = 8;
 /// Number of clients that list a directory at the same time.
 const HOSTS: usize = 4;
 /// Price of a LIST request at S3, in GET or HEAD requests.
-const LIST_PRICE: f64 = 12.5;
+pub(super) const LIST_PRICE: f64 = 12.5;
 
 /// The files of a data set.
 #[derive(Debug, Clone, Copy)]
@@ -267,7 +267,7 @@ fn measure_hosts(context: &Context, case: &str) -> Result<Vec<Row>> {
 }
 
 /// Returns the row of a cost that was counted once.
-fn row(case: &str, figure: &str, unit: &str, value: f64) -> Row {
+pub(super) fn row(case: &str, figure: &str, unit: &str, value: f64) -> Row {
     let value = Spread::once(value);
     Row::computed(SCENARIO, case, figure, unit, Better::Lower, value)
 }

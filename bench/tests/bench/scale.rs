@@ -41,8 +41,8 @@ async fn each_cost_is_compared_with_that_of_the_smaller_size() {
     let rows = run(&SMALL).await.unwrap();
     for row in &rows {
         assert_eq!(row.status, Status::Measured, "{}: {:?}", row.id(), row.note);
-        let has_limit =
-            row.limit.is_some() || row.case.starts_with("names/") || row.case == "tier/grow";
+        let is_count = ["names/", "samples/", "tier/grow"].map(|case| row.case.starts_with(case));
+        let has_limit = row.limit.is_some() || is_count.contains(&true);
         assert!(row.value.is_some() && has_limit, "{row:?}");
     }
     let find = |id: &str| {

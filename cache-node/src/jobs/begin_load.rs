@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use millpond_client::WalkedFiles;
-use millpond_names::LoadedTree;
+use millpond_names::{LoadedTree, TreeCall};
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::wire::manage::{CacheCall, split_for_calls};
@@ -69,7 +69,11 @@ impl<'a> ListedPaths<'a> {
             path: tree.to_string(),
             is_flat: false,
         });
-        nodes.remember(loaded.collect(), CHECK_TIMEOUT).await;
+        // A node that misses this hears it from the others.
+        for some in split_for_calls(loaded) {
+            let call = TreeCall::Remember(some);
+            nodes.ask_about_trees::<()>(&call, CHECK_TIMEOUT).await;
+        }
         let trees = self.trees.iter().map(|tree| PathChange {
             path: tree.to_string(),
             recursive: true,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{JoinAll, join_all};
-use millpond_names::{LoadedTree, TreeCall};
+use millpond_names::TreeCall;
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_net::clock::{self, Age as _};
-use millpond_proto::wire::manage::{CacheCall, split_for_calls};
+use millpond_proto::wire::manage::CacheCall;
 use millpond_proto::{ErrorKind, NodeId};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -85,18 +85,20 @@ impl JobNodes {
         }
     }
 
-    /// Tells all nodes once that `trees` were loaded. One that misses it hears it from the others.
-    pub(super) async fn remember(&self, trees: Vec<LoadedTree>, patience: Duration) {
+    /// Sends `call` once to all nodes in service. Returns those that answer, with their answers.
+    pub(super) async fn ask_about_trees<T: DeserializeOwned>(
+        &self,
+        call: &TreeCall,
+        patience: Duration,
+    ) -> Vec<(NodeId, T)> {
         let placement = self.view.load();
-        let nodes: Vec<_> = placement.view().serving().map(PeerAddr::from).collect();
-        for some in split_for_calls(trees) {
-            let call = TreeCall::Remember(some);
-            let tell = |node| {
-                self.peers
-                    .manage_trees::<()>(node, NO_MOUNT, &call, patience)
-            };
-            join_all(nodes.iter().map(tell)).await;
-        }
+        let nodes = placement.view().serving().map(PeerAddr::from);
+        let asking = nodes.map(|node| async move {
+            let answer = self.peers.manage_trees(&node, NO_MOUNT, call, patience);
+            Some((node.id, answer.await.ok()?))
+        });
+        let asking = join_all(asking);
+        asking.await.into_iter().flatten().collect()
     }
 
     /// Sends `call` to `node` once. Returns `None` if the node is gone.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use millpond_client::{FileSystem, decode_list, encode_list};
+use millpond_net::clock;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::{JobKind, JobPhase, JobSpec, ListId, MAX_LIST_BYTES};
 use millpond_proto::wire::manage::{BlockChange, CacheCall};
@@ -51,13 +52,18 @@ impl JobRun {
 
     /// Does the work. Failures of single paths are counted; an error is one of the whole job.
     async fn work(&self, failed_before: Option<ListId>) -> io::Result<()> {
+        let began = clock::now();
         let roots = self.roots(failed_before).await?;
         let mut manifest = Manifest::create(self.dir.clone()).await?;
         let missing = self.list(roots, &mut manifest).await?;
         self.progress
             .update(|progress| progress.phase = JobPhase::Working);
         let change = match self.spec.kind {
-            JobKind::Load => return Loader::new(self).load_all(&manifest).await,
+            JobKind::Load => {
+                Loader::new(self).load_all(&manifest).await?;
+                self.check_names(began).await;
+                return Ok(());
+            }
             JobKind::Pin => return self.change_all(&manifest, BlockChange::Pin).await,
             JobKind::Free => BlockChange::Free,
             JobKind::Unpin => BlockChange::Unpin,

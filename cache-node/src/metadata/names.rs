@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use millpond_names::{ListingId, NameCache, NameLimits, NameState, NamesPage, PageId};
 use millpond_net::clock;
+use millpond_proto::wire::frame::Tier;
 use millpond_proto::{BlockId, FileId, FileVersion};
 use millpond_store::{Block, BlockStore};
 use parking_lot::{Mutex, MutexGuard};
@@ -52,6 +53,12 @@ impl NodeNames {
             self.lock().lose_page(id);
         }
         page
+    }
+
+    /// Reports whether the block of a spilled page is still there.
+    pub(super) fn has_spilled(&self, id: PageId) -> bool {
+        let blocks = self.blocks.as_ref();
+        blocks.is_some_and(|blocks| blocks.locate(&block_of(id)) != Tier::None)
     }
 
     /// Keeps `page` as a block if the memory for pages is used up. Reports whether it has.

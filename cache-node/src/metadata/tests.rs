@@ -90,6 +90,23 @@ async fn a_short_page_says_that_it_is_the_last_and_many_listings_are_not_refused
 }
 
 #[tokio::test]
+async fn names_that_do_not_fit_are_reported_for_their_tree_alone() {
+    let (store, uri) = files("lost-names", 3);
+    let node = TestNode::new(&uri, 128 << 10, None).await;
+    let lost = || {
+        let trees = ["/d", "/many"].map(str::to_owned);
+        node.metadata.find_lost_names(trees.into(), 60_000)
+    };
+    for n in 0..300 {
+        store.put(&format!("many/{n}/f"), "x");
+        node.list(&format!("many/{n}")).await;
+        assert!(n > 10 || lost().is_empty());
+    }
+    node.list("d").await;
+    assert_eq!(lost(), ["/many"]);
+}
+
+#[tokio::test]
 async fn an_unsorted_listing_answers_for_all_names() {
     let dir = tempfile::tempdir().unwrap();
     (0..2500).for_each(|n| std::fs::create_dir(dir.path().join(n.to_string())).unwrap());

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `loaded` | the paths of these trees, which every node knows and keeps on disk |
 //! | `holder` | the flat listings of this node, and the tasks that make them |
+//! | `hand_over` | the calls that move these to another node before this one stops |
 //! | `links` | calls to other nodes |
 //! | `asking` | the side of a directory's owner |
 //!
@@ -12,6 +13,7 @@
 //! node gives a client, and an owner caches them by the same rule as those of the store.
 
 mod asking;
+mod hand_over;
 mod holder;
 mod links;
 mod loaded;
@@ -22,9 +24,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
-use millpond_names::{FlatProgress, LoadedTree, TreeAnswer, TreeCall, TreeQuestion, WantedListing};
+use millpond_names::{
+    FlatProgress, LoadedTree, TreeAnswer, TreeCall, TreeQuestion, WantedListing, instant_before,
+};
 use millpond_net::clock;
 use millpond_proto::PathChange;
+use millpond_proto::change::is_below;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -163,14 +168,14 @@ impl NodeMetadata {
         wanted: WantedListing,
     ) -> FlatProgress {
         let Trees { loaded, holder, .. } = &self.trees;
-        let is_known = loaded.flat_tree_of(&tree).is_some();
         let is_renewal = matches!(wanted, WantedListing::Renewal(_));
-        if is_renewal && !is_known {
+        if is_renewal && !loaded.covers(&tree) {
             return FlatProgress::Stopped;
         }
         let id = holder.open(&tree, wanted, self.pending.read().all());
         let progress = holder.continue_listing(id, is_renewal).await;
-        if !is_renewal && matches!(progress, FlatProgress::Running | FlatProgress::Complete) {
+        let has_pages = matches!(progress, FlatProgress::Running | FlatProgress::Complete);
+        if has_pages && loaded.flat_tree_of(&tree).is_none() {
             let tree = LoadedTree {
                 mount: tree.mount,
                 path: tree.path,
@@ -182,6 +187,35 @@ impl NodeMetadata {
             }
         }
         progress
+    }
+
+    /// Answers [`TreeCall::FindLostNames`].
+    pub(crate) fn find_lost_names(&self, mut trees: Vec<String>, age_ms: u64) -> Vec<String> {
+        let since = instant_before(age_ms, clock::now());
+        let names = self.names.lock();
+        let mut dirs: Vec<_> = names.evicted_since(since).cloned().collect();
+        let spilled = names.spilled_since(since);
+        let spilled: Vec<_> = spilled.map(|(dir, page)| (Arc::clone(dir), page)).collect();
+        drop(names);
+        let lost = spilled
+            .into_iter()
+            .filter(|(_, page)| !self.names.has_spilled(*page));
+        dirs.extend(lost.map(|(dir, _)| dir));
+        dirs.dedup();
+        // An owner gets these again from the holder.
+        dirs.retain(|dir| !self.trees.loaded.is_in_flat_tree(dir));
+        dirs.extend(
+            self.trees
+                .holder
+                .damaged_since(since)
+                .into_iter()
+                .map(Arc::from),
+        );
+        trees.retain(|tree| {
+            dirs.iter()
+                .any(|dir| **dir == **tree || is_below(dir, tree))
+        });
+        trees
     }
 
     /// Answers [`TreeCall::Ask`] about `at`.

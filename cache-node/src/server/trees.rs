@@ -44,6 +44,32 @@ impl NodeService {
                 encode_answer(&())
             }
             TreeCall::Recall => encode_answer(&self.metadata.loaded_trees()),
+            TreeCall::TakeOver {
+                below,
+                listing,
+                age_ms,
+            } => {
+                let PeerRole::Node(source) = caller.role else {
+                    return Err(unknown());
+                };
+                self.check_hears_changes().await?;
+                let tree = self.resolve(caller, &PathInMount { mount, below }).await?;
+                let metadata = &self.metadata;
+                metadata
+                    .take_over_tree(source, &tree, listing, age_ms)
+                    .await;
+                encode_answer(&())
+            }
+            TreeCall::ChangedPaths(listing) => {
+                self.check_hears_changes().await?;
+                encode_answer(&self.metadata.changed_in_tree(listing))
+            }
+            TreeCall::Pages { listing, from } => {
+                encode_answer(&self.metadata.pages_of_tree(listing, from).await)
+            }
+            TreeCall::FindLostNames { trees, age_ms } => {
+                encode_answer(&self.metadata.find_lost_names(trees, age_ms))
+            }
             _ => Err(unknown()),
         }
     }

@@ -19,6 +19,7 @@ mod mount {
     mod hidden_keys;
     mod inner_mounts;
     mod lifecycle;
+    mod link_by_copy;
     mod listing;
     mod metadata;
     mod model;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `validation` | checks before a store is asked |
 //! | `make`, `copy` | directories, links and special files; copies within a store |
+//! | `link_by_copy` | links in stores that have none, for programs that publish files with them |
 //! | `remove`, `remove_all` | the removal of one entry, and of a directory with everything in it |
 //! | `rename`, `move_file`, `move_tree`, `journal` | renames; those of files and directories in object stores, and notes of them |
 //! | `objects` | tags, versions and removals as S3 has them |
@@ -21,6 +22,7 @@ mod copy;
 mod drafts;
 pub(crate) mod emptied;
 pub(crate) mod journal;
+pub(crate) mod link_by_copy;
 mod make;
 pub(crate) mod markers;
 mod move_file;

@@ -10,7 +10,7 @@ use millpond_proto::credentials::is_nodes_only;
 use millpond_proto::hedge::HedgeLimit;
 use millpond_proto::metadata::DEFAULT_STALE_IF_ERROR;
 use millpond_proto::overlap::PathAliases;
-use millpond_proto::profile::caches_writes;
+use millpond_proto::profile::{caches_writes, copies_on_link};
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch, StoreKind};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
 use millpond_stack::Role;
@@ -139,6 +139,12 @@ impl Snapshot {
             .get(&mount)
             .and_then(|options| options.stale_if_error);
         set.unwrap_or(DEFAULT_STALE_IF_ERROR)
+    }
+
+    /// Reports whether a link in `mount` may be a copy.
+    pub(crate) fn copies_on_link(&self, mount: MountId) -> bool {
+        let mount = self.view().mounts.by_id(mount);
+        mount.is_some_and(|mount| copies_on_link(&mount.options).unwrap_or_default())
     }
 
     /// Reports whether files written to `mount` are also put into the cache nodes.

@@ -68,7 +68,8 @@ impl FileSystem {
         )
     }
 
-    /// Makes `to` another name of the file `from`. Returns the attributes that both have then.
+    /// Makes `to` another name of the file `from`. Returns the attributes that both have then. In a store without hard
+    /// links, the option `copy_on_link` makes `to` a copy of a small file that this client has just written.
     ///
     /// # Errors
     /// The errors of [`mkdir`](Self::mkdir); refused as `OtherMount` between mounts, as `NotPermitted` for directories

@@ -44,6 +44,19 @@ impl FileSystem {
         Box::pin(self.services.changing.look_up(path))
     }
 
+    /// Does the same as [`look_up`](Self::look_up) for a caller that looks up each directory on the way to a file, as
+    /// the kernel does. While files of a tree are being looked up all the time, its known directories are presumed to
+    /// exist for half a second, since those files prove them at no cost.
+    ///
+    /// # Errors
+    /// The errors of [`look_up`](Self::look_up).
+    pub fn look_up_on_path<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<LookupAnswer, ClientError>> {
+        Box::pin(self.services.changing.look_up_on_path(path))
+    }
+
     /// Does the same as [`look_up`](Self::look_up) from memory alone; `None` if the store would have to be asked.
     /// Never waits, allocates nothing, and may be called on any thread.
     pub fn look_up_cached(&self, path: &str) -> Option<LookupAnswer> {

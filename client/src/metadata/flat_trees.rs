@@ -26,7 +26,7 @@ impl MetadataService {
         }
     }
 
-    /// Has `tree` listed anew if it was listed flat before, and waits for the end. Returns the id
+    /// Has `tree` listed anew if it was loaded before, and waits for the end. Returns the id
     /// under which a refresh of the tree spares the new listing.
     pub(crate) async fn renew_flat_listing(&self, tree: &str) -> u64 {
         let id = rand::random();

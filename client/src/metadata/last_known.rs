@@ -28,6 +28,9 @@ use crate::metadata::listing::{ListingPage, Pages, cached_pages};
 /// Longest wait for the last known state.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// The same while the store is up, and can answer instead.
+const OWNER_TIMEOUT: Duration = Duration::from_millis(400);
+
 /// Longest time for which the kernel may cache a last known state.
 const MAX_VALIDITY: Duration = Duration::from_secs(1);
 
@@ -238,6 +241,21 @@ impl MetadataService {
             Some(None) => true,
             None => false,
         })
+    }
+
+    /// Returns the last state of `path` that the first owner of its directory knows.
+    pub(super) async fn last_known_at_owner(
+        &self,
+        snapshot: &Snapshot,
+        path: &str,
+    ) -> Option<NameState> {
+        let (mount, below) = snapshot.view().mounts.resolve(path)?;
+        let question = self.directory_owner_query(snapshot, mount.id, below)?;
+        let query = PathQuery::LastKnown(question.at);
+        let deadline = clock::now() + OWNER_TIMEOUT;
+        let asking = self.ask_node(question.peers.first()?, NodeOp::Stat, query, deadline);
+        let answer: LookUpAnswer = asking.await.ok()?;
+        Some(answer.known?.0)
     }
 
     /// Returns the latest state of `path` that this client or the owners of its directory know, if

@@ -1,10 +1,12 @@
 //! Directory listings, page by page: the entries of the store, and the names that exist because of mounts. A complete
 //! listing comes from the cache; another one is read from the store once for all readers.
 
+mod keys_ahead;
 mod names;
 mod position;
 mod shared_listing;
 mod store_listing;
+mod walk;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -25,8 +27,10 @@ use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{WholeListing, remaining};
 
+pub(crate) use keys_ahead::Walks;
 pub(crate) use names::FileNames;
 pub(crate) use shared_listing::{ListingObserver, Listings};
+pub(crate) use walk::LARGE_PAGE;
 
 use store_listing::ListedDirectory;
 
@@ -108,6 +112,18 @@ impl ListingPage {
 
 millpond_proto::debug_fields!(ListingPage as it { entries: it.entries.len() });
 
+/// The cause of a listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListingCause {
+    /// A program has asked for it.
+    Request,
+    /// A program lists the directories beside it.
+    AheadOfWalk,
+    /// A program opens files in it or beside it. That earns no flat listing, which would show
+    /// absence to a reader who waits for the next file.
+    AheadOfOpens,
+}
+
 /// Pages of a directory that are listed ahead.
 const PAGES_AHEAD: usize = 10;
 
@@ -133,8 +149,13 @@ async fn read_or_last_known(
     walk_began: Option<Instant>,
 ) -> Result<Pages, ClientError> {
     let fresh = async {
-        let mut pages =
-            read_directory(Arc::clone(&service), path.clone(), true, walk_began).await?;
+        let mut pages = read_directory(
+            Arc::clone(&service),
+            path.clone(),
+            ListingCause::Request,
+            walk_began,
+        )
+        .await?;
         Ok(match pages.try_next().await? {
             Some(first) => stream::iter([Ok(first)]).chain(pages).boxed(),
             None => stream::empty().boxed(),
@@ -157,7 +178,11 @@ fn list_cached(service: &MetadataService, path: &str, is_requested: bool) -> Opt
 
 /// Lists the beginning of the directory at the normalized `path` into the cache, although no program has asked for it.
 /// Returns the names of its files.
-pub(crate) async fn list_ahead(service: &Arc<MetadataService>, path: &str) -> FileNames {
+pub(crate) async fn list_ahead(
+    service: &Arc<MetadataService>,
+    path: &str,
+    cause: ListingCause,
+) -> FileNames {
     let mut names = FileNames::default();
     if let Some(listing) = service.cached_listing(path) {
         let entries = listing
@@ -168,7 +193,7 @@ pub(crate) async fn list_ahead(service: &Arc<MetadataService>, path: &str) -> Fi
         let files = entries.filter(|entry| entry.metadata.kind == EntryKind::File);
         files.for_each(|entry| names.push(&entry.name));
     } else if let Ok(pages) =
-        read_directory(Arc::clone(service), path.to_owned(), false, None).await
+        read_directory(Arc::clone(service), path.to_owned(), cause, None).await
     {
         let mut pages = pages.take(PAGES_AHEAD);
         // A program finds an error itself if it gets there.
@@ -195,9 +220,10 @@ pub(super) fn cached_pages(listing: WholeListing) -> Pages {
 async fn read_directory(
     service: Arc<MetadataService>,
     path: String,
-    is_requested: bool,
+    cause: ListingCause,
     walk_began: Option<Instant>,
 ) -> Result<Pages, ClientError> {
+    let is_requested = cause == ListingCause::Request;
     service.wait_for_first_lease().await;
     let snapshot = service.cluster.snapshot();
     let place = MountedPath::of(&snapshot.view().mounts, &path);
@@ -219,6 +245,7 @@ async fn read_directory(
         below,
         is_requested,
         walk_began,
+        may_use_windows: cause != ListingCause::AheadOfOpens && walk_began.is_none(),
         // A directory above a mount need not exist in the store around it.
         may_be_absent: fixed,
         hidden: place.children.into_iter().collect::<HashSet<_>>(),

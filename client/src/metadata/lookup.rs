@@ -154,6 +154,11 @@ impl MetadataService {
         if matches!(known, PathState::Absent) && !left.is_zero() {
             self.note_absence(path);
         }
+        if let (PathState::Present(attr), Some(dir)) = (&known, change::parent(path))
+            && attr.is_file()
+        {
+            self.prove_directories(dir, asked, |it| it.concerns(path));
+        }
         let may_cache = self
             .coherence
             .may_cache(asked.ticket, |it| it.concerns(path));

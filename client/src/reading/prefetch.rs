@@ -291,7 +291,7 @@ impl ReadService {
         let (metadata, path) = (Arc::clone(&self.metadata), path.to_owned());
         self.cluster.tasks.start(async move {
             tokio::time::sleep(left + NODE_LISTING_LAG).await;
-            listing::list_ahead(&metadata, &path).await;
+            listing::list_ahead(&metadata, &path, listing::ListingCause::AheadOfOpens).await;
         });
     }
 }
@@ -309,6 +309,7 @@ impl Prefetch {
 /// Lists a few pages of `dir` to learn the order of its files.
 async fn learn_order(service: &Arc<ReadService>, dir: String) {
     let path = if dir.is_empty() { "/" } else { &dir };
-    let names = listing::list_ahead(&service.metadata, path).await;
+    let names =
+        listing::list_ahead(&service.metadata, path, listing::ListingCause::AheadOfOpens).await;
     service.prefetch.learn(&dir, names);
 }

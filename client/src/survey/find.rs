@@ -219,13 +219,18 @@ impl Finder {
             }
             _ if self.resolves && !self.claim(&path, &attr) => {}
             _ if attr.is_dir() => {
-                let tree = WalkedTree::new(&path, &attr);
+                let tree = self.new_tree(&path, &attr);
                 self.waiting.push(Task::List(path, tree));
             }
             _ => self
                 .ready
                 .push(WalkStep::Files(WalkedFiles::single(&path, attr))),
         }
+    }
+
+    fn new_tree(&self, root: &str, attr: &Attr) -> Arc<WalkedTree> {
+        let refresher = self.resolver.refresher.as_ref();
+        WalkedTree::new(root, attr, refresher.map(|it| it.began))
     }
 
     /// Handles a path that cannot be looked up or listed.
@@ -264,7 +269,7 @@ impl Finder {
                 FileKind::Directory if is_wanted => {
                     let tree = match source {
                         PageSource::Tree(tree) => tree.enter(&path, &entry.attr),
-                        PageSource::Search(_) => WalkedTree::new(&path, &entry.attr),
+                        PageSource::Search(_) => self.new_tree(&path, &entry.attr),
                     };
                     self.waiting.push(Task::List(path, tree));
                 }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::future::join_all;
+use millpond_net::clock;
 use millpond_proto::change::{is_below, parent};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -21,6 +23,8 @@ const MAX_TREES: usize = 64;
 pub(crate) struct Refresher {
     cluster: Arc<ClusterService>,
     metadata: Arc<MetadataService>,
+    /// The start of the load. All listings that outlast its refreshes are later.
+    pub(super) began: Instant,
     /// Locked during a refresh, so that nobody takes a tree for fresh too early.
     fresh: Mutex<BTreeSet<String>>,
 }
@@ -30,6 +34,7 @@ impl Refresher {
         Self {
             cluster: Arc::clone(cluster),
             metadata: Arc::clone(metadata),
+            began: clock::now(),
             fresh: Mutex::default(),
         }
     }
@@ -69,7 +74,7 @@ impl Refresher {
     }
 
     /// Refreshes `tree`, unless its store is down: readers then live on the cached metadata. A tree
-    /// that was listed flat is first listed again, so that they never lack its names.
+    /// that was loaded before is first listed flat, so that they never lack its names.
     async fn refresh(&self, tree: &str) -> Result<(), ClientError> {
         let mut renewal = None;
         if let Ok(Some(target)) = self.cluster.find_target(tree).await {

@@ -118,7 +118,7 @@ pub(crate) fn walk_in_order(service: &Arc<ChangeService>, root: String) -> Walke
                 if attr.is_dir() {
                     let tree = match tree {
                         Some(tree) => tree.enter(&path, &attr),
-                        None => WalkedTree::new(&path, &attr),
+                        None => WalkedTree::new(&path, &attr, None),
                     };
                     let pages = Arc::clone(&tree).pages(&service, &path);
                     open.push((entries(path.clone(), pages), Some(tree)));

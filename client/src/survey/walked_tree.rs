@@ -12,10 +12,7 @@ use tokio::sync::OnceCell;
 
 use crate::attr::Attr;
 use crate::changing::ChangeService;
-use crate::metadata::listing::{ListingPage, Pages};
-
-/// Number of entries from which on a page is worth its request.
-const LARGE_PAGE: usize = 100;
+use crate::metadata::listing::{LARGE_PAGE, ListingPage, Pages};
 
 /// Number of small pages after which a tree is listed flat, if they outnumber the large ones.
 const SMALL_PAGES: u32 = 24;
@@ -26,6 +23,8 @@ pub(super) struct WalkedTree {
     root: String,
     mount: Option<MountId>,
     began: Instant,
+    /// True for a load, which has refreshed the tree, so that any listing since its start will do.
+    is_refreshed: bool,
     small_pages: AtomicU32,
     large_pages: AtomicU32,
     /// Set once a node was asked: true if it lists the tree flat.
@@ -33,12 +32,13 @@ pub(super) struct WalkedTree {
 }
 
 impl WalkedTree {
-    /// Begins the walk of the directory `root`, which has `attr`.
-    pub(super) fn new(root: &str, attr: &Attr) -> Arc<Self> {
+    /// Begins the walk of the directory `root`, which has `attr`. A load passes the time of its start.
+    pub(super) fn new(root: &str, attr: &Attr, load_began: Option<Instant>) -> Arc<Self> {
         Arc::new(Self {
             root: root.to_owned(),
             mount: attr.mount,
-            began: clock::now(),
+            began: load_began.unwrap_or_else(clock::now),
+            is_refreshed: load_began.is_some(),
             small_pages: AtomicU32::new(0),
             large_pages: AtomicU32::new(0),
             is_flat: OnceCell::new(),
@@ -49,14 +49,14 @@ impl WalkedTree {
     pub(super) fn enter(self: &Arc<Self>, dir: &str, attr: &Attr) -> Arc<Self> {
         match attr.mount == self.mount {
             true => Arc::clone(self),
-            false => Self::new(dir, attr),
+            false => Self::new(dir, attr, self.is_refreshed.then_some(self.began)),
         }
     }
 
     /// Lists the directory `dir` of this tree.
     pub(super) fn pages(self: Arc<Self>, files: &Arc<ChangeService>, dir: &str) -> Pages {
         if !self.has_earned_flat_listing() {
-            let pages = files.pages(dir);
+            let pages = files.pages_valid_at(dir, self.is_refreshed.then_some(self.began));
             return pages.inspect_ok(move |page| self.count(page)).boxed();
         }
         let files = Arc::clone(files);

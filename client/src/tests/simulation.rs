@@ -20,6 +20,7 @@ mod seeds;
 pub(super) mod store;
 mod trees;
 mod waits;
+mod walks;
 mod workload;
 
 use millpond_net::block_client::Transport;

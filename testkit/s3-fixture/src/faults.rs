@@ -189,7 +189,7 @@ impl Faults {
         self.state.lock().damaged_uploads = n;
     }
 
-    /// Chooses whether reads ignore `If-Match` and `If-None-Match`, as some stores do.
+    /// Chooses whether reads and PUTs ignore `If-Match` and `If-None-Match`, as some stores do.
     pub fn set_ignore_preconditions(&self, ignore: bool) {
         self.state.lock().ignore_preconditions = ignore;
     }
@@ -338,7 +338,7 @@ impl Faults {
         self.state.lock().bandwidth
     }
 
-    /// Reports whether reads ignore their conditions.
+    /// Reports whether reads and PUTs ignore their conditions.
     pub(crate) fn ignores_preconditions(&self) -> bool {
         self.state.lock().ignore_preconditions
     }

@@ -380,7 +380,10 @@ impl S3 for S3Handlers {
         let input = req.input;
         self.check_checksums_allowed(input.checksum_crc32c.is_some())?;
         let headers = headers_of!(input);
-        let condition = write_condition(input.if_match, input.if_none_match)?;
+        let condition = match self.shared.faults.ignores_preconditions() {
+            true => write_condition(None, None)?,
+            false => write_condition(input.if_match, input.if_none_match)?,
+        };
         let condition = self.effective_condition(condition, false)?;
         let bytes = self.receive_body(input.body).await?;
         check_crc32c(&bytes, input.checksum_crc32c.as_deref())?;

@@ -2,7 +2,7 @@
 
 mod listings;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 use std::time::Instant;
@@ -89,6 +89,8 @@ pub struct NameCache<T> {
     retired: Vec<ListingId>,
     /// Spilled pages that nobody needs any more.
     unneeded: Vec<PageId>,
+    /// The directories of the listings that were evicted last, with the times of these listings.
+    evicted: VecDeque<(Arc<str>, Instant)>,
 }
 
 /// The entries of the cache that belong to one directory.
@@ -115,6 +117,7 @@ impl<T> NameCache<T> {
             dirs: BTreeMap::new(),
             retired: Vec::new(),
             unneeded: Vec::new(),
+            evicted: VecDeque::new(),
         }
     }
 

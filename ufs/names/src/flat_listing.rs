@@ -10,6 +10,7 @@ use millpond_proto::PathChange;
 use millpond_proto::change::{is_below, parent};
 use millpond_ufs::name::find_fault;
 use millpond_ufs::{Metadata, UfsEntry};
+use serde::{Deserialize, Serialize};
 
 use crate::key_ranges::KeyRange;
 use crate::listing::{ListingId, PageId};
@@ -48,7 +49,7 @@ struct KeyPage {
 }
 
 /// The place of the keys of one range.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum PageKeys {
     /// The range has no keys.
@@ -59,8 +60,12 @@ pub enum PageKeys {
     Spilled(PageId),
 }
 
+/// The paths that have changed since a listing, as it hands them to a copy of itself.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ChangedPaths(BTreeMap<String, ChangeReach>);
+
 /// The knowledge that a change of a path outdates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum ChangeReach {
     Attributes,
     /// Also the names in it.
@@ -152,6 +157,17 @@ impl FlatListing {
         self.pages.insert(range.after, page);
     }
 
+    /// Returns the first page whose range begins at `from` or later.
+    pub fn page_from(&self, from: &str) -> Option<(KeyRange, PageKeys)> {
+        let mut later = self.pages.range::<str, _>((Included(from), Unbounded));
+        let (after, page) = later.next()?;
+        let range = KeyRange {
+            after: after.clone(),
+            last: page.last.clone(),
+        };
+        Some((range, page.keys.clone()))
+    }
+
     /// Records that a spilled page cannot be read back, so that its range is listed again.
     pub fn lose_page(&mut self, id: PageId) {
         self.pages.retain(|after, page| {
@@ -201,13 +217,29 @@ impl FlatListing {
                 (false, false) => ChangeReach::Entries,
                 (false, true) => ChangeReach::Attributes,
             };
-            let known = self.changed.entry(change.path.clone()).or_insert_with(|| {
-                self.bytes += CHANGE_OVERHEAD + change.path.len();
-                reach
-            });
-            *known = reach.max(*known);
+            self.mark(change.path.clone(), reach);
         }
         self.changed.len() <= MAX_CHANGES
+    }
+
+    fn mark(&mut self, path: String, reach: ChangeReach) {
+        let known = self.changed.entry(path).or_insert_with_key(|path| {
+            self.bytes += CHANGE_OVERHEAD + path.len();
+            reach
+        });
+        *known = reach.max(*known);
+    }
+
+    /// Returns the paths that have changed since the listing.
+    pub fn changed_paths(&self) -> ChangedPaths {
+        ChangedPaths(self.changed.clone())
+    }
+
+    /// Keeps the listing from answering for the `paths` that another one of the same tree has marked.
+    pub fn add_changed(&mut self, paths: ChangedPaths) {
+        for (path, reach) in paths.0 {
+            self.mark(path, reach);
+        }
     }
 
     /// Returns the largest tree at or above `path` that has changed as a whole.

@@ -4,6 +4,7 @@
 //! at a text just above that page's keys. A wrong guess costs one request.
 
 use millpond_ufs::{SortedKeys, UfsEntry};
+use serde::{Deserialize, Serialize};
 
 use crate::page::NamesPage;
 
@@ -14,7 +15,7 @@ const PARALLEL_RANGES: usize = 16;
 const PAGES_PER_SPLIT: usize = 8;
 
 /// The keys above one text, up to and including another.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct KeyRange {
     /// The keys are greater than this.

@@ -30,13 +30,14 @@ mod wire;
 pub use cache::{Answer, ListingSummary, NameCache, NameLimits};
 pub use create_bursts::{CreateBursts, LARGEST_GROUP};
 pub use demand::{Demand, LONG_LIFETIME, Miss};
-pub use flat_listing::{DirectoryScan, FlatListing, FlatMiss, PageKeys};
+pub use flat_listing::{ChangedPaths, DirectoryScan, FlatListing, FlatMiss, PageKeys};
 pub use key_ranges::{KeyRange, KeyRequest, KeysOutOfOrder, RangePlan};
 pub use listing::{Listed, ListingId, PageContent, PageId, Search};
 pub use look_up::look_up;
 pub use name_group::NameGroup;
 pub use page::NamesPage;
 pub use tree_calls::{
-    FlatProgress, LoadedTree, TreeAnswer, TreeCall, TreeQuestion, TreeSubject, WantedListing,
+    FlatProgress, ListingPart, LoadedTree, TreeAnswer, TreeCall, TreeQuestion, TreeSubject,
+    WantedListing,
 };
 pub use wire::{LookUpAnswer, NameState, SharedPage, age_in_ms, instant_before, lacks_version};

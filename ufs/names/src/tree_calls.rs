@@ -5,6 +5,7 @@ use millpond_proto::change::is_below;
 use millpond_proto::{MountId, PathChange};
 use serde::{Deserialize, Serialize};
 
+use crate::key_ranges::KeyRange;
 use crate::listing::ListingId;
 use crate::page::NamesPage;
 use crate::wire::NameState;
@@ -35,7 +36,36 @@ pub enum TreeCall {
     Remember(Vec<LoadedTree>),
     /// Asks which trees were loaded. Answered with a list of [`LoadedTree`].
     Recall,
+    /// Has the node copy a flat listing of the caller, which stops. Answered when that has ended.
+    TakeOver {
+        /// The tree.
+        below: String,
+        /// The caller's listing.
+        listing: ListingId,
+        /// Its age.
+        age_ms: u64,
+    },
+    /// Asks what has changed since a listing. Answered with its
+    /// [`ChangedPaths`](crate::ChangedPaths), or `None` if it was dropped.
+    ChangedPaths(ListingId),
+    /// Asks for some pages of a listing. Answered with a list of [`ListingPart`], empty at the end.
+    Pages {
+        /// The listing.
+        listing: ListingId,
+        /// The least beginning of their ranges.
+        from: String,
+    },
+    /// Asks in which of `trees` the node has dropped names for lack of room. Answered with their paths.
+    FindLostNames {
+        /// Paths in the namespace.
+        trees: Vec<String>,
+        /// The greatest age of the listings that count.
+        age_ms: u64,
+    },
 }
+
+/// A range of a flat listing, with its keys if it has any.
+pub type ListingPart = (KeyRange, Option<NamesPage>);
 
 /// The flat listing that a caller wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +73,7 @@ pub enum TreeCall {
 pub enum WantedListing {
     /// Any that is younger than so many milliseconds.
     YoungerThan(u64),
-    /// A new one, but only if the tree was listed flat before. The refresh that is then announced
+    /// A new one, but only if the tree was loaded before. The refresh that is then announced
     /// under this id spares it.
     Renewal(u64),
 }

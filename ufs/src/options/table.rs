@@ -124,6 +124,12 @@ pub(super) const COMMON: &[OptionSpec] = &[
          it from there, as for checkpoints: true or false.",
     ),
     plain(
+        "copy_on_link",
+        "false",
+        "In a store without hard links, a link to a small file that the mount has just written \
+         stores a copy, unless the name exists. Lance and zarr need that: true or false.",
+    ),
+    plain(
         "hedge_budget",
         "0.5%",
         "Most that a client reads from the store in place of cache nodes that are slow but make \

@@ -1,6 +1,7 @@
 //! The flat listings that this node holds. Each is continued for as long as somebody asks it.
 
 mod search;
+mod transfer;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +14,6 @@ use millpond_names::{
 };
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::{ErrorKind, PathChange};
-use millpond_ufs::UfsEntry;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
@@ -109,11 +109,7 @@ impl TreeHolder {
         if let Some(known) = held.iter().find(will_do) {
             return known.listing.id();
         }
-        if held.len() >= MAX_LISTINGS {
-            let oldest = held.iter().min_by_key(|it| it.used_at);
-            let oldest = oldest.map(|it| it.listing.id());
-            self.retain(&mut held, |it| Some(it.listing.id()) != oldest);
-        }
+        self.evict_surplus(&mut held);
         let id = rand::random();
         let mut listing = FlatListing::new(id, tree.path.clone());
         // Later changes find the listing here.
@@ -132,6 +128,26 @@ impl TreeHolder {
             held.insert(0, added);
         }
         id
+    }
+
+    /// Makes room for one more listing. Paused ones without pages go first.
+    fn evict_surplus(&self, held: &mut Vec<HeldTree>) {
+        if held.len() >= MAX_LISTINGS {
+            let is_useful =
+                |it: &HeldTree| it.listing.has_pages() || it.activity == Activity::Listing;
+            let least = held.iter().min_by_key(|it| (is_useful(it), it.used_at));
+            let least = least.map(|it| it.listing.id());
+            self.retain(held, |it| Some(it.listing.id()) != least);
+        }
+    }
+
+    /// Returns the trees that were listed from `since` on, and have lost a spilled page.
+    pub(super) fn damaged_since(&self, since: Instant) -> Vec<String> {
+        let held = self.held.lock();
+        let is_lost = |page| !self.names.has_spilled(page);
+        let recent = held.iter().filter(|it| it.asked_at >= since);
+        let damaged = recent.filter(|it| it.listing.spilled_pages().any(is_lost));
+        damaged.map(|it| it.tree.path.clone()).collect()
     }
 
     /// Has the rest of the listing `id` requested. Waits a moment for its first page, or with
@@ -274,7 +290,10 @@ impl TreeHolder {
                 None => return Activity::Paused(0),
             };
             match listed {
-                Ok(Some((range, entries))) => self.add_page(id, range, &entries).await,
+                Ok(Some((range, entries))) => {
+                    let keys = NamesPage::encode(&entries).pop();
+                    self.add_page(id, range, keys).await;
+                }
                 Ok(None) => {}
                 Err(_) => {
                     tracing::info!(
@@ -287,12 +306,12 @@ impl TreeHolder {
         }
     }
 
-    /// Adds `entries`, the keys in `range`, to the listing `id`.
-    async fn add_page(&self, id: ListingId, range: KeyRange, entries: &[UfsEntry]) {
+    /// Adds `keys`, which are all in `range`, to the listing `id`.
+    async fn add_page(&self, id: ListingId, range: KeyRange, keys: Option<NamesPage>) {
         let Some(page_id) = self.with_tree(id, |held| held.listing.next_page_id()) else {
             return;
         };
-        let keys = match NamesPage::encode(entries).pop() {
+        let keys = match keys {
             Some(page) if self.names.spill_if_due(page_id, &page).await => {
                 PageKeys::Spilled(page_id)
             }

@@ -95,9 +95,22 @@ impl TreeLinks {
 
     /// Sends `call` to `node` once. A node that misses it is told by the next reader or recall.
     pub(super) async fn tell(&self, node: NodeId, call: &TreeCall) {
-        if let Some(peer) = self.address(node).filter(|_| node != self.me) {
-            let _ = self.call::<()>(&peer, NO_MOUNT, call, CALL_TIMEOUT).await;
+        if node != self.me {
+            self.call_node::<()>(node, NO_MOUNT, call, CALL_TIMEOUT)
+                .await;
         }
+    }
+
+    /// Sends `call` to `node` once, and returns the outcome; `None` if there is no such node.
+    pub(super) async fn call_node<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        mount: MountId,
+        call: &TreeCall,
+        patience: Duration,
+    ) -> Option<Result<T, NetError>> {
+        let peer = self.address(node)?;
+        Some(self.peers.manage_trees(&peer, mount, call, patience).await)
     }
 
     /// Tells all other nodes that `trees` were loaded.
@@ -113,7 +126,10 @@ impl TreeLinks {
     pub(super) async fn recall(&self) -> Option<Vec<LoadedTree>> {
         let others = self.others().into_iter();
         let witnesses = others.choose_multiple(&mut rand::rng(), WITNESSES);
-        let ask = |peer| self.call::<Vec<_>>(peer, NO_MOUNT, &TreeCall::Recall, CALL_TIMEOUT);
+        let ask = |peer| {
+            self.peers
+                .manage_trees::<Vec<_>>(peer, NO_MOUNT, &TreeCall::Recall, CALL_TIMEOUT)
+        };
         let answers = join_all(witnesses.iter().map(ask)).await;
         let has_answer = answers.is_empty() || answers.iter().any(Result::is_ok);
         has_answer.then(|| answers.into_iter().flatten().flatten().collect())
@@ -127,15 +143,5 @@ impl TreeLinks {
 
     fn address(&self, node: NodeId) -> Option<PeerAddr> {
         self.view.load().view().member(node).map(PeerAddr::from)
-    }
-
-    async fn call<T: DeserializeOwned>(
-        &self,
-        peer: &PeerAddr,
-        mount: MountId,
-        call: &TreeCall,
-        patience: Duration,
-    ) -> Result<T, NetError> {
-        self.peers.manage_trees(peer, mount, call, patience).await
     }
 }

@@ -49,6 +49,14 @@ impl LoadedTrees {
         Some(tree.path.clone())
     }
 
+    /// Reports whether `path` lies in a tree of any mount that was listed flat.
+    pub(super) fn is_in_flat_tree(&self, path: &str) -> bool {
+        let trees = self.trees.read();
+        trees
+            .iter()
+            .any(|it| it.is_flat && it.covers(it.mount, path))
+    }
+
     /// Returns the mounts whose flat listings `changes` may outdate.
     pub(super) fn flat_mounts_near(&self, changes: &[PathChange]) -> Vec<MountId> {
         let trees = self.trees.read();

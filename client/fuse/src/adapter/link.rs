@@ -22,6 +22,10 @@ pub(super) async fn link_by_path(
     open_readers::attach_draft(mount, ino.0).await;
     let made = mount.fs.hard_link(&from, &target.path).await;
     let attr = attempt.made(mount, &target.path, made).await?;
+    // With the option `copy_on_link`, the new name is a file of its own.
+    if !mount.fs.abilities(&from).await?.hard_links {
+        return Ok(attr);
+    }
     mount.inodes.lock().link(ino.0, target.parent, &target.name);
     // The link count has changed, and the cached metadata of every name contains it.
     hard_links::forget_names(mount, ino.0);

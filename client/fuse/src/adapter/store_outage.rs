@@ -27,9 +27,9 @@ pub(super) async fn look_up(
 ) -> Result<LookupAnswer, Errno> {
     let failed = |error| log_failure(op, &error);
     if mount.inodes.lock().last_directory_attr(ino).is_none() {
-        return mount.fs.look_up(path).await.map_err(failed);
+        return mount.fs.look_up_on_path(path).await.map_err(failed);
     }
-    let found = tokio::time::timeout(DIRECTORY_PATIENCE, mount.fs.look_up(path)).await;
+    let found = tokio::time::timeout(DIRECTORY_PATIENCE, mount.fs.look_up_on_path(path)).await;
     found.map_err(|_| Errno::ETIMEDOUT)?.map_err(failed)
 }
 

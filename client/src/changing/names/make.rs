@@ -119,8 +119,11 @@ impl ChangeService {
         if source.mount != target.mount {
             return Err(ClientError::refused("link", to, Refusal::OtherMount));
         }
-        if source.is_fixed || !source.abilities.hard_links {
+        if source.is_fixed {
             return Err(ClientError::refused("link", from, Refusal::NotPermitted));
+        }
+        if !source.abilities.hard_links {
+            return Box::pin(self.link_by_copy(&source, &target)).await;
         }
         self.check_no_draft("link", to)?;
         let held = self.lock_drafts(from).await?;

@@ -37,6 +37,15 @@ impl ChangeService {
         }
     }
 
+    /// Does the same as [`look_up`](Self::look_up), but may presume that a directory still exists.
+    pub(crate) async fn look_up_on_path(&self, path: &str) -> Result<LookupAnswer, ClientError> {
+        let path = namespace::normalize(path)?;
+        match self.draft_answer(path) {
+            Some(drafted) => Ok(drafted),
+            None => Ok(self.with_own_changes(path, self.metadata.find_on_path(path).await?.into())),
+        }
+    }
+
     /// Looks up `path`, drafts included, from memory alone; `None` if the store would have to be asked.
     pub(crate) fn look_up_cached(&self, path: &str) -> Option<LookupAnswer> {
         let path = namespace::normalize(path).ok()?;

@@ -54,6 +54,11 @@ impl MetadataCache {
         })
     }
 
+    /// Reports whether any listing of the directory `path` is cached, however old or incomplete.
+    pub(crate) fn has_listing(&self, path: &str) -> bool {
+        self.names.lock().cache.listings(path).next().is_some()
+    }
+
     /// Returns `listing` decoded, the same value for each call; `None` if that would be too large.
     pub(crate) fn directory(&self, listing: &WholeListing) -> Option<Arc<Directory>> {
         let uri_len = listing.ufs.uri().len() + listing.below.len();

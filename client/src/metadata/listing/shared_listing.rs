@@ -186,6 +186,9 @@ impl SharedListing {
             let at = first.as_ref().map_or(state.asked.at, |page| page.asked_at);
             state.asked.at = state.asked.at.min(at);
             state.cached_as = cache.begin_listing(path, state.asked);
+            if first.is_some() {
+                service.prove_directories(path, state.asked, |it| it.concerns_listing(path));
+            }
         }
         match next {
             Ok(Some(raw)) => {

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use millpond_names::{NamesPage, age_in_ms};
 use millpond_net::clock;
 use millpond_proto::{ErrorKind, MountId};
@@ -32,6 +32,8 @@ pub(super) struct ListedDirectory {
     /// The start of the walk that wants the directory from a flat listing. That takes longer than
     /// answers may last, so whatever was valid at this time will do.
     pub(super) walk_began: Option<Instant>,
+    /// True if it counts towards a [walk](super::walk), and the keys ahead of that may answer.
+    pub(super) may_use_windows: bool,
     /// Names that mounts hide.
     pub(super) hidden: HashSet<String>,
     /// True if it is no error if the store does not have the directory.
@@ -226,29 +228,47 @@ async fn open_stream(
         .map_err(|PositionLost| target.lost_position())?;
     let snapshot = service.cluster.snapshot();
     let ufs = service.cluster.open_store(&snapshot, target.mount).await?;
+    let may_be_walked = target.may_use_windows && passed.is_at_start() && !direct;
+    if may_be_walked && let Some(page) = Box::pin(service.list_from_keys(target, &ufs)).await {
+        return Ok(ListingStream {
+            pages: stream::iter([Ok(page)]).boxed(),
+            ufs,
+            returned,
+            by_owner: false,
+        });
+    }
     // A listing that continues may have begun at the store, whose order the owner's copy need not share.
     let question = match direct || !passed.is_at_start() {
         true => None,
         false => service.owner_query(&snapshot, target.mount, &target.below),
     };
-    Ok(match question {
+    let by_owner = question.is_some();
+    let mut pages = match question {
         Some(mut question) => {
             question.oldest.absence_ms *= u64::from(target.is_requested);
             let walked_ms = target.walk_began.map(|at| age_in_ms(at, clock::now()));
             question.oldest.presence_ms += walked_ms.unwrap_or(0);
-            ListingStream {
-                pages: service.pages_by_owner(question),
-                ufs,
-                returned,
-                by_owner: true,
-            }
+            service.pages_by_owner(question)
         }
-        None => ListingStream {
-            pages: timed_pages(ufs.list(&target.below)),
-            ufs,
-            returned,
-            by_owner: false,
-        },
+        None => timed_pages(ufs.list(&target.below)),
+    };
+    if may_be_walked && ufs.lists_cheaply() {
+        let began = clock::now();
+        let mut uncounted = Some((Arc::clone(service), target.path.clone()));
+        let mount = target.mount;
+        let count = move |(entries, asked_at): &TimedPage| {
+            // An older page was cached at the owner.
+            if let Some((service, dir)) = uncounted.take().filter(|_| *asked_at >= began) {
+                service.count_walked(mount, &dir, entries.len());
+            }
+        };
+        pages = pages.inspect_ok(count).boxed();
+    }
+    Ok(ListingStream {
+        ufs,
+        pages,
+        returned,
+        by_owner,
     })
 }
 

@@ -8,7 +8,7 @@ use millpond_names::NamesPage;
 use millpond_proto::MetadataMode;
 
 use super::siblings::Advice;
-use crate::metadata::listing::{self, FileNames};
+use crate::metadata::listing::{self, FileNames, ListingCause};
 use crate::reading::ReadService;
 
 /// Most directories that are listed ahead of a program.
@@ -24,17 +24,17 @@ impl ReadService {
     /// Records that a program lists the directory at the normalized `path`. If that begins a walk through the directories
     /// beside it, or continues one, lists the next ones into the cache.
     pub(crate) fn note_listing(self: &Arc<Self>, path: &str) {
-        self.note_visit(path, WALK_PAUSE);
+        self.note_visit(path, ListingCause::AheadOfWalk);
     }
 
     /// Records that a program opens a first file in the directory at the normalized `path`. If it visits the directories
     /// beside it in order, lists the next ones into the cache.
     pub(crate) fn note_first_open(self: &Arc<Self>, path: &str) {
-        self.note_visit(path, Duration::ZERO);
+        self.note_visit(path, ListingCause::AheadOfOpens);
     }
 
-    /// Records a visit of the directory `path`. It begins a walk if its parent was listed less than `pause` ago.
-    fn note_visit(self: &Arc<Self>, path: &str, pause: Duration) {
+    /// Records a visit of the directory `path`. A listing begins a walk if its parent was just listed.
+    fn note_visit(self: &Arc<Self>, path: &str, cause: ListingCause) {
         let Some((parent, name)) = path.rsplit_once('/').filter(|(_, name)| !name.is_empty())
         else {
             return;
@@ -47,7 +47,7 @@ impl ReadService {
         let predictor = &self.prefetch.subdirectories;
         if !predictor.lock().knows(parent) {
             let age = self.learn_subdirectories(parent);
-            if age.is_some_and(|age| age < pause) {
+            if cause == ListingCause::AheadOfWalk && age.is_some_and(|age| age < WALK_PAUSE) {
                 predictor.lock().expect_order(MOST_AHEAD);
             }
         }
@@ -71,7 +71,7 @@ impl ReadService {
             };
             let metadata = Arc::clone(&self.metadata);
             self.cluster.tasks.start(async move {
-                listing::list_ahead(&metadata, &path).await;
+                listing::list_ahead(&metadata, &path, cause).await;
                 drop(turn);
             });
         }

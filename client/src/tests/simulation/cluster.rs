@@ -13,6 +13,7 @@ use millpond_proto::{BlockId, ClusterView, MemberState, NodeId};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::history::History;
@@ -115,6 +116,13 @@ impl SimulatedCluster {
             hand_over.run(CancellationToken::new()).await;
         });
         self.hosts.insert(id, host);
+    }
+
+    /// Starts the hand-over of flat listings with which `node` stops. Returns its task.
+    pub(super) fn hand_over_trees(&mut self, node: HostId) -> JoinHandle<()> {
+        let host = self.host(node);
+        let metadata = Arc::clone(&host.node.as_ref().unwrap().0.metadata);
+        host.spawn(async move { metadata.hand_over_trees().await })
     }
 
     fn start_client(&mut self, id: HostId, config: ClientConfig) {

@@ -46,6 +46,7 @@ fn run_seed(seed: u64) -> Option<String> {
             readers.push(host.spawn(program.clone().keep_wandering()));
         } else if has_flat_listing {
             readers.push(host.spawn(program.clone().keep_listing_flat()));
+            readers.extend((seed % 5 == 4).then(|| host.spawn(program.clone().keep_walking())));
         }
     }
     run_faults(&mut cluster, has_overlaps);

@@ -172,6 +172,50 @@ fn trouble_of_any_node_costs_one_listing_and_brings_no_deleted_file_back() {
 }
 
 #[test]
+fn a_rolling_restart_lists_nothing_again_and_brings_no_deleted_file_back() {
+    let mut cluster = start_loaded();
+    for node in [1, 2, 3, 3, 2, 1] {
+        let key = image(500 + node as usize + 10 * cluster.now().as_secs() as usize % 90);
+        let hand_over = cluster.hand_over_trees(node);
+        let (fs, path) = (cluster.programs[0].fs.clone(), format!("/data/{key}"));
+        let _ = cluster.call(CLIENTS[0], async move { fs.unlink(&path).await });
+        cluster.call(node, hand_over).unwrap();
+        cluster.hosts.remove(&node);
+        cluster.start_node(node);
+        cluster.run_ms(6000);
+        assert_eq!(look_up(&mut cluster, key), None);
+        take_requests(&cluster);
+        let first = cluster.now().as_secs() as usize * 5;
+        assert_eq!(epoch(&mut cluster, first..first + 20), 0, "node {node}");
+    }
+}
+
+#[test]
+fn a_second_load_of_large_directories_leaves_readers_no_gap() {
+    let mut cluster = SimulatedCluster::start_with(11, &[("page_size", "200")], &small());
+    let key = |file: usize| format!("set/{}/{file:04}", file / 400);
+    (0..1200).for_each(|file| drop(cluster.store.put(&key(file), "x")));
+    assert_eq!(load(&mut cluster, vec![TREE.to_owned()]), 1200);
+    cluster.store.put(&key(7), "longer");
+    cluster.store.add_latency();
+    take_requests(&cluster);
+    let fs = cluster.programs[2].fs.clone();
+    let epoch = cluster.host(READER).spawn(async move {
+        for file in 0.. {
+            let absent = format!("set/{}/absent-{file}", file % 3);
+            assert_eq!(size_of(&fs, &absent).await, None);
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
+    assert_eq!(load(&mut cluster, vec![TREE.to_owned()]), 1200);
+    assert!(!epoch.is_finished());
+    epoch.abort();
+    let requests = take_requests(&cluster);
+    assert!(requests <= RELISTING, "{requests}");
+    assert_eq!(look_up(&mut cluster, key(7)), Some(6));
+}
+
+#[test]
 fn a_part_of_a_tree_that_was_refreshed_is_listed_flat_again() {
     let mut cluster = start(&[]);
     load(&mut cluster, vec!["/data".to_owned()]);
@@ -213,6 +257,8 @@ fn a_frozen_holder_is_left_about_as_quickly_as_a_frozen_owner() {
     let [flat, plain] = ["true", "false"].map(|is_flat| {
         let mut cluster = start(&[("flat_listing", is_flat)]);
         load(&mut cluster, vec![TREE.to_owned()]);
+        // The reader then watches the whole tree, and does not also wait to tell the node of its lease.
+        epoch(&mut cluster, 500..570);
         let holder = cluster.owner_of_directory("");
         cluster.host(holder).state = HostState::Frozen;
         let waits = (0..40).map(|sample| {

@@ -114,6 +114,26 @@ impl Program {
         }
     }
 
+    /// Lists the checked directories as if after a long walk, so that their entries come from the
+    /// keys that are listed ahead.
+    pub(super) async fn keep_walking(self) {
+        let metadata = &self.fs.services.metadata;
+        let mount = self.fs.view().mounts.iter().next().unwrap().id;
+        for round in 0.. {
+            sleep(Duration::from_millis(300)).await;
+            for dir in 0..40 {
+                metadata.count_walked(mount, &path_of(&format!("0/{round}-{dir}")), 1);
+            }
+            let _ = self.fs.list("/data").try_concat().await;
+            for dir in DIRECTORIES.into_iter().cycle().take(24) {
+                metadata.cache.forget_listings(&path_of(dir));
+                let began = self.host.uptime();
+                self.check(self.list(dir).await, began);
+                sleep(Duration::from_millis(20)).await;
+            }
+        }
+    }
+
     /// Has the whole store listed flat again and again, so that owners answer from that listing.
     pub(super) async fn keep_listing_flat(self) {
         let metadata = &self.fs.services.metadata;

@@ -21,6 +21,9 @@ const IDLE_AFTER: Duration = Duration::from_secs(60);
 /// Largest page that is never spilled, in bytes. Its index entry would take about as much.
 const MAX_SMALL_PAGE: usize = 1024;
 
+/// Number of evicted listings that are remembered.
+const REMEMBERED_EVICTIONS: usize = 256;
+
 /// The state of one listing.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
@@ -155,6 +158,26 @@ impl<T> NameCache<T> {
         self.unneeded.push((id, number));
     }
 
+    /// Returns the directories whose listings from `since` on were lately evicted.
+    pub fn evicted_since(&self, since: Instant) -> impl Iterator<Item = &Arc<str>> {
+        let recent = self.evicted.iter().filter(move |(_, at)| *at >= since);
+        recent.map(|(dir, _)| dir)
+    }
+
+    /// Returns the pages of the listings from `since` on that are not in the cache, with their
+    /// directories.
+    pub fn spilled_since(&self, since: Instant) -> impl Iterator<Item = (&Arc<str>, PageId)> {
+        let recent = self
+            .listings
+            .values()
+            .filter(move |it| it.asked_at >= since);
+        recent.flat_map(|listing| {
+            let slots = listing.slots.iter();
+            let away = slots.filter(|slot| !matches!(slot.content, PageContent::Resident(_)));
+            away.map(|slot| (&listing.dir, (listing.id, slot.number)))
+        })
+    }
+
     /// Reports whether `page` should be spilled. Half of the memory is left for indexes.
     pub fn should_spill(&self, page: &NamesPage) -> bool {
         let len = page.bytes().len();
@@ -274,6 +297,11 @@ impl<T> NameCache<T> {
             let mut slots = oldest.slots.iter();
             let resident = slots.find(|slot| matches!(slot.content, PageContent::Resident(_)));
             let asked_at = oldest.asked_at;
+            // Listings that were outdated, or only made ahead, are no loss.
+            if oldest.is_requested && !self.retired.contains(&id) {
+                self.evicted.push_front((Arc::clone(&oldest.dir), asked_at));
+                self.evicted.truncate(REMEMBERED_EVICTIONS);
+            }
             match resident.map(|slot| slot.number) {
                 Some(number) if self.listings.len() == 1 => {
                     self.update(id, |it| it.set_content(number, PageContent::Missing));

@@ -206,6 +206,7 @@ impl Draft {
             self.service.drafts.insert(&target.path, &shared);
         }
         if let Some(attr) = sent? {
+            self.service.note_written(&target, &attr);
             metadata.cache_written(&target.path, attr, begun);
         }
         Ok(())

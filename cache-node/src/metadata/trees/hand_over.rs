@@ -1,0 +1,116 @@
+//! The calls by which a node that stops [hands its flat listings over](super::holder).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond_names::{ChangedPaths, ListingId, ListingPart, TreeCall, age_in_ms, instant_before};
+use millpond_net::clock;
+use millpond_proto::lease::WRITER_RETRY;
+use millpond_proto::{ErrorKind, NodeId};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::NO_MOUNT;
+use crate::metadata::{NodeMetadata, ResolvedPath};
+
+/// Longest time by which flat listings delay the end of a node.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(10);
+
+/// Longest wait for one part of a listing.
+const PART_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Number of times that a successor is asked while it does not answer for names, as after its own
+/// restart.
+const BUSY_ATTEMPTS: usize = 6;
+
+impl NodeMetadata {
+    /// Has the other holder of each mount copy this node's flat listings. Gives up after ten
+    /// seconds; the rest is then listed again when it is used.
+    pub async fn hand_over_trees(&self) {
+        let Some(links) = self.trees.links.get() else {
+            return;
+        };
+        let all = async {
+            let mut failed = Vec::new();
+            for offer in self.trees.holder.offers() {
+                let mut holders = links.holders(offer.tree.mount).into_iter();
+                let Some(successor) = holders.find(|it| *it != links.me && !failed.contains(it))
+                else {
+                    continue;
+                };
+                let mut attempts = BUSY_ATTEMPTS;
+                let is_taken = loop {
+                    let call = TreeCall::TakeOver {
+                        below: offer.tree.below.clone(),
+                        listing: offer.id,
+                        age_ms: age_in_ms(offer.asked_at, clock::now()),
+                    };
+                    attempts -= 1;
+                    let mount = offer.tree.mount;
+                    match links
+                        .call_node::<()>(successor, mount, &call, HAND_OVER_LIMIT)
+                        .await
+                    {
+                        Some(Err(error)) if error.kind() == ErrorKind::Busy && attempts > 0 => {}
+                        outcome => break matches!(outcome, Some(Ok(()))),
+                    }
+                    sleep(WRITER_RETRY).await;
+                };
+                failed.extend((!is_taken).then_some(successor));
+            }
+        };
+        let _ = timeout(HAND_OVER_LIMIT, all).await;
+    }
+
+    /// Answers [`TreeCall::TakeOver`]: copies the `listing` of `tree` from the node `source`.
+    pub(crate) async fn take_over_tree(
+        &self,
+        source: NodeId,
+        tree: &ResolvedPath,
+        listing: ListingId,
+        age_ms: u64,
+    ) {
+        let holder = Arc::clone(&self.trees.holder);
+        let asked_at = instant_before(age_ms, clock::now());
+        let Some(links) = self.trees.links.get().cloned() else {
+            return;
+        };
+        // These have reached this node already, but the source perhaps not yet.
+        let opened = {
+            let pending = self.pending.read();
+            let unsettled = self.trees.unsettled.lock();
+            holder.begin_transfer(tree, asked_at, pending.all().chain(unsettled.all()))
+        };
+        let Some(id) = opened else {
+            return;
+        };
+        // A task of its own, because the listing must end even if the caller goes away.
+        let (done, end) = oneshot::channel();
+        self.tasks.spawn(async move {
+            let links = &links;
+            let call = TreeCall::ChangedPaths(listing);
+            let changed =
+                links.call_node::<Option<ChangedPaths>>(source, NO_MOUNT, &call, PART_TIMEOUT);
+            let changed = changed.await.and_then(Result::ok).flatten();
+            let fetch = |from| async move {
+                let call = TreeCall::Pages { listing, from };
+                let parts =
+                    links.call_node::<Vec<ListingPart>>(source, NO_MOUNT, &call, PART_TIMEOUT);
+                parts.await.and_then(Result::ok).unwrap_or_default()
+            };
+            holder.transfer(id, changed, fetch).await;
+            let _ = done.send(());
+        });
+        let _ = end.await;
+    }
+
+    /// Answers [`TreeCall::ChangedPaths`].
+    pub(crate) fn changed_in_tree(&self, listing: ListingId) -> Option<ChangedPaths> {
+        self.trees.holder.changed_paths(listing)
+    }
+
+    /// Answers [`TreeCall::Pages`].
+    pub(crate) async fn pages_of_tree(&self, listing: ListingId, from: String) -> Vec<ListingPart> {
+        self.trees.holder.pages_from(listing, from).await
+    }
+}

@@ -1,0 +1,279 @@
+//! Lists the keys that a [`Walk`] asks for, and answers its listings from them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use millpond_names::{KeyRange, KeyRequest, RangePlan};
+use millpond_net::clock::{self, Age as _};
+use millpond_proto::change::{is_below, parent};
+use millpond_proto::{MetadataMode, MountId, PathChange};
+use millpond_ufs::{SortedKeys, Ufs, UfsEntry};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::store_listing::ListedDirectory;
+use super::walk::{IDLE_LIMIT, KeyWindow, KeysToList, MAX_SWEPT_WINDOWS, NodesPart, Walk};
+use crate::coherence::reader::Scope;
+use crate::metadata::MetadataService;
+use crate::metadata::owner::TimedPage;
+
+/// Longest wait for a window. After it, the directory is listed by itself.
+const WINDOW_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Share of the windows' lifetime after which a sweep is repeated, so that none expires.
+const SWEEP_INTERVAL: f64 = 0.7;
+
+/// The walks in progress, by mount.
+#[derive(Debug, Default)]
+pub(crate) struct Walks(Mutex<HashMap<MountId, Arc<SharedWalk>>>);
+
+#[derive(Debug)]
+struct SharedWalk {
+    /// The generation of the mount table in which it has begun.
+    generation: u64,
+    state: Mutex<Walk>,
+    /// Held while a window is on its way, so that listings side by side share it.
+    turn: tokio::sync::Mutex<()>,
+}
+
+/// A directory whose keys are listed without a delimiter.
+struct KeyTree {
+    ufs: Arc<dyn Ufs>,
+    path: String,
+    /// The path below the mount.
+    below: String,
+}
+
+/// The store's answer to the request for a window.
+struct KeyAnswer {
+    request: KeyRequest,
+    keys: SortedKeys,
+    asked_at: Instant,
+    seq: u64,
+}
+
+impl MetadataService {
+    /// Counts the listing of `dir`, whose first page has cost a request and has `entries` entries.
+    pub(crate) fn count_walked(self: &Arc<Self>, mount: MountId, dir: &str, entries: usize) {
+        let walk = self.walk_in(mount);
+        let walk = walk.unwrap_or_else(|| self.begin_walk(mount));
+        walk.state.lock().count_request(dir, entries, clock::now());
+    }
+
+    fn walk_in(&self, mount: MountId) -> Option<Arc<SharedWalk>> {
+        let walk = Arc::clone(self.walks.0.lock().get(&mount)?);
+        (walk.generation == self.cluster.snapshot().generation).then_some(walk)
+    }
+
+    /// Begins a walk in `mount`, and starts the task that frees it when it is over.
+    fn begin_walk(self: &Arc<Self>, mount: MountId) -> Arc<SharedWalk> {
+        let walk = Arc::new(SharedWalk {
+            generation: self.cluster.snapshot().generation,
+            state: Mutex::new(Walk::new(clock::now())),
+            turn: tokio::sync::Mutex::default(),
+        });
+        self.walks.0.lock().insert(mount, Arc::clone(&walk));
+        let service = Arc::downgrade(self);
+        let watched = Arc::clone(&walk);
+        self.cluster.tasks.start(async move {
+            while !watched.state.lock().is_over(clock::now()) {
+                sleep(IDLE_LIMIT / 4).await;
+            }
+            if let Some(service) = service.upgrade() {
+                let mut walks = service.walks.0.lock();
+                walks.retain(|_, walk| !Arc::ptr_eq(walk, &watched));
+            }
+        });
+        walk
+    }
+
+    /// Returns all entries of `dir` from the keys that are listed ahead of a walk; `None` if the
+    /// directory has to be listed by itself.
+    pub(super) async fn list_from_keys(
+        self: &Arc<Self>,
+        dir: &ListedDirectory,
+        ufs: &Arc<dyn Ufs>,
+    ) -> Option<TimedPage> {
+        let walk = self.walk_in(dir.mount)?;
+        if self.present_trust(&dir.path).mode == MetadataMode::Strict || dir.below.is_empty() {
+            return None;
+        }
+        let page = match self.search_windows(&walk, &dir.path) {
+            Some(page) => page,
+            None => self.list_window(&walk, dir, ufs).await?,
+        };
+        self.share_with_nodes(&walk, dir).then_some(page)
+    }
+
+    fn search_windows(&self, walk: &SharedWalk, dir: &str) -> Option<TimedPage> {
+        let lifetime = self.trust_of(dir).presence();
+        let ticket = self.coherence.ticket(Scope::Entries(dir));
+        // A file far below may have brought a new subdirectory along.
+        let outdates = |change: &PathChange| change.concerns(dir) || is_below(&change.path, dir);
+        let is_valid = |window: &KeyWindow| {
+            window.asked_at.age() < lifetime
+                && self.coherence.may_cache(ticket.since(window.seq), outdates)
+        };
+        walk.state.lock().list(dir, is_valid, clock::now())
+    }
+
+    /// Lists the window that begins at `dir` if the walk has earned it, and returns `dir` from it.
+    async fn list_window(
+        self: &Arc<Self>,
+        walk: &Arc<SharedWalk>,
+        dir: &ListedDirectory,
+        ufs: &Arc<dyn Ufs>,
+    ) -> Option<TimedPage> {
+        let _turn = match walk.turn.try_lock() {
+            Ok(turn) => turn,
+            Err(_) => {
+                let turn = walk.turn.lock().await;
+                if let Some(page) = self.search_windows(walk, &dir.path) {
+                    return Some(page);
+                }
+                turn
+            }
+        };
+        let wanted = walk.state.lock().take_keys_to_list();
+        if wanted == KeysToList::None {
+            return None;
+        }
+        let above = |levels: usize| {
+            let path = std::iter::successors(Some(&*dir.path), |path| parent(path)).nth(levels)?;
+            let below = dir.below.rsplitn(levels + 1, '/').nth(levels);
+            Some(KeyTree {
+                ufs: Arc::clone(ufs),
+                path: path.to_owned(),
+                below: below.unwrap_or_default().to_owned(),
+            })
+        };
+        if wanted == KeysToList::WindowAndSweep {
+            let sweep = Arc::clone(self).sweep(Arc::clone(walk), above(1)?);
+            self.cluster.tasks.start(sweep);
+        }
+        let mount = above(dir.below.split('/').count())?;
+        let mut range = KeyRange::default();
+        // The dot precedes the slash. So this skips names that only begin with that of `dir`.
+        range.after = format!("{}.~", dir.below);
+        let mut plan = RangePlan::new(vec![range]);
+        let answer = self.ask_for_keys(&mount, plan.next_request()?).await?;
+        let (_, entries) = walk.add_window(&mount, &mut plan, answer)?;
+        walk.state.lock().note_depth(&dir.below, &entries);
+        self.search_windows(walk, &dir.path)
+    }
+
+    /// Sends `request` once. A failure shows when the directory is listed by itself.
+    async fn ask_for_keys(&self, tree: &KeyTree, request: KeyRequest) -> Option<KeyAnswer> {
+        let seq = self.coherence.seq();
+        let asked_at = clock::now();
+        let token = request.token.clone();
+        let asking = tree
+            .ufs
+            .sorted_keys(&tree.below, &request.range.after, token);
+        let keys = timeout(WINDOW_TIMEOUT, asking).await.ok()?.ok()?;
+        Some(KeyAnswer {
+            request,
+            keys,
+            asked_at,
+            seq,
+        })
+    }
+
+    /// Keeps all windows of `tree` valid, for as long as the walk goes on and pays for them.
+    async fn sweep(self: Arc<Self>, walk: Arc<SharedWalk>, tree: KeyTree) {
+        let lifetime = self.trust_of(&tree.path).presence().min(2 * IDLE_LIMIT);
+        let interval = lifetime.mul_f64(SWEEP_INTERVAL);
+        let mut ranges = vec![KeyRange::default()];
+        let has_lasted = loop {
+            let began = clock::now();
+            let Some(listed) = self.sweep_once(&walk, &tree, ranges).await else {
+                break false;
+            };
+            ranges = listed;
+            if interval > IDLE_LIMIT {
+                break true;
+            }
+            sleep(interval.saturating_sub(began.age())).await;
+            if !walk.state.lock().has_listed_below(&tree.path, began) {
+                break true;
+            }
+        };
+        walk.state.lock().end_sweep(has_lasted);
+    }
+
+    /// Lists the windows in `ranges` of `tree`. Returns their ranges, or `None` if it has given up.
+    async fn sweep_once(
+        &self,
+        walk: &SharedWalk,
+        tree: &KeyTree,
+        ranges: Vec<KeyRange>,
+    ) -> Option<Vec<KeyRange>> {
+        let mut plan = RangePlan::new(ranges);
+        let mut running = FuturesUnordered::new();
+        let mut listed = Vec::new();
+        let mut can_go_on = true;
+        loop {
+            while can_go_on && let Some(request) = plan.next_request() {
+                can_go_on =
+                    listed.len() < MAX_SWEPT_WINDOWS && walk.state.lock().pay_for_swept_window();
+                running.extend(can_go_on.then(|| self.ask_for_keys(tree, request)));
+            }
+            let Some(answer) = running.next().await else {
+                listed.sort_by(|a: &KeyRange, b| a.after.cmp(&b.after));
+                return can_go_on.then_some(listed);
+            };
+            listed.push(walk.add_window(tree, &mut plan, answer?)?.0);
+        }
+    }
+
+    /// Reports whether the nodes learn the entries of `dir` although its owner is not asked.
+    fn share_with_nodes(self: &Arc<Self>, walk: &Arc<SharedWalk>, dir: &ListedDirectory) -> bool {
+        let snapshot = self.cluster.snapshot();
+        if self.cluster.peers.is_none() || snapshot.has_no_nodes() {
+            return true;
+        }
+        let has_listed = |path: &str| self.cache.has_listing(path);
+        let part = walk.state.lock().visit(&dir.path, has_listed, clock::now());
+        let began = walk.state.lock().began;
+        match part {
+            NodesPart::None => true,
+            NodesPart::Answer => false,
+            NodesPart::Begin(root) => {
+                let service = Arc::clone(self);
+                let walk = Arc::clone(walk);
+                self.cluster.tasks.start(async move {
+                    let has_begun = service.begin_flat_listing(&root, began).await;
+                    let mut state = walk.state.lock();
+                    state.note_flat_listing(&root, has_begun, clock::now());
+                });
+                false
+            }
+            NodesPart::Remind(root) => {
+                let service = Arc::clone(self);
+                self.cluster.tasks.start(async move {
+                    service.begin_flat_listing(&root, began).await;
+                });
+                true
+            }
+        }
+    }
+}
+
+impl SharedWalk {
+    /// Gives `answer` to `plan`, and keeps its keys as a window. Returns their range and entries.
+    fn add_window(
+        &self,
+        tree: &KeyTree,
+        plan: &mut RangePlan,
+        answer: KeyAnswer,
+    ) -> Option<(KeyRange, Vec<UfsEntry>)> {
+        let (range, entries) = plan.take_answer(answer.request, answer.keys).ok()??;
+        let KeyAnswer { asked_at, seq, .. } = answer;
+        let window = KeyWindow::new(&tree.path, range.clone(), &entries, asked_at, seq);
+        self.state.lock().add_window(window);
+        Some((range, entries))
+    }
+}

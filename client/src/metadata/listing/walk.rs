@@ -1,0 +1,354 @@
+//! Notices that programs walk through many small directories of a mount, and decides which keys are
+//! listed ahead for them. Pure: time is an argument.
+//!
+//! A *window* is one page of keys, listed without a delimiter. It has the entries of hundreds of
+//! small directories, and expires like their listings. A walk in the order of the store gets the
+//! window that begins at its next directory. A walk in another order gets a *sweep*: all windows of
+//! the directory above, again and again. `find` needs that, since it sorts a large directory by
+//! inode numbers.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use millpond_names::{DirectoryScan, FlatListing, KeyRange, NamesPage, PageKeys};
+use millpond_proto::change::{common_ancestor, is_below, parent};
+use millpond_ufs::UfsEntry;
+
+/// Number of entries from which on a page is worth its request.
+pub(crate) const LARGE_PAGE: usize = 100;
+
+/// Time without a listing after which a walk is over.
+pub(super) const IDLE_LIMIT: Duration = Duration::from_secs(5);
+
+/// Number of small directories that cost a request each before a window is tried.
+const REQUESTS_TO_TRY: u32 = 32;
+
+/// Number of directories that a window has to answer for, to earn the next one.
+const USEFUL_HITS: u32 = 8;
+
+/// Number of directories that pay for one window of a sweep.
+const SWEPT_WINDOW_PRICE: u32 = 2;
+
+/// Most directories that count towards sweeps. A sweep that needs more is not worth trying.
+const MAX_SAVINGS: u32 = 4096;
+
+/// Most windows of a walk without sweeps, and of one with them.
+const MAX_WINDOWS: usize = 16;
+pub(super) const MAX_SWEPT_WINDOWS: usize = 256;
+
+/// Most separate trees of a walk that a node is told of.
+const MAX_TREES: usize = 8;
+
+/// Time after which the node is told again. It stops listing a tree of which it hears nothing.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// One page of keys.
+#[derive(Debug)]
+pub(super) struct KeyWindow {
+    keys: FlatListing,
+    pub(super) asked_at: Instant,
+    /// The number of the last change that was known when the store was asked.
+    pub(super) seq: u64,
+}
+
+impl KeyWindow {
+    /// Returns the window with `entries`, which are all keys of the tree `root` in `range`.
+    pub(super) fn new(
+        root: &str,
+        range: KeyRange,
+        entries: &[UfsEntry],
+        asked_at: Instant,
+        seq: u64,
+    ) -> Self {
+        let mut keys = FlatListing::new(0, root.to_owned());
+        let page = NamesPage::encode(entries).pop();
+        keys.add_page(range, page.map_or(PageKeys::None, PageKeys::Resident));
+        Self {
+            keys,
+            asked_at,
+            seq,
+        }
+    }
+
+    /// Returns the entries of `dir`, if all of them lie in this window.
+    fn entries_of(&self, dir: &str) -> Option<Vec<UfsEntry>> {
+        let mut scan = DirectoryScan::default();
+        self.keys.list(dir, &mut scan, usize::MAX, &[]).ok()?;
+        Some(scan.entries)
+    }
+}
+
+/// The keys to list for a directory that no window has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeysToList {
+    None,
+    Window,
+    WindowAndSweep,
+}
+
+/// The part that the nodes have in a listing for which a window could answer. They must learn each
+/// name that a program sees: other hosts use it, a HEAD confirms it, and it serves in an outage.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum NodesPart {
+    /// None, because a node lists the whole tree.
+    None,
+    /// The directory's owner has to answer.
+    Answer,
+    /// A node has to begin a flat listing of this tree first.
+    Begin(String),
+    /// That node has to be told that the listing is still wanted.
+    Remind(String),
+}
+
+/// A tree in which windows have had listings.
+#[derive(Debug)]
+struct VisitedTree {
+    root: String,
+    hits: u32,
+    /// The time at which a node was last told to list it flat.
+    told_at: Option<Instant>,
+}
+
+/// The listings of one mount that follow each other without a pause.
+#[derive(Debug)]
+pub(super) struct Walk {
+    pub(super) began: Instant,
+    used_at: Instant,
+    /// The latest is first.
+    windows: VecDeque<KeyWindow>,
+    /// The last small directories that have cost a request. Listing one again and again is no walk.
+    recent: VecDeque<String>,
+    /// Number of those since the last window was tried, less the large ones.
+    requests: u32,
+    /// Number of directories that windows have had since then.
+    hits: u32,
+    last_hit: String,
+    /// True if that window had many neighbours of its first directory.
+    is_shallow: bool,
+    /// Number of small directories that have not yet paid for a sweep.
+    savings: u32,
+    /// The savings with which a sweep begins. Doubled whenever they do not last.
+    savings_to_sweep: u32,
+    is_sweeping: bool,
+    max_windows: usize,
+    /// The latest is first.
+    trees: VecDeque<VisitedTree>,
+}
+
+impl Walk {
+    pub(super) const fn new(now: Instant) -> Self {
+        Self {
+            began: now,
+            used_at: now,
+            windows: VecDeque::new(),
+            recent: VecDeque::new(),
+            requests: 0,
+            hits: 0,
+            last_hit: String::new(),
+            is_shallow: false,
+            savings: 0,
+            savings_to_sweep: REQUESTS_TO_TRY,
+            is_sweeping: false,
+            max_windows: MAX_WINDOWS,
+            trees: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn is_over(&self, now: Instant) -> bool {
+        now - self.used_at > IDLE_LIMIT
+    }
+
+    /// Reports whether the last directory that a window had lies below `tree`, and was listed after `time`.
+    pub(super) fn has_listed_below(&self, tree: &str, time: Instant) -> bool {
+        self.used_at > time && is_below(&self.last_hit, tree)
+    }
+
+    /// Counts the first page of `dir`, which has cost a request and has `entries` entries.
+    pub(super) fn count_request(&mut self, dir: &str, entries: usize, now: Instant) {
+        self.used_at = now;
+        if entries >= LARGE_PAGE {
+            self.requests = self.requests.saturating_sub(1);
+        } else if !self.recent.iter().any(|known| known == dir) {
+            self.recent.push_front(dir.to_owned());
+            self.recent.truncate(REQUESTS_TO_TRY as usize);
+            self.requests += 1;
+            self.save();
+        }
+    }
+
+    /// Returns the entries of `dir` from a window that `is_valid`, and the time of that window.
+    pub(super) fn list(
+        &mut self,
+        dir: &str,
+        is_valid: impl Fn(&KeyWindow) -> bool,
+        now: Instant,
+    ) -> Option<(Vec<UfsEntry>, Instant)> {
+        let found = self.windows.iter().find_map(|window| {
+            let entries = window.entries_of(dir).filter(|_| is_valid(window))?;
+            Some((entries, window.asked_at))
+        })?;
+        self.used_at = now;
+        self.hits = self.hits.saturating_add(1);
+        dir.clone_into(&mut self.last_hit);
+        self.save();
+        Some(found)
+    }
+
+    fn save(&mut self) {
+        self.savings = MAX_SAVINGS.min(self.savings + 1);
+    }
+
+    /// Decides which keys a directory gets that no window has, and counts them as tried.
+    pub(super) fn take_keys_to_list(&mut self) -> KeysToList {
+        let was_useful = self.hits >= USEFUL_HITS;
+        if !was_useful && self.requests < REQUESTS_TO_TRY {
+            return KeysToList::None;
+        }
+        self.hits = 0;
+        self.requests = 0;
+        let was_shallow = std::mem::take(&mut self.is_shallow);
+        if was_useful || !was_shallow || self.is_sweeping || self.savings < self.savings_to_sweep {
+            return KeysToList::Window;
+        }
+        self.is_sweeping = true;
+        self.max_windows = MAX_SWEPT_WINDOWS;
+        KeysToList::WindowAndSweep
+    }
+
+    /// Records that the window which begins at the directory with the key `dir` has `entries`.
+    /// Above deep trees a sweep would list far more than the walk looks at.
+    pub(super) fn note_depth(&mut self, dir: &str, entries: &[UfsEntry]) {
+        let above = dir.rfind('/').map_or("", |at| &dir[..=at]);
+        let mut neighbours: Vec<_> = entries
+            .iter()
+            .filter_map(|entry| Some(entry.name.strip_prefix(above)?.split_once('/')?.0))
+            .collect();
+        neighbours.dedup();
+        self.is_shallow = neighbours.len() >= USEFUL_HITS as usize;
+    }
+
+    pub(super) fn add_window(&mut self, window: KeyWindow) {
+        self.windows.push_front(window);
+        self.windows.truncate(self.max_windows);
+    }
+
+    /// Takes the price of one window of the sweep from the savings. Returns false if they are used up.
+    pub(super) const fn pay_for_swept_window(&mut self) -> bool {
+        let can_pay = self.savings >= SWEPT_WINDOW_PRICE;
+        self.savings = self.savings.saturating_sub(SWEPT_WINDOW_PRICE);
+        can_pay
+    }
+
+    /// Records the end of the sweep. Unless it `has_lasted`, the next one needs twice the savings.
+    pub(super) const fn end_sweep(&mut self, has_lasted: bool) {
+        self.is_sweeping = false;
+        if !has_lasted {
+            self.savings_to_sweep = self.savings_to_sweep.saturating_mul(2);
+        }
+    }
+
+    /// Adds `dir`, which a window has, to the visited trees. These grow only to directories that
+    /// the client `has_listed`, so that two walks do not have all that lies between them listed.
+    pub(super) fn visit(
+        &mut self,
+        dir: &str,
+        has_listed: impl Fn(&str) -> bool,
+        now: Instant,
+    ) -> NodesPart {
+        let holds = |tree: &VisitedTree| tree.root == dir || is_below(dir, &tree.root);
+        let can_grow = |tree: &VisitedTree| {
+            let above = common_ancestor(&tree.root, dir);
+            (tree.told_at.is_none() && parent(dir) == Some(above)) || has_listed(above)
+        };
+        let mut tree = match self.trees.iter().position(holds) {
+            Some(place) => self.trees.remove(place),
+            None => (self.trees.iter().position(can_grow))
+                .and_then(|place| self.trees.remove(place))
+                .map(|tree| tree.grown_to(dir)),
+        }
+        .unwrap_or_else(|| VisitedTree::new(dir, 0));
+        let part = tree.count_hit(now);
+        self.trees.push_front(tree);
+        self.trees.truncate(MAX_TREES);
+        part
+    }
+
+    /// Records whether a node has begun to list the tree `root`. If not, the walk has to earn its
+    /// next window anew.
+    pub(super) fn note_flat_listing(&mut self, root: &str, has_begun: bool, now: Instant) {
+        if has_begun {
+            let same = self.trees.iter_mut().filter(|tree| tree.root == root);
+            same.for_each(|tree| tree.told_at = Some(now));
+        } else {
+            *self = Self::new(now);
+        }
+    }
+}
+
+impl VisitedTree {
+    fn new(root: &str, hits: u32) -> Self {
+        Self {
+            root: root.to_owned(),
+            hits,
+            told_at: None,
+        }
+    }
+
+    /// Returns the tree that also holds `dir`. No node lists that yet.
+    fn grown_to(self, dir: &str) -> Self {
+        let hits = if self.hits < USEFUL_HITS {
+            self.hits
+        } else {
+            0
+        };
+        Self::new(common_ancestor(&self.root, dir), hits)
+    }
+
+    fn count_hit(&mut self, now: Instant) -> NodesPart {
+        self.hits = self.hits.saturating_add(1);
+        match self.told_at {
+            None if self.hits == USEFUL_HITS => NodesPart::Begin(self.root.clone()),
+            None => NodesPart::Answer,
+            Some(at) if now - at < REMINDER_INTERVAL => NodesPart::None,
+            Some(_) => {
+                self.told_at = Some(now);
+                NodesPart::Remind(self.root.clone())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_many_different_small_directories_earn_a_window() {
+        let earned = |dirs: usize, entries: usize| {
+            let now = Instant::now();
+            let mut walk = Walk::new(now);
+            for n in 0..100 {
+                walk.count_request(&format!("/d/{}", n % dirs), entries, now);
+            }
+            walk.take_keys_to_list()
+        };
+        assert_eq!(earned(100, 3), KeysToList::Window);
+        assert_eq!(earned(5, 3), KeysToList::None);
+        assert_eq!(earned(100, LARGE_PAGE), KeysToList::None);
+    }
+
+    #[test]
+    fn two_walks_stay_two_trees_unless_the_directory_above_them_was_listed() {
+        let begun = |is_listed: bool| {
+            let now = Instant::now();
+            let mut walk = Walk::new(now);
+            let dirs = (0..8).flat_map(|n| ["train", "val"].map(|set| format!("/d/{set}/{n}")));
+            let parts = dirs.map(|dir| walk.visit(&dir, |_| is_listed, now));
+            let begun = parts.filter(|part| *part != NodesPart::Answer);
+            begun.collect::<Vec<_>>()
+        };
+        let begin = |root: &str| NodesPart::Begin(root.to_owned());
+        assert_eq!(begun(false), [begin("/d/train"), begin("/d/val")]);
+        assert_eq!(begun(true), [begin("/d")]);
+    }
+}
