@@ -93,13 +93,12 @@ impl<'a> SamplesFixture<'a> {
         })
     }
 
-    /// Loads the names below `mount`, and returns the LIST requests for that.
-    fn load(&self, mount: &str) -> Result<f64> {
-        self.context.step(format!("loading the names of {mount}"));
+    /// Loads the names in `tree`, and returns the LIST requests for that.
+    fn load(&self, tree: &str) -> Result<f64> {
+        self.context.step(format!("loading the names of {tree}"));
         self.store.reset_counters();
-        let tree = format!("{mount}/set");
         self.cluster
-            .command_output(&["load", &tree, "--metadata-only", "--wait"])?;
+            .command_output(&["load", tree, "--metadata-only", "--wait"])?;
         let lists = self.store.counters().lists;
         self.store.reset_counters();
         Ok(lists as f64)
@@ -146,8 +145,14 @@ pub(super) fn measure(context: &Context, _: &ScaleArgs) -> Result<Vec<Row>> {
 fn measure_loaded(context: &Context, case: &str) -> Result<Vec<Row>> {
     let files = context.pick(1_000_000, 10_000);
     let mut fixture = SamplesFixture::start(context, in_groups, files)?;
+    // A small tree comes first, so that connections and the like do not count as names.
+    for file in 0..1000 {
+        let key = format!("small/{}", in_groups(file));
+        fixture.store.put(BUCKET, &key, Vec::new());
+    }
+    fixture.load("/dataset/small")?;
     let before = fixture.node_memory()?;
-    let load_lists = fixture.load("/dataset")?;
+    let load_lists = fixture.load("/dataset/set")?;
     let memory = (fixture.node_memory()? - before) / files as f64;
 
     let client = fixture.cluster.client(context, ClientConfig::default())?;
@@ -240,7 +245,7 @@ fn measure_open(context: &Context, case: &str) -> Result<Vec<Row>> {
     let opens = context.pick(4000, 1000);
     let fixture = SamplesFixture::start(context, chunks, files)?;
     let mount = fixture.cluster.new_mount(&[])?;
-    fixture.load("/default")?;
+    fixture.load("/default/set")?;
     interrupt::sleep(ClientConfig::default().metadata_ttl + Duration::from_millis(100))?;
     context.step("opening files");
     let mut random = StdRng::seed_from_u64(context.seed);

@@ -1,7 +1,7 @@
 //! The test of whether a store checks the conditions of writes. Some ignore them without an error.
 
 use bytes::Bytes;
-use millpond_proto::FileVersion;
+use millpond_proto::{ErrorKind, FileVersion, Refusal};
 
 use super::missing_features::MissingFeature;
 use super::writer::S3Writer;
@@ -13,32 +13,53 @@ use crate::write::{Condition, Upload};
 impl S3Writer {
     /// Tests the store: asks it to replace the missing object `key` in a version that never
     /// existed. A store that checks conditions refuses. An object that another store creates is
-    /// removed.
+    /// used for further tests, and removed.
     pub(super) async fn try_conditions(&self, key: &str) -> Result<(), UfsError> {
-        let (op, none) = (UfsOp::Put, ExtraHeaders::default());
         let never = Condition::Version(FileVersion::ETag("\"never\"".into()));
-        if !self.missing.lacks(MissingFeature::Conditions) {
-            let put = self.put_object(op, key, Bytes::new(), &none, &never).await;
-            if is_made(put)? {
-                self.learn(MissingFeature::Conditions);
-                self.delete(op, key).await?;
-            }
+        if !self.is_written(key, &never).await? {
+            return self.try_upload(key, &never).await;
         }
+        let tried = async {
+            if self.is_written(key, &never).await?
+                || self.is_written(key, &Condition::Absent).await?
+            {
+                self.learn(MissingFeature::Conditions);
+                return Ok(());
+            }
+            self.learn(MissingFeature::VersionOfMissing);
+            self.try_upload(key, &Condition::Absent).await
+        };
+        let tried = tried.await;
+        self.delete(UfsOp::Put, key).await.and(tried)
+    }
+
+    /// Reports whether the store writes `key` although the condition `unmet` does not hold.
+    async fn is_written(&self, key: &str, unmet: &Condition) -> Result<bool, UfsError> {
+        let none = ExtraHeaders::default();
+        let put = self.put_object(UfsOp::Put, key, Bytes::new(), &none, unmet);
+        Ok(!self.missing.lacks(MissingFeature::Conditions) && is_made(put.await)?)
+    }
+
+    /// Tests whether the store completes an upload in parts although `unmet` does not hold.
+    async fn try_upload(&self, key: &str, unmet: &Condition) -> Result<(), UfsError> {
         if self.missing.lacks(MissingFeature::Conditions)
             || self.missing.lacks(MissingFeature::UploadConditions)
         {
             return Ok(());
         }
-        let upload = self.begin(op, key, &none).await?;
+        let upload = match self.begin(UfsOp::Put, key, &ExtraHeaders::default()).await {
+            Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(()),
+            upload => upload?,
+        };
         let sent = async {
             upload.part(0, 0, Bytes::from_static(b"x")).await?;
-            is_made(upload.complete(1, &never).await)
+            is_made(upload.complete(1, unmet).await)
         };
         if !abort_on_error(&upload, key, sent.await).await? {
             return upload.abort().await;
         }
         self.learn(MissingFeature::UploadConditions);
-        self.delete(op, key).await
+        self.delete(UfsOp::Put, key).await
     }
 }
 
@@ -46,7 +67,8 @@ impl S3Writer {
 fn is_made<T>(written: Result<T, UfsError>) -> Result<bool, UfsError> {
     match written {
         Ok(_) => Ok(true),
-        Err(error) if error.kind() == millpond_proto::ErrorKind::Stale => Ok(false),
+        Err(error) if error.kind() == ErrorKind::Stale => Ok(false),
+        Err(error) if error.refusal() == Some(Refusal::Exists) => Ok(false),
         Err(error) => Err(error),
     }
 }

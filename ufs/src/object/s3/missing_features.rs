@@ -1,13 +1,13 @@
 //! Features of S3 that a store lacks. They are learned from refusals, and remembered for the life
 //! of the mount.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::object::client::FailedRequest;
 
 /// A feature that AWS has and some other stores lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
+#[repr(u16)]
 pub(super) enum MissingFeature {
     /// Headers `x-amz-checksum-*` (Backblaze B2).
     Sums = 1,
@@ -23,11 +23,13 @@ pub(super) enum MissingFeature {
     UploadConditions = 32,
     /// Signatures that do not cover the body of their request.
     UnsignedPayloads = 64,
+    /// The refusal of a write that should replace a version of a missing object.
+    VersionOfMissing = 256,
 }
 
 /// The features that one store is known to lack.
 #[derive(Debug, Default)]
-pub(super) struct MissingFeatures(AtomicU8);
+pub(super) struct MissingFeatures(AtomicU16);
 
 impl MissingFeatures {
     /// Returns the features that the store at `url` lacks by its documentation.
@@ -36,19 +38,19 @@ impl MissingFeatures {
         let host = host.split(['/', ':']).next().unwrap_or_default();
         let lacks = if host.ends_with(".r2.cloudflarestorage.com") {
             // https://developers.cloudflare.com/r2/objects/multipart-objects
-            MissingFeature::UnequalParts as u8
+            MissingFeature::UnequalParts as u16
         } else if host.ends_with(".backblazeb2.com") {
             // https://www.backblaze.com/docs/cloud-storage-s3-compatible-api
-            MissingFeature::Sums as u8
+            MissingFeature::Sums as u16
         } else {
             0
         };
-        Self(AtomicU8::new(lacks))
+        Self(AtomicU16::new(lacks))
     }
 
     /// Reports whether the store is known to lack `what`.
     pub(super) fn lacks(&self, what: MissingFeature) -> bool {
-        self.0.load(Ordering::Relaxed) & what as u8 != 0
+        self.0.load(Ordering::Relaxed) & what as u16 != 0
     }
 
     /// Returns the promise to users that the store breaks because of a missing feature.
@@ -71,7 +73,7 @@ impl MissingFeatures {
     pub(super) fn learn(&self, what: MissingFeature, store: &str) {
         // All requests of the mount share what one of them has learned, and only the first one logs
         // it.
-        if self.0.fetch_or(what as u8, Ordering::Relaxed) & what as u8 != 0 {
+        if self.0.fetch_or(what as u16, Ordering::Relaxed) & what as u16 != 0 {
             return;
         }
         let lesson = match what {
@@ -81,6 +83,9 @@ impl MissingFeatures {
             }
             MissingFeature::Copies => {
                 "the store copies no parts of objects: files that change are sent as a whole"
+            }
+            MissingFeature::VersionOfMissing => {
+                "the store replaces objects that are missing: it is asked for them before"
             }
             MissingFeature::UnequalParts => "the store wants parts of equal length",
             MissingFeature::UnsignedPayloads => {

@@ -131,6 +131,12 @@ impl S3Writer {
                 .await?;
             return Ok(request);
         }
+        if matches!(condition, Condition::Version(_))
+            && self.missing.lacks(MissingFeature::VersionOfMissing)
+        {
+            self.check_condition(request.op, request.key, condition)
+                .await?;
+        }
         let (header, value) = match (condition, self.dialect) {
             (Condition::Any, _) => return Ok(request),
             (Condition::Absent, Dialect::Amazon) => ("if-none-match", "*".to_owned()),
