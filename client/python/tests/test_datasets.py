@@ -1,5 +1,6 @@
 """Data sets, their order, and resuming them."""
 
+import dataclasses
 import errno
 import io
 import itertools
@@ -276,6 +277,18 @@ def test_a_shard_that_is_cut_off_is_named(url: str, name: str, length: int) -> N
     with pytest.raises(OSError, match="no complete tar file") as failure:
         TarDataset(url)
     assert failure.value.filename == f"{url}/{name}"
+
+
+def test_small_row_groups_of_a_large_file_are_read_without_their_neighbours(url: str) -> None:
+    import pyarrow.parquet
+
+    with millpond.open(f"{url}/0.parquet", "wb") as file:
+        pyarrow.parquet.write_table(pyarrow.table({"number": range(50_000)}), file, row_group_size=500)
+    dataset = ParquetDataset(url, number_of)
+    before = sum(dataclasses.astuple(millpond.stats()))
+    assert next(iter(DataLoader(dataset, batch_size=50_000))).tolist() == list(range(50_000))
+    read = sum(dataclasses.astuple(millpond.stats())) - before
+    assert read <= 2 * len(millpond.read(f"{url}/0.parquet"))
 
 
 def test_parquet_errors_name_the_file(url: str) -> None:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from millpond._buffers import AnyBuffer
 
 # Two pages of a block: each read verifies whole pages, so a smaller buffer would verify most bytes twice.
-_READ_BUFFER = 128 << 10
+READ_BUFFER = 128 << 10
 _WRITE_BUFFER = 1 << 20
 
 
@@ -40,7 +40,7 @@ class FileReader(BinaryReader):
 
     raw: RawReader
 
-    def __init__(self, url: str, reader: _native.Reader, options: Options, buffer_size: int = _READ_BUFFER) -> None:
+    def __init__(self, url: str, reader: _native.Reader, options: Options, buffer_size: int = READ_BUFFER) -> None:
         super().__init__(RawReader(url, reader), max(1, min(buffer_size, reader.size)))
         self._options = options
 
@@ -189,11 +189,11 @@ def open_binary(
     client = client_for(options)
     kind = next(letter for letter in mode if letter in "rwxa")
     if kind == "r" and "+" not in mode:
-        size = buffering if buffering > 1 else _READ_BUFFER
+        size = buffering if buffering > 1 else READ_BUFFER
         return FileReader(url, client.open(url).wait(), options_or_default(options), size)
     writer = client.open_for_writing(url, kind, kind == "a" and not is_deferred).wait()
     raw = RawWriter(url, f"{kind}b{'+' * ('+' in mode)}", writer, is_deferred)
-    file = FileUpdater(raw, _READ_BUFFER) if "+" in mode else FileWriter(raw, _WRITE_BUFFER)
+    file = FileUpdater(raw, READ_BUFFER) if "+" in mode else FileWriter(raw, _WRITE_BUFFER)
     track(file, raw)
     return file
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, BinaryIO
 
 from millpond import _native
-from millpond._file import FileReader
+from millpond._file import READ_BUFFER, FileReader
 from millpond._options import Options, client_for, options_or_default
 from millpond._raw_files import TO_THE_END
 from millpond._urls import AnyPath, as_url, local_path
@@ -46,7 +46,8 @@ class FileList(abc.ABC):
     def select(self, indexes: Sequence[int]) -> FileList: ...
 
     @abc.abstractmethod
-    def open(self, index: int) -> BinaryIO: ...
+    def open(self, index: int, span: int = TO_THE_END) -> BinaryIO:
+        """Opens a file, of which the caller reads a range of `span` bytes. It then reads no further ahead."""
 
     @abc.abstractmethod
     def begin_read(self, parts: Sequence[Part]) -> Callable[[], list[bytes]]:
@@ -93,8 +94,8 @@ class CachedFiles(FileList):
     def select(self, indexes: Sequence[int]) -> FileList:
         return CachedFiles(self._files.select(indexes), self._options)
 
-    def open(self, index: int) -> BinaryIO:
-        return FileReader(self.path(index), self._files.open(index), self._options)
+    def open(self, index: int, span: int = TO_THE_END) -> BinaryIO:
+        return FileReader(self.path(index), self._files.open(index), self._options, min(span, READ_BUFFER))
 
     def begin_read(self, parts: Sequence[Part]) -> Callable[[], list[bytes]]:
         call = self._files.read(parts).start()
@@ -141,7 +142,7 @@ class LocalFiles(FileList):
     def select(self, indexes: Sequence[int]) -> FileList:
         return LocalFiles(self._directory, [self._names[index] for index in indexes])
 
-    def open(self, index: int) -> BinaryIO:
+    def open(self, index: int, span: int = TO_THE_END) -> BinaryIO:
         return open(self.path(index), "rb")
 
     def begin_read(self, parts: Sequence[Part]) -> Callable[[], list[bytes]]:

@@ -108,9 +108,9 @@ class ParquetDataset(Dataset):
     def _decode(self, group: int) -> Any:
         import pyarrow.parquet
 
-        index = self._parts[group][0]
+        index, _, length = self._parts[group]
         footer = self._footers.get(index) or self._other_footers.get(index, self._read_footer)
-        with self._files.open(index) as file:
+        with self._files.open(index, length) as file:
             # pyarrow's threads would compete with the other workers.
             reader = pyarrow.parquet.ParquetFile(file, metadata=footer, pre_buffer=False)
             return reader.read_row_group(self._numbers[group], self.columns, use_threads=False)
