@@ -65,6 +65,7 @@ impl UfsTable {
             ufs.await
                 .inspect(|ufs| info!(mount = %mount.path, ufs = ufs.uri(), "opened the UFS"))
                 .inspect_err(|error| {
+                    self.accounts.of(mount.id).count_result(Err(error));
                     let text = Some(error.to_string());
                     if std::mem::replace(&mut *slot.logged.lock(), text.clone()) != text {
                         warn!(mount = %mount.path, %error, "cannot open the UFS");

@@ -1,5 +1,5 @@
-//! Counts the reads that this node answers, and reports them with its requests to stores and the
-//! nodes that it cannot reach.
+//! Counts the reads that this node answers, and reports them with its requests to stores, the
+//! stores that are in trouble, and the nodes that it cannot reach.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,6 +70,8 @@ pub(crate) fn report(
         let reporting = async {
             loop {
                 reporter.set_unreachable(peers.unreachable());
+                let stores = &service.ufs.accounts;
+                reporter.set_store_health(stores.complaints(), stores.errors());
                 sleep(reporter.report(&control, totals(&service)).await).await;
             }
         };

@@ -141,7 +141,7 @@ impl StoreUriArgs {
             let message = "the paths are in several stores: run the command once for each store";
             return Err(UsageError::new(message).into());
         }
-        let session = self.open(cluster, store.as_deref(), None).await?;
+        let session = self.open(cluster, names.first(), None).await?;
         let paths = names.into_iter().map(|name| name.path).collect();
         session.run(async |fs| work(fs, paths).await).await
     }
@@ -160,19 +160,20 @@ impl StoreUriArgs {
         ))
     }
 
-    /// Opens the store at the URI `store`. Without a URI, opens the store of `--uri`, or else the cluster's namespace.
+    /// Opens the store that has the path `named`. Without a URI, opens the store of `--uri`, or else the cluster's namespace.
     ///
     /// `options` replaces the values of `--option` if it is not `None`.
     pub(crate) async fn open(
         &self,
         cluster: &ClusterArgs,
-        store: Option<&str>,
+        named: Option<&StorePath>,
         options: Option<&[(String, String)]>,
     ) -> anyhow::Result<FileSystemSession> {
+        let store = named.and_then(|named| named.store.as_deref());
         match store.or(self.uri.as_deref()) {
             Some(uri) => {
                 let options = options.unwrap_or(&self.options).to_vec();
-                open_store(uri, option_map(options)?).await
+                open_store(uri, named.map_or("/", |it| &it.path), option_map(options)?).await
             }
             None => cluster.file_system().await,
         }
@@ -214,9 +215,10 @@ pub(crate) fn path_of_file_uri(uri: &str) -> Result<String, UsageError> {
     Ok(parsed.root().to_owned())
 }
 
-/// Opens the store at `uri` without a cluster.
+/// Opens the store at `uri` without a cluster, for a command that begins at `path`.
 async fn open_store(
     uri: &str,
+    path: &str,
     mut options: BTreeMap<String, String>,
 ) -> anyhow::Result<FileSystemSession> {
     if crate::erasure::is_uri(uri) {
@@ -225,7 +227,7 @@ async fn open_store(
         heal.or_insert_with(|| "false".to_owned());
     }
     let config = ClientConfig::default();
-    let fs = FileSystem::standalone(uri, options, config, &shared_registry()).await?;
+    let fs = FileSystem::standalone_for(uri, path, options, config, &shared_registry()).await?;
     Ok(FileSystemSession { fs, _state: None })
 }
 

@@ -58,6 +58,7 @@ mod label;
 mod local_mount;
 mod locks;
 mod look_up_cost;
+mod mistakes;
 mod mount;
 mod mounts;
 mod namespace_paths;
@@ -99,11 +100,11 @@ pub fn command_line() -> clap::Command {
 /// Runs the program with the arguments `args`.
 // Separate from `main`, which is generic: the commands would otherwise be compiled again in each crate that calls it.
 fn run(args: Vec<OsString>) -> ExitCode {
-    let mut args = args.into_iter().peekable();
-    if mount::helper::is_helper(args.peek()) {
-        return mount::helper::run(args.skip(1));
+    if mount::helper::is_helper(args.first()) {
+        return mount::helper::run(args.into_iter().skip(1));
     }
-    let cli = cli::MillpondCli::from_arg_matches(&command_line().get_matches_from(args));
-    let cli = cli.unwrap_or_else(|error| error.exit());
+    let matches = command_line().try_get_matches_from(&args);
+    let cli = matches.and_then(|matches| cli::MillpondCli::from_arg_matches(&matches));
+    let cli = cli.unwrap_or_else(|error| mistakes::with_remedy(error, &args).exit());
     millpond_process::run::main_with(cli.run_options(), cli::run(cli))
 }

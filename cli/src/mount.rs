@@ -147,6 +147,17 @@ impl MountArgs {
     pub(crate) const fn is_supervisor(&self) -> bool {
         self.detached || self.supervise
     }
+
+    /// Checks for common mistakes in SOURCE and DIR.
+    fn check_order(&self) -> Result<(), UsageError> {
+        let store = match &self.source {
+            Some(MountSource::Store(text)) => Some(text.as_str()),
+            _ => None,
+        };
+        let dir = self.dir.to_string_lossy();
+        let names_cluster = matches!(parse_source(&dir), Ok(MountSource::Cluster { .. }));
+        crate::mistakes::check_mount(store, &self.dir, names_cluster || dir.contains("://"))
+    }
 }
 
 /// Runs `millpond mount`: returns when the mount has ended, or with --background once it is up.
@@ -165,6 +176,7 @@ pub(crate) async fn run(args: MountArgs) -> anyhow::Result<()> {
 
 /// Does the part of this process: starts a supervisor, is one, or serves the mount.
 async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::Result<()> {
+    args.check_order()?;
     let settings = MountSettings::load(args)?;
     if args.print_config {
         return settings.print();

@@ -177,6 +177,7 @@ pub(crate) async fn run(args: MountsArgs) -> anyhow::Result<()> {
 
 /// Adds an entry, after a trial of its store.
 async fn add(args: MountsAddArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
+    crate::mistakes::check_added_path(&args.path)?;
     let path = parse_mount_path(&args.path)?;
     let options = option_map(args.budget.merge(&args.options))?;
     let control = cluster.control()?;

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use comfy_table::Table;
 use millpond_net::control::{ClusterStatus, ControlClient, NodeStatus};
+use millpond_proto::health::{StoreHealth, StoreState};
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::usage::{Usage, UsageRow};
 use millpond_proto::{Member, MemberState, NodeStats};
 use serde::Serialize;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::connect::ClusterArgs;
 use crate::coordinators;
@@ -22,7 +23,7 @@ use crate::output::{self, PrintArgs, human};
 
 /// Show the state of the cluster, or of a mount or erasure-coded store on this host
 ///
-/// For the cluster: its epoch, coordinators, cache nodes and mount table. For a mount: its settings, its use of memory,
+/// For the cluster: its epoch, coordinators, cache nodes, mounts, and the health of their stores. For a mount: its settings, its use of memory,
 /// and features that do not work. For ec://NAME: its disks, and how many more may fail.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -65,6 +66,11 @@ struct ClusterReport {
     stale_mounts: Vec<String>,
     /// Names of the clients that cache no metadata now, because they have held up writers.
     suspended_clients: Vec<String>,
+    /// The state of the store of each mount; empty if no leader has told it.
+    stores: Vec<StoreHealth>,
+    /// The coordinator's clock, in Unix milliseconds.
+    #[serde(skip)]
+    now_ms: u64,
 }
 
 /// A cache node, as it is printed.
@@ -101,7 +107,10 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let coordinators = control.coordinators().await?;
     let view = &status.view;
     // Only a leader has these tables, and the rest is worth showing without one.
-    let usage = tokio::time::timeout(USAGE_TIMEOUT, control.usage()).await;
+    let (usage, stores) = tokio::join!(
+        timeout(USAGE_TIMEOUT, control.usage()),
+        timeout(USAGE_TIMEOUT, control.store_health())
+    );
     let usage = usage.ok().and_then(Result::ok).unwrap_or_default();
     let report = ClusterReport {
         cluster: view.cluster.to_string(),
@@ -114,6 +123,8 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         mounts: view.mounts.iter().map(MountRow::new).collect(),
         stale_mounts: names_where(usage.mounts, |now| now.stale_answers > 0),
         suspended_clients: names_where(usage.clients, |now| now.suspended_seconds > 0),
+        stores: stores.ok().and_then(Result::ok).unwrap_or_default(),
+        now_ms: status.clock_ms.unwrap_or_default(),
     };
     if args.output.is_json() {
         return output::json(&report);
@@ -285,6 +296,7 @@ impl ClusterReport {
         }
         output::line("")?;
         output::line(MountRow::table(&self.mounts).trim_fmt())?;
+        self.print_stores()?;
         for client in &self.suspended_clients {
             output::line(format!(
                 "The client {} is late again and again, which holds up writers, and caches no metadata for now: give its host more CPU time.",
@@ -295,6 +307,28 @@ impl ClusterReport {
             output::line(format!(
                 "The store of {path} cannot be reached: cached files are served in their last known version (stale_if_error)."
             ))?;
+        }
+        Ok(())
+    }
+
+    /// Prints how many stores are in each state, and the trouble of each.
+    fn print_stores(&self) -> anyhow::Result<()> {
+        let counts = StoreState::ALL.into_iter().rev().filter_map(|state| {
+            let count = self.stores.iter().filter(|it| it.state == state).count();
+            (count > 0).then(|| format!("{count} {}", state.name()))
+        });
+        let counts: Vec<_> = counts.collect();
+        if !counts.is_empty() {
+            output::line(format!("\nStores: {}.", counts.join(", ")))?;
+        }
+        for store in &self.stores {
+            let (Some(trouble), Some(remedy)) = (store.describe(self.now_ms), store.state.remedy())
+            else {
+                continue;
+            };
+            output::line(format!("The {}: {remedy}.", output::printable(&trouble)))?;
+            let error = store.last_error.as_deref().unwrap_or_default();
+            output::line(format!("  Last error: {}", output::printable(error)))?;
         }
         Ok(())
     }

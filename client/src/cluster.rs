@@ -151,13 +151,15 @@ impl ClusterService {
         if let Some(ufs) = store.opened() {
             return Ok(Arc::clone(ufs));
         }
-        let context = self.ufs_context.counted_in(self.accounts.stores.of(mount));
+        let usage = self.accounts.stores.of(mount);
+        let context = self.ufs_context.counted_in(Arc::clone(&usage));
         let write_back = self.peers.as_ref().map(|peers| &peers.write_back);
         let role = Role::Serve {
             mount: snapshot.view().mounts.by_id(mount).zip(write_back),
             is_read_only: self.config.read_only,
         };
-        Ok(store.open(context, role, &self.me).await?)
+        let opened = store.open(context, role, &self.me).await;
+        Ok(opened.inspect_err(|error| usage.count_result(Err(error)))?)
     }
 
     /// Counts bytes that a reader got, in the metrics and in the `account` of their file.

@@ -75,8 +75,23 @@ impl FileSystem {
         config: ClientConfig,
         registry: &'a Mutex<Registry>,
     ) -> BoxFuture<'a, Result<Self, ClientError>> {
+        Self::standalone_for(uri, "/", options, config, registry)
+    }
+
+    /// Does the same as [`standalone`](Self::standalone) for a caller who needs only `path`. So it also works with
+    /// credentials that may list only a prefix.
+    ///
+    /// # Errors
+    /// The errors of [`standalone`](Self::standalone), but `Denied` only if `path` is refused too.
+    pub fn standalone_for<'a>(
+        uri: &'a str,
+        path: &'a str,
+        options: BTreeMap<String, String>,
+        config: ClientConfig,
+        registry: &'a Mutex<Registry>,
+    ) -> BoxFuture<'a, Result<Self, ClientError>> {
         Box::pin(async move {
-            Self::start(connect::standalone(uri, options, config, registry).await?).await
+            Self::start(connect::standalone(uri, path, options, config, registry).await?).await
         })
     }
 

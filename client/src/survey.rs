@@ -9,9 +9,11 @@
 //! | `walked_tree` | has a tree of many small directories listed flat |
 //! | `refresh` | makes a load list the store |
 //! | `cached` | asks the nodes which of their blocks are cached |
+//! | `browse` | the same for each entry of a directory, within a budget |
 //! | `locate` | the question behind that, which loads ask too |
 //! | `path_list` | long lists of paths, which cache nodes keep for jobs |
 
+mod browse;
 mod cached;
 mod find;
 mod links;
@@ -23,6 +25,7 @@ mod search;
 mod walk;
 mod walked_tree;
 
+pub(crate) use browse::browse;
 pub(crate) use cached::measure;
 pub use cached::nodes_to_ask;
 pub use find::FindPurpose;

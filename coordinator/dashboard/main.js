@@ -6,6 +6,8 @@ import { byId, h, update } from "./lib/dom.js";
 import { onRedraw, onReload } from "./lib/events.js";
 import * as format from "./lib/format.js";
 import { badge, empty } from "./lib/widgets.js";
+import { clients } from "./views/clients.js";
+import { files } from "./views/files.js";
 import { jobs } from "./views/jobs.js";
 import { mounts } from "./views/mounts.js";
 import { nodes } from "./views/nodes.js";
@@ -15,7 +17,7 @@ import { usage } from "./views/usage.js";
 
 /** Pause between the end of a poll and the start of the next, in milliseconds. */
 const POLL_PAUSE = 1500;
-const VIEWS = [overview, nodes, mounts, jobs, usage, ring];
+const VIEWS = [overview, nodes, mounts, files, jobs, usage, clients, ring];
 
 let view = overview;
 /** The last complete data of the view; `null` until it has arrived. @type {{ draw: () => Content, at: number } | null} */
@@ -34,7 +36,7 @@ const link = (target) => `#/${target.title.toLowerCase()}`;
 /** Opens the view that the address names. */
 function navigate() {
   view.close?.();
-  view = VIEWS.find((known) => link(known) === location.hash) ?? overview;
+  view = VIEWS.find((known) => link(known) === location.hash.split("?")[0]) ?? overview;
   shown = null;
   document.title = `${view.title} · Millpond`;
   draw();

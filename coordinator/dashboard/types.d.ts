@@ -171,6 +171,41 @@ interface Backlog {
   conflicts: number;
 }
 
+interface StoreHealth {
+  mount: string;
+  state: "idle" | "ok" | "throttling" | "refusing" | "failing";
+  since_ms: number | null;
+  nodes: number[];
+  clients: number;
+  last_error: string | null;
+}
+
+interface Graph {
+  title: string;
+  unit: string;
+  svg: string;
+  series: { name: string; colour: string; latest: number | null }[];
+}
+
+interface ClientGroup {
+  name: string;
+  release: string;
+  processes: number;
+  bytes_per_second: number;
+}
+
+interface BrowsedEntry {
+  name: string;
+  kind: string;
+  size: number | null;
+  cached: CachedReport;
+}
+
+interface BrowsedPage {
+  entries: BrowsedEntry[];
+  has_more: boolean;
+}
+
 /** The answer of each route that is polled. */
 interface Answers {
   session: Rights;
@@ -181,6 +216,9 @@ interface Answers {
   jobs: Job[];
   pins: string[];
   usage: UsageTables;
+  stores: StoreHealth[];
+  graphs: Graph[];
+  clients: ClientGroup[];
   "write-back": Backlog[];
 }
 

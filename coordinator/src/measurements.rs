@@ -1,4 +1,5 @@
-//! Requests to cache nodes to measure the cached part of a path. The coordinator itself never lists a store.
+//! Requests to cache nodes to measure the cached part of a path, or of each entry of a directory.
+//! The coordinator itself never lists a store.
 //!
 //! The leader keeps the requests in memory. Nodes get them with the answers to their exchanges of work.
 
@@ -6,82 +7,117 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use millpond_proto::NodeId;
+use millpond_proto::browse::{BrowseQuery, Browsed};
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::work::{Measured, WorkReport};
 use tokio::sync::{oneshot, watch};
 
-/// Most measurements that wait or run.
+/// Most requests of one kind that wait or run.
 const MAX_OPEN: usize = 64;
-/// Most measurements that one node makes at a time.
+/// Most requests of one kind that a node works on at a time.
 const MAX_PER_NODE: usize = 2;
-/// Time without a word from its node after which a measurement goes to another one.
+/// Time without a word from its node after which a request goes to another one.
 const ASK_ANOTHER_AFTER: Duration = Duration::from_secs(5);
 
-/// The measurements whose result somebody waits for, by random numbers. Subscribers hear of each new one.
+/// The requests of both kinds. They have separate limits, so that long measurements hold up no page.
 #[derive(Debug, Default)]
-pub struct Measurements(watch::Sender<BTreeMap<u64, Measurement>>);
+pub struct Measurements {
+    paths: NodeRequests<CachedQuery, Measured>,
+    /// The requests for pages of the dashboard's browser.
+    pub(crate) pages: NodeRequests<BrowseQuery, Browsed>,
+}
 
-/// One request.
+/// One request to measure a path.
+pub type Measurement = NodeRequest<CachedQuery, Measured>;
+
+/// The requests whose answer somebody waits for, by random numbers. Subscribers hear of each new one.
 #[derive(Debug)]
-pub struct Measurement {
-    query: CachedQuery,
-    /// The node that makes it, and when it last said so.
+pub(crate) struct NodeRequests<Q, A>(watch::Sender<BTreeMap<u64, NodeRequest<Q, A>>>);
+
+/// One request with the query `Q` and the answer `A`.
+#[derive(Debug)]
+pub struct NodeRequest<Q, A> {
+    query: Q,
+    /// The node that works on it, and when it last said so.
     taken: Option<(NodeId, Instant)>,
-    result: oneshot::Sender<Measured>,
+    result: oneshot::Sender<A>,
+}
+
+impl<Q, A> Default for NodeRequests<Q, A> {
+    fn default() -> Self {
+        Self(watch::Sender::default())
+    }
 }
 
 impl Measurements {
     /// Asks the next free node for a measurement. Returns the receiver of the result; `None` if too many are open.
     pub fn request(&self, query: CachedQuery) -> Option<oneshot::Receiver<Measured>> {
+        self.paths.request(query)
+    }
+
+    /// Subscribes to new requests to measure a path.
+    pub fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, Measurement>> {
+        self.paths.subscribe()
+    }
+
+    /// Passes on the results in a node's report. Returns the measurements that the node is to start.
+    pub fn exchange(&self, report: &WorkReport, now: Instant) -> Vec<(u64, CachedQuery)> {
+        self.paths
+            .exchange(report.node, &report.measuring, &report.measured, now)
+    }
+}
+
+impl<Q: Clone, A: Clone> NodeRequests<Q, A> {
+    /// Asks the next free node. Returns the receiver of the answer; `None` if too many are open.
+    pub(crate) fn request(&self, query: Q) -> Option<oneshot::Receiver<A>> {
         let (result, receiver) = oneshot::channel();
+        let request = NodeRequest {
+            query,
+            taken: None,
+            result,
+        };
         let is_added = self.0.send_if_modified(|open| {
-            open.retain(|_, measurement| !measurement.result.is_closed());
+            open.retain(|_, request| !request.result.is_closed());
             // Random, because nodes may still work on the numbers of an earlier leader.
-            open.len() < MAX_OPEN
-                && open
-                    .insert(
-                        rand::random(),
-                        Measurement {
-                            query,
-                            taken: None,
-                            result,
-                        },
-                    )
-                    .is_none()
+            open.len() < MAX_OPEN && open.insert(rand::random(), request).is_none()
         });
         is_added.then_some(receiver)
     }
 
     /// Subscribes to new requests.
-    pub fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, Measurement>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, NodeRequest<Q, A>>> {
         self.0.subscribe()
     }
 
-    /// Passes on the results in a node's report. Returns the measurements that the node is to start.
-    pub fn exchange(&self, report: &WorkReport, now: Instant) -> Vec<(u64, CachedQuery)> {
+    /// Passes on the `results` of `node`, which still works on the requests `running`. Returns those
+    /// that it is to start.
+    pub(crate) fn exchange(
+        &self,
+        node: NodeId,
+        running: &[u64],
+        results: &[(u64, A)],
+        now: Instant,
+    ) -> Vec<(u64, Q)> {
         let mut due = Vec::new();
         self.0.send_if_modified(|open| {
-            for (number, result) in &report.measured {
-                if let Some(measurement) = open.remove(number) {
+            for (number, result) in results {
+                if let Some(request) = open.remove(number) {
                     // The caller may have given up.
-                    let _ = measurement.result.send(result.clone());
+                    let _ = request.result.send(result.clone());
                 }
             }
-            for (number, measurement) in
-                open.iter_mut().filter(|(_, open)| !open.result.is_closed())
-            {
-                let is_running = report.measuring.contains(number);
-                // A node that took the measurement and does not run it has missed the answer.
-                let is_free = measurement.taken.is_none_or(|(node, at)| {
-                    node == report.node || now.saturating_duration_since(at) > ASK_ANOTHER_AFTER
+            for (number, request) in open.iter_mut().filter(|(_, open)| !open.result.is_closed()) {
+                let is_running = running.contains(number);
+                // A node that took the request and does not run it has missed the answer.
+                let is_free = request.taken.is_none_or(|(taker, at)| {
+                    taker == node || now.saturating_duration_since(at) > ASK_ANOTHER_AFTER
                 });
-                let starts =
-                    !is_running && is_free && report.measuring.len() + due.len() < MAX_PER_NODE;
+                let starts = !is_running && is_free && running.len() + due.len() < MAX_PER_NODE;
                 if is_running || starts {
-                    measurement.taken = Some((report.node, now));
+                    request.taken = Some((node, now));
                 }
                 if starts {
-                    due.push((*number, measurement.query.clone()));
+                    due.push((*number, request.query.clone()));
                 }
             }
             false

@@ -1,4 +1,4 @@
-//! The gRPC services of a coordinator: `Control` and `Cache` for nodes, clients and the CLI, `Group` for other coordinators.
+//! The gRPC services of a coordinator: `Control`, `Cache` and `Monitor` for nodes, clients and the CLI, `Group` for other coordinators.
 //!
 //! | module | holds |
 //! |---|---|
@@ -14,6 +14,7 @@
 //! | `group_service` | the `Group` service |
 //! | `job_orders` | checks the order for a job |
 //! | `locks` | file locks |
+//! | `monitor_calls` | the methods of `Monitor`: the health of stores, history, clients, browsing |
 //! | `mounts` | mounts: added, changed, removed |
 //! | `nodes` | joins and heartbeats of cache nodes |
 //! | `rights` | permissions of callers |
@@ -41,6 +42,7 @@ mod history;
 mod job_orders;
 mod keys;
 mod locks;
+mod monitor_calls;
 mod mounts;
 mod nodes;
 mod rights;
@@ -59,6 +61,7 @@ use millpond_proto::credentials::is_credential_option;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::cache_server::CacheServer;
 use millpond_proto::wire::pb::control_server::ControlServer;
+use millpond_proto::wire::pb::monitor_server::MonitorServer;
 use millpond_proto::{ClusterView, ErrorKind, Mount};
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
@@ -107,6 +110,11 @@ impl ControlService {
     pub fn into_cache_server(self) -> CacheServer<Self> {
         // A node's report has the first failures of each of its jobs, and a backup all mounts.
         CacheServer::new(self).max_decoding_message_size(16 * MAX_REQUEST_BYTES)
+    }
+
+    /// Returns the `Monitor` service for the gRPC server.
+    pub(crate) fn into_monitor_server(self) -> MonitorServer<Self> {
+        MonitorServer::new(self).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
     /// Awaits `call`, counts and times it, and converts its error to a gRPC status.

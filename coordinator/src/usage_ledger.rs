@@ -4,16 +4,22 @@
 //! |---|---|
 //! | `table` | one table of sums, with a limited number of rows |
 //! | `reachability` | the nodes that the reporting processes cannot reach |
+//! | `stores` | the state of each store |
+//! | `history` | the sums of the last hour |
 //! | `metrics` | the sums for Prometheus |
 
+mod history;
 mod metrics;
 mod reachability;
+mod stores;
 mod table;
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
+use millpond_proto::history::{History, HistoryStep};
 use millpond_proto::price::Prices;
+use millpond_proto::process::{ClientGroup, ProcessReport, ProcessState};
 use millpond_proto::usage::{
     JOBS, Reporter, Usage, UsageKey, UsageReceipt, UsageReport, UsageTables,
 };
@@ -22,6 +28,8 @@ use millpond_proto::{ClusterView, MountId, MountTable};
 pub use self::metrics::UsageCollector;
 pub use self::reachability::Reachability;
 
+use self::history::RecentUsage;
+use self::stores::{HeardComplaint, StoreStates};
 use self::table::UsageTable;
 
 /// Number of reports per second above which processes are told to report less often than once a second.
@@ -30,8 +38,10 @@ const REPORTS_PER_SECOND: u64 = 500;
 const MAX_SESSIONS: usize = 50_000;
 /// Time for which a last report is remembered, so that it does not count again.
 const SESSION_TIME: Duration = Duration::from_secs(600);
-/// Number of pauses for which a report of unreachable nodes counts, unless a later one replaces it.
+/// Number of pauses for which a report of unreachable nodes or stores counts, unless a later one replaces it.
 const COMPLAINT_PAUSES: u32 = 5;
+/// Number of pauses for which a silent client is listed. An idle one reports after ten.
+const CLIENT_PAUSES: u32 = 25;
 /// Stands for the mount in counters that belong to none. Mounts are numbered from 1.
 const NO_MOUNT: MountId = MountId(0);
 
@@ -48,12 +58,16 @@ pub struct UsageLedger {
     reporters: u64,
     /// The nodes that cannot be reached, as of the last update.
     pub reachability: Reachability,
+    /// The state of each store, as of the last update.
+    pub(crate) stores: StoreStates,
+    recent: RecentUsage,
 }
 
 /// The last report of a process.
 #[derive(Debug)]
 struct Session {
     report: UsageReport,
+    state: ProcessState,
     at: Instant,
 }
 
@@ -77,6 +91,8 @@ impl UsageLedger {
             mounts: BTreeMap::new(),
             reporters: 0,
             reachability: Reachability::default(),
+            stores: StoreStates::default(),
+            recent: RecentUsage::default(),
         }
     }
 
@@ -100,6 +116,22 @@ impl UsageLedger {
         mounts: &MountTable,
         now: Instant,
     ) -> UsageReceipt {
+        let report = ProcessReport::new(report, ProcessState::default());
+        self.record_process(report, mounts, now)
+    }
+
+    /// Does the same as [`record`](Self::record), and keeps the state of the process.
+    pub(crate) fn record_process(
+        &mut self,
+        report: ProcessReport,
+        mounts: &MountTable,
+        now: Instant,
+    ) -> UsageReceipt {
+        let ProcessReport {
+            usage: report,
+            state,
+            ..
+        } = report;
         let is_repeated = self
             .sessions
             .get(&report.session)
@@ -111,9 +143,11 @@ impl UsageLedger {
                 self.update_mounts(mounts);
             }
             self.totals.add(&report, &self.mounts, |growth| *growth);
+            self.add_to_recent(&report, &state, now);
             if self.sessions.len() < MAX_SESSIONS || self.sessions.contains_key(&report.session) {
+                let at = now;
                 self.sessions
-                    .insert(report.session, Session { report, at: now });
+                    .insert(report.session, Session { report, state, at });
             }
         }
         UsageReceipt {
@@ -122,11 +156,39 @@ impl UsageLedger {
         }
     }
 
+    /// Adds a report to the history, and notes the stores that it has used.
+    fn add_to_recent(&mut self, report: &UsageReport, state: &ProcessState, now: Instant) {
+        let mut step = HistoryStep::default();
+        for (key, growth) in &report.growth {
+            match (key, &report.reporter) {
+                (UsageKey::Reads { .. }, _) => step.usage.add(&without_requests(growth)),
+                (UsageKey::Store(mount), _) => {
+                    step.usage.add(growth);
+                    if growth.store_requests() > 0 {
+                        self.stores.note_requests(*mount, now);
+                    }
+                }
+                (UsageKey::Fills(_), Reporter::Node(_)) => {
+                    step.loaded_bytes = step.loaded_bytes.saturating_add(growth.store_read_bytes);
+                }
+                _ => {}
+            }
+        }
+        let last = self.sessions.get(&report.session);
+        // A report that continues a forgotten one does not tell which errors are new.
+        if last.is_some() || report.ledger.is_none() {
+            let known = last.map(|it| it.state.store_errors).unwrap_or_default();
+            step.errors = state.store_errors.zip(&known, u64::saturating_sub);
+        }
+        self.recent.add(&step, report.period_ms, now);
+    }
+
     /// Forgets processes that have long been silent, and counts those that report.
     pub fn sweep(&mut self, now: Instant) {
         self.sessions
             .retain(|_, session| now.saturating_duration_since(session.at) < SESSION_TIME);
         self.reporters = self.current_reports(now).count() as u64;
+        self.recent.advance(now);
     }
 
     /// Finds the nodes of `view` that recent reports name as unreachable.
@@ -138,6 +200,53 @@ impl UsageLedger {
             .filter(|session| now.saturating_duration_since(session.at) < valid);
         self.reachability
             .update(view, recent.map(|session| &session.report));
+    }
+
+    /// Finds the state of the store of each of `mounts`. `now_ms` is `now` in Unix time.
+    pub(crate) fn update_stores(&mut self, mounts: &MountTable, now: Instant, now_ms: u64) {
+        let valid = COMPLAINT_PAUSES * self.pause();
+        let complaints = self.sessions.values().flat_map(|session| {
+            let age = now.saturating_duration_since(session.at);
+            let from = &session.report.reporter;
+            let complaints = session.state.complaints.iter();
+            complaints.map(move |complaint| HeardComplaint {
+                from,
+                complaint,
+                age,
+            })
+        });
+        let recent = complaints.filter(|heard| heard.age < valid);
+        self.stores.update(mounts, recent, now, now_ms);
+    }
+
+    /// Returns the steps of the last hour to which no report will add. `now_ms` is `now` in Unix time.
+    pub(crate) fn history(&mut self, now: Instant, now_ms: u64) -> History {
+        self.recent.history(2 * self.pause(), now, now_ms)
+    }
+
+    /// Returns the running clients by name and release, without those that are part of a node.
+    pub(crate) fn clients(&self, now: Instant) -> Vec<ClientGroup> {
+        let mut groups: BTreeMap<_, ClientGroup> = BTreeMap::new();
+        for Session { report, state, at } in self.sessions.values() {
+            let Reporter::Client(name) = &report.reporter else {
+                continue;
+            };
+            let age = now.saturating_duration_since(*at);
+            if name == JOBS || state.is_ending || age >= CLIENT_PAUSES * self.pause() {
+                continue;
+            }
+            let group = groups.entry((name, &state.release)).or_default();
+            group.name.clone_from(name);
+            group.release.clone_from(&state.release);
+            group.processes += 1;
+            if age < 2 * self.pause() {
+                let read = report.growth.iter().map(|(_, growth)| growth.read_bytes);
+                let read = read.fold(0, u64::saturating_add).saturating_mul(1000);
+                let rate = read / report.period_ms.max(1000);
+                group.bytes_per_second = group.bytes_per_second.saturating_add(rate);
+            }
+        }
+        groups.into_values().collect()
     }
 
     /// Returns the sums, with their present rates and their prices.
@@ -195,11 +304,7 @@ impl Tables {
             // Each request to a store is in two reports: as sent by a process, and as caused by reads. A mount counts the first.
             match (key, path, &node) {
                 (UsageKey::Reads { prefix, .. }, Some(path), None) => {
-                    let reads = Usage {
-                        store_reads: 0,
-                        store_read_bytes: 0,
-                        ..growth
-                    };
+                    let reads = without_requests(&growth);
                     self.prefixes.add(prefix, mount, &growth);
                     self.mounts.add(path, mount, &reads);
                     self.clients.add(client, mount, &reads);
@@ -219,6 +324,15 @@ impl Tables {
     }
 }
 
+/// Returns a client's `reads` without the requests to stores, which their senders report too.
+const fn without_requests(reads: &Usage) -> Usage {
+    Usage {
+        store_reads: 0,
+        store_read_bytes: 0,
+        ..*reads
+    }
+}
+
 /// Returns the mount that counters belong to.
 const fn mount_of(key: &UsageKey) -> Option<MountId> {
     match key {
@@ -231,6 +345,7 @@ const fn mount_of(key: &UsageKey) -> Option<MountId> {
 
 #[cfg(test)]
 mod tests {
+    use millpond_proto::health::{StoreComplaint, StoreState};
     use millpond_proto::usage::OTHER;
     use millpond_proto::{Mount, MountPath, NodeId};
 
@@ -327,6 +442,58 @@ mod tests {
             ledger.tables(now + SESSION_TIME).clients[0].per_minute,
             Usage::default()
         );
+    }
+
+    #[test]
+    fn a_store_has_the_worst_state_that_a_recent_report_names() {
+        let (mut ledger, now) = (UsageLedger::new(0), Instant::now());
+        let reports = [
+            (Reporter::Node(NodeId(2)), StoreState::Failing, 9, "older"),
+            (Reporter::Node(NodeId(1)), StoreState::Throttling, 1, "mild"),
+            (Reporter::Client("a".into()), StoreState::Failing, 2, "last"),
+        ];
+        for (session, (reporter, fault, seconds, error)) in (1..).zip(reports) {
+            let age = Duration::from_secs(seconds);
+            let mut state = ProcessState::default();
+            state.complaints = vec![StoreComplaint::new(MOUNT, fault, age, error.into(), age)];
+            let report = ProcessReport::new(report(reporter, session, Vec::new()), state);
+            ledger.record_process(report, &mounts(), now);
+        }
+        let mut health_at = |seconds: u64| {
+            let at = now + Duration::from_secs(seconds);
+            ledger.update_stores(&mounts(), at, 100_000 + 1000 * seconds);
+            ledger.stores.of(&mounts()).remove(0)
+        };
+        let health = health_at(1);
+        assert_eq!(
+            health.describe(101_000).unwrap(),
+            "store of /m has been failing for 10 s, on node-2 and 1 client"
+        );
+        assert_eq!(health.last_error.unwrap(), "last");
+        // The processes have gone silent.
+        assert_eq!(health_at(6).state, StoreState::Idle);
+    }
+
+    #[test]
+    fn clients_of_earlier_releases_are_listed_and_ended_ones_are_not() {
+        let (mut ledger, now) = (UsageLedger::new(0), Instant::now());
+        let earlier = serde_json::to_string(&cold_read("a", 1)).unwrap();
+        ledger.record_process(serde_json::from_str(&earlier).unwrap(), &mounts(), now);
+        for (session, is_ending) in [(2, false), (3, false), (4, true)] {
+            let mut state = ProcessState::default();
+            state.release = "9.0.0".to_owned();
+            state.is_ending = is_ending;
+            let report = ProcessReport::new(cold_read("a", session), state);
+            // A coordinator of an earlier release reads this, too.
+            let text = serde_json::to_string(&report).unwrap();
+            assert_eq!(report.usage, serde_json::from_str(&text).unwrap());
+            ledger.record_process(report, &mounts(), now);
+        }
+        let clients = ledger.clients(now);
+        let clients = clients.iter();
+        let rows = clients.map(|it| (it.release.as_str(), it.processes, it.bytes_per_second));
+        assert_eq!(rows.collect::<Vec<_>>(), [("", 1, 50), ("9.0.0", 2, 100)]);
+        assert_eq!(ledger.clients(now + Duration::from_secs(30)), []);
     }
 
     #[test]

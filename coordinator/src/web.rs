@@ -8,6 +8,8 @@
 //! | `reply` | answers and errors as JSON |
 //! | `cluster` | routes about the cluster, its nodes, mounts and ring |
 //! | `cache` | routes about jobs, pins, cached shares, usage and write-back |
+//! | `monitor` | routes about the health of stores, history, clients and browsing |
+//! | `graphs` | draws the history |
 //! | `assets` | the files of the dashboard |
 //! | `openapi` | the description of the API |
 
@@ -15,6 +17,8 @@ mod assets;
 mod cache;
 mod caller;
 mod cluster;
+mod graphs;
+mod monitor;
 mod openapi;
 mod reply;
 
@@ -61,6 +65,11 @@ impl Website {
             .route("/pins", get(cache::pins))
             .route("/cached", get(cache::cached))
             .route("/usage", get(cache::usage))
+            .route("/stores", get(monitor::stores))
+            .route("/history", get(monitor::history))
+            .route("/graphs", get(monitor::graphs))
+            .route("/clients", get(monitor::clients))
+            .route("/browse", get(monitor::browse))
             .route("/write-back", get(cache::write_back))
             .route(
                 "/openapi.json",

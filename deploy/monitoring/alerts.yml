@@ -73,6 +73,20 @@ groups:
         annotations:
           summary: "The disks of {{ $labels.instance }} cannot keep up, so blocks are not cached."
 
+      - alert: MillpondStoreInTrouble
+        expr: max without (instance) (millpond_coordinator_store_trouble{state!="throttling"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The store of {{ $labels.mount }} is {{ $labels.state }}. `millpond status` has the last error."
+
+      - alert: MillpondStoreOverloaded
+        expr: max without (instance) (millpond_coordinator_store_trouble{state="throttling"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store of {{ $labels.mount }} is throttling. `millpond status` has the last error."
+
       - alert: MillpondStoreUnreachable
         expr: millpond_client_unreachable_stores > 0
         for: 2m

@@ -33,9 +33,15 @@ head -c 64M /dev/urandom >"$work/models/model.pt"
 millpond mounts add /images "file://$work/images" --option cache_profile=dataset
 millpond mounts add /models "file://$work/models" --option cache_profile=pin
 millpond load /images /models --wait
-for _ in 1 2; do millpond fs cat '/images/*.tar' /models/model.pt >/dev/null; done
-sleep 2
+# New files keep arriving, so that the graphs show misses too.
+(
+    for n in {25..999}; do
+        [ "$n" -gt 40 ] || head -c 8M /dev/urandom >"$work/images/$n.tar"
+        millpond fs cat '/images/*.tar' /models/model.pt >/dev/null
+    done
+) &
+sleep 115
 
 chromium --headless --no-sandbox --disable-gpu --disable-background-networking --no-first-run --hide-scrollbars \
-    --user-data-dir="$work/chromium" --window-size=1200,620 --virtual-time-budget=3000 \
+    --user-data-dir="$work/chromium" --window-size=1200,1080 --virtual-time-budget=3000 \
     --screenshot="$images/dashboard.png" http://127.0.0.1:7001/

@@ -29,9 +29,11 @@
 //! | [`mountinfo`] | the kernel's list of mounts |
 //! | [`trial`] | [`Finding`]: the result of testing a store before it is mounted |
 //! | [`job`], [`work`] | cache jobs, and their exchange between coordinators and nodes |
-//! | [`cached`] | the cached part of a directory |
+//! | [`cached`], [`browse`] | the cached part of a directory, and of each of its entries |
 //! | [`schedule`] | loads that a mount's options schedule |
 //! | [`usage`], [`price`] | counters of reads and of requests to stores, and their price |
+//! | [`process`] | the reports of nodes and clients, and the list of clients |
+//! | [`health`], [`history`] | the state of each store; the usage of the last hour |
 //! | [`reachability`] | the nodes that a process cannot reach |
 //! | [`metrics!`], [`label_enum!`], [`named_enum!`] | declare Prometheus metrics, and enums with names |
 //! | [`debug_fields!`] | debug output without secrets and bulky data |
@@ -41,6 +43,7 @@
 
 pub mod backoff;
 pub mod block;
+pub mod browse;
 pub mod budget;
 pub mod cached;
 pub mod change;
@@ -50,7 +53,9 @@ pub mod cluster;
 pub mod credentials;
 mod debug;
 pub mod error;
+pub mod health;
 pub mod hedge;
+pub mod history;
 pub mod id;
 pub mod job;
 pub mod lease;
@@ -62,6 +67,7 @@ pub mod mountinfo;
 pub mod overlap;
 pub mod path;
 pub mod price;
+pub mod process;
 pub mod profile;
 pub mod reachability;
 pub mod refusal;

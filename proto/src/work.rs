@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::browse::{BrowseQuery, Browsed};
 use crate::cached::{CachedQuery, CachedReport};
 use crate::error::ErrorKind;
 use crate::id::NodeId;
@@ -63,4 +64,49 @@ pub struct WorkOrder {
     pub pins: Vec<MountPath>,
     /// The lists that jobs still need.
     pub lists: Vec<ListId>,
+}
+
+/// A [`WorkReport`] with the node's work for the dashboard, which earlier releases lack.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullWorkReport {
+    /// The jobs and measurements.
+    #[serde(flatten)]
+    pub work: WorkReport,
+    /// Numbers of the pages that the node is making; `None` if it cannot make any.
+    #[serde(default)]
+    pub browsing: Option<Vec<u64>>,
+    /// Finished pages, by their numbers.
+    #[serde(default)]
+    pub browsed: Vec<(u64, Browsed)>,
+}
+
+impl FullWorkReport {
+    /// Returns the report of a node that can make pages.
+    pub const fn new(work: WorkReport, browsing: Vec<u64>, browsed: Vec<(u64, Browsed)>) -> Self {
+        Self {
+            work,
+            browsing: Some(browsing),
+            browsed,
+        }
+    }
+}
+
+/// The leader's answer to a [`FullWorkReport`].
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullWorkResponse {
+    /// The jobs and measurements.
+    #[serde(flatten)]
+    pub work: WorkResponse,
+    /// Pages that the node is to make, with their numbers.
+    #[serde(default)]
+    pub browse: Vec<(u64, BrowseQuery)>,
+}
+
+impl FullWorkResponse {
+    /// Returns the answer with these parts.
+    pub const fn new(work: WorkResponse, browse: Vec<(u64, BrowseQuery)>) -> Self {
+        Self { work, browse }
+    }
 }

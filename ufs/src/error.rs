@@ -29,6 +29,8 @@ struct ErrorDetail {
     tried: Option<Duration>,
     /// True if the call waited for a limit of this process, and was never sent.
     is_unsent: bool,
+    /// True if no call to this store can succeed, although the kind does not say so.
+    concerns_whole_store: bool,
     hint: Option<String>,
     source: Option<CauseLink>,
 }
@@ -116,6 +118,7 @@ impl UfsError {
             cause: cause.into(),
             tried: None,
             is_unsent: false,
+            concerns_whole_store: false,
             hint: None,
             source: None,
         }))
@@ -174,6 +177,21 @@ impl UfsError {
     /// Marks the error as that of a call which waited for a limit of this process in vain.
     pub(crate) fn unsent(self) -> Self {
         self.edit(|detail| detail.is_unsent = true)
+    }
+
+    /// Reports whether the call waited for a limit of this process, and was never sent.
+    pub(crate) fn is_unsent(&self) -> bool {
+        self.0.is_unsent
+    }
+
+    /// Marks the error as one that every call to the store gets, as when its bucket is gone.
+    pub(crate) fn of_whole_store(self) -> Self {
+        self.edit(|detail| detail.concerns_whole_store = true)
+    }
+
+    /// Reports whether the store cannot be used at all: it does not open, or its bucket is gone.
+    pub(crate) fn concerns_whole_store(&self) -> bool {
+        self.0.concerns_whole_store || self.0.op == UfsOp::Open
     }
 
     /// Returns the reason for which a change was refused, or `None` for other failures.

@@ -11,7 +11,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use crate::erasure::ErasureMetrics;
-use crate::error::{UfsError, UfsOp};
+use crate::error::UfsOp;
 use crate::usage::StoreUsage;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -167,15 +167,6 @@ impl UfsMetrics {
     pub(crate) fn add_written_bytes(&self, bytes: u64) {
         self.calls.written_bytes.inc_by(bytes);
         self.store.count_bytes(0, bytes);
-    }
-}
-
-impl<T> From<&Result<T, UfsError>> for UfsOutcome {
-    fn from(result: &Result<T, UfsError>) -> Self {
-        match result {
-            Ok(_) => Self::Ok,
-            Err(error) => Self::Failed(error.kind()),
-        }
     }
 }
 

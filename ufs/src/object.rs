@@ -121,7 +121,9 @@ impl ObjectUfs {
             uri: uri.to_string(),
             prefix: KeyPrefix::new(uri.root()),
             needs_head: AtomicBool::new(
-                backend.prefers_head() || !backend.pages_show_their_prefix(),
+                backend.prefers_head()
+                    || !backend.sorts_keys()
+                    || !backend.pages_show_their_prefix(),
             ),
             backend,
             page_size: options.number("page_size", MAX_PAGE, 1, MAX_PAGE)?,
@@ -157,7 +159,7 @@ impl Ufs for ObjectUfs {
             Err(error) => return futures::stream::iter([Err(error)]).boxed(),
         };
         let state = TreeListing {
-            pager: EntryPager::new(&below),
+            pager: EntryPager::new(&below, self.0.backend.sorts_keys()),
             inner: Arc::clone(&self.0),
             dir: dir.to_owned(),
             below,

@@ -115,7 +115,9 @@ pub fn open_limited<'a>(
         let limiter =
             RequestLimiter::new(concurrency as u32, &context.in_flight, Arc::clone(&metrics));
 
-        let read_only = options.flag("read_only", false)?;
+        let is_directory_bucket =
+            parsed.scheme() == Scheme::S3 && s3::is_directory_bucket(parsed.authority());
+        let read_only = options.flag("read_only", false)? || is_directory_bucket;
 
         let driver = open_driver(&parsed, &options, policy, context, &limiter).await?;
         let driver = match read_only {

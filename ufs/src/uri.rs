@@ -156,6 +156,11 @@ impl UfsUri {
 
     /// Parses what follows the scheme in the URI of a bucket or container.
     fn bucket(scheme: Scheme, rest: &str) -> Result<Self, ParseUriError> {
+        if scheme == Scheme::S3 && rest.starts_with("arn:") {
+            return Err(parse_error(
+                "an ARN is no bucket name; for an access point, write its alias, which ends in -s3alias",
+            ));
+        }
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let (bucket, host) = match bucket.split_once('@') {
             Some((container, host)) if scheme == Scheme::Azure => (container, Some(host)),

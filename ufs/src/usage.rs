@@ -1,14 +1,18 @@
 //! Counts the calls to the store of one mount, for accounting and for diagnosis.
 
+mod health;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use millpond_proto::MountId;
+use millpond_proto::health::{StoreComplaint, StoreErrors, StoreState};
 use millpond_proto::usage::{Usage, UsageKey};
 use parking_lot::Mutex;
 
-use crate::error::UfsOp;
+use self::health::HealthRecord;
+use crate::error::{UfsError, UfsOp};
 
 /// Time after which earlier calls count half for [`StoreUsage::limited_percent`].
 const HALF_LIFE: Duration = Duration::from_secs(2);
@@ -40,6 +44,25 @@ impl StoreAccounts {
         totals.collect()
     }
 
+    /// Returns a complaint for each store that is in trouble now.
+    pub fn complaints(&self) -> Vec<StoreComplaint> {
+        let now = Instant::now();
+        let accounts = self.0.lock();
+        let complaints = accounts
+            .iter()
+            .filter_map(|(mount, store)| store.0.lock().health.complaint(*mount, now));
+        complaints.collect()
+    }
+
+    /// Returns the errors of all stores since the start of the process.
+    pub fn errors(&self) -> StoreErrors {
+        let accounts = self.0.lock();
+        let totals = accounts.values().map(|store| store.0.lock().health.totals);
+        totals.fold(StoreErrors::default(), |sum, more| {
+            sum.zip(&more, u64::saturating_add)
+        })
+    }
+
     /// Returns the time that look-ups and listings took at all stores.
     pub fn metadata_time(&self) -> Duration {
         self.0
@@ -57,6 +80,7 @@ pub struct StoreUsage(Mutex<StoreCounts>);
 #[derive(Debug, Default)]
 struct StoreCounts {
     usage: Usage,
+    health: HealthRecord,
     metadata_time: Duration,
     /// True if the mount's options set a limit. Without one, calls wait only because the store is slow or refuses them.
     has_limits: bool,
@@ -107,6 +131,21 @@ impl StoreUsage {
             // Opening and flushing are not counted.
             _ => {}
         }
+    }
+
+    /// Notes for the store's health how a call, or the opening of the store, has ended.
+    pub fn count_result(&self, result: Result<(), &UfsError>) {
+        let health = &mut self.0.lock().health;
+        match result {
+            Ok(()) => health.count_answer(),
+            Err(error) => health.count_failed_call(error, Instant::now()),
+        }
+    }
+
+    /// Notes for the store's health that one attempt of a call showed `fault`.
+    pub(crate) fn count_failed_attempt(&self, fault: StoreState, why: String) {
+        let health = &mut self.0.lock().health;
+        health.count_failed_attempt(fault, why, Instant::now());
     }
 
     /// Counts a call that got the last known state in place of an answer of the store.

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use millpond_client::FileSystem;
+use millpond_client::{ClientError, FileSystem};
 use millpond_net::block_client::BlockClient;
 use millpond_net::clock::{self, Age as _};
 use millpond_net::control::ControlClient;
+use millpond_proto::browse::{BrowseQuery, Browsed};
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::{Job, JobId, ListId};
-use millpond_proto::work::{JobReport, Measured, WorkOrder, WorkReport};
+use millpond_proto::work::{FullWorkReport, JobReport, Measured, WorkOrder, WorkReport};
 use millpond_proto::{ErrorKind, MountPath};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
@@ -48,8 +49,8 @@ pub(crate) struct JobWorker {
     version: Option<u64>,
     view_version: u64,
     jobs: BTreeMap<JobId, RunningJob>,
-    /// The measurements by number, with their results once they have ended.
-    measurements: BTreeMap<u64, Option<Measured>>,
+    measurements: Requests<Measured>,
+    pages: Requests<Browsed>,
     tasks: JoinSet<Ended>,
 }
 
@@ -62,10 +63,31 @@ struct RunningJob {
     outcome: Option<JobReport>,
 }
 
+/// Requests of the leader by number, with their results once they have ended.
+struct Requests<T>(BTreeMap<u64, Option<T>>);
+
+impl<T: Clone> Requests<T> {
+    fn running(&self) -> Vec<u64> {
+        let running = self.0.iter().filter(|(_, result)| result.is_none());
+        running.map(|(number, _)| *number).collect()
+    }
+
+    fn results(&self) -> Vec<(u64, T)> {
+        let results = self.0.iter();
+        let results = results.filter_map(|(number, result)| Some((*number, result.clone()?)));
+        results.collect()
+    }
+
+    fn forget_results(&mut self) {
+        self.0.retain(|_, result| result.is_none());
+    }
+}
+
 /// The result of a task.
 enum Ended {
     Job(JobReport),
     Measurement(u64, Measured),
+    Page(u64, Browsed),
 }
 
 impl JobWorker {
@@ -84,7 +106,8 @@ impl JobWorker {
             version: None,
             view_version: 0,
             jobs: BTreeMap::new(),
-            measurements: BTreeMap::new(),
+            measurements: Requests(BTreeMap::new()),
+            pages: Requests(BTreeMap::new()),
             tasks: JoinSet::new(),
         }
     }
@@ -109,18 +132,22 @@ impl JobWorker {
             }
             let report = self.report();
             let answer = tokio::select! {
-                answer = self.control.exchange_work(&report) => answer,
+                answer = self.control.exchange_full_work(&report) => answer,
                 // The leader is holding the exchange open. An end is reported at once, in a new one.
                 Some(ended) = self.tasks.join_next() => { self.record(ended); continue }
             };
             match answer {
                 Ok(answer) => {
-                    self.measurements.retain(|_, result| result.is_none());
-                    if let Some(order) = answer.order {
+                    self.measurements.forget_results();
+                    self.pages.forget_results();
+                    if let Some(order) = answer.work.order {
                         self.follow(order).await;
                     }
-                    for (number, query) in answer.measure {
+                    for (number, query) in answer.work.measure {
                         self.start_measurement(number, query);
+                    }
+                    for (number, query) in answer.browse {
+                        self.start_page(number, query);
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::Unsupported => {
@@ -136,7 +163,7 @@ impl JobWorker {
     }
 
     /// Returns the state of all jobs and measurements.
-    fn report(&self) -> WorkReport {
+    fn report(&self) -> FullWorkReport {
         let jobs = self.jobs.iter().map(|(id, job)| {
             job.outcome.clone().unwrap_or_else(|| JobReport {
                 id: *id,
@@ -146,27 +173,23 @@ impl JobWorker {
                 failed_list: None,
             })
         });
-        let measurements = || self.measurements.iter();
-        WorkReport {
+        let work = WorkReport {
             node: self.service.me,
             version: self.version,
             jobs: jobs.collect(),
-            measuring: measurements()
-                .filter(|(_, result)| result.is_none())
-                .map(|(number, _)| *number)
-                .collect(),
-            measured: measurements()
-                .filter_map(|(number, result)| Some((*number, result.clone()?)))
-                .collect(),
-        }
+            measuring: self.measurements.running(),
+            measured: self.measurements.results(),
+        };
+        FullWorkReport::new(work, self.pages.running(), self.pages.results())
     }
 
     /// Keeps the result of a task for the next report.
     fn record(&mut self, ended: Result<Ended, tokio::task::JoinError>) {
         match ended {
             Ok(Ended::Measurement(number, result)) => {
-                drop(self.measurements.insert(number, Some(result)))
+                drop(self.measurements.0.insert(number, Some(result)))
             }
+            Ok(Ended::Page(number, result)) => drop(self.pages.0.insert(number, Some(result))),
             Ok(Ended::Job(report)) => {
                 if let Some(job) = self
                     .jobs
@@ -269,20 +292,32 @@ impl JobWorker {
 
     /// Measures the cached part of a path in a task.
     fn start_measurement(&mut self, number: u64, query: CachedQuery) {
+        let measured = self.ask(|files| async move { files.measure_cached(&query).await });
+        self.measurements.0.insert(number, None);
+        self.tasks
+            .spawn(async move { Ended::Measurement(number, measured.await) });
+    }
+
+    /// Makes a page of the dashboard's browser in a task.
+    fn start_page(&mut self, number: u64, query: BrowseQuery) {
+        let page = self.ask(|files| async move { files.browse(&query).await });
+        self.pages.0.insert(number, None);
+        self.tasks
+            .spawn(async move { Ended::Page(number, page.await) });
+    }
+
+    /// Returns the answer of the client for listings to `question`, in the form of a report.
+    fn ask<T, F: Future<Output = Result<T, ClientError>> + Send>(
+        &self,
+        question: impl FnOnce(FileSystem) -> F + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, (ErrorKind, String)>> {
         let files = self.files();
-        self.measurements.insert(number, None);
-        self.tasks.spawn(async move {
-            let measured = async {
-                let files = files
-                    .await
-                    .map_err(|reason| (ErrorKind::Unavailable, reason))?;
-                files
-                    .measure_cached(&query)
-                    .await
-                    .map_err(|error| (error.kind(), error_chain(&error)))
-            };
-            Ended::Measurement(number, measured.await)
-        });
+        Box::pin(async move {
+            let files = files.await;
+            let files = files.map_err(|reason| (ErrorKind::Unavailable, reason))?;
+            let answer = question(files).await;
+            answer.map_err(|error| (error.kind(), error_chain(&error)))
+        })
     }
 
     /// Returns the client for listings, once it and the node know the mounts that the leader knew.

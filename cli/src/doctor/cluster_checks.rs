@@ -1,10 +1,11 @@
-//! Judges the coordinators, clocks, certificates, look-ups and versions of a cluster.
+//! Judges the coordinators, clocks, certificates, stores, look-ups and versions of a cluster.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use millpond_net::control::{ClusterStatus, CoordinatorInfo, TokenInfo};
 use millpond_proto::MemberState;
+use millpond_proto::health::{StoreHealth, StoreState};
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 
 use super::cluster_facts::{ClusterFacts, ContactError};
@@ -60,11 +61,31 @@ pub(super) fn check(cluster: &ClusterFacts, now: SystemTime) -> Vec<DoctorFindin
     findings.extend(node_reports(status, cluster.clock_ahead_ms));
     findings.extend(cluster.authority_end.map(|end| authority(end, now)));
     findings.extend(cluster.tokens.as_deref().and_then(|all| tokens(all, now)));
+    findings.extend(stores(&cluster.stores, status.clock_ms.unwrap_or_default()));
     let mounts = &status.view.mounts;
     findings.extend(mounts.iter().filter_map(|mount| {
         let cost = LookUpCost::of(mount)?;
         Some(Check("look-ups").warning(cost.measured(&cluster.usage, mounts)?, &cost.remedy()))
     }));
+    findings
+}
+
+/// Judges the stores as nodes and clients see them. `now_ms` is the coordinator's time.
+fn stores(stores: &[StoreHealth], now_ms: u64) -> Vec<DoctorFinding> {
+    let check = Check("store health");
+    let troubles = stores.iter().filter_map(|store| {
+        let severity = match store.state {
+            StoreState::Throttling => Severity::Warning,
+            _ => Severity::Failure,
+        };
+        let (trouble, error) = (store.describe(now_ms)?, store.last_error.as_ref()?);
+        let message = format!("the {trouble}; last error: {error}");
+        Some(check.with_remedy(severity, message, store.state.remedy()?))
+    });
+    let mut findings: Vec<_> = troubles.collect();
+    if findings.is_empty() && !stores.is_empty() {
+        findings.push(check.ok("no node or client reports trouble with a store".to_owned()));
+    }
     findings
 }
 

@@ -13,6 +13,7 @@ use millpond_process::UsageError;
 use millpond_proto::ErrorKind;
 use millpond_proto::clock::unix_ms;
 use millpond_proto::error::error_chain;
+use millpond_proto::health::StoreHealth;
 use millpond_proto::usage::UsageTables;
 
 use super::ScopeArgs;
@@ -46,6 +47,8 @@ pub(crate) struct ClusterFacts {
     pub(crate) tokens: Option<Vec<TokenInfo>>,
     /// The usage; empty if the caller may not see it.
     pub(super) usage: UsageTables,
+    /// The state of each store; empty if the caller may not see it.
+    pub(super) stores: Vec<StoreHealth>,
     /// The end of the authority's certificate.
     pub(super) authority_end: Option<SystemTime>,
     /// The reason why this command has no certificate, without which no node answers.
@@ -158,13 +161,15 @@ impl ClusterFacts {
                 None => certify(&control).await,
             }
         };
-        let (group, tokens, usage, identity) = tokio::join!(
+        let (group, tokens, usage, stores, identity) = tokio::join!(
             control.coordinators(),
             control.tokens(),
             control.usage(),
+            control.store_health(),
             identity
         );
         self.usage = usage.unwrap_or_default();
+        self.stores = stores.unwrap_or_default();
         (self.group, self.tokens) = (group.unwrap_or_default(), tokens.ok());
         self.certificate_error = identity.as_ref().err().map(|error| error_chain(error));
         let identity = identity.ok();

@@ -306,9 +306,7 @@ impl<'a> OpenTrees<'a> {
         let fs = match self.open.iter().find(|(open, _)| *open == key) {
             Some((_, session)) => session.fs().clone(),
             None => {
-                let open = self
-                    .target
-                    .open(self.cluster, named.store.as_deref(), options);
+                let open = self.target.open(self.cluster, Some(&named), options);
                 let session = open.await;
                 let is_plain = named.store.is_none();
                 let session = session.map_err(|error| match local_path_hint(&named.path) {

@@ -26,6 +26,40 @@ fn fails(args: &[&str], code: i32, words: &[&str]) {
 }
 
 #[test]
+fn common_mistakes_get_their_remedy() {
+    for (line, remedy) in [
+        ("mount s3://b /tmp --region eu-west-1", "--option region="),
+        ("mounts add /d s3://b --region=x", "--option region="),
+        ("fs ls s3://b --endpoint-url x", "--option endpoint="),
+        ("status --region x", "unexpected argument"),
+        ("mount /tmp s3://b", "the source comes first"),
+        ("mount /tmp coord:7000/data", "the source comes first"),
+        ("mounts add s3://b /data", "mounts add /data s3://BUCKET"),
+        ("mount add /data s3://b", "`millpond mounts add`"),
+        ("mount add s3://b", "`millpond mounts add`"),
+        ("mount ls", "`millpond mounts ls`"),
+    ] {
+        fails(&line.split(' ').collect::<Vec<_>>(), 2, &[remedy]);
+    }
+}
+
+#[test]
+fn missing_keys_are_said_once() {
+    let home = tempfile::tempdir().unwrap();
+    let output = Command::new(MILLPOND)
+        .args(["fs", "ls", "s3://b", "--option=endpoint=http://127.0.0.1:9"])
+        .env_clear()
+        .env("HOME", home.path())
+        .env("AWS_EC2_METADATA_DISABLED", "true")
+        .output()
+        .unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(stderr.lines().count(), 1, "{stderr}");
+    assert_eq!(stderr.matches("default profile").count(), 1, "{stderr}");
+    assert!(stderr.contains("give access_key_id"), "{stderr}");
+}
+
+#[test]
 fn usage_errors_exit_with_2_and_name_what_is_wrong() {
     fails(&["frobnicate"], 2, &["frobnicate"]);
     fails(&["dev", "--nodes", "many"], 2, &["--nodes", "many"]);

@@ -14,7 +14,7 @@ use millpond_net::metrics::{BlockClientMetrics as PeerMetrics, Component};
 use millpond_net::quic;
 use millpond_net::tls::{KeyRequest, TlsIdentity};
 use millpond_proto::credentials::CredentialScope;
-use millpond_proto::{MetadataOptions, MountId};
+use millpond_proto::{ErrorKind, MetadataOptions, MountId};
 use millpond_ufs::{UfsContext, UfsMetrics, UfsUri};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -282,9 +282,11 @@ async fn apply_views(
     }
 }
 
-/// Starts the cluster service of a client that has the one store `uri`, mounted at `/`, and no cluster.
+/// Starts the cluster service of a client that has the one store `uri`, mounted at `/`, and no cluster. The credentials must
+/// be allowed to list its root, or else to look up `used`.
 pub(crate) async fn standalone(
     uri: &str,
+    used: &str,
     options: BTreeMap<String, String>,
     config: ClientConfig,
     registry: &Mutex<Registry>,
@@ -305,7 +307,13 @@ pub(crate) async fn standalone(
     let ufs_context = UfsContext::new(Arc::new(ufs_metrics));
     let service = ClusterService::new(config, metrics, ufs_context, None, snapshot);
     let ufs = service.open_store(&service.snapshot(), MountId(0)).await?;
-    let has_files = millpond_ufs::probe(&*ufs).await?;
+    let has_files = match millpond_ufs::probe(&*ufs).await {
+        Err(error) if error.kind() == ErrorKind::Denied && used != "/" => {
+            millpond_ufs::error::if_found(ufs.stat(used.trim_matches('/')).await)?;
+            true
+        }
+        probed => probed?,
+    };
     let parsed = UfsUri::parse(uri).ok().filter(|_| !has_files);
     if let Some(empty) = parsed.and_then(|uri| uri.empty_prefix()) {
         tracing::warn!("{empty}");

@@ -53,7 +53,11 @@ pub(crate) async fn report_at_intervals(service: Weak<ClusterService>) {
 impl ClusterService {
     /// Reports the usage since the last report, if a coordinator takes it at once.
     pub(crate) async fn report_last_usage(&self) {
-        let _ = timeout(LAST_REPORT, self.report_usage()).await;
+        let last = async {
+            self.usage_reporter.lock().await.set_ending();
+            self.report_usage().await
+        };
+        let _ = timeout(LAST_REPORT, last).await;
     }
 
     /// Reports once, and returns the pause before the next report.
@@ -63,6 +67,8 @@ impl ClusterService {
         };
         let mut reporter = self.usage_reporter.lock().await;
         reporter.set_unreachable(peers.client.unreachable());
+        let stores = &self.accounts.stores;
+        reporter.set_store_health(stores.complaints(), stores.errors());
         reporter
             .report(peers.control(), self.accounts.totals())
             .await

@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use millpond_proto::browse::{BrowseQuery, BrowsedPage};
 use millpond_proto::cached::{CachedQuery, CachedReport};
 use millpond_proto::job::ListId;
 
@@ -47,6 +48,22 @@ impl FileSystem {
         query: &'a CachedQuery,
     ) -> BoxFuture<'a, Result<CachedReport, ClientError>> {
         Box::pin(survey::measure(
+            &self.services.cluster,
+            &self.services.changing,
+            query,
+        ))
+    }
+
+    /// Returns one page of a directory with the cached part of each entry. Of large entries only
+    /// the beginning is measured, so the cost does not depend on the size of the tree.
+    ///
+    /// # Errors
+    /// The errors of [`FileSystem::list`]; `Unavailable` for a client without a cluster.
+    pub fn browse<'a>(
+        &'a self,
+        query: &'a BrowseQuery,
+    ) -> BoxFuture<'a, Result<BrowsedPage, ClientError>> {
+        Box::pin(survey::browse(
             &self.services.cluster,
             &self.services.changing,
             query,

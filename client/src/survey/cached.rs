@@ -15,12 +15,13 @@ use millpond_proto::job::{JobFailure, MAX_SHOWN_FAILURES};
 use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::wire::manage::{MAX_CALL_BLOCKS, Presence};
-use millpond_proto::{BlockId, ClusterView, MemberState, NodeId, Ring};
+use millpond_proto::{BlockId, BlockSize, ClusterView, MemberState, NodeId, Ring};
 use parking_lot::Mutex;
 
 use super::find::{FindMode, find};
 use super::locate::{NodeCopies, locate_blocks, positions_by_owner};
 use super::walk::WalkStep;
+use crate::BlockNames;
 use crate::changing::ChangeService;
 use crate::cluster::ClusterService;
 use crate::error::ClientError;
@@ -54,15 +55,32 @@ pub fn nodes_to_ask(
 
 /// Blocks that are asked about together.
 #[derive(Default)]
-struct Batch {
+pub(super) struct Batch {
     blocks: Vec<BlockId>,
     /// For each block, its length and whether it is the last of its file.
     parts: Vec<(u32, bool)>,
 }
 
+impl Batch {
+    /// Adds the block `index` of a file of `size` bytes. Returns the batch if that has filled it.
+    pub(super) fn push(
+        &mut self,
+        names: &BlockNames,
+        block_size: BlockSize,
+        index: u64,
+        size: u64,
+    ) -> Option<Self> {
+        let is_last = index + 1 == block_size.count(size);
+        self.blocks.push(names.get(block_size, index).id);
+        self.parts
+            .push((block_size.block_len(index, size), is_last));
+        (self.blocks.len() == MAX_CALL_BLOCKS).then(|| std::mem::take(self))
+    }
+}
+
 /// The sums so far. Batches are added in order.
 #[derive(Default)]
-struct Tally {
+pub(super) struct Tally {
     report: CachedReport,
     nodes: BTreeMap<NodeId, (u64, u64)>,
     /// True if a block of the present file is not cached.
@@ -118,14 +136,9 @@ pub(crate) async fn measure(
                 break;
             }
             tally.add_file(size);
-            let count = block_size.count(size);
-            for index in 0..count {
-                batch.blocks.push(names.get(block_size, index).id);
-                batch
-                    .parts
-                    .push((block_size.block_len(index, size), index + 1 == count));
-                if batch.blocks.len() == MAX_CALL_BLOCKS {
-                    asked.push_back(ask(std::mem::take(&mut batch)));
+            for index in 0..block_size.count(size) {
+                if let Some(full) = batch.push(&names, block_size, index, size) {
+                    asked.push_back(ask(full));
                     if asked.len() > BATCHES_AT_ONCE
                         && let Some(answered) = asked.next().await
                     {
@@ -144,7 +157,7 @@ pub(crate) async fn measure(
 }
 
 /// Asks the nodes about `batch`. A node that does not answer is added to `silent`, and is not asked again.
-async fn locate(
+pub(super) async fn locate(
     client: &BlockClient,
     routing: &Routing,
     silent: &Mutex<BTreeSet<NodeId>>,
@@ -168,14 +181,14 @@ async fn locate(
 
 impl Tally {
     /// Counts a file before its blocks are asked about.
-    fn add_file(&mut self, size: u64) {
+    pub(super) fn add_file(&mut self, size: u64) {
         self.report.files += 1;
         self.report.bytes += size;
         self.report.cached_files += u64::from(size == 0);
     }
 
     /// Records a directory that cannot be listed.
-    fn add_failure(&mut self, path: String, error: &ClientError) {
+    pub(super) fn add_failure(&mut self, path: String, error: &ClientError) {
         if self.report.failures.len() < MAX_SHOWN_FAILURES {
             self.report.failures.push(JobFailure {
                 path,
@@ -185,7 +198,7 @@ impl Tally {
     }
 
     /// Counts the answers about a batch.
-    fn add(&mut self, (batch, answers): (Batch, Vec<NodeCopies>)) {
+    pub(super) fn add(&mut self, (batch, answers): (Batch, Vec<NodeCopies>)) {
         let mut best = vec![Presence::default(); batch.blocks.len()];
         for (node, copies) in answers {
             let Some(copies) = copies else { continue };
@@ -217,7 +230,12 @@ impl Tally {
     }
 
     /// Returns the report. `is_cut` says that the walk stopped at its limit.
-    fn finish(self, path: String, silent_nodes: Vec<NodeId>, is_cut: bool) -> CachedReport {
+    pub(super) fn finish(
+        self,
+        path: String,
+        silent_nodes: Vec<NodeId>,
+        is_cut: bool,
+    ) -> CachedReport {
         let cached_bytes = self.report.memory_bytes + self.report.disk_bytes;
         let at_node = |(node, (memory_bytes, disk_bytes))| CachedAtNode {
             node,

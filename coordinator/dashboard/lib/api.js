@@ -54,6 +54,16 @@ export const getCached = (path, maxFiles, signal) =>
   request(`cached?${new URLSearchParams({ path, max_files: String(maxFiles) })}`, { signal }, storedToken());
 
 /**
+ * Lists one page of a directory, with the cached part of each entry. The coordinator limits the time.
+ * @param {string} path
+ * @param {number} offset
+ * @param {AbortSignal} signal
+ * @returns {Promise<BrowsedPage>}
+ */
+export const getPage = (path, offset, signal) =>
+  request(`browse?${new URLSearchParams({ path, offset: String(offset) })}`, { signal }, storedToken());
+
+/**
  * @param {string} route
  * @param {RequestInit} options
  * @param {string | null} token

@@ -6,11 +6,15 @@ export const NONE = "–";
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 // Building a formatter takes far longer than using it.
 const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const DECIMAL = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const PRICE = new Intl.NumberFormat("en", { minimumFractionDigits: 4, maximumFractionDigits: 4 });
 const TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
 /** @param {number} value */
 export const number = (value) => WHOLE.format(value);
+
+/** @param {number} value */
+export const decimal = (value) => DECIMAL.format(value);
 
 /**
  * @param {number} value

@@ -1,10 +1,11 @@
 // The dialog that starts a job.
 
+import { canChange } from "./account.js";
 import { post } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { field, note } from "./widgets.js";
+import { button, field, note } from "./widgets.js";
 
 const MIB = 1 << 20;
 /** @type {Record<JobKind, string>} */
@@ -93,3 +94,13 @@ const fieldset = (...content) => /** @type {HTMLFieldSetElement} */ (h("fieldset
  * @param {string} label
  */
 const checkbox = (name, label) => h("label", { class: "check" }, h("input", { type: "checkbox", name }), label);
+
+/**
+ * Returns the buttons that load, free and pin `path`, for a user who may.
+ * @param {string} path
+ */
+export const jobButtons = (path) =>
+  canChange() &&
+  /** @type {const} */ (["load", "free", "pin"]).map((kind) =>
+    button(format.capitalized(kind), () => openJobForm(kind, path), path),
+  );

@@ -103,3 +103,7 @@ export const failureList = (failures) =>
 /** Returns the placeholder of a cluster without nodes. */
 export const noNodes = () =>
   empty("No cache node is in service. Start one with ", h("code", {}, "cache-node --join HOST:7000"), ".");
+
+/** Returns the placeholder of a cluster without mounts. */
+export const noMounts = () =>
+  empty("No store is mounted. Add one with ", h("code", {}, "millpond mounts add /data s3://BUCKET"), ".");

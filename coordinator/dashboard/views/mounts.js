@@ -1,4 +1,4 @@
-// The mounts with their cached share, cost and backlog, the measurement of any path, and the pins.
+// The mounts with their health, cached share, cost and backlog, the measurement of any path, and the pins.
 
 import { canChange, canInspect, signInHint } from "../lib/account.js";
 import { get } from "../lib/api.js";
@@ -7,13 +7,14 @@ import { cachedDetails, cachedShare } from "../lib/cached_share.js";
 import { h } from "../lib/dom.js";
 import { redraw } from "../lib/events.js";
 import * as format from "../lib/format.js";
-import { openJobForm } from "../lib/job_form.js";
+import { jobButtons, openJobForm } from "../lib/job_form.js";
 import { Measurements } from "../lib/measurements.js";
+import { storeState } from "../lib/stores.js";
 import { Table, numberColumn } from "../lib/table.js";
-import { button, empty, note, section } from "../lib/widgets.js";
+import { button, empty, noMounts, note, section } from "../lib/widgets.js";
 
-/** Number of mounts that are measured without being asked for. */
-const MEASURED_MOUNTS = 20;
+/** Number of mounts, and of pins, that are measured without being asked for. */
+const MEASURED_PATHS = 20;
 
 /** @type {Table<Mount>} */
 const mountTable = new Table("Mounts", (mount) => mount.path, "Mount");
@@ -35,15 +36,18 @@ export const mounts = {
     // If the user leaves meanwhile, this object is closed, and measures nothing.
     const ofThisVisit = measurements;
     const [all, usage, pins, jobs] = await Promise.all([get("mounts"), get("usage"), get("pins"), get("jobs")]);
+    // A leader of an earlier release does not know the health of stores.
+    const stores = await get("stores").catch(() => []);
     const backlogs = all.some((mount) => "write_back" in mount.options) ? await get("write-back") : [];
     const hasNodes = cluster.serving_nodes > 0;
     ofThisVisit.followJobs(jobs);
-    if (hasNodes) all.slice(0, MEASURED_MOUNTS).forEach((mount) => ofThisVisit.measureOnce(mount.path));
+    const measured = [...all.slice(0, MEASURED_PATHS).map((mount) => mount.path), ...pins.slice(0, MEASURED_PATHS)];
+    if (hasNodes) measured.forEach((path) => ofThisVisit.measureOnce(path));
     return () => [
-      list(all, cacheColumns(usage, hasNodes)),
+      list(all, cacheColumns(usage, stores, hasNodes)),
       backlogs.length > 0 && section("Write-back", backlogTable(backlogs)),
       section("Measure a path", measureForm(all)),
-      section("Pins", pinList(pins)),
+      section("Pins", pinList(pins, hasNodes)),
     ];
   },
   close() {
@@ -57,9 +61,7 @@ export const mounts = {
  * @param {Column<Mount>[]} further
  */
 function list(all, further) {
-  if (all.length === 0) {
-    return empty("No store is mounted. Add one with ", h("code", {}, "millpond mounts add /data s3://BUCKET"), ".");
-  }
+  if (all.length === 0) return noMounts();
   /** @type {Column<Mount>[]} */
   const columns = [
     { title: "Mount", cell: (mount) => mount.path, order: (mount) => mount.path },
@@ -80,19 +82,16 @@ function store({ ufs, options }) {
 /**
  * Returns the columns that need the right to inspect.
  * @param {UsageTables} usage
+ * @param {StoreHealth[]} stores
  * @param {boolean} hasNodes
  * @returns {Column<Mount>[]}
  */
-function cacheColumns(usage, hasNodes) {
+function cacheColumns(usage, stores, hasNodes) {
+  const health = new Map(stores.map((store) => [store.mount, store]));
   const used = new Map(usage.mounts.map((row) => [row.name, row]));
   return [
-    {
-      title: "Cached",
-      kind: "wide",
-      cell: ({ path }) =>
-        hasNodes ? cachedShare(measurements.get(path)) : note("Nothing: no cache node is in service"),
-      order: ({ path }) => measurements.get(path).report?.cached_percent ?? -1,
-    },
+    { title: "Health", cell: ({ path }) => storeState(health.get(path)) },
+    cachedColumn(({ path }) => path, hasNodes),
     numberColumn("Read", ({ path }) => used.get(path)?.total.read_bytes, format.bytes),
     numberColumn("Cost", ({ path }) => used.get(path)?.cost, format.price),
     {
@@ -103,12 +102,19 @@ function cacheColumns(usage, hasNodes) {
   ];
 }
 
-/** @param {string} path */
-const jobButtons = (path) =>
-  canChange() &&
-  /** @type {const} */ (["load", "free", "pin"]).map((kind) =>
-    button(format.capitalized(kind), () => openJobForm(kind, path), path),
-  );
+/**
+ * Returns the column with the cached share of each row's path.
+ * @template Row
+ * @param {(row: Row) => string} pathOf
+ * @param {boolean} hasNodes
+ * @returns {Column<Row>}
+ */
+const cachedColumn = (pathOf, hasNodes) => ({
+  title: "Cached",
+  kind: "wide",
+  cell: (row) => (hasNodes ? cachedShare(measurements.get(pathOf(row))) : note("Nothing: no cache node is in service")),
+  order: (row) => measurements.get(pathOf(row)).report?.cached_percent ?? -1,
+});
 
 /** @param {string} path */
 function measure(path) {
@@ -156,16 +162,24 @@ function askedResult() {
   );
 }
 
-/** @param {string[]} pins */
-function pinList(pins) {
+/**
+ * @param {string[]} pins
+ * @param {boolean} hasNodes
+ */
+function pinList(pins, hasNodes) {
   if (pins.length === 0) return empty("No path is pinned.");
   return pinTable.draw(
     [
       { title: "Path", cell: (path) => path, order: (path) => path },
-      canChange() && {
+      numberColumn("Size", (path) => measurements.get(path).report?.bytes, format.bytes),
+      cachedColumn((path) => path, hasNodes),
+      {
         title: "Actions",
         kind: "actions",
-        cell: (path) => button("Unpin", () => openJobForm("unpin", path), path),
+        cell: (path) => [
+          button("Measure", () => measure(path), `the pin ${path}`),
+          canChange() && button("Unpin", () => openJobForm("unpin", path), path),
+        ],
       },
     ],
     pins,

@@ -1,9 +1,11 @@
-// The health, capacity and coordinators of the cluster.
+// The health, capacity, last hour and coordinators of the cluster.
 
 import { get } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import * as format from "../lib/format.js";
 import { canInspect } from "../lib/account.js";
+import { graphGrid } from "../lib/graphs.js";
+import { troubleTable } from "../lib/stores.js";
 import { Table } from "../lib/table.js";
 import { badge, facts, fill, note, section } from "../lib/widgets.js";
 
@@ -26,10 +28,19 @@ export const overview = {
     // Only a leader has jobs and usage, and this view matters most when there is none.
     const isAvailable =
       canInspect() && cluster.coordinators.some((coordinator) => coordinator.leads && !coordinator.silent);
-    const activity = isAvailable ? await Promise.all([get("jobs"), get("usage")]).catch(() => null) : null;
+    const [activity, stores, graphs] = isAvailable
+      ? await Promise.all([
+          Promise.all([get("jobs"), get("usage")]).catch(() => null),
+          get("stores").catch(() => null),
+          get("graphs").catch(() => null),
+        ])
+      : [];
+    const troubled = stores?.filter((store) => store.last_error !== null) ?? [];
     return () => [
       health(cluster),
+      troubled.length > 0 && section("Stores in trouble", troubleTable(troubled)),
       h("div", { class: "tiles" }, capacityTiles(cluster), activity && activityTiles(...activity)),
+      graphs && section("Last hour", graphGrid(graphs)),
       section("Coordinators", table.draw(COLUMNS, cluster.coordinators)),
       section("Cluster", h("div", { class: "card" }, identity(cluster))),
     ];
@@ -92,9 +103,11 @@ function activityTiles(jobs, { mounts }) {
   /** @param {Job["state"]} state */
   const jobsIn = (state) => jobs.filter((job) => job.state === state).length;
   const [read, missed] = [sum((row) => row.total.read_bytes), sum((row) => row.total.missed_bytes)];
+  const [reading, missing] = [sum((row) => row.per_minute.read_bytes), sum((row) => row.per_minute.missed_bytes)];
+  const soFar = read > 0 ? `${format.percent(read - missed, read)} so far` : "Nothing was read yet";
   return [
-    tile("Reads now", format.rate(sum((row) => row.per_minute.read_bytes) / 60), note(`${format.bytes(read)} so far`)),
-    tile("Read from a cache", format.percent(read - missed, read), note(`${format.bytes(missed)} missed`)),
+    tile("Reads now", format.rate(reading / 60), note(`${format.bytes(read)} so far`)),
+    tile("Hit rate now", format.percent(reading - missing, reading), note(soFar)),
     tile("Running jobs", String(jobsIn("running")), note(`${jobsIn("queued")} queued, ${jobsIn("failed")} failed`)),
   ];
 }

@@ -50,6 +50,7 @@ async fn run_round(context: &CoordinatorContext, table: &JobTable, view: &Cluste
         usage.sweep(Instant::now());
         usage.update_reachability(view, Instant::now());
         usage.update_mounts(&view.mounts);
+        usage.update_stores(&view.mounts, Instant::now(), unix_ms(SystemTime::now()));
     }
     let mut due = context.job_board.lock().plan(table, view, Instant::now());
     let now_ms = unix_ms(SystemTime::now());

@@ -48,7 +48,8 @@ pub(super) async fn serve_calls(context: Arc<CoordinatorContext>, incoming: Inco
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))
         .add_service(service.clone().into_server())
-        .add_service(service.into_cache_server())
+        .add_service(service.clone().into_cache_server())
+        .add_service(service.into_monitor_server())
         .add_service(GroupService::new_server(Arc::clone(&context)))
         .serve_with_incoming_shutdown(incoming, stop.cancelled())
         .await;

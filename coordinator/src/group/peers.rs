@@ -11,6 +11,7 @@ use millpond_net::tls::{self, PeerRole};
 use millpond_proto::wire::pb::cache_client::CacheClient;
 use millpond_proto::wire::pb::control_client::ControlClient;
 use millpond_proto::wire::pb::group_client::GroupClient;
+use millpond_proto::wire::pb::monitor_client::MonitorClient;
 use millpond_proto::wire::{pb, status};
 use parking_lot::Mutex;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -140,6 +141,11 @@ impl CoordinatorPeers {
     /// [`PeerError::Address`] when `addr` is not valid.
     pub fn cache_client(&self, addr: &str) -> Result<CacheClient<Channel>, PeerError> {
         Ok(CacheClient::new(self.channel(addr)?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
+    /// Returns a client for the `Monitor` service of the coordinator at `addr`.
+    pub(crate) fn monitor_client(&self, addr: &str) -> Result<MonitorClient<Channel>, PeerError> {
+        Ok(MonitorClient::new(self.channel(addr)?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Returns a client for the `Group` service of the coordinator at `addr`.

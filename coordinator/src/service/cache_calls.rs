@@ -2,16 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use millpond_proto::ErrorKind;
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::job::JobId;
-use millpond_proto::usage::{MAX_CLIENT_NAME, Reporter, UsageKey, UsageReport};
+use millpond_proto::process::ProcessReport;
+use millpond_proto::usage::{MAX_CLIENT_NAME, Reporter, UsageKey};
 use millpond_proto::wire::pb::cache_server::Cache;
 use millpond_proto::wire::pb::{self, Document};
-use millpond_proto::work::WorkReport;
+use millpond_proto::work::FullWorkReport;
 use millpond_write_log::{LogCall, LogStatus};
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 use tonic::Request;
 use tracing::instrument;
 
@@ -32,13 +31,17 @@ const MAX_TEXT: usize = 4096;
 /// Forwards the call to the leader and returns its answer, if another coordinator leads.
 macro_rules! leave_to_leader {
     ($service:ident, $request:ident, $call:ident $(, within $limit:expr)?) => {
+        leave_to_leader!($service, $request, cache_client.$call $(, within $limit)?)
+    };
+    ($service:ident, $request:ident, $client:ident.$call:ident $(, within $limit:expr)?) => {
         if let Some(leader) = $service.leader_for(&$request)? {
             $(let leader = leader.with_limit($limit);)?
-            let mut client = $service.context.peers.cache_client(leader.addr())?;
+            let mut client = $service.context.peers.$client(leader.addr())?;
             return leader.forward($request, |_, request| async move { client.$call(request).await }).await;
         }
     };
 }
+pub(super) use leave_to_leader;
 
 type Answer = RpcResult<Document>;
 
@@ -122,34 +125,11 @@ impl Cache for ControlService {
         let call = async {
             self.authorize(&request, Right::Inspect)?;
             leave_to_leader!(self, request, measure_cached, within MEASURE_TIMEOUT);
-            let (query, view): (CachedQuery, _) = (parse(&request)?, self.view()?);
-            job_orders::check_mounted(&query.path, &view)?;
-            if view.serving().next().is_none() {
-                return Err(CallFailure::new(
-                    ErrorKind::Unavailable,
-                    "no cache node is in service, so nothing is cached",
-                ));
-            }
-            let busy = || {
-                CallFailure::new(
-                    ErrorKind::Busy,
-                    "too many measurements are running; try again",
-                )
-            };
-            let result = self.context.measurements.request(query).ok_or_else(busy)?;
-            match self
-                .context
-                .stop
-                .run_until_cancelled(timeout(MEASURE_TIMEOUT, result))
-                .await
-            {
-                Some(Ok(Ok(Ok(report)))) => Ok(Document::of(&report)),
-                Some(Ok(Ok(Err((kind, message))))) => Err(CallFailure::new(kind, message)),
-                _ => Err(CallFailure::new(
-                    ErrorKind::Timeout,
-                    "the measurement did not end: limit it, or run `millpond du --cached` with a client token",
-                )),
-            }
+            let query: CachedQuery = parse(&request)?;
+            self.check_measurable(&query.path)?;
+            let result = self.context.measurements.request(query);
+            let late = "the measurement did not end: limit it, or run `millpond du --cached` with a client token";
+            self.await_node(result, MEASURE_TIMEOUT, late).await
         };
         self.answer_call(ControlRpc::MeasureCached, call).await
     }
@@ -158,8 +138,8 @@ impl Cache for ControlService {
     #[instrument(level = "trace", skip_all)]
     async fn exchange_work(&self, request: Request<Document>) -> Answer {
         let call = async {
-            let report: WorkReport = parse(&request)?;
-            self.authorize(&request, Right::ActAsNode(report.node))?;
+            let report: FullWorkReport = parse(&request)?;
+            self.authorize(&request, Right::ActAsNode(report.work.node))?;
             leave_to_leader!(self, request, exchange_work);
             Ok(Document::of(&self.take_work_report(report).await?))
         };
@@ -170,8 +150,8 @@ impl Cache for ControlService {
     #[instrument(level = "trace", skip_all)]
     async fn report_usage(&self, request: Request<Document>) -> Answer {
         let call = async {
-            let report: UsageReport = parse(&request)?;
-            let right = match &report.reporter {
+            let report: ProcessReport = parse(&request)?;
+            let right = match &report.usage.reporter {
                 Reporter::Node(node) => Right::ActAsNode(*node),
                 Reporter::Client(_) => Right::WatchView,
             };
@@ -179,7 +159,7 @@ impl Cache for ControlService {
             check_names(&report)?;
             leave_to_leader!(self, request, report_usage);
             let view = self.view()?;
-            Ok(Document::of(&self.context.usage.lock().record(
+            Ok(Document::of(&self.context.usage.lock().record_process(
                 report,
                 &view.mounts,
                 Instant::now(),
@@ -256,7 +236,7 @@ impl Cache for ControlService {
 }
 
 /// Returns the value in the document of `request`.
-fn parse<T: DeserializeOwned>(request: &Request<Document>) -> Result<T, CallFailure> {
+pub(super) fn parse<T: DeserializeOwned>(request: &Request<Document>) -> Result<T, CallFailure> {
     request
         .get_ref()
         .parse()
@@ -264,12 +244,15 @@ fn parse<T: DeserializeOwned>(request: &Request<Document>) -> Result<T, CallFail
 }
 
 /// Checks the lengths of the names that a report adds to the tables.
-fn check_names(report: &UsageReport) -> Result<(), CallFailure> {
+fn check_names(process: &ProcessReport) -> Result<(), CallFailure> {
+    let (report, state) = (&process.usage, &process.state);
     let has_long_name =
         matches!(&report.reporter, Reporter::Client(name) if name.len() > MAX_CLIENT_NAME);
     let is_long = |(key, _): &(UsageKey, _)| matches!(key, UsageKey::Reads { prefix, .. } if prefix.len() > MAX_TEXT);
     let has_long_reason = report.unreachable.iter().any(|it| it.why.len() > MAX_TEXT);
-    match has_long_name || has_long_reason || report.growth.iter().any(is_long) {
+    let has_long_state = state.release.len() > MAX_CLIENT_NAME
+        || (state.complaints.iter()).any(|it| it.last_error.len() > MAX_TEXT);
+    match has_long_name || has_long_reason || has_long_state || report.growth.iter().any(is_long) {
         true => Err(CallFailure::invalid(
             "a name in the usage report is too long",
         )),

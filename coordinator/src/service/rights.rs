@@ -47,6 +47,8 @@ pub(super) enum Right {
     Ship,
     /// To see the backlogs of write-back mounts.
     SeeBacklog,
+    /// To see the health of stores.
+    SeeHealth,
     /// To list tokens, jobs, usage and the audit.
     Inspect,
     /// To change the cluster.
@@ -90,7 +92,10 @@ impl ControlService {
                 return Ok(Grant::Unconditional);
             }
             (Some(PeerRole::Node(_)), Right::WatchView | Right::Certify | Right::Ship)
-            | (Some(PeerRole::Node(_) | PeerRole::Client), Right::WriteBack | Right::SeeBacklog)
+            | (
+                Some(PeerRole::Node(_) | PeerRole::Client),
+                Right::WriteBack | Right::SeeBacklog | Right::SeeHealth,
+            )
             | (
                 Some(PeerRole::Client),
                 Right::WatchView | Right::Certify | Right::Lock | Right::SeeLocks,
@@ -101,7 +106,7 @@ impl ControlService {
         let stands_for = |role| shown.is_some_and(|(id, secret)| self.admits(id, secret, role));
         match (shown, right) {
             _ if stands_for(TokenRole::Operator) => Ok(Grant::Unconditional),
-            (_, Right::Inspect | Right::SeeLocks | Right::SeeBacklog)
+            (_, Right::Inspect | Right::SeeLocks | Right::SeeBacklog | Right::SeeHealth)
                 if stands_for(TokenRole::Viewer) =>
             {
                 Ok(Grant::Unconditional)
@@ -264,6 +269,7 @@ impl Right {
             Self::WriteBack => "use write-back logs",
             Self::Ship => "act as a cache node",
             Self::SeeBacklog => "see the write-back backlog",
+            Self::SeeHealth => "see the health of stores",
             Self::Inspect => "see this",
             Self::Change => "change the cluster",
         }

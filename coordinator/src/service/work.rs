@@ -3,13 +3,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond_proto::NodeId;
 use millpond_proto::job::{Job, JobId, JobList, JobState};
-use millpond_proto::work::{WorkOrder, WorkReport, WorkResponse};
-use tokio::time::{sleep, sleep_until};
+use millpond_proto::wire::pb::Document;
+use millpond_proto::work::{FullWorkReport, FullWorkResponse, WorkOrder, WorkResponse};
+use millpond_proto::{ErrorKind, MountPath, NodeId};
+use serde::Serialize;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::ControlService;
 use super::failure::CallFailure;
+use super::job_orders;
 use super::rights::now_ms;
 use crate::engine::jobs::{JobOp, JobTable};
 use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer};
@@ -25,13 +29,13 @@ impl ControlService {
     /// Takes a node's report. Returns its work as soon as that changes, or nothing after a moment.
     pub(super) async fn take_work_report(
         &self,
-        report: WorkReport,
-    ) -> Result<WorkResponse, CallFailure> {
-        let context = &self.context;
+        full: FullWorkReport,
+    ) -> Result<FullWorkResponse, CallFailure> {
+        let (context, report) = (&self.context, &full.work);
         context
             .job_board
             .lock()
-            .record(&report, &self.job_table(), Instant::now());
+            .record(report, &self.job_table(), Instant::now());
         for job in report.jobs.iter().filter(|job| job.ended) {
             if self.job_table().job(job.id).is_ok_and(|known| {
                 known.state == JobState::Running && known.node == Some(report.node)
@@ -53,6 +57,7 @@ impl ControlService {
             context.consensus.published(),
             context.measurements.subscribe(),
         );
+        let mut pages_requested = context.measurements.pages.subscribe();
         let until = tokio::time::Instant::now()
             + if report.jobs.is_empty() {
                 IDLE_HOLD
@@ -61,26 +66,59 @@ impl ControlService {
             };
         loop {
             let has_latest = report.version == Some(published.borrow_and_update().jobs.version);
-            let measure = context.measurements.exchange(&report, Instant::now());
-            if !has_latest {
-                self.catch_up_once().await?;
-                return Ok(WorkResponse {
-                    order: Some(self.work_order(report.node)?),
-                    measure,
-                });
-            }
-            if !measure.is_empty() {
-                return Ok(WorkResponse {
-                    order: None,
-                    measure,
-                });
+            let now = Instant::now();
+            let measure = context.measurements.exchange(report, now);
+            let browse = full.browsing.as_ref().map_or_else(Vec::new, |running| {
+                let pages = &context.measurements.pages;
+                pages.exchange(report.node, running, &full.browsed, now)
+            });
+            if !has_latest || !measure.is_empty() || !browse.is_empty() {
+                let mut order = None;
+                if !has_latest {
+                    self.catch_up_once().await?;
+                    order = Some(self.work_order(report.node)?);
+                }
+                return Ok(FullWorkResponse::new(
+                    WorkResponse { order, measure },
+                    browse,
+                ));
             }
             tokio::select! {
                 Ok(()) = published.changed() => {}
                 Ok(()) = requested.changed() => {}
-                () = sleep_until(until) => return Ok(WorkResponse::default()),
-                () = context.stop.cancelled() => return Ok(WorkResponse::default()),
+                Ok(()) = pages_requested.changed() => {}
+                () = sleep_until(until) => return Ok(FullWorkResponse::default()),
+                () = context.stop.cancelled() => return Ok(FullWorkResponse::default()),
             }
+        }
+    }
+
+    /// Checks that a node can measure `path`.
+    pub(super) fn check_measurable(&self, path: &MountPath) -> Result<(), CallFailure> {
+        let view = self.view()?;
+        job_orders::check_mounted(path, &view)?;
+        let no_node = "no cache node is in service, so nothing is cached";
+        match view.serving().next().is_some() {
+            true => Ok(()),
+            false => Err(CallFailure::new(ErrorKind::Unavailable, no_node)),
+        }
+    }
+
+    /// Waits for a node's answer to a request, which is `None` if there were too many. After
+    /// `limit`, the error has the message `late`.
+    pub(super) async fn await_node<T: Serialize>(
+        &self,
+        result: Option<oneshot::Receiver<Result<T, (ErrorKind, String)>>>,
+        limit: Duration,
+        late: &str,
+    ) -> Result<Document, CallFailure> {
+        let busy = "too many measurements are running; try again";
+        let result = result.ok_or_else(|| CallFailure::new(ErrorKind::Busy, busy))?;
+        let stop = &self.context.stop;
+        match stop.run_until_cancelled(timeout(limit, result)).await {
+            Some(Ok(Ok(Ok(answer)))) => Ok(Document::of(&answer)),
+            Some(Ok(Ok(Err((kind, message))))) => Err(CallFailure::new(kind, message)),
+            _ => Err(CallFailure::new(ErrorKind::Timeout, late)),
         }
     }
 

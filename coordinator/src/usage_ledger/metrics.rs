@@ -4,6 +4,7 @@ use std::fmt::Error;
 use std::sync::Arc;
 use std::time::Instant;
 
+use millpond_proto::health::StoreState;
 use millpond_proto::usage::UsageRow;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
@@ -57,6 +58,23 @@ impl Collector for UsageCollector {
         for (node, count) in counts {
             ConstGauge::new(count as i64)
                 .encode(family.encode_family(&[("node", node.to_string())])?)?;
+        }
+        let stores: Vec<_> = self.0.lock().stores.all().cloned().collect();
+        let mut family = encoder.encode_descriptor(
+            "millpond_coordinator_store_trouble",
+            "1 while the store of a mount is in this state",
+            None,
+            MetricType::Gauge,
+        )?;
+        for store in stores {
+            for fault in StoreState::FAULTS {
+                let labels = [
+                    ("mount", escape_label(&store.mount)),
+                    ("state", fault.name().to_owned()),
+                ];
+                ConstGauge::new(i64::from(store.state == fault))
+                    .encode(family.encode_family(&labels)?)?;
+            }
         }
         let tables = self.0.lock().tables(Instant::now());
         for (label, rows) in [("mount", &tables.mounts), ("client", &tables.clients)] {

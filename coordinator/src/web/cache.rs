@@ -3,7 +3,6 @@
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
-use millpond_proto::MountPath;
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::job::{Job, JobList};
 use millpond_proto::wire::pb::cache_server::Cache as _;
@@ -11,7 +10,9 @@ use millpond_proto::wire::pb::{self, Document};
 use millpond_write_log::LogCall;
 
 use super::caller::WebCaller;
-use super::reply::{ApiError, ApiResult, PathParts, json, parse, relay};
+use super::reply::{
+    ApiError, ApiResult, PathParts, json, number_parameter, parse, path_parameter, relay,
+};
 
 /// `GET /jobs`: returns the active and the recent jobs.
 pub(super) async fn jobs(caller: WebCaller) -> ApiResult {
@@ -65,17 +66,9 @@ pub(super) async fn change_job(caller: WebCaller, path: PathParts<(String, Strin
 
 /// `GET /cached?path=PATH&max_files=N`: returns the cached part of a path.
 pub(super) async fn cached(caller: WebCaller, uri: Uri) -> ApiResult {
-    let parameter = |name: &str| {
-        let mut all = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
-        all.find(|(key, _)| key == name)
-            .map(|(_, value)| value.into_owned())
-    };
-    let path = parameter("path")
-        .ok_or_else(|| ApiError::invalid("name a path, as in /api/v1/cached?path=/data"))?;
-    let max_files = parameter("max_files").map(|text| text.parse()).transpose();
     let query = CachedQuery {
-        path: MountPath::parse(&path).map_err(ApiError::invalid)?,
-        max_files: max_files.map_err(|_| ApiError::invalid("max_files must be a whole number"))?,
+        path: path_parameter(&uri)?,
+        max_files: number_parameter(&uri, "max_files")?,
     };
     let request = caller.inspect(Document::of(&query))?;
     relay(caller.service.measure_cached(request).await?)

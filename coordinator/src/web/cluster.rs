@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use millpond_net::control::ClusterStatus;
+use millpond_proto::health::StoreHealth;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::change_node_request::Change;
 use millpond_proto::wire::pb::control_server::Control as _;
+use millpond_proto::wire::pb::monitor_server::Monitor as _;
 use millpond_proto::{
     BlockId, ClusterView, Epoch, FileId, MemberState, MountPath, NodeId, NodeStats, Ring,
 };
@@ -18,7 +20,7 @@ use utoipa::ToSchema;
 
 use super::Website;
 use super::caller::WebCaller;
-use super::reply::{ApiError, ApiResult, PathParts, json};
+use super::reply::{ApiError, ApiResult, PathParts, json, parse};
 use crate::service::hide_credentials;
 
 /// Number of blocks per node whose owners are looked up to estimate the shares of the ring.
@@ -163,7 +165,8 @@ pub(super) async fn overview(caller: WebCaller) -> ApiResult {
         silent: member.silent,
         release: member.release.clone(),
     });
-    let problems = problems(&status, &group);
+    let mut problems = store_problems(&caller, &status).await;
+    problems.extend(cluster_problems(&status, &group));
     json(&Cluster {
         cluster: view.cluster.to_string(),
         release: env!("CARGO_PKG_VERSION"),
@@ -274,8 +277,24 @@ fn node_list(status: &ClusterStatus) -> Vec<Node> {
     nodes.collect()
 }
 
-/// Returns a sentence for each fault that an operator should look into.
-fn problems(status: &ClusterStatus, group: &[pb::Coordinator]) -> Vec<String> {
+/// Returns a sentence for each store that is in trouble. Only a leader knows of any.
+async fn store_problems(caller: &WebCaller, status: &ClusterStatus) -> Vec<String> {
+    if status.leader.is_empty() {
+        return Vec::new();
+    }
+    let request = caller.as_coordinator(pb::UsageRequest {});
+    // A leader of an earlier release has no such call.
+    let answer = caller.service.stores(request).await.ok();
+    let stores: Option<Vec<StoreHealth>> = answer.and_then(|answer| parse(&answer).ok());
+    let sentences = stores.into_iter().flatten().filter_map(|store| {
+        let trouble = store.describe(status.clock_ms?)?;
+        Some(format!("The {trouble}: {}.", store.state.remedy()?))
+    });
+    sentences.collect()
+}
+
+/// Returns a sentence for each fault of coordinators and nodes.
+fn cluster_problems(status: &ClusterStatus, group: &[pb::Coordinator]) -> Vec<String> {
     let mut problems = Vec::new();
     if status.leader.is_empty() {
         problems

@@ -1,7 +1,11 @@
 //! The description of the REST API in OpenAPI 3.1. Its schemas are derived from the types that the routes send.
 
+use millpond_proto::browse::{BrowsedPage, MAX_OFFSET};
 use millpond_proto::cached::CachedReport;
+use millpond_proto::health::StoreHealth;
+use millpond_proto::history::History;
 use millpond_proto::job::Job;
+use millpond_proto::process::ClientGroup;
 use millpond_proto::usage::UsageTables;
 use millpond_write_log::LogStatus;
 use serde_json::{Value, json};
@@ -9,10 +13,14 @@ use utoipa::OpenApi;
 
 use super::caller::Session;
 use super::cluster::{Cluster, Mount, Node, RingOwners};
+use super::graphs::Graph;
 use super::reply::ApiError;
 
 #[derive(OpenApi)]
-#[openapi(components(schemas(ApiError, Session, Cluster, Node, Mount<'_>, RingOwners, Job, CachedReport, UsageTables, LogStatus)))]
+#[openapi(components(schemas(
+    ApiError, Session, Cluster, Node, Mount<'_>, RingOwners, Job, CachedReport, UsageTables, LogStatus,
+    StoreHealth, History, Graph, ClientGroup, BrowsedPage,
+)))]
 struct Schemas;
 
 /// The rights that an operation needs.
@@ -35,7 +43,7 @@ type Operation = (
 );
 
 #[rustfmt::skip]
-const OPERATIONS: [Operation; 18] = [
+const OPERATIONS: [Operation; 23] = [
     ("get /session", "getSession", "cluster", Rights::Nobody, "Session", "Get the rights of the caller", ""),
     ("get /cluster", "getCluster", "cluster", Rights::Nobody, "Cluster", "Get the health and capacity of the cluster", ""),
     ("get /mounts", "listMounts", "cluster", Rights::Nobody, "[]Mount", "List the mounts", "Credentials are hidden."),
@@ -63,6 +71,15 @@ const OPERATIONS: [Operation; 18] = [
         "A cache node lists the path, which may send requests to the store and take up to ten minutes. Do not poll this."),
     ("get /usage", "getUsage", "usage", Rights::Viewer, "UsageTables", "Get the usage by mount, client, node and prefix",
         "The row `(other)` collects everything beyond 1,000 rows."),
+    ("get /browse", "browseDirectory", "usage", Rights::Viewer, "BrowsedPage", "List a directory with the cached part of each entry",
+        "A cache node lists it, and at most about 500 pages of listings below it. Do not poll this."),
+    ("get /history", "getHistory", "usage", Rights::Viewer, "History", "Get the usage of the last hour",
+        "It begins anew when another coordinator takes the lead."),
+    ("get /graphs", "getGraphs", "usage", Rights::Viewer, "[]Graph", "Get the last hour as pictures", ""),
+    ("get /clients", "listClients", "usage", Rights::Viewer, "[]ClientGroup", "List the running clients with their releases",
+        "An idle client appears within ten seconds of its start."),
+    ("get /stores", "listStores", "cluster", Rights::Viewer, "[]StoreHealth", "Get the health of the store of each mount",
+        "It comes from requests that nodes and clients make anyway."),
     ("get /write-back", "listBacklogs", "cluster", Rights::Viewer, "[]LogStatus", "List the backlogs of the write-back mounts", ""),
 ];
 
@@ -163,7 +180,7 @@ fn describe((route, id, tag, rights, answer, summary, more): Operation) -> Value
             "403" | "504" => rights >= Rights::Viewer,
             "409" => rights == Rights::Operator,
             "413" => is_submit,
-            "429" => route == "get /cached",
+            "429" => matches!(route, "get /cached" | "get /browse"),
             _ => true,
         };
         if is_possible {
@@ -206,6 +223,19 @@ fn parameters(route: &str) -> Vec<Value> {
                 schema("Path"),
             ),
             parameter("max_files", "query", false, limit, number(0)),
+        ]
+    } else if route == "get /browse" {
+        let mut offset = number(0);
+        offset["maximum"] = MAX_OFFSET.into();
+        vec![
+            parameter("path", "query", true, "A directory.", schema("Path")),
+            parameter(
+                "offset",
+                "query",
+                false,
+                "Number of entries to skip.",
+                offset,
+            ),
         ]
     } else {
         Vec::new()

@@ -1,9 +1,12 @@
 //! Answers and errors of the REST API, as JSON.
 
+use std::str::FromStr;
+
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use millpond_proto::MountPath;
 use millpond_proto::wire::pb::Document;
 use millpond_proto::wire::status::{from_grpc, to_http};
 use serde::Serialize;
@@ -109,4 +112,23 @@ impl IntoResponse for ApiError {
         }
         response
     }
+}
+
+/// Returns the parameter `path` of a request, which must have it.
+pub(super) fn path_parameter(uri: &Uri) -> Result<MountPath, ApiError> {
+    let missing = || format!("name a path, as in /api/v1{}?path=/data", uri.path());
+    let path = parameter(uri, "path").ok_or_else(|| ApiError::invalid(missing()))?;
+    MountPath::parse(&path).map_err(ApiError::invalid)
+}
+
+/// Returns the parameter `name` of a request; `None` if it has none.
+pub(super) fn number_parameter<T: FromStr>(uri: &Uri, name: &str) -> Result<Option<T>, ApiError> {
+    let number = parameter(uri, name).map(|text| text.parse()).transpose();
+    number.map_err(|_| ApiError::invalid(format!("{name} must be a whole number")))
+}
+
+fn parameter(uri: &Uri, name: &str) -> Option<String> {
+    let mut all = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let (_, value) = all.find(|(key, _)| key == name)?;
+    Some(value.into_owned())
 }

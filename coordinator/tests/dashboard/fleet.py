@@ -74,12 +74,14 @@ class Fleet:
         return json.loads(call(self.messages.Document(json=json.dumps(value).encode()), timeout=60).json)
 
     def answer_measurements(self) -> None:
-        version, results = None, list[object]()
+        version, results, pages = None, list[object](), list[object]()
         while not self.stopped.is_set():
             report = {"node": 1, "version": version, "jobs": [], "measuring": [], "measured": results}
-            work = self.exchange(self.cache.ExchangeWork, report)
+            work = self.exchange(self.cache.ExchangeWork, report | {"browsing": [], "browsed": pages})
             version = work["order"]["version"] if work["order"] else version
             results = [[number, {"Ok": self.measure(**query)}] for number, query in work["measure"]]
+            entries = [{"name": "data", "kind": "directory", "cached": self.measure("/data", 1000)}]
+            pages = [[number, {"Ok": {"entries": entries}}] for number, _ in work["browse"]]
 
     def measure(self, path: str, max_files: int | None) -> object:
         return {

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from playwright.sync_api import ConsoleMessage, Locator, Page, expect
 
-VIEWS = ["Overview", "Nodes", "Mounts", "Jobs", "Usage", "Ring"]
+VIEWS = ["Overview", "Nodes", "Mounts", "Files", "Jobs", "Usage", "Clients", "Ring"]
 
 
 class Tab:

@@ -12,7 +12,8 @@ from api import DASHBOARD, Api
 from cluster import WebCluster
 
 PUBLIC = ["cluster", "nodes", "mounts", "ring", "openapi.json"]
-FOR_VIEWERS = ["jobs", "jobs/1", "pins", "usage", "write-back", "cached?path=/data/train"]
+FOR_VIEWERS = ["jobs", "jobs/1", "pins", "usage", "write-back", "cached?path=/data/train", "browse?path=/data"]
+FOR_VIEWERS += ["stores", "history", "graphs", "clients"]
 # An operator gets an error for each of these, too, so that none changes the cluster.
 FOR_OPERATORS = ["jobs", "jobs/99/cancel", "jobs/99/retry", "nodes/99/cordon", "nodes/99/uncordon", "nodes/99/drain"]
 
@@ -98,6 +99,9 @@ def test_no_answer_has_a_secret(small: WebCluster) -> None:
 def test_wrong_requests_name_their_fault(small: WebCluster) -> None:
     load = {"kind": "load", "paths": ["/data"]}
     cases: list[tuple[str, object, int, str]] = [
+        ("GET browse", None, 400, "/api/v1/browse?path="),
+        ("GET browse?path=/data&offset=10001", None, 400, "at most 10000"),
+        ("GET browse?path=/data/missing", None, 404, "missing"),
         ("POST jobs", b"{", 400, "not valid"),
         ("POST jobs", b"\xff", 400, "not valid"),
         ("POST jobs", b" " * ((256 << 10) + 1), 413, "limit"),

@@ -30,7 +30,9 @@ def test_without_nodes_each_view_says_what_is_missing(open_tab: OpenTab, empty: 
         "Overview": ["1 problem", "No cache node is in service", "0 of 0", "leader"],
         "Nodes": ["cache-node --join"],
         "Mounts": ["millpond mounts add", "No path is pinned"],
+        "Files": ["millpond mounts add"],
         "Jobs": ["There are no jobs"],
+        "Clients": ["No client is running"],
         "Usage": ["No mount has any usage yet"],
         "Ring": ["cache-node --join"],
     }
@@ -39,9 +41,11 @@ def test_without_nodes_each_view_says_what_is_missing(open_tab: OpenTab, empty: 
 
 def test_three_nodes_are_shown_and_hostile_text_stays_text(open_tab: OpenTab, small: WebCluster) -> None:
     expected = {
-        "Overview": ["The cluster is healthy", "3 of 3", "of 768.0 MiB"],
+        "Overview": ["The cluster is healthy", "3 of 3", "of 768.0 MiB", "Throughput by source"],
         "Nodes": ["3 of 3 nodes", "east", HOSTILE_AS_SHOWN],
         "Mounts": ["s3://data", "50 % cached", "4.0 MiB of 8.0 MiB, 4 of 8 files", "100 % cached", HOSTILE_AS_SHOWN],
+        "Files": ["data/", "50 %, pinned", f"{HOSTILE_AS_SHOWN}/"],
+        "Clients": [],
         "Jobs": ["5 of 5", f"Load /{HOSTILE_AS_SHOWN}/missing", "1 path failed"],
         "Usage": ["/data", HOSTILE_AS_SHOWN],
         "Ring": ["3 nodes", "33.33 %", HOSTILE_AS_SHOWN],
@@ -58,6 +62,7 @@ def test_three_nodes_are_shown_and_hostile_text_stays_text(open_tab: OpenTab, sm
     assert cost > 4
     expect(tab.row("Mounts", "/data").locator("[data-label=Cost]")).to_have_text(f"{cost:.4f}")
     expect(tab.row("Mounts", "/data")).to_contain_text("secret_access_key=***")
+    expect(tab.row("Pins", "/data/train")).to_contain_text("4.0 MiB100 % cached")
     tab.button("Free /data").click()
     tab.check_width("small-dialog")
 
@@ -69,6 +74,9 @@ def test_hostile_labels_and_prefixes_stay_text(open_tab: OpenTab, small: WebClus
         tab.button(f"By {table}").click()
         expect(tab.row("Usage", name)).to_contain_text("1000 B")
         tab.check_width(f"small-{table}")
+    tab.go("Clients")
+    expect(tab.row("Clients", f"job={HOSTILE_AS_SHOWN}")).to_contain_text(small.api().get("cluster")["release"])
+    tab.check_width("small-clients")
 
 
 @pytest.mark.long
@@ -77,6 +85,8 @@ def test_200_nodes_are_shown(open_tab: OpenTab, large: WebCluster) -> None:
         "Overview": ["8 problems", "A disk of node-25 fails", "3 more", "200 of 200"],
         "Nodes": ["200 of 200 nodes", "node-200", "disk fails"],
         "Mounts": ["25 % cached", "Stopped after 200,000 files", "No answer from node-7", HOSTILE_AS_SHOWN],
+        "Files": ["at least 1,000", "25 % of the first"],
+        "Clients": [],
         "Jobs": ["60 active of 60 jobs", "Waits for one of the", "Show all 60 jobs"],
         "Usage": ["/data", "44.1 TiB"],
         "Ring": ["200 nodes", "0.50 %"],
@@ -122,14 +132,15 @@ def test_filter_order_focus_and_scroll_position_survive_polls(open_tab: OpenTab,
 
 def test_polls_measure_nothing_and_keep_the_input(open_tab: OpenTab, small: WebCluster) -> None:
     tab = open_tab(small, "Mounts")
-    expect(tab.row("Mounts", "/data")).to_contain_text("% cached")
+    expect(tab.row("Pins", "/data/train")).to_contain_text("% cached")
     tab.row("Mounts", "/data").locator("summary").click()
     tab.page.get_by_label("Path to measure").fill("/half/typ")
     tab.wait_for_poll()
     expect(tab.page.get_by_label("Path to measure")).to_have_value("/half/typ")
     expect(tab.main.get_by_text("price_per_gb=1000")).to_be_visible()
     measured = [url for url in tab.requests if "/cached?" in url]
-    assert len(measured) == len(set(measured)) == tab.rows("Mounts").count()
+    # One of the pins is a mount.
+    assert len(measured) == len(set(measured)) == tab.rows("Mounts").count() + tab.rows("Pins").count() - 1
     assert all(url.endswith("max_files=200000") for url in measured)
 
 

@@ -45,6 +45,25 @@ tests:
       - <<: *firing
         exp_samples: [{labels: '{alertname="MillpondNodeUnreachable"}', value: 1}]
 
+  - name: One store keeps failing, and another fails for a minute
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_store_trouble{mount="/a",state="failing"}', values: 0x50 1x10}
+      - {series: 'millpond_coordinator_store_trouble{mount="/b",state="failing"}', values: 0x59 1}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondStoreInTrouble"}', value: 1}]
+
+  - name: A store keeps throttling
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'millpond_coordinator_store_trouble{mount="/a",state="throttling"}', values: 1x60}
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{labels: '{alertname="MillpondStoreOverloaded"}', value: 1}]
+
   - name: The leader is lost
     interval: 1m
     input_series:

@@ -114,6 +114,9 @@ impl HttpRequests {
             if refused {
                 self.limiter.attempt_refused(sent);
             }
+            let status = answer.as_ref().ok().map(|it| it.status().as_u16());
+            self.limiter
+                .attempt_ended("the server", status, asked.is_some());
             match answer {
                 Ok(response) if is_last || !is_transient(response.status().as_u16()) => {
                     return Ok(response);

@@ -129,11 +129,11 @@ fn count_stream(stream: ByteStream, call: MeteredCall, left: u64) -> ByteStream 
                 // A reader that has all its bytes may drop the stream without asking for its end.
                 // That is no cancelled read.
                 if left == 0 {
-                    call.record(UfsOutcome::Ok);
+                    call.finish(Ok(()));
                 }
             }
-            Some(Err(error)) => call.record(UfsOutcome::Failed(error.kind())),
-            None => call.record(UfsOutcome::Ok),
+            Some(Err(error)) => call.finish(Err(error)),
+            None => call.finish(Ok(())),
         }
         piece.map(|piece| (piece, (stream, call, left)))
     })
@@ -152,8 +152,19 @@ struct MeteredCall {
 impl MeteredCall {
     /// Counts the call with `result`, and returns that.
     fn end<T>(mut self, result: Result<T, UfsError>) -> Result<T, UfsError> {
-        self.record(UfsOutcome::from(&result));
+        self.finish(result.as_ref().map(drop));
         result
+    }
+
+    /// Counts the call with `result`, unless it was counted before.
+    fn finish(&mut self, result: Result<(), &UfsError>) {
+        if self.open {
+            self.metrics.store.count_result(result);
+        }
+        self.record(match result {
+            Ok(()) => UfsOutcome::Ok,
+            Err(error) => UfsOutcome::Failed(error.kind()),
+        });
     }
 
     /// Ends the measurement without counting a call.

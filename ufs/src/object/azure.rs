@@ -117,7 +117,7 @@ pub(crate) fn open(
     }
     let listing_signer = Arc::new(OnceLock::new());
     let (of_reads, shared) = (resend.clone(), Arc::clone(&listing_signer));
-    let connector = LoggingConnector::new(limiter, move |http| {
+    let connector = LoggingConnector::new(limiter, &roots, move |http| {
         let (inner, signer) = (of_reads.wrap(http), Arc::clone(&shared));
         HttpClient::new(ListMetadata { inner, signer })
     });
@@ -157,7 +157,9 @@ pub(crate) fn open(
     listing_signer.get_or_init(|| signer.clone());
     let settings =
         roots.apply_to_store(network::client_options(options, policy, address.as_ref())?);
-    let http = resend.wrap(network::writing_client(options, settings, policy, limiter)?);
+    let http = resend.wrap(network::writing_client(
+        options, settings, policy, limiter, &roots,
+    )?);
     let client = target.client(http, url, signer, policy);
     Ok(StoreBackend::new(store, service, client, |client| {
         let client = Arc::new(client);

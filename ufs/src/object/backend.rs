@@ -63,6 +63,12 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
         false
     }
 
+    /// Reports whether pages follow each other in the order of their keys. If not, a prefix must
+    /// also end in a slash.
+    fn sorts_keys(&self) -> bool {
+        true
+    }
+
     /// Reports whether a sorted page costs so much that paths are looked up with
     /// [`head`](Self::head) and [`any_names`](Self::any_names).
     fn prefers_head(&self) -> bool {

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
 };
 use parking_lot::Mutex;
 
@@ -21,10 +20,13 @@ use crate::layer::RequestLimiter;
 use crate::object::credentials::CredentialError;
 use crate::object::listing_xml::{ListedNames, filter_listing, take_objects};
 use crate::object::refusal_text::RefusalText;
+use crate::object::trusted_roots::TrustedRoots;
+use crate::object::xml;
 
 /// Creates HTTP clients that record calls.
 pub(crate) struct LoggingConnector {
     limiter: Arc<RequestLimiter>,
+    roots: TrustedRoots,
     wrap: Box<dyn Fn(HttpClient) -> HttpClient + Send + Sync>,
 }
 
@@ -35,16 +37,20 @@ impl LoggingConnector {
     /// layers to each.
     pub(crate) fn new(
         limiter: &Arc<RequestLimiter>,
+        roots: &TrustedRoots,
         wrap: impl Fn(HttpClient) -> HttpClient + Send + Sync + 'static,
     ) -> Self {
-        let (limiter, wrap) = (Arc::clone(limiter), Box::new(wrap));
-        Self { limiter, wrap }
+        Self {
+            limiter: Arc::clone(limiter),
+            roots: roots.clone(),
+            wrap: Box::new(wrap),
+        }
     }
 }
 
 impl HttpConnector for LoggingConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let inner = ReqwestConnector::default().connect(options)?;
+        let inner = self.roots.connect(options)?;
         let limiter = Arc::clone(&self.limiter);
         let client = HttpClient::new(LoggingClient { inner, limiter });
         Ok((self.wrap)(client))
@@ -78,6 +84,8 @@ pub(crate) struct CallState {
     pub(crate) text: RefusalText,
     /// Names of the listed page.
     pub(crate) listed: Option<ListedNames>,
+    /// The value of `IsTruncated` in the listed page.
+    pub(crate) is_truncated: Option<bool>,
     /// Checksum of the whole object, as the store sent it.
     pub(crate) sum: Option<StoreChecksum>,
     /// The server calls itself SeaweedFS.
@@ -114,6 +122,11 @@ impl CallLog {
         self.state.lock().clone()
     }
 
+    /// Returns the value of `IsTruncated` in the listed page, without a copy of its names.
+    pub(crate) fn is_truncated(&self) -> Option<bool> {
+        self.state.lock().is_truncated
+    }
+
     /// Corrects the end of the last attempt.
     pub(crate) fn set_end(&self, ending: AttemptEnd) {
         self.state.lock().last = Some(ending);
@@ -148,7 +161,18 @@ impl HttpService for LoggingClient {
             return self.inner.execute(request).await;
         };
         let sent = tokio::time::Instant::now();
+        let server = request.uri().authority().cloned();
+        // The answer to a HEAD has no code that would tell throttling from an outage.
+        let is_head = request.method() == http::Method::HEAD;
         let result = self.execute_logged(&log, request).await;
+        let status = result.as_ref().ok().map(|response| response.status());
+        if !status.is_some_and(|status| status.is_success()) {
+            let code = log.state.lock().text.code.clone();
+            let asks_to_wait = is_head || code.as_deref().is_some_and(is_throttling_code);
+            let server = server.as_ref().map_or("the store", |it| it.host());
+            let status = status.map(|status| status.as_u16());
+            self.limiter.attempt_ended(server, status, asks_to_wait);
+        }
         let refused = match &result {
             Ok(response) => is_throttled(response.status().as_u16()),
             Err(error) => matches!(error.kind(), HttpErrorKind::Timeout),
@@ -170,6 +194,11 @@ pub(crate) const fn is_throttled(status: u16) -> bool {
     matches!(status, 429 | 503)
 }
 
+/// Reports whether a store that answers 503 with this code asks for fewer requests.
+pub(crate) fn is_throttling_code(code: &str) -> bool {
+    matches!(code, "SlowDown" | "ServerBusy")
+}
+
 impl LoggingClient {
     /// Sends a request and records its response.
     async fn execute_logged(
@@ -182,7 +211,8 @@ impl LoggingClient {
         let header = |name: &str| response.headers().get(name)?.to_str().ok();
         let is_seaweed = header("server").is_some_and(|server| server.starts_with("SeaweedFS"));
         log.state.lock().is_seaweed = is_seaweed;
-        let is_error = status.is_client_error() || status.is_server_error();
+        // A redirect that was not followed names the region of the bucket.
+        let is_error = !status.is_success();
         let is_listing = status.is_success() && log.listing.is_some();
         if !is_error && !is_listing {
             log.record_attempt(AttemptEnd::Status(status.as_u16(), None));
@@ -205,7 +235,10 @@ impl LoggingClient {
                 Listing::Flat => take_objects(body),
             };
             body = filtered;
-            log.state.lock().listed = Some(listed);
+            let flag = xml::text(&String::from_utf8_lossy(&body), "IsTruncated");
+            let mut state = log.state.lock();
+            state.listed = Some(listed);
+            state.is_truncated = flag.map(|text| text.trim().eq_ignore_ascii_case("true"));
         }
         Ok(HttpResponse::from_parts(parts, body.into()))
     }

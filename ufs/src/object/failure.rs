@@ -5,7 +5,7 @@ use object_store::client::HttpErrorKind;
 
 use crate::error::{NO_CREDENTIALS, UfsError, UfsOp, chain};
 use crate::object::azure;
-use crate::object::call_log::{AttemptEnd, CallLog, CallState};
+use crate::object::call_log::{AttemptEnd, CallLog, CallState, is_throttling_code};
 use crate::object::credentials::CredentialError;
 use crate::object::notices::Notices;
 use crate::object::permanent_refusal::find_permanent;
@@ -76,7 +76,11 @@ impl Failures {
             return UfsError::refused(refusal, op, uri, cause).with_source(texts);
         }
         let innermost = texts.last().map_or("", String::as_str);
-        let failure = self.meaning(op, &uri, &state, innermost).with_source(texts);
+        let failure = match (self.meaning(op, &uri, &state, innermost), &state.last) {
+            // The library only repeats the reason.
+            (failure, Some(AttemptEnd::NoKeys(_))) => failure,
+            (failure, _) => failure.with_source(texts),
+        };
         match failure.kind().try_next_source() {
             true => failure.with_tried(log.elapsed()),
             false => failure,
@@ -92,7 +96,10 @@ impl Failures {
         let error = |kind, cause: &str| UfsError::new(kind, op, uri, cause);
         let give_keys = |error: UfsError| {
             let (keys, tried) = (self.key_options, &self.credentials);
-            let hint = format!("give {keys}, or set the option credentials (tried {tried})");
+            let mut hint = format!("give {keys}, or set the option credentials");
+            if !error.cause().contains(tried.as_str()) {
+                hint = format!("{hint} (tried {tried})");
+            }
             error.with_hint(hint)
         };
         let (status, code) = match &state.last {
@@ -106,6 +113,13 @@ impl Failures {
                     Denied => give_keys(error),
                     _ => error,
                 };
+            }
+            Some(AttemptEnd::Transport(_)) if innermost.contains("peer certificate") => {
+                let cause = format!("the certificate of {endpoint} is refused ({innermost})");
+                return error(Unavailable, &cause).with_hint(
+                    "name a file with the store's certificate, or that of its authority, in \
+                     SSL_CERT_FILE or for S3 in AWS_CA_BUNDLE; it must be valid now and for this host",
+                );
             }
             Some(AttemptEnd::Transport(HttpErrorKind::Connect)) => {
                 return error(Unavailable, &format!("cannot connect to {endpoint}"))
@@ -126,8 +140,8 @@ impl Failures {
             // A listing without results is no 404, so one with that status lacks the bucket.
             (404, _) if no_bucket || op == UfsOp::List => {
                 let cause = format!("there is no bucket {bucket} at {endpoint}");
-                error(NotFound, &cause)
-                    .with_hint("check the bucket's name and the options endpoint and region")
+                let missing = error(NotFound, &cause).of_whole_store();
+                missing.with_hint("check the bucket's name and the options endpoint and region")
             }
             (404 | 410, _) => error(NotFound, "there is no such object"),
             (412, _) => error(Stale, "the object was replaced"),
@@ -137,12 +151,14 @@ impl Failures {
             }
             (301 | 302 | 307 | 308, _) => {
                 let meaning = "the bucket is at another endpoint or in another region";
-                explained(Invalid, meaning).with_hint("check the options region and endpoint")
+                let misplaced = explained(Invalid, meaning).of_whole_store();
+                misplaced.with_hint("check the options region and endpoint")
             }
             (400, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException") => {
-                error(Invalid, &answer).with_hint("check the option region")
+                let misplaced = error(Invalid, &answer).of_whole_store();
+                misplaced.with_hint("check the option region")
             }
-            (429, _) | (503, "SlowDown" | "ServerBusy") => {
+            _ if status == 429 || status == 503 && is_throttling_code(code) => {
                 explained(Busy, "it asks for fewer requests")
                     .with_hint("lower the option concurrency")
             }
@@ -179,7 +195,10 @@ impl Failures {
             "RequestTimeTooSkewed" => "set the clock of this machine".into(),
             _ => {
                 let payer = match *key_options == S3_KEYS {
-                    true => "; if the requester pays for the bucket, set request_payer=true",
+                    true => {
+                        "; if the requester pays for the bucket, set request_payer=true; if its \
+                         policy demands a key for writes, set kms_key_id"
+                    }
                     false => "",
                 };
                 format!(

@@ -75,7 +75,7 @@ pub(crate) fn open(
     let signer = BearerSigner(keys.clone());
     let resend = ResendRejected::new(signer.clone(), keys.as_ref());
     let wrap = move |http| as_stored(resend.wrap(http));
-    builder = builder.with_http_connector(LoggingConnector::new(limiter, wrap.clone()));
+    builder = builder.with_http_connector(LoggingConnector::new(limiter, &roots, wrap.clone()));
     builder = match keys {
         Some(keys) => builder.with_credentials(Arc::new(keys)),
         None => {
@@ -102,7 +102,9 @@ pub(crate) fn open(
     };
     let service = target.service;
     // Changes have a client of their own, which allows longer silence than the one for reads.
-    let http = wrap(network::writing_client(options, settings, policy, limiter)?);
+    let http = wrap(network::writing_client(
+        options, settings, policy, limiter, &roots,
+    )?);
     let client = target.client(http, url, signer, policy);
     let types = ContentTypes::from_options(options)?;
     Ok(StoreBackend::new(store, service, client, |client| {

@@ -7,10 +7,12 @@
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
+use millpond_proto::ErrorKind;
 
 use super::backend::ObjectMeta;
 use super::client::{etag_version, xml_time};
 use super::xml;
+use crate::error::{UfsError, UfsOp};
 use crate::name;
 
 /// The names on a page of a listing, in the order of the document.
@@ -26,6 +28,23 @@ pub(crate) struct ListedNames {
     pub(crate) folder_blobs: Option<Vec<String>>,
     /// All objects of a flat listing.
     pub(crate) objects: Vec<ObjectMeta>,
+}
+
+/// Returns the token of the page after one that has `token` and this `IsTruncated`. It is empty if
+/// there is such a page, but the store has not said how to ask for it.
+pub(super) fn next_token(token: Option<String>, is_truncated: Option<bool>) -> Option<String> {
+    match is_truncated {
+        Some(true) => Some(token.unwrap_or_default()),
+        Some(false) => None,
+        None => token.filter(|token| !token.is_empty()),
+    }
+}
+
+/// Returns the error of a listing of `uri` that cannot be continued.
+pub(super) fn no_token(uri: String) -> UfsError {
+    let cause = "the store says that the listing goes on, but gives no token for its next page";
+    UfsError::new(ErrorKind::Corrupt, UfsOp::List, uri, cause)
+        .with_hint("report this to the provider of the store")
 }
 
 /// Removes all objects from `body`, a listing without a delimiter. Returns the rest, and the objects.

@@ -21,6 +21,8 @@ impl ObjectTree {
     ) -> Result<(Option<ObjectMeta>, bool), UfsError> {
         if !self.needs_head.load(Ordering::Relaxed) {
             match self.first_names(key, NAMES).await {
+                // Without an order, the first names do not show that the key is absent.
+                Ok(page) if !page.objects.is_sorted_by_key(|object| &object.key) => {}
                 Ok(page) => {
                     return self
                         .finish_probe(KeyProbe::from_page(key, below, page), key, below)
@@ -28,6 +30,9 @@ impl ObjectTree {
                 }
                 // Some stores accept only prefixes that end in a slash.
                 Err(error) if error.kind() == ErrorKind::Invalid => {}
+                Err(error) if error.kind() == ErrorKind::Denied => {
+                    return self.look_up_refused(key, below).await.ok_or(error);
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -41,6 +46,20 @@ impl ObjectTree {
             HeadResult::Nothing => (None, page.has_keys()),
             HeadResult::Directory => (None, true),
         })
+    }
+
+    /// Looks up `key`, whose name the credentials may not list. A policy may still allow `below`, or
+    /// reading the object. Returns `None` unless that settles it: a refusal is no absence.
+    async fn look_up_refused(&self, key: &str, below: &str) -> Option<(Option<ObjectMeta>, bool)> {
+        let (head, page) = futures::join!(self.backend.head(key), self.any_names(below, 1));
+        match (head, page) {
+            (_, Ok(page)) if page.has_keys() => Some((None, true)),
+            (Ok(HeadResult::Object(object)), _) => Some((Some(object), false)),
+            (Ok(HeadResult::Nothing), Ok(_)) => Some((None, false)),
+            // The policy gives this folder to its user, who has not yet put anything there.
+            (Err(error), Ok(_)) if error.kind() == ErrorKind::Denied => Some((None, true)),
+            _ => None,
+        }
     }
 
     /// Requests what `probe` leaves open.
@@ -76,6 +95,16 @@ impl ObjectTree {
     ) -> Result<NamePage, UfsError> {
         let below = self.directory(dir)?;
         self.refuse_backslash(UfsOp::List, start)?;
+        if !self.backend.sorts_keys() {
+            let cause = "the store cannot search names";
+            let uri = self.object_uri(dir);
+            return Err(UfsError::new(
+                ErrorKind::Unsupported,
+                UfsOp::List,
+                uri,
+                cause,
+            ));
+        }
         let page = self.first_names(&format!("{below}{start}"), most).await?;
         let is_complete = page.next.is_none();
         let files = page.objects.into_iter().map(|object| object.key);

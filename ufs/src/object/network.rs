@@ -13,6 +13,7 @@ use crate::environment::{Environment, parse_env_file};
 use crate::error::{UfsError, chain};
 use crate::layer::RequestLimiter;
 use crate::object::call_log::LoggingConnector;
+use crate::object::trusted_roots::TrustedRoots;
 use crate::options::{OptionSet, RetryPolicy};
 
 /// A valid `endpoint` option: scheme, host, port and perhaps a base path, without a slash at the
@@ -120,9 +121,10 @@ pub(crate) fn writing_client(
     settings: ClientOptions,
     policy: RetryPolicy,
     limiter: &Arc<RequestLimiter>,
+    roots: &TrustedRoots,
 ) -> Result<HttpClient, UfsError> {
     let settings = settings.with_read_timeout(policy.timeout * SILENT_WRITES);
-    let client = LoggingConnector::new(limiter, identity).connect(&settings);
+    let client = LoggingConnector::new(limiter, roots, identity).connect(&settings);
     client.map_err(|error| options.invalid("endpoint", chain(&error, str::to_owned).join(": ")))
 }
 

@@ -16,6 +16,8 @@ pub(crate) struct EntryPager {
     prefix: String,
     held: Vec<UfsEntry>,
     last_directory: Option<String>,
+    /// All directories so far, if the store does not sort. Its files are held back to the last page.
+    unsorted: Option<HashSet<String>>,
     exists: bool,
 }
 
@@ -28,11 +30,12 @@ pub(crate) struct EntryPage {
 
 impl EntryPager {
     /// Begins the listing of all keys that begin with `prefix` (empty, or with a slash at its end).
-    pub(crate) fn new(prefix: &str) -> Self {
+    pub(crate) fn new(prefix: &str, is_sorted: bool) -> Self {
         Self {
             prefix: prefix.to_owned(),
             held: Vec::new(),
             last_directory: None,
+            unsorted: (!is_sorted).then(HashSet::new),
             exists: false,
         }
     }
@@ -76,6 +79,21 @@ impl EntryPager {
                 }),
                 None => hidden += 1,
             }
+        }
+
+        if let Some(earlier) = &mut self.unsorted {
+            let is_file = |entry: &UfsEntry| !entry.metadata.is_directory();
+            self.held.extend(entries.extract_if(.., |it| is_file(it)));
+            // Such a store may name a directory on several pages.
+            entries.retain(|dir| earlier.insert(dir.name.clone()));
+            if is_last {
+                let files = self.held.drain(..);
+                let (shown, namesakes): (Vec<_>, Vec<_>) =
+                    files.partition(|file| !earlier.contains(&file.name));
+                entries.extend(shown);
+                hidden += namesakes.len() as u64;
+            }
+            return EntryPage { entries, hidden };
         }
 
         let last_key = entries.iter().map(UfsEntry::sort_key).max();
@@ -144,7 +162,7 @@ mod tests {
 
     fn list(prefix: &str, keys: &[&str], page: usize) -> (Vec<String>, u64) {
         let keys = keys.iter().map(|key| (*key).to_owned()).collect();
-        let mut pager = EntryPager::new(prefix);
+        let mut pager = EntryPager::new(prefix, true);
         let (mut names, mut hidden) = (Vec::new(), 0);
         for index in 0.. {
             let raw = raw(prefix, &keys, page, index);

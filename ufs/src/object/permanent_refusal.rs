@@ -6,6 +6,13 @@ use millpond_proto::{ErrorKind, Refusal};
 use crate::error::{UfsError, UfsOp};
 use crate::object::refusal_text::RefusalText;
 
+/// The codes by which CoreWeave, Alibaba OSS and Tencent COS refuse a bucket in the path of a URL.
+pub(super) const WANTS_BUCKET_IN_HOST: [&str; 3] = [
+    "PathStyleRequestNotAllowed",
+    "SecondLevelDomainForbidden",
+    "PathStyleDomainForbidden",
+];
+
 /// The meaning of a permanent refusal.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PermanentRefusal {
@@ -74,6 +81,11 @@ pub(super) fn find_permanent(
             elsewhere(region)
         }
         _ if let (301 | 307 | 308, Some(region)) = (status, &text.region) => elsewhere(region),
+        _ if WANTS_BUCKET_IN_HOST.contains(&code) => PermanentRefusal::failed(
+            ErrorKind::Invalid,
+            "the store wants the bucket in the host name",
+            "set the option path_style=false, with an endpoint that has a host name",
+        ),
         "UserProjectMissing" => denied(
             "the requester pays for this bucket",
             "set the option user_project to the project that pays",
@@ -89,7 +101,7 @@ pub(super) fn find_permanent(
             "wait until it ends",
         ),
         _ if code.starts_with("KMS.") || says(&["kms:", "kms key"]) => denied(
-            "the KMS key of the bucket cannot be used",
+            "the KMS key cannot be used",
             "enable the key, and allow these credentials kms:GenerateDataKey and kms:Decrypt",
         ),
         _ if op.changes() && says(&["legal hold", "-based hold"]) => {

@@ -38,7 +38,8 @@ impl RefusalText {
         let region = header(&["x-amz-bucket-region"]).or_else(|| element("Region"));
         Self {
             code: code.filter(|code| is_code(code)),
-            region: region.or_else(|| expected_region(message.as_deref()?)),
+            region: (region.or_else(|| expected_region(message.as_deref()?)))
+                .filter(|region| is_region(region)),
             message: message.filter(|message| !message.is_empty()),
             pause: requested_pause(headers, SystemTime::now()),
         }
@@ -49,6 +50,11 @@ impl RefusalText {
 fn is_code(code: &str) -> bool {
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     !code.is_empty() && code.len() < 100 && code.bytes().all(is_part)
+}
+
+/// Reports whether `region` can be a part of a host name.
+fn is_region(region: &str) -> bool {
+    is_code(region) && !region.contains('.')
 }
 
 /// Returns the correct region from a message such as "the region 'us-east-1' is wrong; expecting

@@ -4,10 +4,13 @@ mod address;
 mod conditions;
 mod copy;
 mod dialect;
+mod encryption;
+mod express;
 mod keys;
 mod listing;
 mod missing_features;
 mod profile;
+mod redirect;
 mod resend_signed;
 mod signer;
 mod upload;
@@ -16,19 +19,22 @@ mod writer;
 
 use std::sync::Arc;
 
-use millpond_proto::ErrorKind;
 use object_store::aws::AmazonS3Builder;
 use object_store::client::HttpClient;
 
 use crate::context::UfsContext;
-use crate::error::{UfsError, UfsOp, chain};
+use crate::error::{UfsError, chain};
 use crate::layer::RequestLimiter;
 use crate::object::call_log::LoggingConnector;
 use crate::object::credentials::{MountCredentials, ResendRejected};
 use crate::object::headers::ContentTypes;
 use crate::object::network::{self, Endpoint};
+use crate::object::s3::address::BucketUrls;
+use crate::object::s3::encryption::NewEncryption;
+use crate::object::s3::express::ExpressSessions;
 use crate::object::s3::missing_features::MissingFeatures;
 use crate::object::s3::profile::AwsSettings;
+use crate::object::s3::redirect::{BucketAddress, Redirects};
 use crate::object::s3::resend_signed::ResendSigned;
 use crate::object::s3::signer::{AwsSigner, UnsignedPayload};
 use crate::object::store::{StoreBackend, StoreService};
@@ -38,6 +44,7 @@ use crate::options::{OptionSet, RetryPolicy};
 use crate::redact::Redactor;
 use crate::uri::UfsUri;
 
+pub(crate) use address::is_directory_bucket;
 pub(super) use dialect::Dialect;
 pub(super) use keys::{AwsIdentity, key_in_json, key_in_variables};
 pub(super) use profile::REGION_VARIABLES;
@@ -75,12 +82,10 @@ pub(crate) fn open(
     let is_aws = endpoint
         .as_ref()
         .is_none_or(|endpoint| address::is_of_aws(endpoint.host()));
-    // Look-ups and listings need keys in byte order.
-    if is_aws && address::is_directory_bucket(bucket) {
-        let cause = "directory buckets (S3 Express One Zone) are not supported: they list their \
-                     keys in no order";
-        let error = UfsError::new(ErrorKind::Unsupported, UfsOp::Open, options.uri(), cause);
-        return Err(error.with_hint("use a general purpose bucket"));
+    let is_express = is_directory_bucket(bucket);
+    if is_express && aws.given_region().is_none() {
+        let cause = "it must be set for a directory bucket (S3 Express One Zone)";
+        return Err(options.invalid("region", cause));
     }
     let by_host = address::is_in_host(bucket, endpoint.as_ref(), &aws);
     let path_style = options.flag(
@@ -111,31 +116,40 @@ pub(crate) fn open(
             (context, &roots, &redactor),
         )
     });
-    let base = match (&endpoint, path_style) {
-        (None, true) => format!("https://{}", address::host(&aws)),
-        (None, false) => format!("https://{bucket}.{}", address::host(&aws)),
-        (Some(endpoint), true) => endpoint.text().to_owned(),
-        (Some(endpoint), false) => {
-            let base = endpoint.with_bucket_host(bucket).ok_or_else(|| {
-                options.invalid("path_style", "false needs an endpoint with a host name")
-            })?;
-            base.text().to_owned()
-        }
+    let urls = BucketUrls::new(bucket, endpoint.as_ref(), &aws);
+    let configured = BucketAddress {
+        region: region.to_owned(),
+        is_in_host: !path_style,
     };
-    let url = match path_style {
-        true => format!("{base}/{bucket}"),
-        false => base.clone(),
-    };
+    let (base, url) = (urls.base(&configured).zip(urls.of(&configured)))
+        .ok_or_else(|| options.invalid("path_style", "false needs an endpoint with a host name"))?;
     let missing = Arc::new(MissingFeatures::known_for(&url));
     let signer = AwsSigner {
         credentials: credentials.clone(),
         region: region.to_owned(),
+        service: if is_express { express::SERVICE } else { "s3" },
         request_payer,
         unsigned_payload: UnsignedPayload::from_options(options)?,
         missing: Arc::clone(&missing),
     };
     let resend = ResendRejected::new(signer.clone(), credentials.as_ref());
-    let of_reads = resend.clone();
+    let sessions = (is_express && credentials.is_some())
+        .then(|| ExpressSessions::new(url.clone(), signer.clone()));
+    let names_style = ["path_style", "virtual_hosted_style_request"].map(|it| options.text(it));
+    let redirects = Arc::new(Redirects {
+        urls,
+        configured,
+        may_change_region: options.text("region").is_none() && !is_express,
+        may_move_to_host: names_style == [None; 2] && !is_express,
+        signer: signer.clone(),
+        learned: Default::default(),
+    });
+    let wrap = move |http| {
+        resend.wrap(match &sessions {
+            Some(sessions) => sessions.wrap(http),
+            None => redirects.wrap(http),
+        })
+    };
 
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
@@ -145,9 +159,7 @@ pub(crate) fn open(
         .with_virtual_hosted_style_request(!path_style)
         .with_client_options(settings.clone())
         .with_retry(network::retry_config(policy))
-        .with_http_connector(LoggingConnector::new(limiter, move |http| {
-            of_reads.wrap(http)
-        }));
+        .with_http_connector(LoggingConnector::new(limiter, &roots, wrap.clone()));
     builder = match credentials {
         Some(credentials) => builder.with_credentials(Arc::new(credentials)),
         None => builder.with_skip_signature(true),
@@ -164,20 +176,27 @@ pub(crate) fn open(
         },
         endpoint,
         default_uri: format!("s3://{bucket}"),
-        default_place: format!("AWS S3 in {region}"),
+        // Unless the option names it, the store may still correct the region.
+        default_place: (options.text("region")).map_or_else(
+            || "AWS S3".to_owned(),
+            |region| format!("AWS S3 in {region}"),
+        ),
         credentials: from,
         redactor,
     };
     let service = target.service;
     let http = HttpClient::new(ResendSigned {
-        inner: network::writing_client(options, settings, policy, limiter)?,
+        inner: network::writing_client(options, settings, policy, limiter, &roots)?,
         signer: signer.clone(),
         uri: options.uri().to_owned(),
     });
-    let http = resend.wrap(http);
+    let http = wrap(http);
     let client = target.client(http, url, signer, policy);
     let types = ContentTypes::from_options(options)?;
-    Ok(StoreBackend::new(store, service, client, |client| {
-        S3Writer::new(client, bucket, Dialect::Amazon, checksums, types).with_missing(missing)
-    }))
+    let encryption = NewEncryption::from_options(options)?;
+    let backend = StoreBackend::new(store, service, client, |client| {
+        let writer = S3Writer::new(client, bucket, Dialect::Amazon, checksums, types);
+        writer.with_missing(missing).with_encryption(encryption)
+    });
+    Ok(backend.with_sorted_keys(!is_express))
 }

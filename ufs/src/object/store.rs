@@ -18,6 +18,7 @@ use crate::object::bucket_reader::{
 use crate::object::call_log::{CallLog, Listing};
 use crate::object::client::SignedClient;
 use crate::object::failure::{S3_KEYS, is_missing_object};
+use crate::object::listing_xml::{next_token, no_token};
 use crate::object::retry::RetryBackoff;
 use crate::ufs::ByteStream;
 
@@ -27,6 +28,7 @@ pub(crate) struct StoreBackend {
     service: StoreService,
     /// A response came from SeaweedFS, which treats a backslash in a key as a slash, and keeps empty prefixes.
     is_seaweed: AtomicBool,
+    sorts_keys: bool,
     writer: Box<dyn ObjectWriter>,
 }
 
@@ -76,8 +78,14 @@ impl StoreBackend {
             }),
             service,
             is_seaweed: AtomicBool::new(false),
+            sorts_keys: true,
             writer: Box::new(make_writer(client)),
         }
+    }
+
+    /// Says whether the store lists its keys in the order of their bytes.
+    pub(super) fn with_sorted_keys(self, sorts_keys: bool) -> Self {
+        Self { sorts_keys, ..self }
     }
 
     /// Requests a page of the keys that begin with `prefix`. `log` gets their exact names.
@@ -87,13 +95,19 @@ impl StoreBackend {
         mut options: PaginatedListOptions,
         log: &Arc<CallLog>,
     ) -> Result<PaginatedListResult, UfsError> {
+        // Only now, so that a look-up which needs no further page works in such a store.
+        if options.page_token.as_deref() == Some("") {
+            return Err(no_token(self.bucket.uri_of(prefix)));
+        }
         options.extensions.insert(Arc::clone(log));
         let BucketReader {
             store, failures, ..
         } = &*self.bucket;
         let page = store.list_paginated(Some(prefix).filter(|prefix| !prefix.is_empty()), options);
-        page.await
-            .map_err(|error| failures.explain(UfsOp::List, self.bucket.uri_of(prefix), log, &error))
+        let failed = |error| failures.explain(UfsOp::List, self.bucket.uri_of(prefix), log, &error);
+        let mut page = page.await.map_err(failed)?;
+        page.page_token = next_token(page.page_token, log.is_truncated());
+        Ok(page)
     }
 }
 
@@ -108,6 +122,10 @@ impl ObjectBackend for StoreBackend {
     // directory's marker.
     fn pages_show_their_prefix(&self) -> bool {
         self.service != StoreService::Azure
+    }
+
+    fn sorts_keys(&self) -> bool {
+        self.sorts_keys
     }
 
     fn keeps_empty_prefixes(&self) -> bool {
@@ -135,7 +153,10 @@ impl ObjectBackend for StoreBackend {
         max: usize,
     ) -> Result<Option<RawPage>, UfsError> {
         // Azure cannot begin at a key. SeaweedFS has real directories, and sorts each by itself.
-        if self.service == StoreService::Azure || self.is_seaweed.load(Ordering::Relaxed) {
+        if self.service == StoreService::Azure
+            || self.is_seaweed.load(Ordering::Relaxed)
+            || !self.sorts_keys
+        {
             return Ok(None);
         }
         let log = CallLog::new(Some(Listing::Flat));

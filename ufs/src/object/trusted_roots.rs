@@ -1,9 +1,14 @@
 //! The certificate authorities that clients of a mount trust.
 
+mod self_signed;
+
 use std::fmt;
 use std::path::Path;
 
-use object_store::ClientOptions;
+use object_store::client::{HttpClient, HttpConnector as _, ReqwestConnector};
+use object_store::{ClientConfigKey, ClientOptions};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 use crate::environment::Environment;
 use crate::error::UfsError;
@@ -21,6 +26,8 @@ struct GivenRoots {
     path: String,
     plain: Vec<reqwest::Certificate>,
     of_store: Vec<object_store::Certificate>,
+    /// Set if one of them is a server's own, which these clients would refuse.
+    self_signed: Option<rustls::ClientConfig>,
 }
 
 impl TrustedRoots {
@@ -54,6 +61,10 @@ impl TrustedRoots {
     /// Makes the clients of credential services trust these authorities.
     pub(crate) fn apply(&self, builder: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
         match &self.given {
+            Some(GivenRoots {
+                self_signed: Some(tls),
+                ..
+            }) => builder.tls_backend_preconfigured(tls.clone()),
             Some(given) => builder.tls_certs_only(given.plain.clone()),
             None => builder,
         }
@@ -70,6 +81,45 @@ impl TrustedRoots {
         };
         given.of_store.iter().fold(options, add)
     }
+
+    /// Returns the client of a store for `options`, to which these authorities were applied.
+    // That of `object_store` takes no verifier. So ours has to repeat the settings of
+    // `network::client_options`.
+    pub(crate) fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        if self
+            .given
+            .as_ref()
+            .is_none_or(|it| it.self_signed.is_none())
+        {
+            return ReqwestConnector::default().connect(options);
+        }
+        let time = |key| humantime::parse_duration(&options.get_config_value(&key)?).ok();
+        let agent = options.get_config_value(&ClientConfigKey::UserAgent);
+        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp);
+        let mut builder = (self.apply(reqwest::Client::builder()))
+            .http1_only()
+            .https_only(allows_http.as_deref() != Some("true"))
+            .user_agent(agent.unwrap_or_default())
+            .default_headers(options.get_default_headers().cloned().unwrap_or_default())
+            .pool_idle_timeout(time(ClientConfigKey::PoolIdleTimeout))
+            .no_gzip()
+            .no_brotli()
+            .no_zstd()
+            .no_deflate();
+        if let Some(limit) = time(ClientConfigKey::ConnectTimeout) {
+            builder = builder.connect_timeout(limit);
+        }
+        if let Some(limit) = time(ClientConfigKey::ReadTimeout) {
+            builder = builder.read_timeout(limit);
+        }
+        let client = builder
+            .build()
+            .map_err(|error| object_store::Error::Generic {
+                store: "HTTP client",
+                source: error.into(),
+            })?;
+        Ok(HttpClient::new(client))
+    }
 }
 
 impl GivenRoots {
@@ -85,7 +135,11 @@ impl GivenRoots {
         if plain.is_empty() {
             return Err(broken(&"it holds none"));
         }
+        let all: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
+            .flatten()
+            .collect();
         Ok(Self {
+            self_signed: self_signed::tls_config(&all),
             path: path.to_owned(),
             plain,
             of_store,
@@ -107,10 +161,8 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use object_store::client::{
-        HttpConnector as _, HttpRequest, HttpRequestBody, ReqwestConnector,
-    };
-    use rcgen::{CertificateParams, KeyPair};
+    use object_store::client::{HttpRequest, HttpRequestBody};
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
@@ -133,10 +185,24 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_given_certificates_are_trusted() {
+        let of = |name: &str, is_ca| {
+            let mut params = CertificateParams::new([name.to_owned()]).expect("a name");
+            params.is_ca = is_ca;
+            params
+        };
+        let authority = IsCa::Ca(BasicConstraints::Unconstrained);
+        check_trust(of("localhost", IsCa::NoCa), true).await;
+        check_trust(of("localhost", authority), true).await;
+        check_trust(of("other", authority), false).await;
+        let mut expired = of("localhost", authority);
+        expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        check_trust(expired, false).await;
+    }
+
+    /// Serves with a self-signed certificate, and checks that it counts only if it is named and `is_valid`.
+    async fn check_trust(params: CertificateParams, is_valid: bool) {
         install_crypto();
         let key = KeyPair::generate().expect("a key");
-        let names = vec!["localhost".to_owned()];
-        let params = CertificateParams::new(names).expect("a name");
         let cert = params.self_signed(&key).expect("a certificate");
         let private = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
         let config = ServerConfig::builder()
@@ -166,15 +232,13 @@ mod tests {
         let path = file.path().to_str().expect("UTF-8");
         let url = format!("https://localhost:{port}/");
         let given = trust(&[("SSL_CERT_FILE", path)]).expect("certificates");
-        for (trust, is_trusted) in [(given, true), (TrustedRoots::default(), false)] {
+        for (trust, is_trusted) in [(given, is_valid), (TrustedRoots::default(), false)] {
             let answer = TokenClient::new(trust.clone())
                 .text(http::Request::get(&url), "")
                 .await;
             assert_eq!(answer.is_ok(), is_trusted, "{answer:?}");
             let settings = trust.apply_to_store(ClientOptions::new());
-            let client = ReqwestConnector::default()
-                .connect(&settings)
-                .expect("a client");
+            let client = trust.connect(&settings).expect("a client");
             let mut asked = HttpRequest::new(HttpRequestBody::empty());
             *asked.uri_mut() = url.parse().expect("a URL");
             assert_eq!(client.execute(asked).await.is_ok(), is_trusted);

@@ -337,7 +337,8 @@ pub(super) const S3: &[OptionSpec] = &[
     plain(
         "region",
         "AWS_REGION, AWS_DEFAULT_REGION, that of the profile, else us-east-1",
-        "Region of the bucket, such as eu-west-1.",
+        "Region of the bucket, such as eu-west-1. Without this option, Millpond goes to the \
+         region that the store names.",
     ),
     plain(
         "path_style",
@@ -390,6 +391,17 @@ pub(super) const S3: &[OptionSpec] = &[
         "request_payer",
         "false",
         "Accepts the costs of requests to a bucket whose requesters pay: true or false.",
+    ),
+    plain(
+        "server_side_encryption",
+        "aws:kms with kms_key_id, else the default of the bucket",
+        "Encryption by the store that new objects ask for: AES256, aws:kms or aws:kms:dsse. An \
+         object that is changed or renamed keeps its KMS key.",
+    ),
+    plain(
+        "kms_key_id",
+        "the default of the bucket",
+        "Id, ARN or alias of the KMS key for new objects.",
     ),
     ENV_FILE,
 ];

@@ -90,14 +90,14 @@ async fn seaweedfs_gets_a_marker_although_it_refuses_the_condition_for_an_empty_
 }
 
 #[tokio::test]
-async fn directory_buckets_are_refused_with_the_reason() {
+async fn a_directory_bucket_needs_its_region() {
     let uri = "s3://lake--usw2-az1--x-s3";
     let options = text_map(&[("credentials", "anonymous")]);
     let error = open(uri, &options, UfsContext::detached())
         .await
         .unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unsupported);
-    assert!(error.to_string().contains("S3 Express"), "{error}");
+    assert_eq!(error.kind(), ErrorKind::Invalid);
+    assert!(error.to_string().contains("region"), "{error}");
 }
 
 async fn mount() -> (S3Fixture, Arc<dyn Ufs>) {

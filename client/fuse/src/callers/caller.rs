@@ -175,7 +175,21 @@ pub(crate) fn program_name(tid: u32) -> [u8; 16] {
 
 /// Reports whether the process of the thread `pid` was killed by a signal and is exiting. `None` if
 /// this process may not see that.
-pub(crate) fn was_killed(pid: u32) -> Option<bool> {
+pub(crate) async fn was_killed(pid: u32) -> Option<bool> {
+    within_exec_limit(move || read_was_killed(pid)).await
+}
+
+/// Runs `read` on another thread. Returns `Some(false)` if it does not end in time.
+// Some kernels of 2026 hold a lock of `/proc/PID/stat` while `exec` closes files, and so until the
+// mount has answered (Linux, commits 6650527444da and e780259b54e6). A process that is killed holds none.
+async fn within_exec_limit(read: impl FnOnce() -> Option<bool> + Send + 'static) -> Option<bool> {
+    match tokio::time::timeout(EXEC_LIMIT, tokio::task::spawn_blocking(read)).await {
+        Ok(read) => read.ok()?,
+        Err(_) => Some(false),
+    }
+}
+
+fn read_was_killed(pid: u32) -> Option<bool> {
     let stat = stat_after_name(pid)?;
     // The last field is `exit_code` (proc(5)), 0 while the thread lives.
     let code = stat.trim_end().rsplit(' ').next()?.parse().ok()?;
@@ -250,6 +264,9 @@ pub(crate) fn maps_for_writing(tid: u32, ino: u64) -> bool {
 fn has_kill(status: &str) -> bool {
     bits(status, "SigPnd:").is_some_and(|pending| pending & KILL != 0)
 }
+
+/// Time after which a process whose state cannot be read is taken to be in `exec`.
+const EXEC_LIMIT: Duration = Duration::from_secs(5);
 
 /// Interval between checks of a waiting thread for SIGKILL.
 const KILL_POLL: Duration = Duration::from_millis(200);

@@ -150,7 +150,7 @@ impl KilledWriters {
     /// Reports whether the thread `pid` closes a file because its process was killed. `ending` is
     /// cancelled when the mount is stopped.
     pub(crate) async fn includes(&self, pid: u32, ending: &CancellationToken) -> bool {
-        let Some(was_killed) = caller::was_killed(pid) else {
+        let Some(was_killed) = caller::was_killed(pid).await else {
             if !self.only_with_mount && !self.has_warned.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     "this mount cannot see how a program ends, so the half of a file that a killed \

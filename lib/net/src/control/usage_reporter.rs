@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use millpond_proto::ErrorKind;
+use millpond_proto::health::{StoreComplaint, StoreErrors};
+use millpond_proto::process::{ProcessReport, ProcessState};
 use millpond_proto::reachability::UnreachableNode;
 use millpond_proto::usage::{Reporter, Usage, UsageKey, UsageReport};
 
@@ -16,7 +18,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_secs(3);
 /// Pause after a coordinator of a release without usage has answered.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
-/// Number of pauses after which an idle process reports anyway, to find out whether a new leader needs its totals.
+/// Number of pauses after which an idle process reports anyway: to stay in the list of clients,
+/// and to find out whether a new leader needs its totals.
 const IDLE_PAUSES: u32 = 10;
 
 /// Failures in a row from which a node is reported. A restart causes one.
@@ -24,6 +27,9 @@ const MIN_FAILURES: u32 = 2;
 
 /// Most unreachable nodes in one report.
 const MAX_UNREACHABLE: usize = 64;
+
+/// Most complaints about stores in one report.
+const MAX_COMPLAINTS: usize = 256;
 
 /// The counters of a process since its start.
 pub type UsageTotals = BTreeMap<UsageKey, Usage>;
@@ -41,16 +47,19 @@ pub struct UsageReporter {
     covered: Instant,
     started: Instant,
     /// A report without an answer, with its totals. It is sent again unchanged, because it may have been counted.
-    unanswered: Option<(UsageReport, UsageTotals)>,
+    unanswered: Option<(ProcessReport, UsageTotals)>,
     pause: Duration,
     skipped: u32,
     unreachable: Vec<UnreachableNode>,
+    state: ProcessState,
 }
 
 impl UsageReporter {
     /// Returns the state of a process that has just started.
     pub fn new(reporter: Reporter) -> Self {
         let now = clock::now();
+        let mut state = ProcessState::default();
+        state.release = env!("CARGO_PKG_VERSION").to_owned();
         Self {
             reporter,
             session: rand::random(),
@@ -63,6 +72,7 @@ impl UsageReporter {
             pause: FIRST_PAUSE,
             skipped: 0,
             unreachable: Vec::new(),
+            state,
         }
     }
 
@@ -75,6 +85,25 @@ impl UsageReporter {
             self.skipped = IDLE_PAUSES;
         }
         self.unreachable = nodes;
+    }
+
+    /// Sets the trouble with stores that the next reports name, and the errors of all stores so far.
+    pub fn set_store_health(&mut self, mut complaints: Vec<StoreComplaint>, errors: StoreErrors) {
+        complaints.truncate(MAX_COMPLAINTS);
+        let had_complaints = !self.state.complaints.is_empty();
+        if had_complaints || !complaints.is_empty() || errors != self.state.store_errors {
+            self.skipped = IDLE_PAUSES;
+        }
+        self.state.complaints = complaints;
+        self.state.store_errors = errors;
+    }
+
+    /// Makes the next report the last one, which takes the process off the list of clients.
+    pub const fn set_ending(&mut self) {
+        self.state.is_ending = true;
+        if self.ledger.is_some() {
+            self.skipped = IDLE_PAUSES;
+        }
     }
 
     /// Reports the growth of `totals`. Returns the pause before the next report. Failures are only logged: a later report
@@ -121,7 +150,7 @@ impl UsageReporter {
         let period = std::mem::replace(&mut self.covered, clock::now()).age();
         self.skipped += 1;
         let is_idle = growth.is_empty() && self.unreachable.is_empty();
-        if is_idle && (self.ledger.is_none() || self.skipped < IDLE_PAUSES) {
+        if is_idle && self.skipped < IDLE_PAUSES {
             return;
         }
         self.skipped = 0;
@@ -135,6 +164,7 @@ impl UsageReporter {
             growth,
             unreachable: self.unreachable.clone(),
         };
+        let report = ProcessReport::new(report, self.state.clone());
         self.unanswered = Some((report, totals.clone()));
     }
 

@@ -61,6 +61,11 @@ impl HugePages {
                 return None;
             }
         }
+        // With pages of 64 KiB a huge one has 512 MiB, all of which one buffer would take.
+        let size = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size");
+        if size.is_ok_and(|size| size.trim().parse() != Ok(HUGE_PAGE)) {
+            return None;
+        }
         let memory = usize::try_from(nix::sys::sysinfo::sysinfo().ok()?.ram_total()).ok()?;
         let words = (2 * memory).div_ceil(64 * SLOT);
         let (map_len, len) = (words * size_of::<u64>(), words * 64 * SLOT);

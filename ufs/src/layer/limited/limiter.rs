@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use millpond_proto::ErrorKind;
+use millpond_proto::health::StoreState;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -51,6 +52,23 @@ impl RequestLimiter {
     pub(crate) fn attempt_refused(&self, sent: Instant) {
         self.metrics.calls.refused_attempts.inc();
         self.refused(sent);
+    }
+
+    /// Notes for the store's health that an attempt at `host` got the answer `status`, or none.
+    /// `asks_to_wait` tells a 503 that throttles from one of a store that is down.
+    // A call reports its error only after all retries, if its caller waits that long.
+    pub(crate) fn attempt_ended(&self, host: &str, status: Option<u16>, asks_to_wait: bool) {
+        let fault = match status {
+            Some(429) => StoreState::Throttling,
+            Some(503) if asks_to_wait => StoreState::Throttling,
+            None | Some(500 | 502..=504) => StoreState::Failing,
+            Some(_) => return,
+        };
+        let why = match status {
+            Some(status) => format!("{host} answered with status {status}"),
+            None => format!("{host} cannot be reached, or does not answer"),
+        };
+        self.metrics.store.count_failed_attempt(fault, why);
     }
 
     /// Waits for a slot. Returns `None` if there is none within `patience`.

@@ -180,7 +180,9 @@ impl<I: Identity> Cache<I> {
             if let Err(mut error) = cache.renew(always).await {
                 error.cause = cache.redactor.scrub(&error.cause);
                 let mut state = cache.state.lock();
-                if state.failed.as_ref().is_none_or(|(_, last)| *last != error) {
+                // Without earlier credentials, each call fails with this error, which says enough.
+                let is_news = state.failed.as_ref().is_none_or(|(_, last)| *last != error);
+                if is_news && state.key.is_some() {
                     tracing::warn!(ufs = cache.uri, %error, "no credentials");
                 }
                 state.failed = Some((Instant::now(), error));

@@ -1,6 +1,7 @@
 //! The addresses of buckets in AWS.
 
 use super::profile::AwsSettings;
+use super::redirect::BucketAddress;
 use crate::object::network::Endpoint;
 
 /// Domains of AWS by the prefix of the region, for regions outside the public partition
@@ -16,8 +17,52 @@ const DOMAINS: [(&str, &str); 6] = [
 /// Domain of AWS in the public partition.
 const DOMAIN: &str = "amazonaws.com";
 
-/// Returns the host name of S3 in the region, with FIPS and IPv6 if the settings ask for them.
-pub(super) fn host(aws: &AwsSettings<'_>) -> String {
+/// The URLs that one bucket can have.
+#[derive(Debug)]
+pub(super) struct BucketUrls {
+    bucket: String,
+    endpoint: Option<Endpoint>,
+    /// The beginning of the host name in AWS, before the region.
+    service: String,
+}
+
+impl BucketUrls {
+    pub(super) fn new(bucket: &str, endpoint: Option<&Endpoint>, aws: &AwsSettings<'_>) -> Self {
+        Self {
+            bucket: bucket.to_owned(),
+            endpoint: endpoint.cloned(),
+            service: zone_of(bucket)
+                .map_or_else(|| service(aws), |zone| format!("s3express-{zone}")),
+        }
+    }
+
+    /// Returns the URL without a path to the bucket; `None` if no host name can begin with it.
+    pub(super) fn base(&self, address: &BucketAddress) -> Option<String> {
+        let Self {
+            bucket, service, ..
+        } = self;
+        let region = &address.region;
+        let domain = aws_domain(region);
+        Some(match (&self.endpoint, address.is_in_host) {
+            (None, false) => format!("https://{service}.{region}.{domain}"),
+            (None, true) => format!("https://{bucket}.{service}.{region}.{domain}"),
+            (Some(endpoint), false) => endpoint.text().to_owned(),
+            (Some(endpoint), true) => endpoint.with_bucket_host(bucket)?.text().to_owned(),
+        })
+    }
+
+    /// Returns the URL that the keys of the bucket follow.
+    pub(super) fn of(&self, address: &BucketAddress) -> Option<String> {
+        let base = self.base(address)?;
+        Some(match address.is_in_host {
+            true => base,
+            false => format!("{base}/{}", self.bucket),
+        })
+    }
+}
+
+/// Returns the name of S3 in host names, with FIPS and IPv6 if the settings ask for them.
+fn service(aws: &AwsSettings<'_>) -> String {
     let fips = if aws.flag("use_fips_endpoint") {
         "-fips"
     } else {
@@ -27,8 +72,7 @@ pub(super) fn host(aws: &AwsSettings<'_>) -> String {
         Some(text) => text.eq_ignore_ascii_case("true"),
         None => aws.flag("use_dualstack_endpoint"),
     };
-    let (stack, region) = (if has_ipv6 { ".dualstack" } else { "" }, aws.region());
-    format!("s3{fips}{stack}.{region}.{}", aws_domain(region))
+    format!("s3{fips}{}", if has_ipv6 { ".dualstack" } else { "" })
 }
 
 /// Reports whether `bucket` goes into the host name, unless an option decides it.
@@ -69,8 +113,15 @@ fn can_be_host(bucket: &str) -> bool {
 /// Reports whether `bucket` is a directory bucket or an access point of one, for which AWS reserves
 /// these endings
 /// (<https://docs.aws.amazon.com/AmazonS3/latest/userguide/directory-bucket-naming-rules.html>).
-pub(super) fn is_directory_bucket(bucket: &str) -> bool {
-    bucket.ends_with("--x-s3") || bucket.ends_with("--xa-s3")
+pub(crate) fn is_directory_bucket(bucket: &str) -> bool {
+    zone_of(bucket).is_some()
+}
+
+/// Returns the zone in the name of a directory bucket.
+fn zone_of(bucket: &str) -> Option<&str> {
+    let rest = bucket.strip_suffix("--x-s3");
+    let rest = rest.or_else(|| bucket.strip_suffix("--xa-s3"))?;
+    Some(rest.rsplit_once("--")?.1)
 }
 
 /// Returns the domain of AWS in `region`.
@@ -84,6 +135,29 @@ mod tests {
     use super::*;
     use crate::object::credentials::mock::Machine;
     use crate::uri::Scheme;
+
+    /// Returns the host of S3 for a bucket in the path.
+    fn host(aws: &AwsSettings<'_>) -> String {
+        let address = BucketAddress {
+            region: aws.region().to_owned(),
+            is_in_host: false,
+        };
+        let base = BucketUrls::new("b", None, aws).base(&address);
+        base.expect("a URL").replace("https://", "")
+    }
+
+    #[test]
+    fn a_directory_bucket_is_in_its_zone() {
+        let url = Machine::new(Scheme::S3).with(&[], &[], |options, environment| {
+            let aws = AwsSettings::read(options, environment);
+            BucketUrls::new("b--usw2-az1--x-s3", None, &aws).of(&BucketAddress {
+                region: "us-west-2".to_owned(),
+                is_in_host: true,
+            })
+        });
+        let expected = "https://b--usw2-az1--x-s3.s3express-usw2-az1.us-west-2.amazonaws.com";
+        assert_eq!(url.as_deref(), Some(expected));
+    }
 
     #[test]
     fn profiles_and_variables_choose_fips_and_dual_stack() {

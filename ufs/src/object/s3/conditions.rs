@@ -1,4 +1,5 @@
-//! The test of whether a store checks the conditions of writes. Some ignore them without an error.
+//! Stores that treat the conditions of writes in their own way. Some ignore them without an error,
+//! and some do not match an ETag in quotes.
 
 use bytes::Bytes;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
@@ -7,10 +8,44 @@ use super::missing_features::MissingFeature;
 use super::writer::S3Writer;
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::{ExtraHeaders, ObjectWriter};
+use crate::object::client::{FailedRequest, StoreAnswer, StoreRequest};
 use crate::parts::abort_on_error;
 use crate::write::{Condition, Upload};
 
 impl S3Writer {
+    /// Sends a change that may have `If-Match`. If that is refused although the object has this ETag,
+    /// tries it once without quotes.
+    pub(super) async fn send_conditional(
+        &self,
+        request: StoreRequest<'_>,
+    ) -> Result<StoreAnswer, FailedRequest> {
+        let e_tag = request
+            .headers
+            .get("if-match")
+            .and_then(|it| it.to_str().ok());
+        let Some(e_tag) = e_tag.map(str::to_owned) else {
+            return self.client.send(&request).await;
+        };
+        let bare = request.clone().header("if-match", e_tag.trim_matches('"'));
+        if self.missing.lacks(MissingFeature::QuotedEtags) {
+            return self.client.send(&bare).await;
+        }
+        let sent = self.client.send(&request).await;
+        let condition = Condition::Version(FileVersion::ETag(e_tag.into()));
+        if sent
+            .as_ref()
+            .is_err_and(|it| it.status == 412 && !it.maybe_done)
+            && self
+                .check_condition(request.op, request.key, &condition)
+                .await
+                .is_ok()
+        {
+            let second = self.client.send(&bare).await;
+            return second.inspect(|_| self.learn(MissingFeature::QuotedEtags));
+        }
+        sent
+    }
+
     /// Tests the store: asks it to replace the missing object `key` in a version that never
     /// existed. A store that checks conditions refuses. An object that another store creates is
     /// used for further tests, and removed.

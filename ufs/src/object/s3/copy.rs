@@ -6,7 +6,7 @@ use millpond_proto::{ErrorKind, FileVersion};
 use reqwest::Method;
 
 use super::dialect::Dialect;
-use super::missing_features::MissingFeature;
+use super::missing_features::{MissingFeature, is_not_implemented};
 use super::writer::{S3Writer, copy_source};
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::{ExtraHeaders, ObjectMeta};
@@ -57,9 +57,12 @@ impl S3Writer {
             request = self
                 .with_extra(request, &extra)
                 .header(&directive, "REPLACE");
-        } else if let Some((name, class)) = extra.system.get_key_value(self.dialect.class()) {
-            // Without this header the copy gets the store's default class.
-            request = request.header(name, class);
+        } else {
+            // Without these headers the copy gets the store's default class and encryption.
+            if let Some((name, class)) = extra.system.get_key_value(self.dialect.class()) {
+                request = request.header(name, class);
+            }
+            request = self.encryption.add_to(request, &extra);
         }
         if self.dialect == Dialect::Amazon {
             // Few stores other than AWS check the condition of a copy.
@@ -67,9 +70,9 @@ impl S3Writer {
         }
         let plain = request.clone();
         let request = self.with_condition(request, condition).await?;
-        let mut sent = self.client.send(&request).await;
+        let mut sent = self.send_conditional(request).await;
         if let Err(refused) = &sent
-            && refused.status == 501
+            && is_not_implemented(refused)
             && *condition != Condition::Any
         {
             self.learn(MissingFeature::Conditions);

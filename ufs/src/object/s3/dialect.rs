@@ -1,6 +1,7 @@
 //! The differences between S3's protocol and Google's XML API: names of headers, and conditions on
 //! generations (<https://cloud.google.com/storage/docs/xml-api/reference-headers>).
 
+use super::encryption::{BUCKET_KEY, KMS_KEY};
 use crate::object::backend::StorageFeatures;
 use crate::object_call::STORE_ENCRYPTION;
 
@@ -43,6 +44,9 @@ impl Dialect {
                 "expires",
                 "x-amz-storage-class",
                 "x-amz-website-redirect-location",
+                STORE_ENCRYPTION,
+                KMS_KEY,
+                BUCKET_KEY,
             ],
             Self::Google => &["x-goog-storage-class"],
         }

@@ -1,13 +1,15 @@
 //! Listings of keys by `ListObjectsV2`.
 
-use millpond_proto::FileVersion;
+use millpond_proto::{ErrorKind, FileVersion};
 use reqwest::Method;
 
 use super::writer::S3Writer;
 use crate::digest::is_split;
 use crate::error::{UfsError, UfsOp};
-use crate::object::client::StoreRequest;
+use crate::object::backend::ObjectMeta;
+use crate::object::client::{StoreAnswer, StoreRequest, etag_version};
 use crate::object::key_listing::{listed_object, relative_batch};
+use crate::object::listing_xml::{next_token, no_token};
 use crate::object::xml;
 use crate::object_call::{KeyBatch, KeyQuery, KeyState};
 
@@ -19,7 +21,7 @@ impl S3Writer {
         query: &KeyQuery,
     ) -> Result<KeyBatch, UfsError> {
         // Directory buckets have no order, and take only whole directories as prefixes.
-        let is_directory_bucket = self.bucket.ends_with("--x-s3");
+        let is_directory_bucket = super::is_directory_bucket(&self.bucket);
         let prefix = if is_directory_bucket {
             ""
         } else {
@@ -58,10 +60,42 @@ impl S3Writer {
         let is_seaweed = answer
             .header("server")
             .is_some_and(|name| name.starts_with("SeaweedFS"));
+        let is_truncated = xml::text(page, "IsTruncated").map(|text| text == "true");
+        let next = next_token(xml::text(page, "NextContinuationToken"), is_truncated);
+        if next.as_deref() == Some("") {
+            return Err(no_token(self.client.uri_of(below)));
+        }
         Ok(KeyBatch {
             is_unordered: is_directory_bucket || is_seaweed,
-            ..relative_batch(below, keys, xml::text(page, "NextContinuationToken"))
+            ..relative_batch(below, keys, next)
         })
+    }
+
+    /// Checks `object` against a listing if the HEAD that has shown it was answered by a cache, as
+    /// Google does for public objects. Listings never are.
+    pub(super) async fn check_not_outdated(
+        &self,
+        head: &StoreAnswer,
+        object: &ObjectMeta,
+    ) -> Result<(), UfsError> {
+        if head.header("age").is_none_or(|age| age == "0") {
+            return Ok(());
+        }
+        let request = StoreRequest::new(Method::GET, UfsOp::List, "")
+            .query("list-type", "2")
+            .query("prefix", &object.key)
+            .query("max-keys", "1");
+        let page = match self.client.ask(&request).await {
+            // Without the right to list, the HEAD is all that can be known.
+            Err(error) if error.kind() == ErrorKind::Denied => return Ok(()),
+            page => page?,
+        };
+        let listed = page.xml_text("ETag").map(|e_tag| etag_version(&e_tag));
+        if page.xml_text("Key").as_ref() == Some(&object.key) && listed == object.version {
+            return Ok(());
+        }
+        let cause = "a cache in front of the store still has an earlier object";
+        Err((self.client).error(ErrorKind::Stale, UfsOp::GetAttributes, &object.key, cause))
     }
 
     fn listed_key(&self, object: &str) -> Option<(String, KeyState)> {

@@ -23,6 +23,8 @@ pub(super) enum MissingFeature {
     UploadConditions = 32,
     /// Signatures that do not cover the body of their request.
     UnsignedPayloads = 64,
+    /// ETags in quotes in the conditions of writes (some releases of Ceph).
+    QuotedEtags = 128,
     /// The refusal of a write that should replace a version of a missing object.
     VersionOfMissing = 256,
 }
@@ -88,6 +90,7 @@ impl MissingFeatures {
                 "the store replaces objects that are missing: it is asked for them before"
             }
             MissingFeature::UnequalParts => "the store wants parts of equal length",
+            MissingFeature::QuotedEtags => "the store wants the ETags in conditions without quotes",
             MissingFeature::UnsignedPayloads => {
                 "the store refuses data that is not signed: from now on, it is signed"
             }
@@ -97,6 +100,12 @@ impl MissingFeatures {
         };
         tracing::info!(store, "{lesson}");
     }
+}
+
+/// Reports whether the store says that it lacks something which the request uses. Alibaba OSS does
+/// so with status 400.
+pub(super) fn is_not_implemented(refused: &FailedRequest) -> bool {
+    refused.status == 501 || refused.code == "NotImplemented"
 }
 
 /// Reports whether the store may have refused a request because it does not know one of its

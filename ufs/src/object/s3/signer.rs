@@ -30,6 +30,8 @@ pub(super) struct AwsSigner {
     /// `None` for a public bucket.
     pub(super) credentials: Option<MountCredentials<AwsIdentity>>,
     pub(super) region: String,
+    /// The name of the service in signatures.
+    pub(super) service: &'static str,
     pub(super) request_payer: bool,
     pub(super) unsigned_payload: UnsignedPayload,
     pub(super) missing: Arc<MissingFeatures>,
@@ -95,6 +97,17 @@ impl AwsSigner {
         let Some(credentials) = &self.credentials else {
             return Ok(());
         };
+        let key = credentials.get().await?;
+        self.authorize_with(request, covers_body, &key).await
+    }
+
+    /// Does the same as [`authorize`](Self::authorize) with `key`.
+    pub(super) async fn authorize_with(
+        &self,
+        request: &mut HttpRequest,
+        covers_body: bool,
+        key: &AwsCredential,
+    ) -> object_store::Result<()> {
         let body = match covers_body {
             true => {
                 let body = request.body().as_bytes().cloned().unwrap_or_default();
@@ -106,8 +119,7 @@ impl AwsSigner {
             let payer = HeaderValue::from_static("requester");
             request.headers_mut().insert("x-amz-request-payer", payer);
         }
-        let key = credentials.get().await?;
-        let signature = self.signature(request, body, &key);
+        let signature = self.signature(request, body, key);
         let store = "S3";
         signature
             .map_err(|source| object_store::Error::Generic { store, source })?
@@ -135,7 +147,7 @@ impl AwsSigner {
         let params = SigningParams::builder()
             .identity(&identity)
             .region(&self.region)
-            .name("s3")
+            .name(self.service)
             .time(time.map_or_else(SystemTime::now, |time| time.0.into()))
             .settings(settings)
             .build()?;
@@ -211,6 +223,7 @@ pub(super) mod tests {
         AwsSigner {
             credentials,
             region: settings.region().to_owned(),
+            service: "s3",
             request_payer: false,
             unsigned_payload: UnsignedPayload::from_options(options).expect("a value"),
             missing: Arc::default(),

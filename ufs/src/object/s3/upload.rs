@@ -12,7 +12,7 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use reqwest::Method;
 
 use super::dialect::Dialect;
-use super::missing_features::{MissingFeature, may_be_unknown};
+use super::missing_features::{MissingFeature, is_not_implemented, may_be_unknown};
 use super::writer::{BodyChecksum, S3Writer, encoded_sum, is_same_failure};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
@@ -314,9 +314,9 @@ impl Upload for S3Upload {
                 request
             }
         };
-        let mut sent = writer.client.send(&request).await;
+        let mut sent = writer.send_conditional(request).await;
         if let Err(refused) = &sent
-            && refused.status == 501
+            && is_not_implemented(refused)
             && *condition != Condition::Any
         {
             writer.learn(MissingFeature::Conditions);

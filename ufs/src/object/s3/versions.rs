@@ -34,7 +34,7 @@ impl VersionBackend for S3Writer {
         id: Option<&str>,
     ) -> Result<Option<(ObjectMeta, ExtraHeaders, Option<String>)>, UfsError> {
         let op = UfsOp::GetAttributes;
-        let answer = match self.client.send(&request(Method::HEAD, op, key, id)).await {
+        let answer = match self.send_head(&request(Method::HEAD, op, key, id)).await {
             Ok(answer) => answer,
             // 405 is the answer for a delete marker.
             Err(refused) if matches!(refused.status, 404 | 405) => return Ok(None),
@@ -46,6 +46,9 @@ impl VersionBackend for S3Writer {
             return Ok(None);
         }
         let (object, mut extra) = self.parse_head(op, key, &answer)?;
+        if id.is_none() {
+            self.check_not_outdated(&answer, &object).await?;
+        }
         let reported = |name| Some((name, answer.header(name)?.to_owned()));
         extra.system.extend(
             [STORE_ENCRYPTION, TAG_COUNT]

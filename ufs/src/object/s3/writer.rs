@@ -1,6 +1,7 @@
 //! Changes of the objects in a bucket.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use base64::Engine;
@@ -13,7 +14,10 @@ use reqwest::Method;
 use tokio::sync::OnceCell;
 
 use super::dialect::Dialect;
-use super::missing_features::{MissingFeature, MissingFeatures, may_be_unknown};
+use super::encryption::{self, NewEncryption};
+use super::missing_features::{
+    MissingFeature, MissingFeatures, is_not_implemented, may_be_unknown,
+};
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::StorageFeatures;
 use crate::object::backend::{
@@ -24,6 +28,7 @@ use crate::object::client::{
     xml_time,
 };
 use crate::object::headers::ContentTypes;
+use crate::object::listing_xml::no_token;
 use crate::object::tags_to_header;
 use crate::object::xml;
 use crate::object_call::{KeyBatch, KeyQuery};
@@ -38,7 +43,10 @@ pub(crate) struct S3Writer {
     checksums: bool,
     pub(super) content_types: ContentTypes,
     pub(super) missing: Arc<MissingFeatures>,
+    pub(super) encryption: NewEncryption,
     conditions_found: Arc<OnceCell<()>>,
+    /// True once the store has answered a HEAD.
+    has_answered_head: Arc<AtomicBool>,
 }
 
 /// The checksum that is sent with a request's body.
@@ -66,13 +74,20 @@ impl S3Writer {
             dialect,
             checksums,
             content_types,
+            encryption: NewEncryption::default(),
             conditions_found: Arc::default(),
+            has_answered_head: Arc::default(),
         }
     }
 
     /// Replaces the set of missing features by one that the signer shares.
     pub(super) fn with_missing(self, missing: Arc<MissingFeatures>) -> Self {
         Self { missing, ..self }
+    }
+
+    /// Has new objects written with `encryption`.
+    pub(super) fn with_encryption(self, encryption: NewEncryption) -> Self {
+        Self { encryption, ..self }
     }
 
     /// Returns the checksum that the store supports.
@@ -195,14 +210,36 @@ impl S3Writer {
     /// Requests the headers of the object at `key`. Returns `None` if there is no object.
     pub(super) async fn head(&self, op: UfsOp, key: &str) -> Result<Option<StoreAnswer>, UfsError> {
         match self
-            .client
-            .send(&StoreRequest::new(Method::HEAD, op, key))
+            .send_head(&StoreRequest::new(Method::HEAD, op, key))
             .await
         {
             Ok(answer) => Ok(Some(answer)),
             Err(refused) if refused.status == 404 => Ok(None),
             Err(refused) => Err(refused.error),
         }
+    }
+
+    /// Sends a HEAD. Its refusal has no document, so a 503 may mean throttling, or a proxy that fails
+    /// every HEAD. It is the first if an earlier one has worked.
+    pub(super) async fn send_head(
+        &self,
+        request: &StoreRequest<'_>,
+    ) -> Result<StoreAnswer, FailedRequest> {
+        let mut sent = self.client.send(request).await;
+        match &mut sent {
+            Ok(_) => self.has_answered_head.store(true, Relaxed),
+            Err(refused)
+                if refused.status == 503
+                    && refused.code.is_empty()
+                    && self.has_answered_head.load(Relaxed) =>
+            {
+                let cause = "the store answered with status 503: it asks for fewer requests";
+                let error = (self.client).error(ErrorKind::Busy, request.op, request.key, cause);
+                refused.error = error.with_hint("lower the option concurrency");
+            }
+            Err(_) => {}
+        }
+        sent
     }
 
     /// Returns the object at `key` if its content is `data`. Then an earlier attempt, whose answer
@@ -238,7 +275,9 @@ impl S3Writer {
         answer: &StoreAnswer,
     ) -> Result<(ObjectMeta, ExtraHeaders), UfsError> {
         let (system, user) = (self.dialect.system(), self.dialect.user_prefix());
-        self.client.parse_object(op, key, answer, system, user)
+        let (object, mut extra) = self.client.parse_object(op, key, answer, system, user)?;
+        encryption::keep_only_kms(&mut extra);
+        Ok((object, extra))
     }
 
     /// Adds the body `data` and its checksum. Returns the CRC32C too, if that is used.
@@ -269,8 +308,11 @@ impl S3Writer {
         extra: &ExtraHeaders,
     ) -> StoreRequest<'a> {
         for (name, value) in &extra.system {
-            request = request.header(name, value);
+            if !encryption::HEADERS.contains(name) {
+                request = request.header(name, value);
+            }
         }
+        request = self.encryption.add_to(request, extra);
         for (name, value) in &extra.user {
             request = request.header(&format!("{}{name}", self.dialect.user_prefix()), value);
         }
@@ -290,7 +332,7 @@ impl S3Writer {
         let request = self.with_extra(StoreRequest::new(Method::PUT, op, key), extra);
         let (request, _) = self.with_data(request, data.clone(), sums);
         let request = self.with_condition(request, condition).await?;
-        Ok(self.client.send(&request).await)
+        Ok(self.send_conditional(request).await)
     }
 
     /// Adds the tags of the object at `key` to `extra`, if the response `answer` to a HEAD has any.
@@ -369,7 +411,11 @@ impl ObjectWriter for S3Writer {
     async fn describe(&self, key: &str) -> Result<Option<(ObjectMeta, ExtraHeaders)>, UfsError> {
         let op = UfsOp::GetAttributes;
         match self.head(op, key).await? {
-            Some(answer) => self.parse_head(op, key, &answer).map(Some),
+            Some(answer) => {
+                let found = self.parse_head(op, key, &answer)?;
+                self.check_not_outdated(&answer, &found.0).await?;
+                Ok(Some(found))
+            }
             None => Ok(None),
         }
     }
@@ -407,11 +453,10 @@ impl ObjectWriter for S3Writer {
             }
         }
         if let Err(refused) = &sent
-            && refused.status == 501
+            && is_not_implemented(refused)
             && *condition != Condition::Any
             && !self.missing.lacks(MissingFeature::Conditions)
         {
-            // Stores that do not support conditions answer with 501.
             self.learn(MissingFeature::Conditions);
             sent = put(self.body_checksum()).await?;
         }
@@ -450,7 +495,7 @@ impl ObjectWriter for S3Writer {
         let (op, condition) = (UfsOp::Remove, Condition::Version(version.clone()));
         let request = StoreRequest::new(Method::DELETE, op, key);
         let request = self.with_condition(request, &condition).await?;
-        match self.client.send(&request).await {
+        match self.send_conditional(request).await {
             Ok(_) => Ok(true),
             // A store may have conditions for writes alone.
             Err(refused) if matches!(refused.status, 400 | 501) => Ok(false),
@@ -496,7 +541,8 @@ impl ObjectWriter for S3Writer {
         if xml::text(&text, "IsTruncated").as_deref() == Some("true") {
             let field = |tag| xml::text(&text, tag);
             let next = field("NextKeyMarker").zip(field("NextUploadIdMarker"));
-            page.next = next.map(|(key, id)| format!("{key}\n{id}"));
+            let (key, id) = next.ok_or_else(|| no_token(self.client.uri_of(prefix)))?;
+            page.next = Some(format!("{key}\n{id}"));
         }
         Ok(page)
     }

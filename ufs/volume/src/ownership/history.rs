@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use millpond_proto::ErrorKind;
 use millpond_ufs::{Attributes, Condition};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::Volume;
 use crate::database::Access;
@@ -19,6 +19,9 @@ const STEP: &str = "database-step";
 
 /// Longest time by which a step delays its session or backup.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause between two looks whether another process has stored a later step meanwhile.
+const OVERTAKEN_POLL: Duration = Duration::from_millis(700);
 
 /// Reads of the object while other processes replace it.
 const MAX_READS: u32 = 8;
@@ -34,10 +37,26 @@ pub(crate) async fn advance(volume: &Volume) {
         let text = format!("{} {step}\n", volume.descriptor.id);
         let attributes = Attributes::default();
         let stored = (volume.plain).put(STEP, text.into(), &attributes, &Condition::Any);
-        Ok::<_, Failure>(stored.await?)
+        // Google takes one write a second to a name, and many workers may start together.
+        let overtaken = async {
+            loop {
+                sleep(OVERTAKEN_POLL).await;
+                if Box::pin(stored_step(volume))
+                    .await
+                    .is_ok_and(|it| it >= step)
+                {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            stored = stored => drop(stored?),
+            () = overtaken => {}
+        }
+        Ok::<_, Failure>(())
     });
     let error = match timeout(STEP_TIMEOUT, step).await {
-        Ok(Ok(_)) => return,
+        Ok(Ok(())) => return,
         Ok(Err(failure)) => failure.to_string(),
         Err(elapsed) => elapsed.to_string(),
     };

@@ -27,9 +27,11 @@ const SHORT_READ: u64 = 32 << 10;
 /// Short reads in a row after which a program's files are cached.
 const SHORT_RUN: u32 = 64;
 
-/// Length of the kernel's first request for a cached file that shows long reads.
-// Its first readahead has two to four times the length of the program's read.
-const LONG_FIRST_REQUEST: u64 = 4 * SHORT_READ;
+/// Returns the length of the kernel's first request for a cached file that shows long reads.
+// Its first readahead has two to four times the length of the program's read, in whole pages.
+fn long_first_request() -> u64 {
+    (4 * SHORT_READ).max(4 * rustix::param::page_size() as u64 + 1)
+}
 
 /// The most programs that are remembered.
 const MAX_PROGRAMS: usize = 1024;
@@ -162,7 +164,7 @@ impl ReadHistory {
         reads.pass.1 += len;
         let position = std::mem::replace(&mut reads.position, range.end);
         if range.start == 0 {
-            reads.has_short_reads = !is_direct && asked < LONG_FIRST_REQUEST;
+            reads.has_short_reads = !is_direct && asked < long_first_request();
         }
         if self.programs.len() >= MAX_PROGRAMS {
             self.programs.clear();

@@ -3,12 +3,15 @@
 use futures::future::BoxFuture;
 use millpond_proto::ErrorKind;
 use millpond_proto::cached::{CachedQuery, CachedReport};
+use millpond_proto::health::StoreHealth;
 use millpond_proto::job::{Job, JobId, JobList, JobSpec};
-use millpond_proto::usage::{UsageReceipt, UsageReport, UsageTables};
+use millpond_proto::process::ProcessReport;
+use millpond_proto::usage::{UsageReceipt, UsageTables};
 use millpond_proto::wire::pb::{self, Document};
-use millpond_proto::work::{WorkReport, WorkResponse};
+use millpond_proto::work::{FullWorkReport, FullWorkResponse, WorkReport, WorkResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tonic::{Response, Status};
 
 use super::{Connection, ControlClient, MAX_VIEW_LEN, Rpc};
 use crate::NetError;
@@ -79,10 +82,23 @@ impl ControlClient {
         self.call_cache("exchange work", CacheStub::exchange_work, request)
     }
 
+    /// Does the same as [`exchange_work`](Self::exchange_work) for a node that also makes the pages
+    /// of the dashboard's browser.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn exchange_full_work(
+        &self,
+        report: &FullWorkReport,
+    ) -> BoxFuture<'_, Result<FullWorkResponse, NetError>> {
+        let request = Document::of(report);
+        self.call_cache("exchange work", CacheStub::exchange_work, request)
+    }
+
     /// Sends the growth of a process's counters.
     pub(crate) fn report_usage(
         &self,
-        report: &UsageReport,
+        report: &ProcessReport,
     ) -> BoxFuture<'_, Result<UsageReceipt, NetError>> {
         let request = Document::of(report);
         self.call_cache("report usage", CacheStub::report_usage, request)
@@ -95,6 +111,19 @@ impl ControlClient {
     pub fn usage(&self) -> BoxFuture<'_, Result<UsageTables, NetError>> {
         let request = pb::UsageRequest {};
         self.call_cache("get usage", CacheStub::usage, request)
+    }
+
+    /// Returns the state of the store of each mount that the caller may use.
+    ///
+    /// # Errors
+    /// `Denied` without a token or certificate; `Unavailable`; `Unsupported` from coordinators of an
+    /// earlier release.
+    pub fn store_health(&self) -> BoxFuture<'_, Result<Vec<StoreHealth>, NetError>> {
+        self.get_document("get the health of stores", |connection| async move {
+            let stub = pb::monitor_client::MonitorClient::new(connection);
+            let mut stub = stub.max_decoding_message_size(MAX_VIEW_LEN);
+            stub.stores(pb::UsageRequest {}).await
+        })
     }
 
     /// Has a node measure the cached part of a path. The client's call timeout must allow for a walk
@@ -161,6 +190,18 @@ impl ControlClient {
             let request = request.clone();
             async move { rpc.send(&mut stub, request).await }
         };
+        self.get_document(doing, attempt)
+    }
+
+    /// Makes the call `attempt`, and returns the value in its answer.
+    fn get_document<T: DeserializeOwned, F>(
+        &self,
+        doing: &'static str,
+        attempt: impl Fn(Connection) -> F + Send + Sync + 'static,
+    ) -> BoxFuture<'_, Result<T, NetError>>
+    where
+        F: Future<Output = Result<Response<Document>, Status>> + Send + 'static,
+    {
         let other_release = move |message| NetError::Control {
             doing,
             addr: self.addrs().join(", "),

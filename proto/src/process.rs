@@ -1,0 +1,57 @@
+//! The reports that nodes and clients send about themselves, and the list of clients made of them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::health::{StoreComplaint, StoreErrors};
+use crate::usage::UsageReport;
+
+/// A report of usage, with the state of its process. Coordinators of earlier releases read only
+/// the usage, and processes of earlier releases send only that.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ProcessReport {
+    /// The growth of the counters.
+    #[serde(flatten)]
+    pub usage: UsageReport,
+    /// The rest.
+    #[serde(default)]
+    pub state: ProcessState,
+}
+
+impl ProcessReport {
+    /// Returns the report with these parts.
+    pub const fn new(usage: UsageReport, state: ProcessState) -> Self {
+        Self { usage, state }
+    }
+}
+
+/// The present state of a node or client.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ProcessState {
+    /// Its release.
+    pub release: String,
+    /// The stores with which it has trouble.
+    pub complaints: Vec<StoreComplaint>,
+    /// The errors of all its stores since its start.
+    pub store_errors: StoreErrors,
+    /// True in its last report.
+    pub is_ending: bool,
+}
+
+/// The running clients that have one name and one release.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ClientGroup {
+    /// Their labels, or their host's name.
+    pub name: String,
+    /// Their release; empty for one that does not say so.
+    pub release: String,
+    /// Number of processes.
+    pub processes: u64,
+    /// Bytes that they read in a second at present.
+    pub bytes_per_second: u64,
+}

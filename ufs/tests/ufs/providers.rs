@@ -1,0 +1,379 @@
+//! Habits of providers that a user meets on the first day: regions, policies, keys and conditions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use millpond_proto::{ErrorKind, FileVersion};
+use millpond_ufs::object_call::ObjectCall;
+use millpond_ufs::{Attributes, Condition, RenameMode, Ufs, UfsContext, UfsError, open};
+use parking_lot::Mutex;
+
+use super::loopback::Loopback;
+use super::support::text_map;
+
+/// A request as the store has got it.
+#[derive(Debug, Clone)]
+struct Seen {
+    method: String,
+    path: String,
+    query: BTreeMap<String, String>,
+    headers: BTreeMap<String, String>,
+}
+
+impl Seen {
+    fn header(&self, name: &str) -> &str {
+        self.headers.get(name).map_or("", String::as_str)
+    }
+
+    fn prefix(&self) -> Option<&str> {
+        let prefix = self.query.get("prefix").map_or("", String::as_str);
+        self.query.contains_key("list-type").then_some(prefix)
+    }
+}
+
+type Answer = Response<String>;
+
+/// A store whose answers come from a function.
+struct Store {
+    server: Loopback,
+    seen: Arc<Mutex<Vec<Seen>>>,
+}
+
+impl Store {
+    async fn start(answer: impl Fn(&Seen) -> Answer + Clone + Send + Sync + 'static) -> Self {
+        let seen = Arc::<Mutex<Vec<Seen>>>::default();
+        let log = Arc::clone(&seen);
+        let app = axum::Router::new().fallback(async move |request: Request| {
+            let query = request.uri().query().unwrap_or_default().as_bytes();
+            let headers = request.headers().iter();
+            let request = Seen {
+                method: request.method().to_string(),
+                path: request.uri().path().to_owned(),
+                query: url::form_urlencoded::parse(query).into_owned().collect(),
+                headers: headers
+                    .map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned()))
+                    .collect(),
+            };
+            log.lock().push(request.clone());
+            answer(&request)
+        });
+        let server = Loopback::serve(app).await;
+        Self { server, seen }
+    }
+
+    async fn mount(&self, bucket: &str, options: &[(&str, &str)]) -> Arc<dyn Ufs> {
+        let given = [
+            ("endpoint", &*self.server.endpoint),
+            ("access_key_id", "key"),
+            ("secret_access_key", "secret"),
+            ("max_retries", "0"),
+        ];
+        let options = text_map(&[&given, options].concat());
+        let uri = format!("s3://{bucket}");
+        open(&uri, &options, UfsContext::detached()).await.unwrap()
+    }
+
+    fn take_seen(&self) -> Vec<Seen> {
+        std::mem::take(&mut self.seen.lock())
+    }
+}
+
+fn answer(status: u16, headers: &[(&str, &str)], body: &str) -> Answer {
+    let head = Response::builder().status(status);
+    let head = headers
+        .iter()
+        .fold(head, |head, (name, value)| head.header(*name, *value));
+    head.body(body.to_owned()).unwrap()
+}
+
+fn refusal(status: u16, code: &str, headers: &[(&str, &str)]) -> Answer {
+    answer(
+        status,
+        headers,
+        &format!("<Error><Code>{code}</Code></Error>"),
+    )
+}
+
+/// Returns a page with `keys`, of which those with a slash at the end are directories.
+fn page(keys: &[&str], end: &str) -> Answer {
+    let element = |key: &&str| match key.ends_with('/') {
+        true => format!("<CommonPrefixes><Prefix>{key}</Prefix></CommonPrefixes>"),
+        false => format!(
+            "<Contents><Key>{key}</Key><Size>1</Size><ETag>\"1\"</ETag>\
+             <LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+        ),
+    };
+    let elements: String = keys.iter().map(element).collect();
+    answer(
+        200,
+        &[],
+        &format!("<ListBucketResult>{elements}{end}</ListBucketResult>"),
+    )
+}
+
+/// Answers as a store with the one object `f`, which has the further `headers`.
+fn usual(request: &Seen, headers: &[(&str, &str)]) -> Answer {
+    let own = [
+        ("etag", "\"1\""),
+        ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT"),
+    ];
+    match (request.prefix(), &*request.method) {
+        (Some("" | "f"), _) => page(&["f"], ""),
+        (Some(_), _) => page(&[], ""),
+        (_, "HEAD" | "GET") if !request.path.ends_with("/f") => refusal(404, "NoSuchKey", &[]),
+        _ => answer(200, &[&own, headers].concat(), "x"),
+    }
+}
+
+async fn put(ufs: &dyn Ufs, path: &str, condition: Condition) -> Result<(), UfsError> {
+    let attributes = Attributes::default();
+    let put = ufs.put(path, Bytes::from_static(b"x"), &attributes, &condition);
+    put.await.map(drop)
+}
+
+async fn names(ufs: &dyn Ufs, dir: &str) -> Result<Vec<String>, UfsError> {
+    let entries = ufs.list(dir).try_concat().await?;
+    Ok(entries.into_iter().map(|entry| entry.name).collect())
+}
+
+#[tokio::test]
+async fn the_region_of_a_bucket_is_followed_once_unless_an_option_names_another() {
+    let store = Store::start(|request| match request.header("authorization") {
+        signed if signed.contains("/ap-south-2/s3/") => usual(request, &[]),
+        _ => refusal(
+            301,
+            "PermanentRedirect",
+            &[("x-amz-bucket-region", "ap-south-2")],
+        ),
+    })
+    .await;
+    let ufs = store.mount("b", &[]).await;
+    assert_eq!(names(&*ufs, "").await.unwrap(), ["f"]);
+    put(&*ufs, "g", Condition::Absent).await.unwrap();
+    assert_eq!(ufs.stat("f").await.unwrap().size, 1);
+    assert_eq!(store.take_seen().len(), 4);
+
+    let ufs = store.mount("b", &[("region", "eu-west-1")]).await;
+    let error = names(&*ufs, "").await.unwrap_err().to_string();
+    assert!(error.contains("region=ap-south-2"), "{error}");
+}
+
+#[tokio::test]
+async fn a_store_that_wants_the_bucket_in_the_host_name_is_answered_with_the_option() {
+    let store = Store::start(|_| refusal(403, "SecondLevelDomainForbidden", &[])).await;
+    let error = names(&*store.mount("b", &[]).await, "").await.unwrap_err();
+    assert!(error.to_string().contains("path_style=false"), "{error}");
+}
+
+#[tokio::test]
+async fn an_object_keeps_its_kms_key_and_a_new_one_gets_that_of_the_mount() {
+    const ALGORITHM: &str = "x-amz-server-side-encryption";
+    const KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
+    let kms = &[(ALGORITHM, "aws:kms"), (KEY, "old")][..];
+    let aes = &[(ALGORITHM, "AES256")][..];
+    for (stored, option, expected) in [
+        (kms, &[][..], ["aws:kms old", "aws:kms old", " "]),
+        (
+            kms,
+            &[("kms_key_id", "new")],
+            ["aws:kms old", "aws:kms old", "aws:kms new"],
+        ),
+        (aes, &[], [" "; 3]),
+        (aes, &[("kms_key_id", "new")], ["aws:kms new"; 3]),
+    ] {
+        let store = Store::start(move |request| usual(request, stored)).await;
+        let ufs = store.mount("b", option).await;
+        let old = Condition::Version(FileVersion::ETag("\"1\"".into()));
+        let replacing = Attributes {
+            replaces: true,
+            ..Attributes::default()
+        };
+        ufs.put("f", Bytes::from_static(b"y"), &replacing, &old)
+            .await
+            .unwrap();
+        ufs.rename("f", "g", RenameMode::Replace).await.unwrap();
+        put(&*ufs, "h", Condition::Absent).await.unwrap();
+        let writes = store
+            .take_seen()
+            .into_iter()
+            .filter(|it| it.method == "PUT");
+        let keys = writes.map(|it| format!("{} {}", it.header(ALGORITHM), it.header(KEY)));
+        assert_eq!(keys.collect::<Vec<_>>(), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_policy_for_one_prefix_lets_paths_into_it_and_refuses_others() {
+    let store = Store::start(|request| match request.prefix() {
+        Some("home/") => page(&["home/me/", "home/you/"], ""),
+        Some("home/me/") => page(&[], ""),
+        None if request.path == "/b/public/f" => usual(request, &[]),
+        _ => refusal(403, "AccessDenied", &[]),
+    })
+    .await;
+    let ufs = store.mount("b", &[]).await;
+    for dir in ["home", "home/me"] {
+        assert!(ufs.stat(dir).await.unwrap().is_directory());
+    }
+    assert_eq!(ufs.stat("public/f").await.unwrap().size, 1);
+    for refused in ["home/you", "public/g"] {
+        assert_eq!(
+            ufs.stat(refused).await.unwrap_err().kind(),
+            ErrorKind::Denied
+        );
+    }
+}
+
+#[tokio::test]
+async fn conditions_are_turned_off_by_their_code_alone() {
+    for (code, is_written) in [("NotImplemented", true), ("InvalidArgument", false)] {
+        let store = Store::start(move |request| match request.header("if-none-match") {
+            "" => usual(request, &[]),
+            _ => refusal(400, code, &[]),
+        })
+        .await;
+        let ufs = store.mount("b", &[]).await;
+        assert_eq!(put(&*ufs, "g", Condition::Absent).await.is_ok(), is_written);
+        assert_eq!(ufs.abilities().if_absent, !is_written);
+    }
+}
+
+#[tokio::test]
+async fn an_etag_is_sent_without_quotes_where_it_only_matches_so() {
+    let store = Store::start(
+        |request| match (&*request.method, request.header("if-match")) {
+            ("PUT", tag) if tag != "1" => refusal(412, "PreconditionFailed", &[]),
+            _ => usual(request, &[]),
+        },
+    )
+    .await;
+    let ufs = store.mount("b", &[]).await;
+    let replace = |tag: &str| {
+        put(
+            &*ufs,
+            "f",
+            Condition::Version(FileVersion::ETag(tag.into())),
+        )
+    };
+    assert_eq!(replace("\"0\"").await.unwrap_err().kind(), ErrorKind::Stale);
+    replace("\"1\"").await.unwrap();
+    store.take_seen();
+    replace("\"1\"").await.unwrap();
+    assert_eq!(replace("\"0\"").await.unwrap_err().kind(), ErrorKind::Stale);
+    let puts = store
+        .take_seen()
+        .into_iter()
+        .filter(|it| it.method == "PUT");
+    assert_eq!(puts.count(), 2);
+}
+
+#[tokio::test]
+async fn a_listing_ends_at_an_empty_token_and_fails_without_a_needed_one() {
+    let ending = async |end: &'static str| {
+        let store = Store::start(move |_| page(&["f"], end)).await;
+        let ufs = store.mount("b", &[]).await;
+        let names = names(&*ufs, "").await;
+        assert_eq!(ufs.stat("f").await.is_ok(), names.is_ok());
+        names
+    };
+    for end in [
+        "<NextContinuationToken></NextContinuationToken>",
+        "<IsTruncated>false</IsTruncated><NextContinuationToken>t</NextContinuationToken>",
+    ] {
+        assert_eq!(ending(end).await.unwrap(), ["f"]);
+    }
+    let error = ending("<IsTruncated>true</IsTruncated>").await.unwrap_err();
+    assert!(error.to_string().contains("no token"), "{error}");
+}
+
+#[tokio::test]
+async fn a_file_is_found_in_a_store_that_does_not_sort_its_keys() {
+    let store = Store::start(|request| match request.prefix() {
+        Some("f") => page(&["fz", "fa"], ""),
+        _ => usual(request, &[]),
+    })
+    .await;
+    assert_eq!(store.mount("b", &[]).await.stat("f").await.unwrap().size, 1);
+}
+
+#[tokio::test]
+async fn a_directory_bucket_is_read_with_the_keys_of_one_session() {
+    let store = Store::start(|request| {
+        let signed = request.header("authorization");
+        assert!(signed.contains("/us-west-2/s3express/"), "{signed}");
+        if request.query.contains_key("session") {
+            let keys = "<CreateSessionResult><Credentials><SessionToken>t</SessionToken>\
+                <SecretAccessKey>s</SecretAccessKey><AccessKeyId>of-session</AccessKeyId>\
+                </Credentials></CreateSessionResult>";
+            return answer(200, &[], keys);
+        }
+        assert!(signed.contains("=of-session/"), "{signed}");
+        assert_eq!(request.header("x-amz-s3session-token"), "t");
+        match (
+            request.prefix(),
+            request.query.contains_key("continuation-token"),
+        ) {
+            (Some(""), false) => page(
+                &["z", "a", "m/"],
+                "<NextContinuationToken>t</NextContinuationToken>",
+            ),
+            (Some(""), true) => page(&["m", "f", "a/"], ""),
+            (Some(prefix), _) if !prefix.ends_with('/') => refusal(400, "InvalidRequest", &[]),
+            _ => usual(request, &[]),
+        }
+    })
+    .await;
+    let ufs = store
+        .mount("b--usw2-az1--x-s3", &[("region", "us-west-2")])
+        .await;
+    let entries = ufs.list("").try_concat().await.unwrap();
+    let mut listed: Vec<_> = entries
+        .iter()
+        .map(|it| (&*it.name, it.metadata.is_directory()))
+        .collect();
+    listed.sort_unstable();
+    assert_eq!(
+        listed,
+        [("a", true), ("f", false), ("m", true), ("z", false)]
+    );
+    assert_eq!(ufs.stat("f").await.unwrap().size, 1);
+    assert!(!ufs.abilities().write);
+    let sessions = store
+        .take_seen()
+        .into_iter()
+        .filter(|it| it.query.contains_key("session"));
+    assert_eq!(sessions.count(), 1);
+}
+
+#[tokio::test]
+async fn a_head_without_a_code_counts_as_throttled_once_others_have_worked() {
+    let store = Store::start(|request| match &*request.path {
+        "/b/busy" => answer(503, &[], ""),
+        _ => usual(request, &[]),
+    })
+    .await;
+    let ufs = store.mount("b", &[]).await;
+    let describe = async |path| {
+        let described = ufs.object_call(path, &ObjectCall::Describe(None)).await;
+        described.err().map(|error| error.kind())
+    };
+    assert_eq!(describe("busy").await, Some(ErrorKind::Unavailable));
+    assert_eq!(describe("f").await, None);
+    assert_eq!(describe("busy").await, Some(ErrorKind::Busy));
+}
+
+#[tokio::test]
+async fn a_head_from_a_cache_does_not_confirm_a_replaced_object() {
+    let store = Store::start(|request| match &*request.method {
+        "HEAD" => answer(200, &[("etag", "\"0\""), ("age", "30")], "x"),
+        _ => usual(request, &[]),
+    })
+    .await;
+    let ufs = store.mount("b", &[]).await;
+    let described = ufs.object_call("f", &ObjectCall::Describe(None)).await;
+    assert_eq!(described.unwrap_err().kind(), ErrorKind::Stale);
+}
