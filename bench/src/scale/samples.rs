@@ -217,8 +217,10 @@ fn measure_find(context: &Context, case: &str, layout: Layout) -> Result<Vec<Row
 /// Runs `find` in `dir`. Returns the number of files that it has found, and their rate. With a
 /// `limit` it is ended after so long, and both count from its first file.
 fn find(dir: &Path, limit: Duration) -> Result<(usize, f64)> {
+    // A `find` that is ended must print each file at once. That would slow a fast one down.
+    let buffer = if limit < Duration::MAX { "-oL" } else { "-o4K" };
     let mut command = Command::new("stdbuf");
-    command.args(["-oL", "find"]).arg(dir).args(["-type", "f"]);
+    command.args([buffer, "find"]).arg(dir).args(["-type", "f"]);
     let mut began = Instant::now();
     let child = command.stdout(Stdio::piped()).spawn();
     let mut child = child.context("cannot run find")?;

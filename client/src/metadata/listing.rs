@@ -201,6 +201,13 @@ pub(crate) async fn list_ahead(
             let files = page.entries().iter().filter(|entry| entry.attr.is_file());
             files.for_each(|entry| names.push(&entry.name));
         }
+        // Decoded here, beside the walk, which would otherwise wait for that at each directory.
+        if cause == ListingCause::AheadOfWalk
+            && let Some(listing) = service.cached_listing(path)
+            && listing.pages.len() == 1
+        {
+            service.cache.directory(&listing);
+        }
     }
     names
 }

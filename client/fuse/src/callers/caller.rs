@@ -393,6 +393,16 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn a_process_whose_state_cannot_be_read_during_exec_is_not_killed() {
+        let (close_returns, lock) = std::sync::mpsc::channel::<()>();
+        let mut verdict = std::pin::pin!(within_exec_limit(move || Some(lock.recv().is_err())));
+        assert!(futures::poll!(&mut verdict).is_pending());
+        tokio::time::advance(EXEC_LIMIT).await;
+        assert_eq!(verdict.await, Some(false));
+        drop(close_returns);
+    }
+
     fn status(tgid: u32, own: u64, process: u64, blocked: u64) -> String {
         format!(
             "Name:\tx\nTgid:\t{tgid}\nSigPnd:\t{own:016x}\nShdPnd:\t{process:016x}\nSigBlk:\t{blocked:016x}\n"

@@ -47,6 +47,24 @@ struct KeyTree {
     below: String,
 }
 
+impl KeyTree {
+    /// Returns the directory that lies `levels` above `dir`.
+    fn above(dir: &ListedDirectory, levels: usize, ufs: &Arc<dyn Ufs>) -> Option<Self> {
+        let path = std::iter::successors(Some(&*dir.path), |path| parent(path)).nth(levels)?;
+        let below = dir.below.rsplitn(levels + 1, '/').nth(levels);
+        Some(Self {
+            ufs: Arc::clone(ufs),
+            path: path.to_owned(),
+            below: below.unwrap_or_default().to_owned(),
+        })
+    }
+
+    /// Returns the root of the mount of `dir`.
+    fn of_mount(dir: &ListedDirectory, ufs: &Arc<dyn Ufs>) -> Option<Self> {
+        Self::above(dir, dir.below.split('/').count(), ufs)
+    }
+}
+
 /// The store's answer to the request for a window.
 struct KeyAnswer {
     request: KeyRequest,
@@ -105,6 +123,17 @@ impl MetadataService {
             Some(page) => page,
             None => self.list_window(&walk, dir, ufs).await?,
         };
+        let due = walk.state.lock().take_due_window();
+        if let Some(start) = due
+            && let Some(mount) = KeyTree::of_mount(dir, ufs)
+        {
+            let service = Arc::clone(self);
+            let walk = Arc::clone(&walk);
+            self.cluster.tasks.start(async move {
+                let _turn = walk.turn.lock().await;
+                service.list_window_at(&walk, &mount, &start).await;
+            });
+        }
         self.share_with_nodes(&walk, dir).then_some(page)
     }
 
@@ -127,6 +156,9 @@ impl MetadataService {
         dir: &ListedDirectory,
         ufs: &Arc<dyn Ufs>,
     ) -> Option<TimedPage> {
+        if walk.state.lock().has_reached_large(&dir.path) {
+            return None;
+        }
         let _turn = match walk.turn.try_lock() {
             Ok(turn) => turn,
             Err(_) => {
@@ -141,28 +173,30 @@ impl MetadataService {
         if wanted == KeysToList::None {
             return None;
         }
-        let above = |levels: usize| {
-            let path = std::iter::successors(Some(&*dir.path), |path| parent(path)).nth(levels)?;
-            let below = dir.below.rsplitn(levels + 1, '/').nth(levels);
-            Some(KeyTree {
-                ufs: Arc::clone(ufs),
-                path: path.to_owned(),
-                below: below.unwrap_or_default().to_owned(),
-            })
-        };
         if wanted == KeysToList::WindowAndSweep {
-            let sweep = Arc::clone(self).sweep(Arc::clone(walk), above(1)?);
+            let sweep = Arc::clone(self).sweep(Arc::clone(walk), KeyTree::above(dir, 1, ufs)?);
             self.cluster.tasks.start(sweep);
         }
-        let mount = above(dir.below.split('/').count())?;
-        let mut range = KeyRange::default();
-        // The dot precedes the slash. So this skips names that only begin with that of `dir`.
-        range.after = format!("{}.~", dir.below);
-        let mut plan = RangePlan::new(vec![range]);
-        let answer = self.ask_for_keys(&mount, plan.next_request()?).await?;
-        let (_, entries) = walk.add_window(&mount, &mut plan, answer)?;
-        walk.state.lock().note_depth(&dir.below, &entries);
+        let mount = KeyTree::of_mount(dir, ufs)?;
+        self.list_window_at(walk, &mount, &dir.below).await?;
         self.search_windows(walk, &dir.path)
+    }
+
+    /// Lists and keeps the window that begins at the directory with the key `start` in `mount`.
+    async fn list_window_at(&self, walk: &SharedWalk, mount: &KeyTree, start: &str) -> Option<()> {
+        let mut range = KeyRange::default();
+        // The dot precedes the slash. So this skips names that only begin with that of `start`.
+        range.after = format!("{start}.~");
+        let mut plan = RangePlan::new(vec![range]);
+        let answer = self.ask_for_keys(mount, plan.next_request()?).await?;
+        let (mut window, range, entries) = answer.into_window(mount, &mut plan)?;
+        if range.last.is_some() {
+            window.set_successor(start, &entries);
+        }
+        let mut state = walk.state.lock();
+        state.note_depth(start, &entries);
+        state.add_window(window);
+        Some(())
     }
 
     /// Sends `request` once. A failure shows when the directory is listed by itself.
@@ -225,7 +259,9 @@ impl MetadataService {
                 listed.sort_by(|a: &KeyRange, b| a.after.cmp(&b.after));
                 return can_go_on.then_some(listed);
             };
-            listed.push(walk.add_window(tree, &mut plan, answer?)?.0);
+            let (window, range, _) = answer?.into_window(tree, &mut plan)?;
+            walk.state.lock().add_window(window);
+            listed.push(range);
         }
     }
 
@@ -262,18 +298,15 @@ impl MetadataService {
     }
 }
 
-impl SharedWalk {
-    /// Gives `answer` to `plan`, and keeps its keys as a window. Returns their range and entries.
-    fn add_window(
-        &self,
+impl KeyAnswer {
+    /// Gives the answer to `plan`. Returns its keys in `tree` as a window, with their range and entries.
+    fn into_window(
+        self,
         tree: &KeyTree,
         plan: &mut RangePlan,
-        answer: KeyAnswer,
-    ) -> Option<(KeyRange, Vec<UfsEntry>)> {
-        let (range, entries) = plan.take_answer(answer.request, answer.keys).ok()??;
-        let KeyAnswer { asked_at, seq, .. } = answer;
-        let window = KeyWindow::new(&tree.path, range.clone(), &entries, asked_at, seq);
-        self.state.lock().add_window(window);
-        Some((range, entries))
+    ) -> Option<(KeyWindow, KeyRange, Vec<UfsEntry>)> {
+        let (range, entries) = plan.take_answer(self.request, self.keys).ok()??;
+        let window = KeyWindow::new(&tree.path, range.clone(), &entries, self.asked_at, self.seq);
+        Some((window, range, entries))
     }
 }

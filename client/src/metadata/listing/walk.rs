@@ -3,7 +3,7 @@
 //!
 //! A *window* is one page of keys, listed without a delimiter. It has the entries of hundreds of
 //! small directories, and expires like their listings. A walk in the order of the store gets the
-//! window that begins at its next directory. A walk in another order gets a *sweep*: all windows of
+//! window that begins at its next directory, and the one after that before it is needed. A walk in another order gets a *sweep*: all windows of
 //! the directory above, again and again. `find` needs that, since it sorts a large directory by
 //! inode numbers.
 
@@ -25,6 +25,9 @@ const REQUESTS_TO_TRY: u32 = 32;
 
 /// Number of directories that a window has to answer for, to earn the next one.
 const USEFUL_HITS: u32 = 8;
+
+/// A walk has to read one in so many keys of a window before the next one is listed ahead.
+const KEYS_PER_READ_KEY: usize = 4;
 
 /// Number of directories that pay for one window of a sweep.
 const SWEPT_WINDOW_PRICE: u32 = 2;
@@ -49,6 +52,10 @@ pub(super) struct KeyWindow {
     pub(super) asked_at: Instant,
     /// The number of the last change that was known when the store was asked.
     pub(super) seq: u64,
+    /// The directory at which the next window begins, as a key, until that window is asked for.
+    successor: Option<String>,
+    /// Number of entries that the walk has to read before then.
+    entries_to_read: usize,
 }
 
 impl KeyWindow {
@@ -67,7 +74,21 @@ impl KeyWindow {
             keys,
             asked_at,
             seq,
+            successor: None,
+            entries_to_read: entries.len() / KEYS_PER_READ_KEY,
         }
+    }
+
+    /// Notes that this window begins at the directory with the key `dir`, and is followed by more
+    /// keys than `entries`. The next one begins at the directory that this one cuts: one of that
+    /// depth, or a subdirectory if `dir` fills this window.
+    pub(super) fn set_successor(&mut self, dir: &str, entries: &[UfsEntry]) {
+        let last = entries.last().map_or("", |entry| &entry.name);
+        let levels = dir.split('/').count() + usize::from(is_below(last, dir));
+        let ends = last.match_indices('/').take(levels);
+        let cut = ends.last().map(|(end, _)| &last[..end]);
+        let is_further = |cut: &&str| *cut > dir;
+        self.successor = cut.filter(is_further).map(str::to_owned);
     }
 
     /// Returns the entries of `dir`, if all of them lie in this window.
@@ -75,6 +96,15 @@ impl KeyWindow {
         let mut scan = DirectoryScan::default();
         self.keys.list(dir, &mut scan, usize::MAX, &[]).ok()?;
         Some(scan.entries)
+    }
+
+    /// Reports whether this window has the beginning of `dir`, with many subdirectories.
+    fn shows_many_below(&self, dir: &str) -> bool {
+        let mut scan = DirectoryScan::default();
+        // The scan keeps what it has found up to the end of the window.
+        let _ = self.keys.list(dir, &mut scan, LARGE_PAGE, &[]);
+        let subdirectories = scan.entries.iter().filter(|it| it.metadata.is_directory());
+        subdirectories.count() >= USEFUL_HITS as usize
     }
 }
 
@@ -123,7 +153,9 @@ pub(super) struct Walk {
     /// Number of directories that windows have had since then.
     hits: u32,
     last_hit: String,
-    /// True if that window had many neighbours of its first directory.
+    /// The directory whose window is to be listed ahead, as a key.
+    due_window: Option<String>,
+    /// True if the last window had many neighbours of its first directory.
     is_shallow: bool,
     /// Number of small directories that have not yet paid for a sweep.
     savings: u32,
@@ -145,6 +177,7 @@ impl Walk {
             requests: 0,
             hits: 0,
             last_hit: String::new(),
+            due_window: None,
             is_shallow: false,
             savings: 0,
             savings_to_sweep: REQUESTS_TO_TRY,
@@ -183,8 +216,12 @@ impl Walk {
         is_valid: impl Fn(&KeyWindow) -> bool,
         now: Instant,
     ) -> Option<(Vec<UfsEntry>, Instant)> {
-        let found = self.windows.iter().find_map(|window| {
+        let found = self.windows.iter_mut().find_map(|window| {
             let entries = window.entries_of(dir).filter(|_| is_valid(window))?;
+            window.entries_to_read = window.entries_to_read.saturating_sub(entries.len());
+            if window.entries_to_read == 0 && window.successor.is_some() {
+                self.due_window = window.successor.take();
+            }
             Some((entries, window.asked_at))
         })?;
         self.used_at = now;
@@ -194,8 +231,20 @@ impl Walk {
         Some(found)
     }
 
+    /// Returns the key of the directory whose window the walk will soon need, once.
+    pub(super) fn take_due_window(&mut self) -> Option<String> {
+        self.due_window.take().filter(|_| !self.is_sweeping)
+    }
+
     fn save(&mut self) {
         self.savings = MAX_SAVINGS.min(self.savings + 1);
+    }
+
+    /// Reports whether the latest windows have reached `dir`, and it has many subdirectories. A
+    /// window of its own would hardly reach its end, and would repeat those.
+    pub(super) fn has_reached_large(&self, dir: &str) -> bool {
+        let mut latest = self.windows.iter().take(2);
+        !self.is_sweeping && latest.any(|window| window.shows_many_below(dir))
     }
 
     /// Decides which keys a directory gets that no window has, and counts them as tried.
